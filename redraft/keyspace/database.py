@@ -41,7 +41,17 @@ from redraft.keyspace.footprint import Footprint, is_oversized, is_sparse
 from redraft.keyspace.key_order import RUN_KEYS, KeyOrder
 from redraft.keyspace.lazy_free import LazyFreeQueue
 from redraft.keyspace.scan_index import CRC_BITS, ScanIndex
-from redraft.keyspace.segments import HASH_SHIFT, SEGMENT_MASK, SEGMENTS, UNUSED, allocate, fill, rebuild, segment_of
+from redraft.keyspace.segments import (
+    DEADLINE_SEGMENTS,
+    HASH_SHIFT,
+    SEGMENT_MASK,
+    SEGMENTS,
+    UNUSED,
+    allocate,
+    fill,
+    rebuild,
+    segment_of,
+)
 from redraft.keyspace.sizes import VALUE_BYTES, content_bytes
 from redraft.keyspace.slot_counts import SlotCounts
 from redraft.slots import key_slot, slots_of
@@ -250,7 +260,7 @@ class Database:
 
     def _is_expired(self, key: bytes, now_ms: int) -> bool:
         """Callers first compare `expiry_index.floor_ms`, which usually saves this lookup."""
-        return self.deadlines.segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK].get(key, NEVER_MS) <= now_ms
+        return self.deadlines.segments[hash(key) % DEADLINE_SEGMENTS].get(key, NEVER_MS) <= now_ms
 
     def existing(self, keys: list[bytes], now_ms: int) -> list[bytes]:
         """The keys that exist at `now_ms`."""
@@ -629,7 +639,8 @@ class Database:
     ) -> None:
         """Fill an empty database without marking the keys dirty. They are sorted by name, or by slot with `by_slot`."""
         assert not self.size
-        fill(self.segments, keys, values)
+        allocate(self.segments)
+        fill(self._segments_of, keys, values)
         self.size, self._slot_counts = len(keys), None
         self.deadlines.load(keys, deadlines)
         self.footprint.load(keys, values)

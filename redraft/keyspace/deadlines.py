@@ -1,6 +1,6 @@
 """The expiry deadlines of one database, in Unix milliseconds.
 
-Deadlines are stored apart from values, since most keys have none, and are partitioned like them (`keyspace.segments`).
+Deadlines are stored apart from values, since most keys have none, and are partitioned too (`keyspace.segments`).
 They refer to the key objects that the values are stored under, and keys that get one deadline in succession share it.
 
 Invariant (`check`): `index` has exactly the keys that have a deadline.
@@ -14,12 +14,11 @@ from typing import Any, TypeVar, overload
 
 from redraft.keyspace.expiry_index import NEVER_MS, ExpiryIndex
 from redraft.keyspace.segments import (
+    DEADLINE_SEGMENTS,
     HASH_SHIFT,
     LOADED_KEYS,
     SEGMENT_MASK,
-    SEGMENTS,
     UNUSED,
-    allocate,
     fill,
     segment_of,
     stored_key,
@@ -36,7 +35,7 @@ class Deadlines(Mapping[bytes, int]):
     def __init__(self, values: Sequence[Container[bytes]]) -> None:
         """`values` are the database's segments."""
         self._values = values
-        self.segments: list[dict[bytes, int]] = [UNUSED] * SEGMENTS
+        self.segments: list[dict[bytes, int]] = [UNUSED] * DEADLINE_SEGMENTS
         self.size = 0
         self.index = ExpiryIndex(self.segments)
 
@@ -47,10 +46,10 @@ class Deadlines(Mapping[bytes, int]):
         return chain.from_iterable(self.segments)
 
     def __contains__(self, key: object) -> bool:
-        return self.size > 0 and key in self.segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK]
+        return self.size > 0 and key in self.segments[hash(key) % DEADLINE_SEGMENTS]
 
     def __getitem__(self, key: bytes) -> int:
-        return self.segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK][key]
+        return self.segments[hash(key) % DEADLINE_SEGMENTS][key]
 
     @overload
     def get(self, key: bytes, /) -> int | None: ...
@@ -58,19 +57,19 @@ class Deadlines(Mapping[bytes, int]):
     def get(self, key: bytes, /, default: Default) -> int | Default: ...
     def get(self, key: bytes, /, default: Any = None) -> Any:
         """A key's deadline, or `default`."""
-        return self.segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK].get(key, default) if self.size else default
+        return self.segments[hash(key) % DEADLINE_SEGMENTS].get(key, default) if self.size else default
 
     def get_all(self, keys: Sequence[bytes]) -> list[int | None]:
         """Batch version of `get`."""
         if not self.size:
             return [None] * len(keys)
         segments = self.segments
-        return [segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK].get(key) for key in keys]
+        return [segments[hash(key) % DEADLINE_SEGMENTS].get(key) for key in keys]
 
     def among(self, keys: Iterable[bytes]) -> list[bytes]:
         """Those of `keys` that have a deadline."""
         segments = self.segments
-        return [key for key in keys if key in segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK]] if self.size else []
+        return [key for key in keys if key in segments[hash(key) % DEADLINE_SEGMENTS]] if self.size else []
 
     def any_of(self, keys: Iterable[bytes]) -> bool:
         """Whether any of `keys` has a deadline."""
@@ -78,13 +77,12 @@ class Deadlines(Mapping[bytes, int]):
 
     def set(self, key: bytes, deadline_ms: int, is_stored_key: bool) -> None:
         """Set an existing key's deadline. `is_stored_key` saves a lookup if the value is stored under this object."""
-        if not self.size:
-            allocate(self.segments)
-        number = hash(key) >> HASH_SHIFT & SEGMENT_MASK
-        segment, index = self.segments[number], self.index
+        segment, index = self.segments[hash(key) % DEADLINE_SEGMENTS], self.index
         old_ms = segment.get(key)
         if old_ms is None:
             self.size += 1
+            if segment is UNUSED:
+                segment = self.segments[hash(key) % DEADLINE_SEGMENTS] = {}
         elif old_ms == deadline_ms:
             return
         elif (shared_ms := index.maybe_postpone(old_ms, deadline_ms)) is not None:
@@ -94,12 +92,12 @@ class Deadlines(Mapping[bytes, int]):
             segment[key] = NEVER_MS  # deleting and inserting the entry would make the dict grow
             index.remove(key, old_ms)
         if not is_stored_key:
-            key = stored_key(self._values[number], key)
+            key = stored_key(self._values[hash(key) >> HASH_SHIFT & SEGMENT_MASK], key)
         segment[key] = index.add(key, deadline_ms)
 
     def discard(self, key: bytes, keep_in_index: bool = False) -> None:
         """Clear a key's deadline, if it has one. With `keep_in_index` the caller updates `index`."""
-        old_ms = self.segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK].pop(key, None)
+        old_ms = self.segments[hash(key) % DEADLINE_SEGMENTS].pop(key, None)
         if old_ms is not None:
             self.size -= 1
             if not keep_in_index:
@@ -116,7 +114,9 @@ class Deadlines(Mapping[bytes, int]):
         for first in range(0, len(times), LOADED_KEYS):
             some = times[first : first + LOADED_KEYS]
             times[first : first + LOADED_KEYS] = map(shared.setdefault, some, some)
-        fill(self.segments, keys, times)
+        segments = self.segments
+        segments[:] = [{} for _ in segments]
+        fill(lambda some: [segments[number % DEADLINE_SEGMENTS] for number in map(hash, some)], keys, times)
         self.size = len(keys)
         self.index.load(keys, times, list(shared))
 

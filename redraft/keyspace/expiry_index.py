@@ -19,7 +19,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from itertools import compress, islice, pairwise, repeat
 from random import Random
 
-from redraft.keyspace.segments import HASH_SHIFT, LOADED_KEYS, SEGMENT_MASK
+from redraft.keyspace.segments import DEADLINE_SEGMENTS, LOADED_KEYS
 from redraft.values.sizes import NUMBER_BYTES, SLOT_BYTES
 
 NEVER_MS = 1 << 64
@@ -187,7 +187,7 @@ class ExpiryIndex:
         for bucket in random.choices(buckets, [bucket.count for bucket in buckets], k=count):
             while True:
                 key = bucket.keys[int(random.random() * len(bucket.keys))]
-                if deadlines[hash(key) >> HASH_SHIFT & SEGMENT_MASK].get(key, NEVER_MS) <= bucket.latest_ms:
+                if deadlines[hash(key) % DEADLINE_SEGMENTS].get(key, NEVER_MS) <= bucket.latest_ms:
                     found.append(key)
                     break
         return found
@@ -233,7 +233,7 @@ class ExpiryIndex:
         deadlines, (start_ms, end_ms) = self._deadlines, self._starts[number : number + 2]
         start, end = (start_ms, self._start_keys[number]), (end_ms, self._start_keys[number + 1])
         keys = keys[::-1]  # of equal keys, keep the newest object, which the database shares
-        segments = [deadlines[each >> HASH_SHIFT & SEGMENT_MASK] for each in list(map(hash, keys))]
+        segments = [deadlines[each % DEADLINE_SEGMENTS] for each in list(map(hash, keys))]
         times: list[int] = list(map(dict.get, segments, keys, repeat(NEVER_MS)))  # type: ignore[arg-type]
         return {
             key: time_ms

@@ -31,6 +31,7 @@ from redraft.keyspace.sizes import (
     LIST_BYTES,
     MEASURED_PER_QUERY,
     PACKED_BYTES,
+    SPARE_LIST_BYTES,
     added_bytes,
     counted_bytes,
     value_bytes,
@@ -202,7 +203,8 @@ class Footprint:
         found = INDEX_ENTRY_BYTES * size + self._value_tables.measure(keys.segments, size)
         if timed := deadlines.size:
             found += deadlines.index.memory_bytes(timed) + self._deadline_tables.measure(deadlines.segments, timed)
-        return found + LIST_BYTES * keys.positions.count_buckets()
+        buckets = keys.positions.count_buckets()
+        return found + LIST_BYTES * buckets + SPARE_LIST_BYTES * min(size, buckets - 1)
 
     def _sample_overhead(self, keys: Keys) -> None:
         """Sample the allocator overhead of keys and strings."""

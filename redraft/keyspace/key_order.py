@@ -9,7 +9,8 @@ with the remaining runs.
 A loaded database starts with unsorted runs, so that a restart does not wait for the sort. They are sorted in idle time,
 or when a query needs them.
 
-Deleting a key that is in a run only adds a tombstone to `_tombstones`.
+Deleting a key that is in a run only adds a tombstone to `_tombstones`. Once a quarter of the runs' keys are deleted,
+the runs are purged in turn.
 
 Invariants (`check`): each key is in exactly one of `_merged`, one run and `_fresh`; `_tombstones` has only keys of
 runs.
@@ -19,6 +20,7 @@ from __future__ import annotations
 
 import heapq
 from bisect import bisect_left, bisect_right
+from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from itertools import chain, filterfalse, islice
 from random import Random
@@ -36,6 +38,7 @@ MAX_RUNS = 128
 """Beyond this many pending runs, each new run moves twice its length into the sorted list."""
 LOADED_RUN_KEYS = RUN_KEYS * RUNS_MERGED
 """Keys per run of a loaded database. Sorting them takes about 3 ms."""
+DELETIONS_PER_PURGE = 256
 
 _ABSENT = object()
 
@@ -60,7 +63,7 @@ class KeyOrder:
     [b'b', b'c']
     """
 
-    __slots__ = ("_fresh", "_merged", "_on_run", "_tombstones", "_unsorted", "run_keys", "runs")
+    __slots__ = ("_fresh", "_merged", "_on_run", "_purged", "_tombstones", "_unsorted", "run_keys", "runs")
 
     def __init__(
         self, keys: Sequence[bytes] = (), on_run: Callable[[list[bytes]], None] | None = None, *, is_sorted: bool = True
@@ -75,6 +78,8 @@ class KeyOrder:
         """Runs not yet merged into the sorted list. Read-only."""
         self._fresh: dict[bytes, None] = {}
         self._tombstones: set[bytes] = set()
+        self._purged = 0
+        """The number of the run that was purged last."""
         self.run_keys = RUN_KEYS
         """The number of new keys that closes a run. Raised during speculation, whose inserts are rolled back."""
 
@@ -115,6 +120,21 @@ class KeyOrder:
             self._merged.remove(key)
         else:
             self._tombstones.add(key)
+            deleted = len(self._tombstones)
+            if not deleted % DELETIONS_PER_PURGE and 4 * deleted > sum(map(len, self.runs)):
+                self._purge_run()
+
+    def _purge_run(self) -> None:
+        """Drop the deleted keys of the next run, and their tombstones."""
+        number = self._purged = (self._purged + 1) % len(self.runs)
+        run, tombstones = self.runs[number], self._tombstones
+        deleted = tombstones.intersection(run)
+        deque(map(tombstones.remove, deleted), maxlen=0)
+        run[:] = filterfalse(deleted.__contains__, run)
+        if not run:
+            del self.runs[number]
+            self._unsorted -= number < self._unsorted
+            self._purged -= 1
 
     def keys_from(self, start: bytes, *, after: bool = False) -> Iterator[bytes]:
         """Iterate in ascending order from `start` (exclusive if `after`). Any change invalidates the iterator."""
@@ -185,6 +205,22 @@ class KeyOrder:
             if key not in self._tombstones:
                 return key
 
+    def draw(self, random: Random, count: int) -> list[bytes]:
+        """Draw `count` keys almost uniformly, with replacement; none if the index is empty. Unlike `random`, this sorts
+        nothing and needs no positional index."""
+        lists: list[list[bytes]] = self._merged._lists  # type: ignore[attr-defined]
+        if len(lists) > MAX_RUNS:
+            lists = random.choices(lists, k=count)
+        scale = len(self._merged) / max(1, sum(map(len, lists)))
+        others = [*self.runs, list(self._fresh)]
+        parts, weights = [*lists, *others], [*[scale * len(part) for part in lists], *map(len, others)]
+        found: list[bytes] = []
+        while len(found) < count and len(self):
+            chosen = random.choices(parts, weights, k=count - len(found))
+            keys = [part[int(random.random() * len(part))] for part in chosen if part]
+            found += filterfalse(self._tombstones.__contains__, keys)
+        return found
+
     def index_pending(self, keys: int) -> None:
         """Move about `keys` keys from the runs into the sorted list, at a few microseconds each."""
         while self._unsorted and keys > 0:
@@ -241,7 +277,7 @@ class KeyOrder:
             self.index_pending(2 * len(fresh))
         runs.append(sorted(fresh))
         newest = runs[-RUNS_MERGED:]
-        if len(newest) == RUNS_MERGED and max(map(len, newest)) < 2 * RUN_KEYS:
+        if len(runs) - self._unsorted >= RUNS_MERGED and max(map(len, newest)) < 2 * RUN_KEYS:
             merged = newest[0]
             for run in newest[1:]:
                 merged += run

@@ -14,6 +14,9 @@ SEGMENTS = 64
 SEGMENT_MASK = SEGMENTS - 1
 HASH_SHIFT = 57
 """The high bits of a key's hash select its segment, because dicts index by the low bits."""
+DEADLINE_SEGMENTS = 97
+"""Deadlines are partitioned by `hash(key) % DEADLINE_SEGMENTS`. With 1.5 times as many dicts as the values have, the
+two sets of dicts neither double nor stand half empty at the same key count."""
 COPIED_KEYS = 16_384
 """Roughly how many keys are copied per call when dicts are shrunk. Copying blocks clients."""
 LOADED_KEYS = 8192
@@ -50,16 +53,16 @@ def stored_key(segment: Container[bytes], key: bytes) -> bytes:
 def allocate(segments: list[dict[bytes, Any]]) -> None:
     """Replace the placeholders with dicts, unless that was done already."""
     if segments[0] is UNUSED:
-        segments[:] = [{} for _ in range(SEGMENTS)]
+        segments[:] = [{} for _ in segments]
 
 
-def fill(segments: list[dict[bytes, Any]], keys: Sequence[bytes], values: Sequence[object]) -> None:
-    """Store many keys with their values."""
-    allocate(segments)
+def fill(
+    segments_of: Callable[[list[bytes]], list[dict[bytes, Any]]], keys: list[bytes], values: Sequence[Any]
+) -> None:
+    """Store many keys with their values, given a function that returns the segment of each key."""
     for first in range(0, len(keys), LOADED_KEYS):
         some = keys[first : first + LOADED_KEYS]
-        targets = [segments[number >> HASH_SHIFT & SEGMENT_MASK] for number in map(hash, some)]
-        deque(map(setitem, targets, some, values[first : first + LOADED_KEYS]), maxlen=0)
+        deque(map(setitem, segments_of(some), some, values[first : first + LOADED_KEYS]), maxlen=0)
 
 
 def rebuild(segments: list[dict[bytes, Any]], is_wasteful: Callable[[dict[bytes, Any]], bool]) -> int:

@@ -30,6 +30,8 @@ INDEX_ENTRY_BYTES = int(2 * SLOT_BYTES)
 """Size of a key's entries in the sorted index and the scan index."""
 LIST_BYTES = allocated(56) + 8
 """Overhead of one scan index bucket."""
+SPARE_LIST_BYTES = 16
+"""Spare capacity of a bucket that has keys."""
 DICT_ENTRY_BYTES = 40
 """Average size of a dict entry."""
 DEADLINE_BYTES = int(SLOT_BYTES)

@@ -1,41 +1,37 @@
 """LRU and LFU tracking, by which `maxmemory-policy` selects keys to evict (Redis: evict.c, object.c).
 
-Redis stores 24 bits in each object. A `bytes` object has no room for that, so each key has a *mark* in a separate dict,
-and nothing is tracked under `noeviction`. A mark is an integer that many keys share: the tick's time in milliseconds
-(LRU), or the minute and a logarithmic counter (LFU). Tracking costs about 50 bytes per key.
+Redis stores 24 bits in each object. A `bytes` object has no room for that, so each used key has a *mark* in a separate
+dict, and nothing is tracked under `noeviction`. A mark is the tick's time in milliseconds (LRU), or the minute and a
+logarithmic counter (LFU). Marks and key objects are shared, so a key costs only its dict entry, about 40 bytes. A key
+without a mark counts as created when tracking began. The marks of missing keys are swept incrementally, so expiry and
+migration need no hooks.
 
-Dicts cannot be sampled, so tracked keys are also kept in the list `tracked_keys`. Stale keys are dropped when sampled
-or swept, so deletion, expiry and migration need no hooks.
-
-This state is local to a replica. The leader chooses the keys to evict and logs their deletion; followers report their
-reads to it a few times per second.
-
-Invariant (`check`): `tracked_keys` contains each marked key exactly once.
-
-See `shard.used_keys` for the keys that a command accesses, and `node.ready_loop.eviction` for eviction itself.
+This state is local to a replica. See `shard.used_keys` for the keys that a command accesses,
+`node.replica.key_accesses` for reads at other replicas, and `node.replica.eviction_candidates` for the choice of keys.
 """
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable
+from functools import lru_cache
+from itertools import filterfalse
 from random import Random
 
 import msgspec
 
 from redraft.keyspace.database import Database
-from redraft.keyspace.segments import HASH_SHIFT, SEGMENT_MASK, SEGMENTS
+from redraft.keyspace.footprint import is_sparse
+from redraft.keyspace.segments import HASH_SHIFT, SEGMENT_MASK, SEGMENTS, segment_of, stored_key
 
 MINUTE_MS = 60_000
 INITIAL_FREQUENCY = 5
 """The initial LFU counter, which keeps new keys from being evicted first (LFU_INIT_VAL)."""
 MAX_FREQUENCY = 255
-DELETED = -1
-"""The mark of a key that was deleted: if it is created again, it counts as new."""
 SPARE_KEYS = 1000
 """A sweep starts when tracked keys exceed live keys by 25% plus this number."""
 MAX_READ_KEYS = 10_000
-"""The approximate maximum of keys per database in one read report to the leader. Further reads are dropped."""
+"""The approximate maximum of keys per database in one read report. Further reads are dropped."""
 
 
 class UsageHistory(msgspec.Struct, frozen=True, array_like=True):
@@ -50,6 +46,8 @@ class UsageHistory(msgspec.Struct, frozen=True, array_like=True):
 
 encode_history = msgspec.msgpack.Encoder().encode
 decode_history = msgspec.msgpack.Decoder(UsageHistory).decode
+_shared = lru_cache(maxsize=1024)(int)
+"""Returns one object for equal LFU marks."""
 
 
 class Frequency:
@@ -75,126 +73,96 @@ class Frequency:
         beyond = max(0, counter - INITIAL_FREQUENCY)
         if counter < MAX_FREQUENCY and self._random.random() * (beyond * self.log_factor + 1) < 1:
             counter += 1
-        return now_ms // MINUTE_MS << 8 | counter
+        new = now_ms // MINUTE_MS << 8 | counter
+        return mark if new == mark else _shared(new)
 
 
 class DatabaseUsage:
     """Records when, or how often, the keys of one database were used."""
 
-    __slots__ = ("_frequency", "_marks", "_swept", "_unmarked", "database", "recently_used", "tracked_keys")
+    __slots__ = ("_frequency", "_initial_mark", "_marks", "_swept", "database", "marked", "recently_used")
 
-    def __init__(self, database: Database, frequency: Frequency | None) -> None:
+    def __init__(self, database: Database, frequency: Frequency | None, now_ms: int) -> None:
         """With a `frequency`, count the uses of each key (LFU); without one, record the time of its last use (LRU)."""
         self.database = database
         self._frequency = frequency
         self._marks: list[dict[bytes, int]] = [{} for _ in range(SEGMENTS)]
-        self.tracked_keys: list[bytes] = []
-        """The tracked keys, as a list for random sampling."""
-        self._unmarked = list(range(SEGMENTS)) if database.size else []
-        """Segments whose keys predate tracking and have no marks yet."""
         self._swept = 0
+        self.marked = 0
+        """The number of marks, including those of missing keys."""
+        self._initial_mark = self._new_mark(now_ms)
+        """Stands for the mark of a key that has none."""
         self.recently_used: dict[bytes, None] | None = None
         """Collects the keys that are used, while a migration needs to know them."""
 
-    def note(self, keys: Iterable[bytes], now_ms: int) -> None:
-        """Record that a completed command accessed these keys. Keys that no longer exist are marked as deleted."""
-        held, marks, tracked_keys, frequency = self.database.segments, self._marks, self.tracked_keys, self._frequency
+    def _new_mark(self, now_ms: int) -> int:
+        return now_ms if self._frequency is None else _shared(now_ms // MINUTE_MS << 8 | INITIAL_FREQUENCY)
+
+    def note(self, keys: Iterable[bytes], now_ms: int, is_read: bool = False) -> None:
+        """Record that a completed command accessed these keys. A write counts as creating the keys without a mark, and
+        drops the marks of those that it deleted."""
+        segments, all_marks, frequency = self.database.segments, self._marks, self._frequency
         if self.recently_used is not None:
             keys = list(keys)
             self.recently_used.update({key: None for key in keys if key in self.database})
         for key in keys:
             number = hash(key) >> HASH_SHIFT & SEGMENT_MASK
-            segment = marks[number]
-            mark = segment.get(key)
-            if key not in held[number]:
+            marks = all_marks[number]
+            mark = marks.get(key)
+            if key not in segments[number]:
                 if mark is not None:
-                    segment[key] = DELETED
-                continue
-            if mark is None:
-                tracked_keys.append(key)
-            if frequency is None:
-                segment[key] = now_ms
-            elif mark is None or mark == DELETED:
-                segment[key] = now_ms // MINUTE_MS << 8 | INITIAL_FREQUENCY
+                    del marks[key]
+                    self.marked -= 1
+            elif mark is None:
+                marks[stored_key(segments[number], key)] = self._first_mark(now_ms, is_read)
+                self.marked += 1
             else:
-                segment[key] = frequency.used(mark, now_ms)
-        if len(tracked_keys) > self.database.size * 5 // 4 + SPARE_KEYS:
-            self._sweep(SPARE_KEYS)
+                marks[key] = now_ms if frequency is None else frequency.used(mark, now_ms)
+        if self.marked > self.database.size:
+            self.sweep()
+
+    def _first_mark(self, now_ms: int, is_read: bool) -> int:
+        if self._frequency is None:
+            return now_ms
+        return self._frequency.used(self._initial_mark, now_ms) if is_read else self._new_mark(now_ms)
 
     def set_order(self, key: bytes, order: int, now_ms: int) -> None:
         """Give an existing key the rank that `order` returned elsewhere."""
-        segment = self._marks[hash(key) >> HASH_SHIFT & SEGMENT_MASK]
-        if key not in segment:
-            self.tracked_keys.append(key)
-        segment[key] = order if self._frequency is None else now_ms // MINUTE_MS << 8 | order
+        number = segment_of(key)
+        mark = order if self._frequency is None else now_ms // MINUTE_MS << 8 | order
+        self.marked += key not in self._marks[number]
+        self._marks[number][stored_key(self.database.segments[number], key)] = _shared(mark)
 
     def order(self, key: bytes, now_ms: int) -> int:
-        """A key's rank for eviction: the lowest is evicted first. A key without a recorded use counts as new."""
-        mark = self._marks[hash(key) >> HASH_SHIFT & SEGMENT_MASK].get(key, DELETED)
-        if mark == DELETED:
-            return now_ms if self._frequency is None else INITIAL_FREQUENCY
-        return mark if self._frequency is None else self._frequency.now(mark, now_ms)
+        """A key's rank for eviction: the lowest is evicted first."""
+        return self.orders([key], now_ms)[0]
 
     def orders(self, keys: list[bytes], now_ms: int) -> list[int]:
-        """Batch version of `order` for existing keys, five times as fast per key."""
-        marks, frequency = self._marks, self._frequency
-        if frequency is not None:
-            return [self.order(key, now_ms) for key in keys]
-        found = [marks[hash(key) >> HASH_SHIFT & SEGMENT_MASK].get(key, now_ms) for key in keys]
-        return [now_ms if mark == DELETED else mark for mark in found] if DELETED in found else found
+        """Batch version of `order`."""
+        initial, frequency = self._initial_mark, self._frequency
+        marks = [self._marks[hash(key) >> HASH_SHIFT & SEGMENT_MASK].get(key, initial) for key in keys]
+        return marks if frequency is None else [frequency.now(mark, now_ms) for mark in marks]
 
     def draw(self, random: Random, count: int) -> list[bytes]:
-        """Sample up to `count` existing keys, including expired ones. O(count)."""
-        tracked_keys, held = self.tracked_keys, self.database.segments
-        drawn = []
-        for _ in range(count):
-            if not tracked_keys:
-                break
-            index = int(random.random() * len(tracked_keys))
-            key = tracked_keys[index]
-            if key in held[hash(key) >> HASH_SHIFT & SEGMENT_MASK]:
-                drawn.append(key)
-            else:
-                self._forget(index)
-        return drawn
+        """Sample `count` existing keys, including expired ones; none if the database is empty."""
+        return self.database.order.draw(random, count)
 
-    def mark_some(self, now_ms: int) -> bool:
-        """Mark one segment of keys that predate tracking as just accessed. Returns whether segments remain. Takes about
-        1 ms in a database of a million keys."""
-        if not self._unmarked:
-            return False
-        number = self._unmarked.pop()
+    def sweep(self) -> None:
+        """Drop one segment's marks of missing keys, if there are too many. Takes about 3 ms per million keys."""
+        if self.marked <= self.database.size * 5 // 4 + SPARE_KEYS:
+            return
+        number = self._swept = (self._swept + 1) % SEGMENTS
         marks = self._marks[number]
-        keys = [key for key in self.database.segments[number] if key not in marks]
-        new = now_ms if self._frequency is None else now_ms // MINUTE_MS << 8 | INITIAL_FREQUENCY
-        marks.update(dict.fromkeys(keys, new))
-        self.tracked_keys += keys
-        return bool(self._unmarked)
-
-    def _forget(self, index: int) -> None:
-        tracked_keys = self.tracked_keys
-        key, last = tracked_keys[index], tracked_keys.pop()
-        if index < len(tracked_keys):
-            tracked_keys[index] = last
-        del self._marks[hash(key) >> HASH_SHIFT & SEGMENT_MASK][key]
-
-    def _sweep(self, keys: int) -> None:
-        """Check the next `keys` tracked keys and drop those that no longer exist."""
-        held, tracked_keys = self.database.segments, self.tracked_keys
-        for _ in range(min(keys, len(tracked_keys))):
-            if self._swept >= len(tracked_keys):
-                self._swept = 0
-                return
-            key = tracked_keys[self._swept]
-            if key in held[hash(key) >> HASH_SHIFT & SEGMENT_MASK]:
-                self._swept += 1
-            else:
-                self._forget(self._swept)
+        missing = list(filterfalse(self.database.segments[number].__contains__, marks))
+        for key in missing:
+            del marks[key]
+        self.marked -= len(missing)
+        if is_sparse(marks):
+            self._marks[number] = dict(marks)
 
     def check(self) -> None:
-        """Assert the invariant."""
-        assert len(self.tracked_keys) == len(set(self.tracked_keys)) == sum(map(len, self._marks))
-        assert all(key in self._marks[hash(key) >> HASH_SHIFT & SEGMENT_MASK] for key in self.tracked_keys)
+        """Assert that the count of marks is exact."""
+        assert self.marked == sum(map(len, self._marks))
 
 
 class KeyspaceUsage:
@@ -209,35 +177,35 @@ class KeyspaceUsage:
         self._of: dict[int, DatabaseUsage] = {}
         """Trackers by database generation."""
         self.reports_reads = False
-        """Whether to collect reads for reporting to the leader."""
-        self._read: dict[int, Counter[bytes]] = {}
-        """The keys read since the last report to the leader, by database number."""
+        """Whether to collect reads for reporting to the other replicas."""
+        self._read: dict[int, Counter[bytes]] = defaultdict(Counter)
+        """The keys read since the last report, by database number."""
 
     def of(self, database: Database) -> DatabaseUsage:
         """The tracker of a database, created on first use."""
         found = self._of.get(database.generation)
         if found is None or found.database is not database:
-            found = self._of[database.generation] = DatabaseUsage(database, self.frequency)
+            found = self._of[database.generation] = DatabaseUsage(database, self.frequency, self.now_ms)
         return found
 
     def read(self, number: int, database: Database, keys: list[bytes]) -> None:
         """Record local reads of keys."""
-        self.of(database).note(keys, self.now_ms)
+        self.of(database).note(keys, self.now_ms, True)
         if self.reports_reads:
-            counter = self._read.setdefault(number, Counter())
+            counter = self._read[number]
             if len(counter) < MAX_READ_KEYS:
                 counter.update(keys)
 
     def take_read(self) -> dict[int, Counter[bytes]]:
         """Return and reset the unreported reads, by database number."""
-        read, self._read = self._read, {}
+        read, self._read = self._read, defaultdict(Counter)
         return read
 
     def keep(self, databases: Collection[Database]) -> None:
-        """Drop the trackers of all other databases, and mark some keys that predate tracking."""
+        """Drop the trackers of all other databases, and some marks of missing keys."""
         for database in databases:
             if database.size:
-                self.of(database).mark_some(self.now_ms)
+                self.of(database).sweep()
         if len(self._of) > len(databases):
             kept = {database.generation for database in databases}
             self._of = {generation: uses for generation, uses in self._of.items() if generation in kept}

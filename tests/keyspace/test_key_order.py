@@ -165,7 +165,8 @@ def test_a_discarded_set_is_freed_incrementally(step: int) -> None:
     assert spread(order) == (0, 0, 0, 0)
 
 
-def test_a_mostly_deleted_set_is_freed_like_any_other() -> None:
+def test_a_mostly_deleted_set_is_freed_like_any_other(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(key_order, "DELETIONS_PER_PURGE", 1 << 20)
     order = KeyOrder()
     for number in range(key_order.RUN_KEYS):
         order.add(b"%d" % number)
