@@ -264,10 +264,9 @@ class DatabaseFlush:
     def _take_records(self, keys: list[bytes]) -> list[bytes] | None:
         """Mark keys as written and return their records. Does nothing and returns None unless all are short."""
         waiting, saved, strings = self.waiting, self.saved, self.strings
-        segments, deadlines = self._database.segments, self._database.deadlines
-        has_deadlines = bool(deadlines)
+        segments = self._database.segments
         records: list[bytes] = []
-        for key in keys:
+        for key, deadline_ms in zip(keys, self._database.deadlines.get_all(keys), strict=True):
             if key not in waiting:
                 value: Stored | None = strings[key]
             elif key in saved:
@@ -278,18 +277,18 @@ class DatabaseFlush:
                 continue
             else:
                 value = segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK].get(key)
-            if type(value) is Packed and not has_deadlines:
+            if type(value) is Packed and deadline_ms is None:
                 records.append(value[:])  # as plain bytes
                 continue
             if type(value) is not bytes:
                 if value is None or (packed := self._database.maybe_packed(key, value)) is None:
                     return None
-                records.append(codec.with_deadline(packed, deadlines.get(key)))
+                records.append(codec.with_deadline(packed, deadline_ms))
                 continue
             if len(value) > LONG_BYTES:
                 return None
-            deadline_ms = deadlines.get(key) if has_deadlines and key in waiting else None
-            records.append(b"\0" + value if deadline_ms is None else codec.encode(value, deadline_ms))
+            has_deadline = deadline_ms is not None and key in waiting
+            records.append(codec.encode(value, deadline_ms) if has_deadline else b"\0" + value)
         self._mark_written(keys)
         return records
 
