@@ -36,7 +36,7 @@ from redraft.levels import BULK_MIGRATION, CHECKPOINTS, MOVES, SLOT_RECOVERY, TR
 from redraft.resp.reply import OK, Status
 from redraft.slots import SlotRanges, in_ranges, key_slot
 from redraft.values import codec
-from redraft.values.packed import from_record
+from redraft.values.packed import from_untrusted
 from redraft.values.value import is_divisible
 
 CLEARED_KEYS = 250
@@ -260,7 +260,7 @@ def _import_records(
         if not record:
             database.delete(key)
             continue
-        value, deadline_ms = from_record(record)
+        value, deadline_ms = from_untrusted(record)
         database.put(key, value, keeps_deadline=False)
         if deadline_ms is not None:
             database.set_deadline(key, min(deadline_ms + offset_ms, LAST_MS))
