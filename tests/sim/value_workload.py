@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from itertools import compress
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from linearizability.list_append import Outcome
@@ -65,6 +66,11 @@ class Expected:
     has_ttl: bool = False
 
 
+def _is_refused_script(command: Command, reply: object) -> bool:
+    """Whether a script's write was refused for lack of space. As in Redis, that does not abort its transaction."""
+    return command[0] == "EVAL" and str(reply).startswith(("MISCONF ", "OOM "))
+
+
 class ValueWorkload(TransactionRound):
     """A round that lasts until the clients stop."""
 
@@ -108,22 +114,26 @@ class ValueWorkload(TransactionRound):
         return ("EVAL", CALL, 1, key, *command) if self._random.random() < 0.3 else (command[0], key, *command[1:])
 
     def _write(self, client: ScriptedClient, keys: list[str], commands: list[Command]) -> Script:
-        """Send one write or transaction, and return whether it succeeded."""
+        """Send one write or transaction, and return the keys that it wrote. A transaction has one command per key."""
         replies = yield commands if len(commands) == 1 else in_multi(commands)
-        outcome = self._outcome(client, replies[-1])
+        reply, written = replies[-1], keys
+        if len(commands) > 1 and isinstance(reply, list):
+            ran = [not _is_refused_script(command, each) for command, each in zip(commands, reply, strict=True)]
+            reply, written = list(compress(reply, ran)), list(compress(keys, ran))
+        outcome = self._outcome(client, reply)
         if outcome is Outcome.UNKNOWN:
             for key in keys:
                 del self._model[key]
-        return outcome is Outcome.DONE
+        return written if outcome is Outcome.DONE else []
 
     def _add(self, client: ScriptedClient, key: str) -> Script:
         random = self._random
         keys = [key, random.choice(list(self._model))] if random.random() < 0.15 else [key]
         keys = list(dict.fromkeys(keys))
         new = [next(self._elements) for _ in range(LARGE_MEMBERS if random.random() < 0.02 else 1)]
-        if (yield from self._write(client, keys, [self._command(k, self._model[k].kind.add(new)) for k in keys])):
-            for each in keys:
-                self._model[each].numbers += new
+        commands = [self._command(each, self._model[each].kind.add(new)) for each in keys]
+        for each in (yield from self._write(client, keys, commands)):
+            self._model[each].numbers += new
 
     def _toggle_ttl(self, client: ScriptedClient, key: str) -> Script:
         expected = self._model[key]
