@@ -17,7 +17,7 @@ from redraft.commands.events import Call
 from redraft.commands.table import command
 from redraft.common import glob
 from redraft.errors import CommandError
-from redraft.keyspace.cache.cold import Cold
+from redraft.keyspace.cold.marker import Cold
 from redraft.keyspace.database import Database
 from redraft.keyspace.scan_index import FIRST_POSITION, POSITIONS, scan_position
 from redraft.resp.reply import OK, Status

@@ -18,7 +18,7 @@ from itertools import islice
 from redraft.commands.blocking_calls import BlockingCall, parse_blocking
 from redraft.commands.context import Context
 from redraft.commands.stream_arguments import strict_id
-from redraft.keyspace.cache.cold import ColdReadError
+from redraft.keyspace.cold.store import ColdReadError
 from redraft.keyspace.waiters import Waiter
 from redraft.values import codec
 from redraft.values.list import List

@@ -19,7 +19,7 @@ from typing import NamedTuple, cast
 
 import msgspec
 
-from redraft.keyspace.cache.cold import Cold
+from redraft.keyspace.cold.marker import Cold
 from redraft.keyspace.database import Database
 from redraft.keyspace.sizes import counted_bytes, value_bytes
 from redraft.values import codec

@@ -32,9 +32,10 @@ from random import Random
 from typing import Protocol
 
 from redraft.ids import SLOT_COUNT
-from redraft.keyspace.cache.cold import ChangeSet, Cold, ColdStore, Stored, type_name_of
 from redraft.keyspace.cache.packing import pack_new
 from redraft.keyspace.cache.value_cache import ValueCache
+from redraft.keyspace.cold.marker import ChangeSet, Cold, Stored, type_name_of
+from redraft.keyspace.cold.store import ColdStore
 from redraft.keyspace.deadlines import Deadlines
 from redraft.keyspace.expiry_index import NEVER_MS
 from redraft.keyspace.footprint import Footprint, is_oversized, is_sparse

@@ -35,8 +35,9 @@ from itertools import chain, islice
 from typing import TYPE_CHECKING, Protocol
 
 from redraft.ids import SLOT_COUNT
-from redraft.keyspace.cache.cold import ChangeSet, Cold, ColdKey, Stored
 from redraft.keyspace.cache.staging import cold_among
+from redraft.keyspace.cold.marker import ChangeSet, Cold, Stored
+from redraft.keyspace.cold.store import ColdKey
 from redraft.keyspace.database import ALL_SLOTS
 from redraft.keyspace.image_keys import prefix_of
 from redraft.keyspace.scan_index import CRC_BITS, scan_position

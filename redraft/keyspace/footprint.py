@@ -19,7 +19,7 @@ import sys
 from collections.abc import Callable, Sequence
 from typing import Any, Protocol, cast
 
-from redraft.keyspace.cache.cold import Cold, Stored
+from redraft.keyspace.cold.marker import Cold, Stored
 from redraft.keyspace.deadlines import Deadlines
 from redraft.keyspace.key_order import KeyOrder
 from redraft.keyspace.scan_index import ScanIndex

@@ -24,8 +24,8 @@ import msgspec
 from redraft.errors import CorruptDataError
 from redraft.keyspace import idempotency, library
 from redraft.keyspace.bulk import IDEMPOTENCY_DB, BulkCache
-from redraft.keyspace.cache.cold import ColdStore
 from redraft.keyspace.cache.value_cache import NO_LIMIT, ValueCache
+from redraft.keyspace.cold.store import ColdStore
 from redraft.keyspace.database import Database
 from redraft.keyspace.flush import DatabaseFlush, Flush, RecordWriter
 from redraft.keyspace.image_keys import in_image, prefix_of
@@ -212,6 +212,12 @@ class Keyspace:
         self.waiters.touch(self.number_of(database), key)
 
     # Whole databases.
+
+    def attach(self, cache: ValueCache) -> None:
+        """Use `cache` for all current and future databases."""
+        self.cache = cache
+        for database in self.parts():
+            database.cache = cache
 
     def parts(self) -> list[Database]:
         """All created databases, plus the idempotency database."""

@@ -9,8 +9,8 @@ import struct
 from collections.abc import Callable, Iterable
 from itertools import chain
 
-from redraft.keyspace.cache.cold import Stored, cold_marker, type_name_of
-from redraft.keyspace.cache.lost_values import is_loss_record, lost_type_name
+from redraft.keyspace.cold.lost_values import is_loss_record, lost_type_name
+from redraft.keyspace.cold.marker import Stored, cold_marker, type_name_of
 from redraft.keyspace.database import Database
 from redraft.keyspace.sizes import PACKED_BYTES, VALUE_BYTES, value_bytes
 from redraft.values.codec import DEADLINE_BYTES, HAS_DEADLINE, TAG_STRING, deadline_of

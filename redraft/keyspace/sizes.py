@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from redraft.keyspace.cache.cold import Cold, Stored
+from redraft.keyspace.cold.marker import Cold, Stored
 from redraft.values.packed import Packed
 from redraft.values.sizes import NUMBER_BYTES, SLOT_BYTES, STRING_BYTES, allocated, list_bytes, string_bytes
 from redraft.values.value import AnyValue

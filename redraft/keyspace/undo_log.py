@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from redraft.keyspace.cache.cold import ChangeSet, Cold, Stored
+from redraft.keyspace.cold.marker import ChangeSet, Cold, Stored
 from redraft.keyspace.database import Database
 from redraft.keyspace.key_order import RUN_KEYS
 from redraft.keyspace.lazy_free import LazyFreeQueue

@@ -10,8 +10,8 @@ from redraft.commands.command import Command
 from redraft.commands.table import CommandTable
 from redraft.commands.traits import SELECTS
 from redraft.commands.value_keys import may_read_values, value_keys
-from redraft.keyspace.cache.cold import ColdKey
 from redraft.keyspace.cache.staging import cold_among
+from redraft.keyspace.cold.store import ColdKey
 from redraft.keyspace.keyspace import Keyspace
 from redraft.shard import entry
 

@@ -33,7 +33,7 @@ from redraft.commands.reservations import Action, QueueScan, value_of_type
 from redraft.commands.table import CommandTable
 from redraft.commands.traits import NAMES_WAITER
 from redraft.errors import CommandError, StorageError
-from redraft.keyspace.cache.cold import ColdReadError
+from redraft.keyspace.cold.store import ColdReadError
 from redraft.keyspace.keyspace import Keyspace
 from redraft.keyspace.usage import KeyspaceUsage
 from redraft.keyspace.waiters import Waiter

@@ -33,8 +33,8 @@ from redraft.commands.traits import MUST_LOG
 from redraft.error_codes import NOT_PROPOSED, UNKNOWN_OUTCOME
 from redraft.errors import CommandError, StorageError
 from redraft.ids import GroupId, Index, Term
-from redraft.keyspace.cache.cold import ColdReadError
-from redraft.keyspace.cache.lost_values import RETRY
+from redraft.keyspace.cold.lost_values import RETRY
+from redraft.keyspace.cold.store import ColdReadError
 from redraft.keyspace.flush import Flush, RecordWriter
 from redraft.keyspace.keyspace import Keyspace, KeyspaceMeta
 from redraft.keyspace.ownership import Ownership

@@ -5,7 +5,7 @@ from __future__ import annotations
 from redraft.commands import errors
 from redraft.commands.command import Kind, Reply
 from redraft.errors import CommandError
-from redraft.keyspace.cache.lost_values import RETRY
+from redraft.keyspace.cold.lost_values import RETRY
 from redraft.shard.batch import Batch
 from redraft.shard.speculation import Speculator
 

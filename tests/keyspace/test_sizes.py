@@ -8,7 +8,7 @@ from random import Random
 import pytest
 from keyspace.conftest import Bag
 
-from redraft.keyspace.cache.cold import Cold, Stored
+from redraft.keyspace.cold.marker import Cold, Stored
 from redraft.keyspace.database import Database
 from redraft.keyspace.sizes import content_bytes, value_bytes
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from redraft.keyspace.cache.cold import Cold
+from redraft.keyspace.cold.marker import Cold
 from redraft.keyspace.database import Database
 from redraft.values import codec
 from sim.stored_values import image_record, record_of, value_of

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from redraft.keyspace.cache.cold import Cold
+from redraft.keyspace.cold.marker import Cold
 from redraft.keyspace.database import Database
 from redraft.keyspace.image_keys import image_key
 from redraft.keyspace.keyspace import Keyspace

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from redraft.errors import CorruptDataError
-from redraft.keyspace.cache.cold import ColdStore
+from redraft.keyspace.cold.store import ColdStore
 from redraft.storage.image import Image
 from redraft.storage.image_records import FORMAT, PART_BYTES, ImageMeta
 

@@ -4,7 +4,7 @@
 |---|---|---|
 | live | a Python object | a string, a large collection, or a small one in recent use |
 | packed | its image record (`values.packed`) | any other small collection |
-| cold | a marker (`cold`) | flushed, and least recently used while the node is over `value-cache-size` |
+| cold | a marker (`keyspace.cold`) | flushed, and least recently used while the node is over `value-cache-size` |
 
 Keys and deadlines are always in memory. The state is local to a replica and never affects a reply or a digest. A lookup
 makes a value live, and it stays the same object until the command ends: only `ValueCache.trim` packs and unloads.

@@ -7,16 +7,13 @@ for a few seconds, within an allowance, so that frequently used keys are not dec
 from __future__ import annotations
 
 from collections import deque
-from typing import TYPE_CHECKING
 
-from redraft.keyspace.cache.cold import Cold
+from redraft.keyspace.cache.interfaces import CachedDatabase
+from redraft.keyspace.cold.marker import Cold
 from redraft.keyspace.segments import HASH_SHIFT, SEGMENT_MASK
 from redraft.keyspace.sizes import PACKED_BYTES
 from redraft.values.packed import Packed, maybe_pack, unpack
 from redraft.values.value import Value
-
-if TYPE_CHECKING:
-    from redraft.keyspace.database import Database
 
 LIVE_BYTES, LIVE_FACTOR = 600, 6
 """A decoded collection takes about `LIVE_BYTES` plus `LIVE_FACTOR` times the size of its record."""
@@ -26,7 +23,7 @@ TICK_BYTES = 256 << 10
 """The estimated memory of the collections that are packed again in one Raft tick, in about 1 ms."""
 
 
-def pack(database: Database, key: bytes) -> None:
+def pack(database: CachedDatabase, key: bytes) -> None:
     """Pack a key's value if it is a live small collection. Any other value is measured."""
     footprint, segment = database.footprint, database.segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK]
     value = segment.get(key)
@@ -40,7 +37,7 @@ def pack(database: Database, key: bytes) -> None:
         footprint.measure(key, value)
 
 
-def pack_new(database: Database) -> None:
+def pack_new(database: CachedDatabase) -> None:
     """Pack the small collections that were stored, or became small, since the last call."""
     footprint = database.footprint
     keys, footprint.packable = footprint.packable, []
@@ -52,16 +49,18 @@ def pack_new(database: Database) -> None:
 class DecodedCollections:
     """The small collections of a node that are live because a command used them, oldest first."""
 
-    __slots__ = ("_queue", "_ticks", "size_bytes")
+    __slots__ = ("_changed", "_queue", "_ticks", "size_bytes")
 
-    def __init__(self) -> None:
-        self._queue: deque[tuple[Database, bytes, int, int]] = deque()
+    def __init__(self, changed: dict[CachedDatabase, None]) -> None:
+        """`changed` receives the databases in which collections are packed."""
+        self._changed = changed
+        self._queue: deque[tuple[CachedDatabase, bytes, int, int]] = deque()
         """Each collection's database, key and size, and the tick in which it was decoded."""
         self._ticks = 0
         self.size_bytes = 0
         """Their estimated memory, in addition to that of their records."""
 
-    def decode(self, database: Database, key: bytes, record: Packed) -> Value:
+    def decode(self, database: CachedDatabase, key: bytes, record: Packed) -> Value:
         """Replace a packed value with a live one, and return that."""
         footprint = database.footprint
         value = database.segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK][key] = unpack(record)
@@ -88,6 +87,6 @@ class DecodedCollections:
         while queue and self.size_bytes > max_bytes and self._ticks - queue[0][3] >= min_ticks:
             database, key, size, _ = queue.popleft()
             self.size_bytes -= size
-            database.cache.changed[database] = None
+            self._changed[database] = None
             database.footprint.decoded.discard(key)
             pack(database, key)

@@ -14,16 +14,12 @@ from collections import deque
 from collections.abc import Callable, Iterator, Mapping
 from itertools import compress, repeat
 from operator import is_not
-from typing import TYPE_CHECKING
 
-from redraft.keyspace.cache.cold import Cold, cold_marker, type_name_of
+from redraft.keyspace.cache.interfaces import CachedDatabase, CachedKeyspace
 from redraft.keyspace.cache.recency import LAST_EPOCH, Recency
+from redraft.keyspace.cold.marker import Cold, cold_marker, type_name_of
 from redraft.keyspace.segments import HASH_SHIFT, SEGMENT_MASK, SEGMENTS
 from redraft.keyspace.sizes import VALUE_BYTES
-
-if TYPE_CHECKING:
-    from redraft.keyspace.database import Database
-    from redraft.keyspace.keyspace import Keyspace
 
 PROBATION_DIVISOR = 16
 """Values on probation may take this fraction of the budget."""
@@ -33,7 +29,7 @@ SWEPT_KEYS = 256
 """The number of keys whose recency is compared in one step."""
 
 
-def unload(database: Database, key: bytes) -> int:
+def unload(database: CachedDatabase, key: bytes) -> int:
     """Replace a flushed value with a marker. Returns the bytes freed."""
     segment = database.segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK]
     value = segment.get(key)
@@ -47,19 +43,19 @@ def unload(database: Database, key: bytes) -> int:
 class Replacement:
     """Chooses and unloads values across all keyspaces of a node."""
 
-    def __init__(self, keyspaces: Mapping[Keyspace, Callable[[], None]]) -> None:
+    def __init__(self, keyspaces: Mapping[CachedKeyspace, Callable[[], None]]) -> None:
         """`keyspaces` maps each keyspace to a function that requests its flush."""
         self._keyspaces = keyspaces
         self.recency = Recency()
-        self._arrivals: list[tuple[Database, bytes, int]] = []
-        self._probation: deque[tuple[Database, bytes, int]] = deque()
+        self._arrivals: list[tuple[CachedDatabase, bytes, int]] = []
+        self._probation: deque[tuple[CachedDatabase, bytes, int]] = deque()
         self._probation_bytes = 0
         self._epoch_bytes = 0
         self._sweep = self._sweeps()
         self.awaits_flush = False
         """Whether no value can be unloaded until a flush completes."""
 
-    def admit(self, database: Database, key: bytes, size_bytes: int) -> None:
+    def admit(self, database: CachedDatabase, key: bytes, size_bytes: int) -> None:
         """Register a value that was read from disk into a full cache."""
         if not self.recency.record_miss(key) or self.awaits_flush:
             self._arrivals.append((database, key, size_bytes))
@@ -85,7 +81,7 @@ class Replacement:
         """Abandon the current sweep, because a keyspace was replaced."""
         self._sweep, self.awaits_flush = self._sweeps(), False
 
-    def free(self, wanted_bytes: int, limit_bytes: int, max_keys: int) -> Iterator[Database]:
+    def free(self, wanted_bytes: int, limit_bytes: int, max_keys: int) -> Iterator[CachedDatabase]:
         """Unload about `wanted_bytes`, examining at most about `max_keys` keys. Yields each database that shrank."""
         stamps, mask = self.recency.stamps, self.recency.mask
         allowance = 0 if self.awaits_flush else limit_bytes // PROBATION_DIVISOR
@@ -105,7 +101,7 @@ class Replacement:
                 wanted_bytes -= unload(*step)
                 yield step[0]
 
-    def _sweeps(self) -> Iterator[int | tuple[Database, bytes]]:
+    def _sweeps(self) -> Iterator[int | tuple[CachedDatabase, bytes]]:
         """Sweep the node again and again. Yields each victim, and between them the number of keys examined."""
         recency = self.recency
         while True:
@@ -138,7 +134,7 @@ class Replacement:
                 is_pending = True
         return is_pending
 
-    def _resident_keys(self) -> Iterator[tuple[Database, list[bytes], Callable[[], None]]]:
+    def _resident_keys(self) -> Iterator[tuple[CachedDatabase, list[bytes], Callable[[], None]]]:
         """Yield the keys of resident values in small batches. Shards take turns, one segment at a time."""
         databases = [
             (database, request_flush)

@@ -9,19 +9,17 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable
-from typing import TYPE_CHECKING
 
-from redraft.keyspace.cache.cold import Cold, ColdKey
+from redraft.keyspace.cache.interfaces import CachedDatabase
+from redraft.keyspace.cold.marker import Cold
+from redraft.keyspace.cold.store import ColdKey
 from redraft.keyspace.segments import HASH_SHIFT, SEGMENT_MASK
-
-if TYPE_CHECKING:
-    from redraft.keyspace.database import Database
 
 RECORD_OVERHEAD_BYTES = 1024
 """Charged for each record, so that a limit on bytes also limits their number."""
 
 
-def cold_among(database: Database, keys: Iterable[bytes]) -> list[ColdKey]:
+def cold_among(database: CachedDatabase, keys: Iterable[bytes]) -> list[ColdKey]:
     """Those of `keys` whose values are cold."""
     segments = database.segments
     return [

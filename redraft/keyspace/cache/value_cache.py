@@ -6,22 +6,20 @@ Accesses are tracked only once half of the budget is in use, so a data set that 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from redraft.errors import CorruptDataError
-from redraft.keyspace.cache.cold import BatchSource, Cold, Stored
+from redraft.keyspace.cache.interfaces import CachedDatabase, CachedKeyspace
 from redraft.keyspace.cache.packing import DecodedCollections, pack_new
-from redraft.keyspace.cache.read_latency import ReadLatency
 from redraft.keyspace.cache.recency import Recency
 from redraft.keyspace.cache.replacement import PROBATION_DIVISOR, Replacement
+from redraft.keyspace.cold.marker import Cold, Stored
+from redraft.keyspace.cold.read_latency import ReadLatency
+from redraft.keyspace.cold.store import BatchSource
 from redraft.keyspace.segments import HASH_SHIFT, SEGMENT_MASK
 from redraft.keyspace.sizes import VALUE_BYTES
 from redraft.values.packed import Packed, from_record
 from redraft.values.value import AnyValue
-
-if TYPE_CHECKING:
-    from redraft.keyspace.database import Database
-    from redraft.keyspace.keyspace import Keyspace
 
 NO_LIMIT = 1 << 62
 AUTO_DIVISOR = 3
@@ -44,6 +42,13 @@ def budget_bytes(setting_bytes: int, capacity_bytes: int) -> int:
     return setting_bytes or capacity_bytes // AUTO_DIVISOR
 
 
+class AttachableKeyspace(CachedKeyspace, Protocol):
+    """A keyspace that can be added to a cache."""
+
+    def attach(self, cache: ValueCache) -> None:
+        """Use `cache` for all current and future databases."""
+
+
 class ValueCache:
     """Keeps the resident values of a node's keyspaces within `limit_bytes`."""
 
@@ -51,23 +56,23 @@ class ValueCache:
         self.limit_bytes = NO_LIMIT
         self.recency: Recency | None = None
         """Where lookups and writes record their keys; None while accesses are not tracked."""
-        self.changed: dict[Database, None] = {}
-        """The databases that the next `trim` must measure."""
-        self.cold_databases: set[Database] = set()
+        self.changed: dict[CachedDatabase, None] = {}
+        """The databases that the next `trim` must measure. Always the same object."""
+        self.cold_databases: set[CachedDatabase] = set()
         """The databases that had cold values at the last `trim`. Always the same object."""
         self.latency = ReadLatency()
         self.is_urgent = False
         """Whether `trim` must run before the next command instead of at the end of the tick."""
         self.lookups = self.misses = self.unloads = 0
-        self._keyspaces: dict[Keyspace, Callable[[], None]] = {}
+        self._keyspaces: dict[CachedKeyspace, Callable[[], None]] = {}
         self._replacement: Replacement | None = None
-        self._decoded = DecodedCollections()
+        self._decoded = DecodedCollections(self.changed)
         self._decoded_limit_bytes = MAX_DECODED_BYTES
-        self._sizes: dict[Database, tuple[int, int]] = {}
+        self._sizes: dict[CachedDatabase, tuple[int, int]] = {}
         """The bytes and the number of each database's resident values, as last measured."""
         self._bytes = self._values = 0
         """The sums of `_sizes`."""
-        self._estimated: dict[Database, None] = {}
+        self._estimated: dict[CachedDatabase, None] = {}
         """The databases whose `_sizes` count some changed values at their previous size."""
         self._trimmed_bytes = 0
         """`resident_bytes` after the last `trim`."""
@@ -77,22 +82,22 @@ class ValueCache:
 
     def add(
         self,
-        keyspace: Keyspace,
+        keyspace: AttachableKeyspace,
         source: Callable[[bytes], bytes | None],
         flush: Callable[[], None],
         batch_source: BatchSource | None = None,
     ) -> None:
         """Manage a keyspace. `source` reads a record from its image, and `flush` requests a flush."""
         self._keyspaces[keyspace] = flush
-        keyspace.cache, keyspace.cold_store.source = self, source
+        keyspace.attach(self)
+        keyspace.cold_store.source = source
         keyspace.cold_store.batch_source, keyspace.cold_store.latency = batch_source, self.latency
         for database in keyspace.parts():
-            database.cache = self
             if database.footprint.cold_values:
                 self.cold_databases.add(database)
             self.changed[database] = None
 
-    def replace(self, old: Keyspace, new: Keyspace) -> None:
+    def replace(self, old: CachedKeyspace, new: AttachableKeyspace) -> None:
         """Manage a keyspace that was loaded from disk instead of `old`, if that was managed."""
         if (flush := self._keyspaces.pop(old, None)) is not None:
             self.add(new, old.cold_store.source, flush, old.cold_store.batch_source)
@@ -108,7 +113,7 @@ class ValueCache:
 
     # Lookups.
 
-    def make_live(self, database: Database, key: bytes, stored: Stored) -> AnyValue:
+    def make_live(self, database: CachedDatabase, key: bytes, stored: Stored) -> AnyValue:
         """Return a value as an object, reading and decoding it as needed. Raises ColdReadError, StorageError."""
         if (recency := self.recency) is not None:
             recency.stamps[hash(key) & recency.mask] = recency.epoch
@@ -121,11 +126,11 @@ class ValueCache:
                 self.is_urgent = True
         return stored
 
-    def _load(self, database: Database, key: bytes, size: int) -> AnyValue | Packed:
+    def _load(self, database: CachedDatabase, key: bytes, size: int) -> AnyValue | Packed:
         value = from_record(database.cold_store.read(database.generation, key))[0]
         return self._install(database, key, value, size)
 
-    def get_all(self, database: Database, keys: list[bytes], now_ms: int) -> list[AnyValue | None]:
+    def get_all(self, database: CachedDatabase, keys: list[bytes], now_ms: int) -> list[AnyValue | None]:
         """`Database.get_all` for a database with cold values, which are read with one call."""
         segments = database.segments
         sizes = {
@@ -141,7 +146,7 @@ class ValueCache:
         others.reverse()
         return [uncached[key] if key in uncached else others.pop() for key in keys]
 
-    def _load_all(self, database: Database, sizes: dict[bytes, int]) -> dict[bytes, bytes]:
+    def _load_all(self, database: CachedDatabase, sizes: dict[bytes, int]) -> dict[bytes, bytes]:
         """Load cold values. An unreadable one stays cold, for its lookup to report.
 
         A full cache takes a string only at its second miss, since loading and unloading it costs more than the read.
@@ -165,7 +170,7 @@ class ValueCache:
     def _is_full(self, added_bytes: int) -> bool:
         return self._trimmed_bytes + added_bytes > self.limit_bytes - self.limit_bytes // PROBATION_DIVISOR
 
-    def _install(self, database: Database, key: bytes, value: AnyValue | Packed, size: int) -> AnyValue | Packed:
+    def _install(self, database: CachedDatabase, key: bytes, value: AnyValue | Packed, size: int) -> AnyValue | Packed:
         database.segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK][key] = value
         database.footprint.on_loaded(value, size)
         self.misses += 1
@@ -180,7 +185,7 @@ class ValueCache:
 
     # Maintenance.
 
-    def on_applied(self, keyspace: Keyspace, entry_bytes: int) -> None:
+    def on_applied(self, keyspace: CachedKeyspace, entry_bytes: int) -> None:
         """Note that a log entry has changed a keyspace."""
         for database in keyspace.databases.values():
             self.changed[database] = None
@@ -222,7 +227,8 @@ class ValueCache:
     def trim(self) -> None:
         """Pack and unload values as the budget requires. Must not be called while a handler holds a value."""
         self.is_urgent, self._loaded_bytes = False, 0
-        changed, self.changed = self.changed, {}
+        changed = list(self.changed)
+        self.changed.clear()
         for database in changed:
             if database.footprint.packable:
                 pack_new(database)
@@ -246,7 +252,7 @@ class ValueCache:
             self._measure(dict.fromkeys(replacement.free(wanted, limit, max_keys)))
             self.unloads += max(0, values - self._values)
 
-    def _measure(self, databases: Iterable[Database]) -> None:
+    def _measure(self, databases: Iterable[CachedDatabase]) -> None:
         for database in databases:
             old_bytes, old_values = self._sizes.pop(database, (0, 0))
             size, values = database.resident_bytes(), database.size - database.footprint.cold_values

@@ -31,7 +31,7 @@ from redraft.common.clock import Clock
 from redraft.common.log_throttle import LogThrottle
 from redraft.config.settings import Settings
 from redraft.errors import CommandError
-from redraft.keyspace.cache.cold import Cold
+from redraft.keyspace.cold.marker import Cold
 from redraft.keyspace.keyspace import Keyspace
 from redraft.node.base.events import Event
 from redraft.node.clients.registry import SessionRegistry

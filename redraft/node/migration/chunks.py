@@ -14,8 +14,9 @@ from msgspec import structs
 
 from redraft.keyspace import bulk
 from redraft.keyspace.bulk import IDEMPOTENCY_DB, Bulk, Portion, Recipe, Span
-from redraft.keyspace.cache.cold import Cold, ColdKey
 from redraft.keyspace.cache.staging import cold_among
+from redraft.keyspace.cold.marker import Cold
+from redraft.keyspace.cold.store import ColdKey
 from redraft.keyspace.database import Database
 from redraft.keyspace.keyspace import Keyspace
 from redraft.keyspace.scan_index import CRC_BITS, POSITIONS, scan_position

@@ -28,7 +28,7 @@ from msgspec import structs
 from redraft.cluster.slot_moves import SlotMove
 from redraft.ids import GroupId, Index, NodeId, Term
 from redraft.keyspace import bulk
-from redraft.keyspace.cache.cold import ColdReadError
+from redraft.keyspace.cold.store import ColdReadError
 from redraft.keyspace.keyspace import Keyspace
 from redraft.node.base.slot_map import shard_index_of
 from redraft.node.shards.context import ShardContext

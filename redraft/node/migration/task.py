@@ -45,7 +45,8 @@ from redraft.errors import CommandError
 from redraft.ids import GroupId
 from redraft.keyspace import bulk, library
 from redraft.keyspace.bulk import CONTINUATION_SUFFIX, IDEMPOTENCY_DB, Bulk, Portion, Recipe
-from redraft.keyspace.cache.cold import Cold, ColdKey, ColdReadError
+from redraft.keyspace.cold.marker import Cold
+from redraft.keyspace.cold.store import ColdKey, ColdReadError
 from redraft.keyspace.database import Database
 from redraft.keyspace.usage import KeyspaceUsage
 from redraft.levels import BULK_MIGRATION, CHECKPOINTS, CHUNKED_VALUES, TRANSACTIONS, USAGE_HISTORY

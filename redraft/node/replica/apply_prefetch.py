@@ -5,7 +5,7 @@ A leader never delays them, because its reads rely on the applied state. It pref
 
 from __future__ import annotations
 
-from redraft.keyspace.cache.cold import ColdKey
+from redraft.keyspace.cold.store import ColdKey
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.replica.prefetcher import LOOKAHEAD_BYTES, Prefetcher
 from redraft.raft.log import PauseReason

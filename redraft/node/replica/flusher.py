@@ -36,7 +36,7 @@ from typing import NamedTuple, Protocol
 
 from redraft.errors import CorruptDataError
 from redraft.ids import Index, NodeId
-from redraft.keyspace.cache.cold import ColdReadError
+from redraft.keyspace.cold.store import ColdReadError
 from redraft.keyspace.flush import Flush, RecordWriter
 from redraft.keyspace.keyspace import Keyspace
 from redraft.node.base.events import Event

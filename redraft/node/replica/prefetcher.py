@@ -14,10 +14,9 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from functools import partial
 
-from redraft.keyspace.cache.cold import ColdKey
 from redraft.keyspace.cache.staging import Staging
 from redraft.keyspace.cache.value_cache import ValueCache
-from redraft.keyspace.database import Database
+from redraft.keyspace.cold.store import ColdDatabase, ColdKey
 from redraft.node.base.jobs import READ_THREADS, Jobs
 
 MIN_STAGED_BYTES, MAX_STAGED_BYTES, STAGED_DIVISOR = 4 << 20, 16 << 20, 8
@@ -41,7 +40,7 @@ class _Request:
 class _Read:
     """One job's keys, all of one database."""
 
-    def __init__(self, database: Database, keys: list[ColdKey]) -> None:
+    def __init__(self, database: ColdDatabase, keys: list[ColdKey]) -> None:
         self._store, self._generation = database.cold_store, database.generation
         self.keys = keys
         self.records: list[bytes | None] = []
@@ -95,7 +94,7 @@ class Prefetcher:
 
     def start(self) -> None:
         """Start jobs for as many queued requests as fit. Half the limit is left to records that await their use."""
-        by_database: dict[Database, list[ColdKey]] = {}
+        by_database: dict[ColdDatabase, list[ColdKey]] = {}
         limit = self.limit_bytes
         while self.queued and (not self._in_flight or self._in_flight_bytes + self.queued[0].size_bytes <= limit // 2):
             request = self.queued.popleft()

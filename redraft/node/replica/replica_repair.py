@@ -4,7 +4,7 @@ If the shard has other voters, the replica *halts*: it gives up leadership, and 
 Its keyspace may be left in the middle of an entry. It still votes and stores entries, so the group keeps its fault
 tolerance. Its heartbeat replies request a snapshot, which replaces the image and the keyspace but not the log.
 
-The only replica of a shard continues without the value (`keyspace.cache.lost_values`) and rebuilds its image. It
+The only replica of a shard continues without the value (`keyspace.cold.lost_values`) and rebuilds its image. It
 compacts the log up to the new image, because a new replica that replayed older entries would still have the value and
 diverge. For the same reason a sole voter stops if a learner has the data.
 
@@ -17,9 +17,9 @@ import logging
 
 from redraft.errors import CorruptDataError
 from redraft.ids import NodeId
-from redraft.keyspace.cache.cold import ChangeSet, Cold
-from redraft.keyspace.cache.lost_values import loss_record
 from redraft.keyspace.cache.replacement import unload
+from redraft.keyspace.cold.lost_values import loss_record
+from redraft.keyspace.cold.marker import ChangeSet, Cold
 from redraft.keyspace.image_keys import image_key
 from redraft.node.base.events import Event
 from redraft.node.base.integrity import Integrity

@@ -11,7 +11,7 @@ from itertools import chain, islice
 from redraft.commands.command import Command
 from redraft.commands.table import CommandTable
 from redraft.commands.traits import EXECUTES_QUEUE
-from redraft.keyspace.cache.cold import ColdKey
+from redraft.keyspace.cold.store import ColdKey
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import Blocked, Session
 from redraft.node.replica.prefetcher import LOOKAHEAD_BYTES, Prefetcher

@@ -11,8 +11,8 @@ from itertools import chain
 
 from redraft.commands.table import CommandTable
 from redraft.commands.value_keys import value_keys
-from redraft.keyspace.cache.cold import ColdKey
 from redraft.keyspace.cache.staging import cold_among
+from redraft.keyspace.cold.store import ColdKey
 from redraft.keyspace.keyspace import Keyspace
 from redraft.node.shards.context import ShardContext
 from redraft.node.shards.services import NodeServices

@@ -12,7 +12,7 @@ from redraft.commands.command import Reply
 from redraft.commands.context import Context
 from redraft.commands.table import CommandTable
 from redraft.errors import CommandError
-from redraft.keyspace.cache.cold import ColdReadError
+from redraft.keyspace.cold.store import ColdReadError
 from redraft.keyspace.keyspace import Keyspace
 from redraft.keyspace.waiters import DbKey
 from redraft.node.transport.transaction_messages import Call

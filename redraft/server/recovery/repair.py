@@ -36,7 +36,7 @@ from redraft.cluster.records import NodeRecord
 from redraft.cluster.table import ClusterMetadata
 from redraft.errors import CorruptDataError, StorageError
 from redraft.ids import METADATA_GROUP, NO_NODE, GroupId, Index, NodeId, Term
-from redraft.keyspace.cache.lost_values import is_loss_record
+from redraft.keyspace.cold.lost_values import is_loss_record
 from redraft.keyspace.keyspace import Keyspace, KeyspaceMeta
 from redraft.keyspace.transactions import EMPTY_LEDGER
 from redraft.node.peers.amnesia import without_former_groups

@@ -28,7 +28,7 @@ import trio
 from redraft.commands.dump_contents import content_of
 from redraft.errors import CommandError, CorruptDataError, StorageError
 from redraft.ids import FIRST_SHARD_GROUP, SLOT_COUNT, GroupId
-from redraft.keyspace.cache.lost_values import is_loss_record, loss_message
+from redraft.keyspace.cold.lost_values import is_loss_record, loss_message
 from redraft.keyspace.image_keys import key_of, slot_of
 from redraft.keyspace.lazy_free import LazyFreeQueue
 from redraft.keyspace.ownership import Ownership

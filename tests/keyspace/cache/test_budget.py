@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from redraft.keyspace.cache.cold import Cold
 from redraft.keyspace.cache.packing import LIVE_TICKS
+from redraft.keyspace.cold.marker import Cold
 from redraft.keyspace.database import Database
 from support.cross_shard import A, B, C, sharded_fleet
 from support.fleet import RAFT_TICK_MS
@@ -66,7 +66,9 @@ class CachedNode:
         found, seen, pending = [], set(), [self.cache]
         while pending:
             found.append(each := pending.pop())
-            is_own = type(each).__module__.startswith(("redraft.keyspace.cache", "builtins", "collections"))
+            is_own = type(each).__module__.startswith(
+                ("redraft.keyspace.cache", "redraft.keyspace.cold", "builtins", "collections")
+            )
             if is_own and not callable(each) and id(each) not in seen:
                 seen.add(id(each))
                 pending += gc.get_referents(each)

@@ -7,7 +7,7 @@ from unittest import mock
 
 import pytest
 
-from redraft.keyspace.cache.cold import ColdStore
+from redraft.keyspace.cold.store import ColdStore
 from redraft.node.replica.eviction_peers import EvictionPeers
 from redraft.node.replica.node_eviction import NodeEviction
 from redraft.slots import key_slot

@@ -11,8 +11,8 @@ import pytest
 
 from redraft.commands.value_keys import value_keys
 from redraft.errors import StorageError
-from redraft.keyspace.cache import read_latency
 from redraft.keyspace.cache.replacement import unload
+from redraft.keyspace.cold import read_latency
 from redraft.node.replica import prefetcher
 from support.fleet import Fleet, say
 from support.shards import PartiallyReplicatedWorld, fleet_of_four, know_each_other

@@ -1,66 +1,20 @@
-"""Cold values: the marker that replaces a value in memory, and reading the value back from the image.
-
-Invariant: the image has the current payload of every cold key. Its deadline there may be out of date.
-"""
+"""Reads the records of cold values from the image."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container
-from functools import lru_cache
-from typing import TYPE_CHECKING, NamedTuple, TypeAlias
+from collections.abc import Callable
+from typing import Protocol
 
 import msgspec
 
 from redraft.errors import CorruptDataError, StorageError, UncatchableError
-from redraft.keyspace.cache.lost_values import RETRY, ReadFailures, is_loss_record, loss_message, loss_record
-from redraft.keyspace.cache.read_latency import ReadLatency
+from redraft.keyspace.cold.lost_values import RETRY, ReadFailures, is_loss_record, loss_message, loss_record
+from redraft.keyspace.cold.marker import Cold, Stored
+from redraft.keyspace.cold.read_latency import ReadLatency
 from redraft.keyspace.image_keys import image_key
-from redraft.slots import key_slot
-from redraft.values import codec
-from redraft.values.packed import Packed
-from redraft.values.value import AnyValue
-
-if TYPE_CHECKING:
-    from redraft.keyspace.database import Database
 
 BatchSource = Callable[[list[bytes]], list[bytes | None]]
 """Returns the records under image keys, in any thread. Raises StorageError."""
-
-
-class Cold(msgspec.Struct, frozen=True, gc=False):
-    """Stands for a value that is only in the image."""
-
-    type_name: bytes
-    counted_bytes: int
-    """The value's size when it is in memory. It still counts against `maxmemory`."""
-
-
-cold_marker = lru_cache(maxsize=16_384)(Cold)
-"""Values of equal type and size share one marker."""
-
-Stored: TypeAlias = AnyValue | Packed | Cold
-"""A value in any of its states."""
-
-
-def type_name_of(stored: Stored) -> bytes:
-    """A value's type as reported by TYPE, without decoding or reading it."""
-    if isinstance(stored, Cold):
-        return stored.type_name
-    if type(stored) is Packed:
-        return codec.COLLECTIONS[stored[0] & codec.TYPE_MASK].type_name
-    return codec.type_name(stored)
-
-
-class ChangeSet(NamedTuple):
-    """Keys whose changes are not in the image yet, so that their values must stay in memory."""
-
-    keys: Container[bytes]
-    string_keys: Container[bytes]
-    slots: int
-    """A bitmap of slots that count as changed in full."""
-
-    def includes(self, key: bytes) -> bool:
-        return key in self.keys or key in self.string_keys or bool(self.slots and self.slots >> key_slot(key) & 1)
 
 
 class ColdReadError(UncatchableError):
@@ -71,10 +25,20 @@ class ColdReadError(UncatchableError):
         self.key, self.is_lost = key, is_lost
 
 
+class ColdDatabase(Protocol):
+    """The part of `Database` that locates a cold record."""
+
+    generation: int
+    cold_store: ColdStore
+
+    def stored(self, key: bytes) -> Stored | None:
+        """The key's value in its current state, or None."""
+
+
 class ColdKey(msgspec.Struct, eq=False):
     """A cold key, and its record once that is staged."""
 
-    database: Database
+    database: ColdDatabase
     key: bytes
     size_bytes: int
     """The estimated cost of staging it."""
@@ -99,7 +63,7 @@ class ColdStore:
         self.batch_source: BatchSource | None = None
         self.latency = ReadLatency()
         self.staged: dict[tuple[int, bytes], ColdKey] = {}
-        """Records that were or are being read ahead, by generation and key (`staging`)."""
+        """Records that were or are being read ahead, by generation and key (`cache.staging`)."""
         self.has_slots = False
         """Whether the image's keys included the slot after the last completed flush."""
         self.failures = ReadFailures()

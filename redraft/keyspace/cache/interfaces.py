@@ -1,0 +1,57 @@
+"""What the cache needs from `Database` and `Keyspace`, which are built on top of it."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Protocol
+
+from redraft.keyspace.cold.marker import ChangeSet, Stored
+from redraft.keyspace.cold.store import ColdDatabase, ColdStore
+from redraft.keyspace.footprint import Footprint
+from redraft.values.value import AnyValue
+
+
+class CachedDatabase(ColdDatabase, Protocol):
+    """A database whose values the cache packs, unloads and loads."""
+
+    segments: list[dict[bytes, Stored]]
+    size: int
+    footprint: Footprint
+    changes: int
+    dirty: set[bytes]
+    in_flight: ChangeSet | None
+
+    def get_resident(self, keys: list[bytes], now_ms: int) -> list[AnyValue | None]:
+        """The values of keys. Cold ones are read one by one."""
+
+    def existing(self, keys: list[bytes], now_ms: int) -> list[bytes]:
+        """The keys that exist at `now_ms`."""
+
+    def has_expired(self, now_ms: int) -> bool:
+        """Whether any key has expired."""
+
+    def is_flushed(self, key: bytes) -> bool:
+        """Whether the image has the key's current value."""
+
+    def has_unflushed_changes(self) -> bool:
+        """Whether `is_flushed` may be false for any key."""
+
+    def resident_bytes(self) -> int:
+        """The memory that counts against the budget."""
+
+
+class CachedKeyspace(Protocol):
+    """The databases that share an image."""
+
+    cold_store: ColdStore
+
+    @property
+    def databases(self) -> Mapping[int, CachedDatabase]:
+        """The numbered databases."""
+
+    @property
+    def idempotency_records(self) -> CachedDatabase:
+        """The database of idempotency records."""
+
+    def parts(self) -> Sequence[CachedDatabase]:
+        """The databases of both kinds."""
