@@ -64,6 +64,29 @@ def test_a_single_node_loses_only_the_corrupt_value(
     assert main(["export", "-a", f"127.0.0.1:{server.port}", *export[-2:]]) == 0
 
 
+def test_restore_into_and_scan_import_skip_and_report_a_lost_value(
+    start: Callable[..., Server], tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    server = start(*OPTIONS)
+    address, backups = f"127.0.0.1:{server.port}", str(tmp_path / "backups")
+    client = redis.Redis("127.0.0.1", server.port)
+    client.mset(VALUES)
+    corrupt(client, tmp_path)
+    with pytest.raises(redis.ResponseError, match=VALUE_LOST.name):
+        client.get(BAD)
+    wait_repaired(client)
+    assert main(["backup", "-a", address, "--to", backups]) == 0
+
+    port = start("--dir", str(tmp_path / "target")).port
+    target = redis.Redis("127.0.0.1", port)
+    for command in (["restore", "--from", backups, "--into"], ["import", f"redis://{address}", "--scan", "-a"]):
+        target.flushall()
+        target.set(BAD, VALUES[BAD])
+        assert main([*command, f"127.0.0.1:{port}", "--existing", "replace"]) == 4
+        assert f'1 value was lost to corruption at the source:\n  "{BAD}" in database 0' in capsys.readouterr().out
+        assert target.mget(*VALUES) == [*VALUES.values()]
+
+
 def test_a_leader_and_a_restarted_follower_are_repaired(tmp_path: Path) -> None:
     cluster = RealCluster(tmp_path)
     try:

@@ -1,7 +1,7 @@
 """`redraft restore --from DIR --dir NEW [--at TIME]`: create a cluster from a backup. With `--into HOST:PORT`, import
 the backup's keys into a running cluster instead.
 
-Exit status: 0 success; 1 failure; 2 usage error; 3 no node is reachable; 4 the target rejected some data, which the
+Exit status: 0 success; 1 failure; 2 usage error; 3 no node is reachable; 4 some keys were not imported, which the
 report lists.
 """
 

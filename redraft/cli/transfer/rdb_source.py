@@ -56,6 +56,8 @@ class SourceSummary:
     """How many keys the selection leaves out."""
     modules: set[str] = field(default_factory=set)
     """The module types whose metadata was skipped."""
+    lost: list[tuple[int, bytes]] = field(default_factory=list)
+    """The source database and name of each key that was skipped because its value was lost to corruption."""
 
 
 def unsupported_key(name: bytes, type_name: str) -> str:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any
 
 from redraft.cli.common.tables import size
@@ -32,6 +32,8 @@ def snapshot_fields(found: SourceSummary) -> dict[str, Any]:
         "hashes-with-timed-fields": found.timed_hashes,
         "unselected": found.unselected,
         "skipped-module-metadata": sorted(found.modules),
+        "lost": len(found.lost),
+        "lost-keys": _key_names(found.lost),
     }
 
 
@@ -59,13 +61,16 @@ def applier_fields(applier: ChangeApplier) -> dict[str, Any]:
 
 def early_expiry_fields(watch: ExpiryWatch) -> dict[str, Any]:
     """The keys that may be wrong because they expired too early."""
-    names = [f"{quoted(key)} in database {database}" for database, key in sorted(watch.suspects)[:MAX_REPORTED_ERRORS]]
-    return {"expired-early": len(watch.suspects), "expired-early-keys": names}
+    return {"expired-early": len(watch.suspects), "expired-early-keys": _key_names(watch.suspects)}
+
+
+def _key_names(keys: Iterable[tuple[int, bytes]]) -> list[str]:
+    return [f"{quoted(key)} in database {database}" for database, key in sorted(keys)[:MAX_REPORTED_ERRORS]]
 
 
 def is_complete(report: dict[str, Any]) -> bool:
     """Whether the import did everything that was asked."""
-    failures = ("refused", "undone", "earlier-failures", "evicted", "expired-early")
+    failures = ("refused", "undone", "earlier-failures", "evicted", "expired-early", "lost")
     return not any(map(report.get, failures)) and report.get("cut-over", True)
 
 
@@ -104,6 +109,8 @@ def _lines(report: dict[str, Any]) -> Iterator[str]:
         if report["kept"]:
             yield f"{counted(report['kept'], 'existing key was', 'existing keys were')} kept"
         yield from _named(report["refused"], "key was refused", "keys were refused", report["errors"])
+    lost = "lost to corruption at the source"
+    yield from _named(report["lost"], f"value was {lost}", f"values were {lost}", report["lost-keys"])
     if report.get("executed"):
         yield f"executed {counted(report['executed'], 'command')}"
         if split := report["split-transactions"]:

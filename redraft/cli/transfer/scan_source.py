@@ -13,6 +13,7 @@ from redraft.cli.common.client import NodeClient, RefusedError
 from redraft.cli.transfer.rdb_source import SourceSummary, unsupported_key
 from redraft.cli.transfer.selection import Selection
 from redraft.cli.transfer.source import read_info
+from redraft.error_codes import VALUE_LOST
 from redraft.errors import UserError
 from redraft.rdb import functions, newer, payload, types
 from redraft.rdb.errors import PayloadError
@@ -53,7 +54,7 @@ class ScanSource:
                     self.found.unselected += self._counts[number]
                 else:
                     node("SELECT", str(number))
-                    for key in self._keys(node):
+                    for key in self._keys(node, number):
                         self.found.keys[target_db] += 1
                         self.found.expire += key.deadline_ms is not None
                         yield target_db, key
@@ -73,7 +74,7 @@ class ScanSource:
         self.found.libraries = len(codes)
         return list(map(Library, codes))
 
-    def _keys(self, node: NodeClient) -> Iterator[Key | LargeKey]:
+    def _keys(self, node: NodeClient, database: int) -> Iterator[Key | LargeKey]:
         matches, cursor = self._selection.matches, b"0"
         try:
             node("PEXPIRETIME", "")
@@ -91,6 +92,9 @@ class ScanSource:
             since_ms = time.time_ns() // 1_000_000 if time_of == b"PTTL" else 0
             for name in names:
                 dumped, end_ms = node.read(), node.read()
+                if isinstance(dumped, ErrorReply) and VALUE_LOST.matches(str(dumped)):
+                    self.found.lost.append((database, name))
+                    continue
                 for reply in (dumped, end_ms):
                     if isinstance(reply, ErrorReply):
                         raise UserError(f"redraft: the source refuses to read {quoted(name)}: {reply}", exit_code=4)
