@@ -10,6 +10,8 @@ from collections.abc import Iterable
 
 STAMPS_PER_VALUE = 8
 MIN_VALUES = 512
+MISS_WAYS = 4
+"""Fingerprints per bucket. With one, two keys that miss in turn would displace each other and never be cached."""
 LAST_EPOCH = 255
 DROPPED_EPOCHS = 128
 _SHIFTED = bytes(max(0, stamp - DROPPED_EPOCHS) for stamp in range(256))
@@ -28,7 +30,7 @@ class Recency:
         self.cutoff = 0
         """Values last used in this epoch or earlier are unloaded first."""
         self._misses = array("H", bytes(2 * MIN_VALUES))
-        """Fingerprints of missed keys. Later misses overwrite them."""
+        """Fingerprints of missed keys, newest first in each bucket."""
 
     def reserve(self, values: int) -> None:
         """Grow the tables for a number of resident values. Repeating a table preserves its lookups."""
@@ -45,11 +47,14 @@ class Recency:
 
     def record_miss(self, key: bytes) -> bool:
         """Record a cache miss, and return whether the key missed recently too."""
-        number = hash(key)
-        index, fingerprint = number % len(self._misses), number >> 40 & 0xFFFF
-        is_repeated = self._misses[index] == fingerprint
-        self._misses[index] = fingerprint
-        return is_repeated
+        number, misses = hash(key), self._misses
+        first, fingerprint = number % len(misses) & -MISS_WAYS, number >> 40 & 0xFFFF
+        bucket = misses[first : first + MISS_WAYS]
+        if fingerprint in bucket:
+            return True
+        misses[first + 1 : first + MISS_WAYS] = bucket[:-1]
+        misses[first] = fingerprint
+        return False
 
     def advance(self) -> None:
         """Begin the next epoch."""
