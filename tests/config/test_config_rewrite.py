@@ -14,7 +14,18 @@ from redraft.config.archive_location import ArchiveLocation
 from redraft.config.file import quote, split_line
 from redraft.config.list_types import EventClasses, Ints, OutputLimitsType, Percentiles, Save, Words
 from redraft.config.options import OPTIONS
-from redraft.config.scalar_types import Bool, BoolFlag, Enum, Int, Memory, MemoryOrPercent, Octal, Secret, Text
+from redraft.config.scalar_types import (
+    Bool,
+    BoolFlag,
+    Enum,
+    Int,
+    Memory,
+    MemoryOrAuto,
+    MemoryOrPercent,
+    Octal,
+    Secret,
+    Text,
+)
 from redraft.config.settings import SIGNATURE, Settings
 from redraft.errors import CommandError
 
@@ -135,6 +146,7 @@ SAMPLES: dict[type, list[str]] = {
     Bool: ["yes", "no"],
     BoolFlag: ["yes", "no"],
     Memory: ["1mb", "5000000"],
+    MemoryOrAuto: ["auto", "3kb"],
     MemoryOrPercent: ["5%", "3kb"],
     Octal: ["700"],
     Text: ["", "a b", "'\"\\\t\r\n\x00 ü"],

@@ -499,7 +499,7 @@ def test_a_shard_woken_in_the_tick_in_which_it_quiesces_is_not_ticked_twice(flee
     while not shard_ctx.shard.raft.is_quiesced:
         fleet.pass_time(RAFT_TICK_MS)
     assert not shard_ctx.is_quiesced
-    node.settings.maxmemory_policy, node.settings.maxmemory = "allkeys-lru", 1
+    node.quiescence.wake_needed = shard_ctx.activate
     node.raft_tick()
     assert node.awake.count(shard_ctx) == 1
 
