@@ -120,7 +120,8 @@ class _NodeProbe(NamedTuple):
 
     def leads(self) -> set[int]:
         """The shards that the node itself leads. Its view of other leaders may be stale if it holds no replica."""
-        return {shard["id"] for shard in self.shards if shard["leader-id"] == self.status["node-id"]}
+        halted = set(map(int, self.status.get("halted-shards", "").split()))  # a corrupt replica serves nothing
+        return {shard["id"] for shard in self.shards if shard["leader-id"] == self.status["node-id"]} - halted
 
 
 def check_cluster(node: NodeClient, connect: Connect) -> HealthReport:

@@ -295,6 +295,10 @@ def status(context: SessionContext, argv: list[bytes]) -> Any:
             (b"corrupt", ", ".join(sorted(node.integrity.unrepaired)).encode()),
             (b"corruptions-repaired", node.integrity.repaired),
             (b"lost-values", node.integrity.lost_values),
+            (
+                b"halted-shards",
+                b" ".join(b"%d" % each.shard.group for each in node.shards if each.shard.raft.is_halted),
+            ),
             (b"shards-held", found.shards_held),
             (b"shards-led", found.shards_led),
             (b"oldest-undecided-ms", oldest_undecided_ms(node)),

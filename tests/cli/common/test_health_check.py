@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from redraft.cli.common.client import EXIT_UNREACHABLE, NodeClient, RefusedError
-from redraft.cli.common.health_check import check_cluster, check_node, shard_rows
+from redraft.cli.common.health_check import NO_LEADER, check_cluster, check_node, shard_rows
 from redraft.errors import UserError
 
 ADDRESSES = {1: "10.0.0.1:6379", 2: "10.0.0.2:6379", 3: "10.0.0.3:6379"}
@@ -182,6 +182,14 @@ def test_only_a_long_undecided_transaction_is_a_warning(cluster: Cluster) -> Non
     assert not check_node(cluster.node(2)).warnings
     cluster.says[2]["oldest-undecided-ms"] = 12_000
     assert "warning: node 2 has had a cross-shard transaction undecided" in check_node(cluster.node(2)).status_line()
+
+
+def test_a_shard_whose_leader_has_halted_is_unavailable(cluster: Cluster) -> None:
+    for status in cluster.says.values():
+        status["halted-shards"] = "1"
+    state, problems = cluster.look()
+    assert state == NO_LEADER
+    assert problems[0].startswith("no node leads shard 1")
 
 
 def test_an_unresponsive_node_is_reported(cluster: Cluster) -> None:
