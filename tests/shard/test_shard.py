@@ -306,7 +306,7 @@ class FakeRaft:
     """Raft as a shard sees it: proposals get indexes, and the test says what is committed."""
 
     leader = None
-    is_alone = False
+    is_alone = is_halted = is_apply_paused = False
 
     def __init__(self) -> None:
         self.term = Term(5)
