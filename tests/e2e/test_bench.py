@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import shutil
+import statistics
 import subprocess
 import sys
 from pathlib import Path
@@ -65,6 +66,31 @@ def test_cluster_benchmark_compares_process_counts(tmp_path: Path) -> None:
     found = json.loads(written.read_text())
     assert [each["system"] for each in found] == ["1 process", "2 processes, slots known", "2 processes"]
     assert all(each["requests"] > 0 and each["cpu_us"][0] > 0 for each in found)
+
+
+@pytest.mark.skipif(shutil.which("redis-server") is None, reason="redis-server is not installed")
+def test_mixes_benchmark_reports_every_workload_relative_to_redis(tmp_path: Path) -> None:
+    written = tmp_path / "mixes.json"
+    options = ["--systems=shards", "--keys=200", "--rounds=1", "--seconds=0.001", "--latency-seconds=0.01"]
+    command = [sys.executable, BENCH, "mixes", *options, "--rate=1000", "--json", written]
+    tables = subprocess.check_output(command, text=True, timeout=RUN_SECONDS)
+    found = json.loads(written.read_text())
+    redis, ours = found["results"][::2], found["results"][1::2]
+    ratios = [mine["cpu_us"] / theirs["cpu_us"] for mine, theirs in zip(ours, redis, strict=True)]
+    assert [each["cpu_ratio"] for each in ours] == ratios
+    assert [each["workload"] for each in ours[13:]] == ["set-1", "get-1", "set-16", "get-16"]
+    assert f"| 1.00× | {statistics.geometric_mean(ratios[:13]):.2f}× |" in tables
+    for latency in (each["latency"] for each in found["results"]):
+        assert latency["samples"] == 10
+        assert 0 < latency["p50_ms"] <= latency["p99_ms"] <= latency["p999_ms"]
+
+
+def test_flushes_benchmark_counts_only_the_measured_flushes(tmp_path: Path) -> None:
+    written = tmp_path / "flushes.json"
+    options = ["--keys=500", "--seconds=0.1", "--rate=500", "--interval=1000", "--json", written]
+    subprocess.run([sys.executable, BENCH, "flushes", *options], check=True, timeout=RUN_SECONDS)
+    found = json.loads(written.read_text())
+    assert (found["flushes"], found["latency"]["all"]["samples"]) == (1, 50)
 
 
 def test_idle_benchmark_measures_quiesced_shards(tmp_path: Path) -> None:

@@ -12,10 +12,15 @@ RELEASES = ("redis6", "redis7", "redis8", "valkey9")
 DIRECTORY = Path(os.environ.get("REDRAFT_TEST_SERVERS") or Path(__file__).resolve().parents[2] / "build" / "servers")
 
 
+def find_server(release: str) -> str | None:
+    """The path of a release's server, or None if it is not installed."""
+    name = "valkey-server" if release.startswith("valkey") else "redis-server"
+    return shutil.which(name, path=None if release == "redis7" else DIRECTORY / release / "bin")
+
+
 def server_program(release: str) -> str:
     """The path of a release's server. Skips the test if it is not installed."""
-    name = "valkey-server" if release.startswith("valkey") else "redis-server"
-    program = shutil.which(name, path=None if release == "redis7" else DIRECTORY / release / "bin")
+    program = find_server(release)
     if program is None:
         pytest.skip("a Redis or Valkey release is not installed; see tools/install-servers")
     return program

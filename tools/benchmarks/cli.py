@@ -9,6 +9,8 @@ from in_venv import enter
 
 SUBCOMMANDS = {
     "node": "single-node throughput compared with Redis; memory and restart time (default)",
+    "mixes": "application mixes and redis-benchmark compared with Redis and Valkey: throughput, CPU and latency",
+    "flushes": "tail latency at half load with two million keys while flushes run",
     "memory": "bytes per key and restart time for each type, compared with Redis",
     "cluster": "cluster throughput; cost of more processes or shards",
     "latency": "latency of one unpipelined client",

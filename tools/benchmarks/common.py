@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import argparse
 import json
+import math
 import os
 import signal
 import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from redraft.ids import SLOT_COUNT
@@ -36,6 +37,17 @@ def add_directory_option(parser: argparse.ArgumentParser) -> None:
     )
 
 
+def positive(convert: Callable[[str], float]) -> Callable[[str], float]:
+    """Return a parser for a finite `int` or `float` option above zero."""
+
+    def number(text: str) -> float:
+        if not 0 < (value := convert(text)) < math.inf:
+            raise argparse.ArgumentTypeError(f"{text} is not a positive number")
+        return value
+
+    return number
+
+
 def writable_file(text: str) -> Path:
     """Parse an output path, so that an unwritable one fails before the benchmark starts."""
     path = Path(text)
@@ -54,6 +66,12 @@ def write_json(path: Path | None, results: object) -> None:
     """Write `results` to `path`, if one was given."""
     if path is not None:
         path.write_text(json.dumps(results, indent=1) + "\n")
+
+
+def markdown_table(header: list[str], rows: list[list[str]]) -> str:
+    """Format a table with a column of names followed by right-aligned columns."""
+    alignment = ["---", *["---:"] * (len(header) - 1)]
+    return "\n".join(f"| {' | '.join(row)} |" for row in (header, alignment, *rows))
 
 
 def temporary_directory(parent: str | None = None) -> tempfile.TemporaryDirectory[str]:
