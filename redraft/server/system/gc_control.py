@@ -11,6 +11,11 @@ import gc
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+_YOUNG_GENERATION = 1 if gc.get_threshold()[2] else 0
+"""The argument of `gc.collect` that scans only young objects and promotes the survivors to the old generation.
+
+The incremental collector of early Python 3.14 releases has no third threshold, and scans old objects when given 1.
+"""
 _loading: list[None] = []
 """One element per image being loaded; a list serves as a thread-safe counter."""
 
@@ -40,4 +45,4 @@ def gc_suspended() -> Iterator[None]:
 def collect_young() -> None:
     """Collect the young generations, unless an image is being loaded."""
     if not _loading:
-        gc.collect(1)
+        gc.collect(_YOUNG_GENERATION)

@@ -33,6 +33,18 @@ def test_young_garbage_is_collected() -> None:
     assert found() is None
 
 
+def test_survivors_are_not_scanned_again() -> None:
+    survivor = Cycle()
+    found = weakref.ref(survivor)
+    gc_control.collect_young()
+    del survivor
+    for _ in range(100):
+        young = [Cycle() for _ in range(1000)]  # an incremental collector works in proportion to allocations
+        gc_control.collect_young()
+        young.clear()
+    assert found() is not None
+
+
 def test_loaded_data_is_not_scanned_during_or_after_loading() -> None:
     with gc_control.gc_suspended():
         read = weakref.ref(Cycle())
