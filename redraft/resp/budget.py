@@ -27,6 +27,11 @@ GUARANTEED_BYTES = 64 << 10
 TOO_LARGE = REPLY_TOO_LARGE
 TOO_LARGE_AFTER_WRITE = "ERR the command was executed, but its reply does not fit in this node's memory"
 
+_ARRAYS = (list, tuple)
+_TEXTS = (Status, Verbatim, CommandError)
+_FEW_ELEMENTS = 32
+"""Up to this length, a plain loop measures an array about as fast as `sum` does."""
+
 
 def reply_bytes(reply: Any, *, is_regular: bool = True) -> int:
     """Estimate the encoded size of a reply.
@@ -39,23 +44,31 @@ def reply_bytes(reply: Any, *, is_regular: bool = True) -> int:
     """
     if type(reply) is bytes:
         return len(reply)
-    if not isinstance(reply, (list, tuple)):
-        if isinstance(reply, (Status, Verbatim, CommandError)):
-            return len(reply.text)
-        return len(reply.resp2) if type(reply) is Encoded else 0
-    if type(reply) is Pairs or type(reply) is Map:
-        reply = list(chain.from_iterable(reply))
-    size = ELEMENT_BYTES * len(reply)
-    if is_regular and len(reply) > 8 and type(reply[0]) is type(reply[-1]) is bytes:
-        try:
-            return size + sum(map(len, reply))
-        except TypeError:
-            pass  # it also holds nulls or numbers
-    for item in reply:
-        if type(item) is bytes:
-            size += len(item)
-        elif item is not None and type(item) is not float:
-            size += reply_bytes(item, is_regular=is_regular)
+    if isinstance(reply, _ARRAYS):
+        if type(reply) is Pairs or type(reply) is Map:
+            return 2 * ELEMENT_BYTES * len(reply) + _content_bytes(chain.from_iterable(reply), is_regular)
+        size = ELEMENT_BYTES * len(reply)
+        if is_regular and len(reply) > _FEW_ELEMENTS and type(reply[0]) is type(reply[-1]) is bytes:
+            try:
+                return size + sum(map(len, reply))
+            except TypeError:
+                pass  # it also holds nulls or numbers
+        return size + _content_bytes(reply, is_regular)
+    if isinstance(reply, _TEXTS):
+        return len(reply.text)
+    return len(reply.resp2) if type(reply) is Encoded else 0
+
+
+def _content_bytes(elements: Iterable[Any], is_regular: bool) -> int:
+    size = 0
+    for element in elements:
+        kind = type(element)
+        if kind is bytes:
+            size += len(element)
+        elif kind is list and len(element) <= _FEW_ELEMENTS:
+            size += ELEMENT_BYTES * len(element) + _content_bytes(element, is_regular)
+        elif kind is not float and element is not None and kind is not int:
+            size += reply_bytes(element, is_regular=is_regular)
     return size
 
 

@@ -1,16 +1,14 @@
 """Encodes reply values as RESP2 or RESP3 (`resp.reply` has the mapping).
 
-bytes, int, None and Status take a fast path; other types are dispatched through a table. Fragments are collected in one
-list and joined once, so a long array is copied only once.
+A composite reply is collected as a list of lines and joined once, so a long array is copied only once. One loop handles
+the common element types; the others are dispatched through a table.
 """
 
 from __future__ import annotations
 
-import math
-from collections.abc import Callable
+from collections.abc import Callable, Collection, Iterable
+from itertools import chain
 from typing import Any
-
-import hiredis
 
 from redraft.errors import CommandError
 from redraft.resp.reply import (
@@ -33,13 +31,14 @@ from redraft.resp.reply import (
 
 ENCODED_OK = b"+OK\r\n"
 _NULL = (b"", b"", b"$-1\r\n", b"_\r\n")
-_NULL_ARRAY = (b"", b"", b"*-1\r\n", b"_\r\n")
+_NULL_LINE = (b"", b"", b"$-1", b"_")
 _SMALL_INTS = [b":%d\r\n" % n for n in range(1024)]
-_BULK_HEADERS = [b"$%d\r\n" % n for n in range(1024)]
+_BULK_HEADERS = [b"$%d" % n for n in range(1024)]
+_DOUBLE = b"%.17g"
 
-MANY_STRINGS = 16
-"""Minimum array length at which checking for all-string elements pays off. hiredis encodes such arrays; if the strings
-have equal lengths, as IDs often do, a plain join is twice as fast again."""
+MANY_STRINGS = 32
+"""Minimum array length at which it pays to check for strings of one length, such as IDs, which need only a join."""
+_ARRAY_HEADERS = [b"*%d" % n for n in range(MANY_STRINGS)]
 
 
 def encode(value: Any, protocol: int) -> bytes:
@@ -55,27 +54,28 @@ def encode(value: Any, protocol: int) -> bytes:
         return _NULL[protocol]
     if kind is CommandError:
         return encode_error(value.text)
-    if kind is Status:
-        return b"+%b\r\n" % value.text
+    if kind is Encoded:
+        encoded: bytes = value.resp3 if protocol == 3 else value.resp2
+        return encoded
     out: list[bytes] = []
-    encode_into(out, value, protocol)
-    return b"".join(out)
+    _elements(out, (value,), protocol)
+    out.append(b"")
+    return b"\r\n".join(out)
 
 
 def encode_all(values: list[Any], protocol: int) -> bytes:
-    """Encode and concatenate replies, with fast paths for runs of OK, strings, integers or errors."""
+    """Encode and concatenate replies, with fast paths for runs of OK or errors."""
+    first = values[0]
     if len(values) == 1:
-        return encode(values[0], protocol)
-    if values[0] is OK and values[-1] is OK and values.count(OK) == len(values):
+        return encode(first, protocol)
+    if first is OK and values[-1] is OK and values.count(OK) == len(values):
         return ENCODED_OK * len(values)
-    if type(values[0]) is bytes and list(map(type, values)).count(bytes) == len(values):
-        packed: bytes = hiredis.pack_command(tuple(values))  # an array; its header is stripped below
-        return packed[packed.index(b"\n") + 1 :]
-    if type(values[0]) is int and list(map(type, values)).count(int) == len(values):
-        return b":%d\r\n" * len(values) % tuple(values)
-    if type(values[0]) is CommandError and list(map(type, values)).count(CommandError) == len(values):
+    if type(first) is CommandError and list(map(type, values)).count(CommandError) == len(values):
         return encode_errors([value.args[0] for value in values])
-    return b"".join(encode_each(values, protocol))
+    out: list[bytes] = []
+    _elements(out, values, protocol)
+    out.append(b"")
+    return b"\r\n".join(out)
 
 
 def encode_errors(texts: list[str]) -> bytes:
@@ -97,118 +97,102 @@ def encode_each(values: list[Any], protocol: int) -> list[bytes]:
     ]  # fmt: skip
 
 
-def encode_into(out: list[bytes], value: Any, protocol: int) -> None:
-    """Append the encoded fragments of a reply to `out`."""
-    kind = type(value)
-    if kind is bytes:
-        size = len(value)
-        out += (_BULK_HEADERS[size] if size < 1024 else b"$%d\r\n" % size, value, b"\r\n")
-    elif kind is int:
-        out.append(_SMALL_INTS[value] if 0 <= value < 1024 else b":%d\r\n" % value)
-    elif value is None:
-        out.append(_NULL[protocol])
-    elif kind is list:
-        _sequence(out, b"*", value, protocol)
-    else:
-        encoder = _ENCODERS.get(kind)
-        if encoder is None:
-            for base, candidate in _ENCODERS.items():
-                if isinstance(value, base):
-                    encoder = candidate
-                    break
-            else:
-                raise TypeError(f"cannot encode {kind.__name__} as a reply")
-        encoder(out, value, protocol)
-
-
-def _sequence(out: list[bytes], sign: bytes, values: Any, protocol: int) -> None:
-    headers = _BULK_HEADERS
-    count = len(values)
-    if count >= MANY_STRINGS:
-        try:
-            sizes = set(map(len, values))
-            if len(sizes) == 1 and (size := sizes.pop()) < 1024:
-                header = headers[size]
-                # `join` raises TypeError at the first non-string element, such as a nested array.
-                out += (b"%b%d\r\n%b" % (sign, count, header), (b"\r\n" + header).join(values), b"\r\n")
-                return
-            if sign == b"*" and list(map(type, values)).count(bytes) == count:
-                out.append(hiredis.pack_command(tuple(values)))
-                return
-        except TypeError:
-            pass  # mixed element types
-    out.append(b"%b%d\r\n" % (sign, count))
-    for value in values:
-        if type(value) is bytes:
-            size = len(value)
-            out += (headers[size] if size < 1024 else b"$%d\r\n" % size, value, b"\r\n")
-        else:
-            encode_into(out, value, protocol)
-
-
-def format_double(number: float) -> bytes:
-    """Format a double like Redis 7.0: up to 17 significant digits, and no exponent for integers that fit."""
-    if math.isinf(number):
-        return b"inf" if number > 0 else b"-inf"
-    if math.isnan(number):
-        return b"nan"
-    if number == int(number) and abs(number) < 1e17:
-        return b"-0" if number == 0 and math.copysign(1.0, number) < 0 else b"%d" % int(number)
-    return f"{number:.17g}".encode()
-
-
-def _status(out: list[bytes], value: Status, protocol: int) -> None:
-    out.append(b"+%b\r\n" % value.text)
-
-
-def _error(out: list[bytes], value: CommandError, protocol: int) -> None:
-    out.append(encode_error(value.text))
-
-
 def encode_error(text: str) -> bytes:
     """Encode an error reply, replacing line breaks with spaces."""
     return b"-%b\r\n" % text.replace("\r", " ").replace("\n", " ").encode("latin-1", "replace")
 
 
+def format_double(number: float) -> bytes:
+    """Format a double like Redis 7.0: up to 17 significant digits, and no exponent for integers that fit."""
+    return _DOUBLE % number
+
+
+def _elements(out: list[bytes], values: Iterable[Any], protocol: int) -> None:
+    """Append the lines of each value to `out`, without their terminators."""
+    for value in values:
+        kind = type(value)
+        if kind is bytes:
+            size = len(value)
+            out.append(_BULK_HEADERS[size] if size < 1024 else b"$%d" % size)
+            out.append(value)
+        elif kind is int:
+            out.append(b":%d" % value)
+        elif value is None:
+            out.append(_NULL_LINE[protocol])
+        elif kind is list and len(value) < MANY_STRINGS:
+            out.append(_ARRAY_HEADERS[len(value)])
+            _elements(out, value, protocol)
+        elif kind is Status:
+            out.append(b"+" + value.text)
+        elif kind is float:
+            text = _DOUBLE % value
+            if protocol == 3:
+                out.append(b"," + text)
+            else:
+                out.append(_BULK_HEADERS[len(text)])
+                out.append(text)
+        else:
+            (_ENCODERS.get(kind) or _inherited_encoder(kind))(out, value, protocol)
+
+
+def _inherited_encoder(kind: type) -> Callable[[list[bytes], Any, int], None]:
+    for base, encoder in _ENCODERS.items():
+        if issubclass(kind, base):
+            return encoder
+    raise TypeError(f"cannot encode {kind.__name__} as a reply")
+
+
+def _sequence(out: list[bytes], sign: bytes, values: Collection[Any], protocol: int) -> None:
+    out.append(b"%b%d" % (sign, len(values)))
+    if len(values) >= MANY_STRINGS:
+        try:
+            sizes = set(map(len, values))
+            if len(sizes) == 1 and (size := sizes.pop()) < 1024:
+                # `join` raises TypeError at the first non-string element, such as a nested array.
+                out += (_BULK_HEADERS[size], (b"\r\n$%d\r\n" % size).join(values))
+                return
+        except TypeError:
+            pass  # mixed element types
+    _elements(out, values, protocol)
+
+
+def _error(out: list[bytes], value: CommandError, protocol: int) -> None:
+    out.append(encode_error(value.text)[:-2])
+
+
 def _nil_array(out: list[bytes], value: NilArray, protocol: int) -> None:
-    out.append(_NULL_ARRAY[protocol])
+    out.append(b"_" if protocol == 3 else b"*-1")
 
 
 def _bool(out: list[bytes], value: bool, protocol: int) -> None:
     if protocol == 3:
-        out.append(b"#t\r\n" if value else b"#f\r\n")
+        out.append(b"#t" if value else b"#f")
     else:
-        out.append(b":1\r\n" if value else b":0\r\n")
-
-
-def _float(out: list[bytes], value: float, protocol: int) -> None:
-    text = format_double(value)
-    out.append(b",%b\r\n" % text if protocol == 3 else b"$%d\r\n%b\r\n" % (len(text), text))
+        out.append(b":1" if value else b":0")
 
 
 def _double_text(out: list[bytes], value: DoubleText, protocol: int) -> None:
-    out.append(b",%b\r\n" % value.text if protocol == 3 else b"$%d\r\n%b\r\n" % (len(value.text), value.text))
+    out.append(b"," + value.text if protocol == 3 else b"$%d\r\n%b" % (len(value.text), value.text))
 
 
-def _map(out: list[bytes], value: Map, protocol: int) -> None:
-    out.append(b"%%%d\r\n" % len(value) if protocol == 3 else b"*%d\r\n" % (2 * len(value)))
-    for key, item in value:
-        encode_into(out, key, protocol)
-        encode_into(out, item, protocol)
+def _map(out: list[bytes], value: list[tuple[Any, Any]], protocol: int) -> None:
+    out.append(b"%%%d" % len(value) if protocol == 3 else b"*%d" % (2 * len(value)))
+    _elements(out, chain.from_iterable(value), protocol)
+
+
+def _nested_pairs(out: list[bytes], value: list[tuple[Any, Any]], protocol: int) -> None:
+    out.append(b"*%d" % len(value))
+    for pair in value:
+        out.append(b"*2")
+        _elements(out, pair, protocol)
 
 
 def _pairs(out: list[bytes], value: Pairs, protocol: int) -> None:
-    if protocol == 3:
-        _sequence(out, b"*", [list(pair) for pair in value], protocol)
-    else:
-        _sequence(out, b"*", [item for pair in value for item in pair], protocol)
+    (_nested_pairs if protocol == 3 else _map)(out, value, protocol)
 
 
 def _pair_map(out: list[bytes], value: PairMap, protocol: int) -> None:
-    if protocol == 3:
-        _map(out, Map(value), protocol)
-    else:
-        _sequence(out, b"*", [list(pair) for pair in value], protocol)
+    (_map if protocol == 3 else _nested_pairs)(out, value, protocol)
 
 
 def _set(out: list[bytes], value: SetReply, protocol: int) -> None:
@@ -225,20 +209,17 @@ def _pushes(out: list[bytes], value: Pushes, protocol: int) -> None:
 
 
 def _preceded(out: list[bytes], value: Preceded, protocol: int) -> None:
-    if protocol == 3:
-        encode_into(out, value.before, protocol)
-    encode_into(out, value.reply, protocol)
+    _elements(out, (value.before, value.reply) if protocol == 3 else (value.reply,), protocol)
 
 
 def _encoded(out: list[bytes], value: Encoded, protocol: int) -> None:
-    out.append(value.resp3 if protocol == 3 else value.resp2)
+    if encoded := encode(value, protocol):
+        out.append(encoded[:-2])
 
 
 def _attribute(out: list[bytes], value: Attribute, protocol: int) -> None:
-    out.append(b"|%d\r\n" % len(value))
-    for pair in value:
-        for item in pair:
-            encode_into(out, item, protocol)
+    out.append(b"|%d" % len(value))
+    _elements(out, chain.from_iterable(value), protocol)
 
 
 def _array(out: list[bytes], value: Any, protocol: int) -> None:
@@ -247,26 +228,24 @@ def _array(out: list[bytes], value: Any, protocol: int) -> None:
 
 def _verbatim(out: list[bytes], value: Verbatim, protocol: int) -> None:
     if protocol == 3:
-        out.append(b"=%d\r\n%b:%b\r\n" % (len(value.text) + 4, value.form.encode("latin-1"), value.text))
+        out.append(b"=%d\r\n%b:%b" % (len(value.text) + 4, value.form.encode("latin-1"), value.text))
     else:
-        out.append(b"$%d\r\n%b\r\n" % (len(value.text), value.text))
+        out.append(b"$%d\r\n%b" % (len(value.text), value.text))
 
 
 def _big_number(out: list[bytes], value: BigNumber, protocol: int) -> None:
     text = value.value if isinstance(value.value, bytes) else b"%d" % value.value
-    out.append(b"(%b\r\n" % text if protocol == 3 else b"$%d\r\n%b\r\n" % (len(text), text))
+    out.append(b"(%b" % text if protocol == 3 else b"$%d\r\n%b" % (len(text), text))
 
 
 def _bytearray(out: list[bytes], value: bytearray, protocol: int) -> None:
-    encode_into(out, bytes(value), protocol)
+    _elements(out, (bytes(value),), protocol)
 
 
 _ENCODERS: dict[type, Callable[[list[bytes], Any, int], None]] = {
-    Status: _status,
     CommandError: _error,
     NilArray: _nil_array,
     bool: _bool,
-    float: _float,
     DoubleText: _double_text,
     Map: _map,
     Pairs: _pairs,

@@ -7,13 +7,14 @@ from typing import Any
 import pytest
 
 from redraft.errors import CommandError
-from redraft.resp.encoder import MANY_STRINGS, encode, encode_all, encode_each, encode_into, format_double
+from redraft.resp.encoder import MANY_STRINGS, encode, encode_all, encode_each, format_double
 from redraft.resp.reply import (
     NIL_ARRAY,
     OK,
     PONG,
     QUEUED,
     BigNumber,
+    Encoded,
     Map,
     Pairs,
     Push,
@@ -105,11 +106,9 @@ def test_large_arrays_encode_like_small_ones(pattern: list[Any], count: int) -> 
         assert encode(reply, 3) == expected
 
 
-def test_appended_replies_keep_their_order() -> None:
-    out: list[bytes] = []
-    for value in (OK, b"v", None):
-        encode_into(out, value, 3)
-    assert b"".join(out) == b"+OK\r\n$1\r\nv\r\n_\r\n"
+def test_encoded_replies_keep_their_place_among_others() -> None:
+    replies = [OK, Encoded(b":1\r\n", b"#t\r\n"), Encoded(b"", b""), b"", None]
+    assert encode_all(replies, 3) == b"+OK\r\n#t\r\n$0\r\n\r\n_\r\n"
 
 
 @pytest.mark.parametrize(
