@@ -140,13 +140,13 @@ class Context:
     def string_for_write(self, key: bytes) -> StringValue | None:
         """Look up a string before writing it. An expired key is deleted first, so that the new value does not inherit
         its TTL. Raises WRONGTYPE."""
-        db = self.db
-        if db.deadlines.size:
-            db.delete_if_expired(key, self.now_ms)
-        value = db.peek(key)
-        if value is None or isinstance(value, (bytes, bytearray)):
+        value = self.db.get(key, self.now_ms)
+        if type(value) is bytes or type(value) is bytearray:
             return value
-        raise CommandError(errors.WRONG_TYPE)
+        if value is not None:
+            raise CommandError(errors.WRONG_TYPE)
+        self.db.delete_if_expired(key, self.now_ms)
+        return None
 
     def collection(self, key: bytes, cls: type[V]) -> V | None:
         """The collection at `key`, or None if it is missing. Read-only. Raises WRONGTYPE."""
@@ -164,7 +164,17 @@ class Context:
             return None
         if not isinstance(value, cls):
             raise CommandError(errors.WRONG_TYPE)
-        return self.db.mutable(key, self.now_ms, notify=notify)  # type: ignore[return-value]
+        self.db.begin_change(key, value, notify)
+        return value
+
+    def modify_or_create(self, key: bytes, found: V | None, cls: type[V]) -> V:
+        """Prepare the result of `collection` for in-place modification, or store an empty `cls` if it was None."""
+        if found is None:
+            self.db.delete_if_expired(key, self.now_ms)
+            self.db.put(key, found := cls())
+        else:
+            self.db.begin_change(key, found)
+        return found
 
     def mutable_for_run(self, argvs: list[list[bytes]], cls: type[V]) -> V | None:
         """Like `mutable`, for a run of calls on one key. Does nothing and returns None if the keys differ or the key

@@ -6,7 +6,7 @@ compute the same deadline.
 
 from __future__ import annotations
 
-from typing import Any, NamedTuple
+from typing import Any
 
 from redraft.commands import errors, parse
 from redraft.commands.context import Context
@@ -16,103 +16,85 @@ from redraft.errors import CommandError
 
 SECOND_MS = 1000
 
-_NO_WORDS: frozenset[bytes] = frozenset()
-_UNITS = {b"ex": (SECOND_MS, True), b"px": (1, True), b"exat": (SECOND_MS, False), b"pxat": (1, False)}
+NX, XX, GET, KEEPTTL, PERSIST, EX, PX, EXAT, PXAT = 1, 2, 4, 8, 16, 32, 64, 128, 256
+"""The options of SET and GETEX, as bits."""
+TIMED = EX | PX | EXAT | PXAT
+_TTL_OPTIONS = TIMED | KEEPTTL | PERSIST
+_UNITS = {EX: (SECOND_MS, True), PX: (1, True), EXAT: (SECOND_MS, False), PXAT: (1, False)}
 """Option → (unit in ms, whether it counts from now)."""
+
+OptionTable = dict[bytes, tuple[int, int]]
+"""Name → (option, the mutually exclusive options that it is one of)."""
+_TIMES = {
+    b"ex": (EX, _TTL_OPTIONS), b"px": (PX, _TTL_OPTIONS), b"exat": (EXAT, _TTL_OPTIONS), b"pxat": (PXAT, _TTL_OPTIONS),
+}  # fmt: skip
+SET_OPTIONS = _TIMES | {
+    b"nx": (NX, NX | XX), b"xx": (XX, NX | XX), b"get": (GET, GET), b"keepttl": (KEEPTTL, _TTL_OPTIONS),
+}  # fmt: skip
+GETEX_OPTIONS = _TIMES | {b"persist": (PERSIST, _TTL_OPTIONS)}
 
 _FLAGS_CLASH = "ERR NX and XX, GT or LT options at the same time are not compatible"
 _GT_LT_CLASH = "ERR GT and LT options at the same time are not compatible"
 
 
-class ExpireOptions(NamedTuple):
-    """The parsed options of SET or GETEX."""
-
-    words: frozenset[bytes]
-    """The options without a value, lower case."""
-    time: tuple[bytes, bytes] | None
-    """EX, PX, EXAT or PXAT in lower case, with its unparsed value."""
-
-    def deadline_ms(self, context: Context, name: bytes) -> int | None:
-        """The deadline specified by `time`, or None. Raises CommandError, citing the command `name`."""
-        if self.time is None:
-            return None
-        unit_ms, relative = _UNITS[self.time[0]]
-        return seconds_or_ms(context, name, self.time[1], unit_ms, relative=relative)
-
-    @property
-    def absolute(self) -> bool:
-        """Whether `time` is an absolute timestamp."""
-        return self.time is not None and not _UNITS[self.time[0]][1]
+def parse_options(argv: list[bytes], position: int, table: OptionTable) -> tuple[int, bytes]:
+    """Parse SET or GETEX options from `argv[position]`. Returns their bits, and the last value of a `TIMED` option.
+    Raises CommandError for invalid or conflicting options."""
+    options, time = 0, b""
+    try:
+        while position < len(argv):
+            option, exclusive = table[argv[position].lower()]
+            options |= option
+            if options & exclusive != option:
+                raise CommandError(errors.SYNTAX)
+            if option & TIMED:
+                position += 1
+                time = argv[position]
+            position += 1
+    except LookupError:
+        raise CommandError(errors.SYNTAX) from None
+    return options, time
 
 
-def seconds_or_ms(context: Context, name: bytes, data: bytes, unit_ms: int, *, relative: bool) -> int:
-    """Parse a positive time into a deadline (t_string.c, getExpireMillisecondsOrReply). Raises CommandError."""
-    number = parse.integer(data)
-    if number <= 0 or number > INT64_MAX // unit_ms:
-        raise errors.invalid_expire(name)
-    deadline_ms = number * unit_ms + (context.now_ms if relative else 0)
-    if deadline_ms > INT64_MAX:
+def parse_deadline(context: Context, name: bytes, options: int, time: bytes) -> int:
+    """Parse the positive value of a `TIMED` option (t_string.c, getExpireMillisecondsOrReply). Raises CommandError,
+    citing the command `name`."""
+    unit_ms, relative = _UNITS[options & TIMED]
+    time_ms = parse.integer(time) * unit_ms
+    deadline_ms = time_ms + context.now_ms if relative else time_ms
+    if time_ms <= 0 or deadline_ms > INT64_MAX:
         raise errors.invalid_expire(name)
     return deadline_ms
-
-
-def expire_options(argv: list[bytes], start: int, allowed: set[bytes]) -> ExpireOptions:
-    """Parse SET or GETEX options from `argv[start]`: the `allowed` flags and one of EX, PX, EXAT and PXAT, whose last
-    value wins. Raises CommandError for invalid or conflicting options."""
-    if len(argv) == start + 2 and (word := argv[start].lower()) in _UNITS:
-        return ExpireOptions(_NO_WORDS, (word, argv[start + 1]))  # the commonest form: one time and nothing else
-    words: set[bytes] = set()
-    time: tuple[bytes, bytes] | None = None
-    position = start
-    while position < len(argv):
-        word = argv[position].lower()
-        if word in _UNITS and position + 1 < len(argv):
-            if (time is not None and time[0] != word) or words & {b"keepttl", b"persist"}:
-                raise CommandError(errors.SYNTAX)
-            time = word, argv[position + 1]
-            position += 2
-            continue
-        clash = (
-            (word == b"nx" and b"xx" in words)
-            or (word == b"xx" and b"nx" in words)
-            or (word in (b"keepttl", b"persist") and time is not None)
-        )
-        if word not in allowed or clash:
-            raise CommandError(errors.SYNTAX)
-        words.add(word)
-        position += 1
-    return ExpireOptions(frozenset(words), time)
 
 
 # Setting deadlines.
 
 
-def _expire(context: Context, argv: list[bytes], unit_ms: int, *, relative: bool) -> int:
-    flags = _flags(argv)
-    number = parse.integer(argv[2])
-    if not -(-INT64_MIN // unit_ms) <= number <= INT64_MAX // unit_ms:  # as C divides: towards zero
+def _expire(context: Context, argv: list[bytes], unit_ms: int, base_ms: int) -> int:
+    flags = _flags(argv) if len(argv) > 3 else None
+    time_ms = parse.integer(argv[2]) * unit_ms
+    deadline_ms = base_ms + time_ms
+    if time_ms < INT64_MIN or deadline_ms > INT64_MAX:
         raise errors.invalid_expire(argv[0])
-    deadline_ms = number * unit_ms + (context.now_ms if relative else 0)
-    if deadline_ms > INT64_MAX:
-        raise errors.invalid_expire(argv[0])
-    key = argv[1]
-    db = context.db
-    db.delete_if_expired(key, context.now_ms)
-    if not context.exists(key):
+    key, db, now_ms = argv[1], context.db, context.now_ms
+    if not db.exists(key, now_ms):
+        db.delete_if_expired(key, now_ms)
         return 0
-    current = db.deadline(key)
-    if (
-        (b"nx" in flags and current is not None)
-        or (b"xx" in flags and current is None)
-        or (b"gt" in flags and (current is None or deadline_ms <= current))
-        or (b"lt" in flags and current is not None and deadline_ms >= current)
-    ):
+    if flags and not _flags_allow(flags, db.deadline(key), deadline_ms):
         return 0
-    if deadline_ms <= context.now_ms:
+    if deadline_ms <= now_ms:
         context.delete(key)
     else:
         db.set_deadline(key, deadline_ms)
     return 1
+
+
+def _flags_allow(flags: set[bytes], current_ms: int | None, new_ms: int) -> bool:
+    if current_ms is None:
+        return b"xx" not in flags and b"gt" not in flags
+    if b"gt" in flags:
+        return new_ms > current_ms
+    return new_ms < current_ms if b"lt" in flags else b"nx" not in flags
 
 
 def _flags(argv: list[bytes]) -> set[bytes]:
@@ -135,7 +117,7 @@ def _flags(argv: list[bytes]) -> set[bytes]:
     events="g expire|del",
 )  # fmt: skip
 def expire(context: Context, argv: list[bytes]) -> Any:
-    return _expire(context, argv, SECOND_MS, relative=True)
+    return _expire(context, argv, SECOND_MS, context.now_ms)
 
 
 @command(
@@ -144,7 +126,7 @@ def expire(context: Context, argv: list[bytes]) -> Any:
     events="g expire|del",
 )  # fmt: skip
 def pexpire(context: Context, argv: list[bytes]) -> Any:
-    return _expire(context, argv, 1, relative=True)
+    return _expire(context, argv, 1, context.now_ms)
 
 
 @command(
@@ -153,7 +135,7 @@ def pexpire(context: Context, argv: list[bytes]) -> Any:
     syntax="key unix-time-seconds condition=[NX|XX|GT|LT]^7.0.0", events="g expire|del",
 )  # fmt: skip
 def expireat(context: Context, argv: list[bytes]) -> Any:
-    return _expire(context, argv, SECOND_MS, relative=False)
+    return _expire(context, argv, SECOND_MS, 0)
 
 
 @command(
@@ -162,7 +144,7 @@ def expireat(context: Context, argv: list[bytes]) -> Any:
     syntax="key unix-time-milliseconds condition=[NX|XX|GT|LT]^7.0.0", events="g expire|del",
 )  # fmt: skip
 def pexpireat(context: Context, argv: list[bytes]) -> Any:
-    return _expire(context, argv, 1, relative=False)
+    return _expire(context, argv, 1, 0)
 
 
 @command(
@@ -185,10 +167,8 @@ _NO_DEADLINE = -1
 
 def _deadline(context: Context, key: bytes) -> int:
     """The key's deadline in Unix ms, `_NO_KEY` or `_NO_DEADLINE`."""
-    if not context.exists(key):
-        return _NO_KEY
-    deadline_ms = context.db.deadline(key)
-    return _NO_DEADLINE if deadline_ms is None else deadline_ms
+    db = context.db
+    return db.deadlines.get(key, _NO_DEADLINE) if db.exists(key, context.now_ms) else _NO_KEY
 
 
 def _in_seconds(milliseconds: int) -> int:

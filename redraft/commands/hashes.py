@@ -26,15 +26,6 @@ _UNORDERED = ("nondeterministic_output_order",)
 _hash = partial(command, group="hash", acl="hash", keys=(1, 1, 1))
 
 
-def _get_or_create(context: Context, key: bytes) -> Hash:
-    """The hash at `key` for modification, created if it is missing."""
-    held = context.mutable(key, Hash)
-    if held is None:
-        held = Hash()
-        context.db.put(key, held)
-    return held
-
-
 # Writing.
 
 
@@ -55,10 +46,12 @@ def hset_run(context: Context, argvs: list[list[bytes]]) -> list[Any] | None:
 def hset(context: Context, argv: list[bytes]) -> Any:
     if len(argv) % 2:
         raise errors.wrong_arity("hset")
-    put, limits = _get_or_create(context, argv[1]).set, context.keyspace.thresholds
-    if len(argv) == 4:
-        return int(put(argv[2], argv[3], limits))
-    return sum([put(argv[position], argv[position + 1], limits) for position in range(2, len(argv), 2)])
+    held = context.modify_or_create(argv[1], context.collection(argv[1], Hash), Hash)
+    added, limits = 0, context.keyspace.thresholds
+    for position in range(2, len(argv), 2):
+        if held.set(argv[position], argv[position + 1], limits):
+            added += 1
+    return added
 
 
 @_hash(
@@ -81,7 +74,7 @@ def hsetnx(context: Context, argv: list[bytes]) -> Any:
     held = context.collection(argv[1], Hash)
     if held is not None and argv[2] in held:
         return 0
-    _get_or_create(context, argv[1]).set(argv[2], argv[3], context.keyspace.thresholds)
+    context.modify_or_create(argv[1], held, Hash).set(argv[2], argv[3], context.keyspace.thresholds)
     return 1
 
 
@@ -95,10 +88,9 @@ def hdel(context: Context, argv: list[bytes]) -> Any:
     held = context.collection(key, Hash)
     if held is None or not (fields := held.common(argv[2:])):
         return 0
-    held = context.mutable(key, Hash)
-    assert held is not None
-    removed = sum([held.remove(field) for field in fields])
-    if not len(held):
+    context.db.begin_change(key, held)
+    removed = sum(map(held.remove, fields))
+    if not held.members:
         context.delete(key)
     return removed
 
@@ -117,7 +109,7 @@ def hincrby(context: Context, argv: list[bytes]) -> Any:
     number += increment
     if not INT64_MIN <= number <= INT64_MAX:
         raise CommandError(errors.INCREMENT_OVERFLOW)
-    _get_or_create(context, argv[1]).set(argv[2], b"%d" % number, context.keyspace.thresholds)
+    context.modify_or_create(argv[1], held, Hash).set(argv[2], b"%d" % number, context.keyspace.thresholds)
     return number
 
 
@@ -140,7 +132,7 @@ def hincrbyfloat(context: Context, argv: list[bytes]) -> Any:
         text = long_double.show(long_double.add(number, increment))
     except long_double.LongDoubleOverflowError:
         raise CommandError(errors.INCREMENT_NAN_OR_INFINITY) from None
-    _get_or_create(context, argv[1]).set(argv[2], text, context.keyspace.thresholds)
+    context.modify_or_create(argv[1], held, Hash).set(argv[2], text, context.keyspace.thresholds)
     return text
 
 
@@ -200,7 +192,7 @@ def hlen(context: Context, argv: list[bytes]) -> Any:
 )  # fmt: skip
 def hgetall(context: Context, argv: list[bytes]) -> Any:
     held = context.collection(argv[1], Hash)
-    return Map() if held is None else Map(zip(held.members, held.values, strict=True))
+    return Map() if held is None else Map(zip(held.members, held.values))  # noqa: B905 (a keyword takes 0.4 µs)
 
 
 @_hash(

@@ -45,8 +45,11 @@ _SECOND_DB = "ERR invalid second DB index"
     events="g del",
 )  # fmt: skip
 def del_(context: Context, argv: list[bytes]) -> Any:
-    delete = context.delete
-    return sum([delete(key) for key in argv[1:]])
+    deleted = 0
+    for key in argv[1:]:
+        if context.delete(key):
+            deleted += 1
+    return deleted
 
 
 @command(

@@ -46,7 +46,7 @@ def _push(context: Context, key: bytes, elements: list[bytes], *, left: bool) ->
         held = List()
         context.db.put(key, held)
     held.push(elements, left=left)
-    return len(held)
+    return held.size
 
 
 def _push_run(context: Context, argvs: list[list[bytes]], *, left: bool) -> list[Any] | None:
@@ -118,8 +118,7 @@ def linsert(context: Context, argv: list[bytes]) -> Any:
     position = held.position(argv[3])
     if position < 0:
         return -1
-    held = context.mutable(argv[1], List)
-    assert held is not None
+    context.db.begin_change(argv[1], held)
     held.insert(position + (where == b"after"), argv[4])
     return len(held)
 
@@ -132,8 +131,7 @@ def take(context: Context, key: bytes, count: int, *, left: bool) -> list[bytes]
     held = context.collection(key, List)
     if held is None or not count:
         return []
-    held = context.mutable(key, List)
-    assert held is not None
+    context.db.begin_change(key, held)
     if count < held.size:
         return held.pop(count, left=left)
     elements = list(held)
@@ -264,23 +262,20 @@ def lrem(context: Context, argv: list[bytes]) -> Any:
     held = context.collection(argv[1], List)
     if held is None or held.position(argv[3]) < 0:
         return 0
-    held = context.mutable(argv[1], List)
-    assert held is not None
+    context.db.begin_change(argv[1], held)
     removed = held.remove(argv[3], abs(count) or held.size, left=count >= 0)
     if not held:
         context.delete(argv[1])
     return removed
 
 
-def _span(size: int, first: bytes, last: bytes) -> tuple[int, int]:
-    """Parse inclusive, possibly negative indexes into a half-open range clamped to the list."""
-    return _clipped(size, parse.integer(first), parse.integer(last))
-
-
 def _clipped(size: int, start: int, end: int) -> tuple[int, int]:
-    start = max(start + size, 0) if start < 0 else start
-    end = end + size if end < 0 else end
-    return min(start, size), max(min(end, size - 1) + 1, 0)
+    """Convert inclusive, possibly negative indexes into a half-open range clamped to the list."""
+    if start < 0:
+        start = max(start + size, 0)
+    if end < 0:
+        end = max(end + size, -1)
+    return start if start < size else size, end + 1 if end < size else size
 
 
 @_single_key(
@@ -289,16 +284,15 @@ def _clipped(size: int, start: int, end: int) -> tuple[int, int]:
     summary="Keep only a range of a list", syntax="key start stop", events="l ltrim",
 )  # fmt: skip
 def ltrim(context: Context, argv: list[bytes]) -> Any:
-    _span(0, argv[2], argv[3])
+    first, last = parse.integer(argv[2]), parse.integer(argv[3])
     held = context.collection(argv[1], List)
     if held is None:
         return OK
-    start, end = _span(held.size, argv[2], argv[3])
+    start, end = _clipped(held.size, first, last)
     if start >= end:
         context.delete(argv[1])
     elif end - start < held.size:
-        held = context.mutable(argv[1], List)
-        assert held is not None
+        context.db.begin_change(argv[1], held)
         held.keep(start, end)
     else:
         context.db.touch(argv[1])
@@ -339,8 +333,7 @@ def lset(context: Context, argv: list[bytes]) -> Any:
     position = _position(held, argv[2])
     if position is None:
         raise CommandError(errors.INDEX_OUT_OF_RANGE)
-    held = context.mutable(argv[1], List)
-    assert held is not None
+    context.db.begin_change(argv[1], held)
     held.set(position, argv[3])
     return OK
 

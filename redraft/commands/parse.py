@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import re
+from functools import lru_cache
 
 from redraft.commands import errors
 from redraft.common.integers import parse_int64
@@ -17,12 +18,15 @@ _FLOAT = re.compile(
 )
 _NOT_ZERO = re.compile(rb"[+-]?(?:0[xX][0.]*[1-9a-fA-F]|[0.]*[1-9])")
 _CURSOR = re.compile(rb"(?:([+-]?)0*([0-9]{1,20}))?\Z")
+_FINITE_DIGITS = 309
+"""An integer with fewer digits cannot overflow a double."""
 INT_MIN, INT_MAX = -(1 << 31), (1 << 31) - 1
 UINT64_MAX = (1 << 64) - 1
 
 
-def integer(data: StringValue, error: str = errors.NOT_AN_INTEGER) -> int:
-    """Parse a signed 64-bit integer in canonical decimal form."""
+@lru_cache(maxsize=64)
+def integer(data: bytes, error: str = errors.NOT_AN_INTEGER) -> int:
+    """Parse a signed 64-bit integer in canonical decimal form. Cached, since most are constants such as TTLs."""
     number = parse_int64(data)
     if number is None:
         raise CommandError(error)
@@ -69,6 +73,8 @@ def maybe_float(data: StringValue) -> float | None:
 
 def floating(data: StringValue, error: str = errors.NOT_A_FLOAT) -> float:
     """Parse a double. Infinities are allowed, NaN is not."""
+    if data.isdigit() and len(data) < _FINITE_DIGITS:
+        return float(data)
     number = maybe_float(data)
     if number is None:
         raise CommandError(error)

@@ -53,16 +53,13 @@ def sadd(context: Context, argv: list[bytes]) -> Any:
 
 def _add(context: Context, key: bytes, members: list[bytes]) -> int:
     held = context.collection(key, Set)
-    if held is not None:
-        members = held.lacking(members)
-        if not members:
-            return 0
-    held = context.mutable(key, Set)
-    if held is None:
-        held = Set()
-        context.db.put(key, held)
-    limits = context.keyspace.thresholds
-    return sum([held.add(member, limits) for member in members])
+    if held is not None and held.has_all(members):
+        return 0
+    held = context.modify_or_create(key, held, Set)
+    before = len(held.members)
+    for member in members:
+        held.add(member, context.keyspace.thresholds)
+    return len(held.members) - before
 
 
 @_single_key(
@@ -78,10 +75,9 @@ def _remove(context: Context, key: bytes, members: list[bytes]) -> int:
     held = context.collection(key, Set)
     if held is None or not (members := held.common(members)):
         return 0
-    held = context.mutable(key, Set)
-    assert held is not None
-    removed = sum([held.remove(member) for member in members])
-    if not len(held):
+    context.db.begin_change(key, held)
+    removed = sum(map(held.remove, members))
+    if not held.members:
         context.delete(key)
     return removed
 
@@ -134,8 +130,7 @@ def _pop(context: Context, key: bytes, count: int) -> list[bytes]:
         members = held.members.copy()
         context.delete(key)
         return members
-    held = context.mutable(key, Set)
-    assert held is not None
+    context.db.begin_change(key, held)
     random = context.random.random
     popped = [held.pop(int(random() * len(held))) for _ in range(count)]
     if len(held) * REBUILD_FACTOR <= count:

@@ -34,8 +34,7 @@ def pop(context: Context, key: bytes, count: int, *, highest: bool) -> Popped:
         popped = [(member, score) for score, member in held.walk(range(size), highest)]
         context.delete(key)
         return popped
-    held = context.mutable(key, SortedSet)
-    assert held is not None
+    context.db.begin_change(key, held)
     if count == 1:
         score, member = held.pop(highest=highest)
         return [(member, score)]

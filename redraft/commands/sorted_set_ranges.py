@@ -28,12 +28,15 @@ _get = partial(_zset, flags="readonly", complexity=_RANGE, access="RO access")
 
 # Bounds.
 
+_INFINITIES = frozenset({b"-inf", b"+inf", b"inf"})
 _SPACES = re.compile(rb"[ \t\n\v\f\r]+")
 
 
 def score_bound(data: bytes) -> ScoreBound:
     """Parse a score bound such as `1.5`, `(1.5` or `-inf`. Unlike a score, it follows C's `strtod`: leading whitespace
     is allowed, empty input is 0, a NUL ends it, and overflow gives infinity."""
+    if data.isdigit() or data in _INFINITIES:
+        return ScoreBound(float(data))
     exclusive = data[:1] == b"("
     text = data[exclusive:].split(b"\0", 1)[0]
     spaces = _SPACES.match(text)
@@ -60,7 +63,8 @@ class _RankRange:
 
     def span(self, held: SortedSet) -> range:
         span = held.rank_span(self._start, self._end)
-        return range(len(held) - span.stop, len(held) - span.start) if self._backwards and span else span
+        size = len(held.members)
+        return range(size - span.stop, size - span.start) if self._backwards and span else span
 
 
 class _ScoreRange:
@@ -87,6 +91,8 @@ _Range = type[_RankRange] | type[_ScoreRange] | type[_LexRange]
 
 def _limited(span: range, offset: int, count: int, backwards: bool) -> range:
     """Apply LIMIT to a span. A negative count means no limit."""
+    if offset == 0 and count < 0:
+        return span
     if not 0 <= offset < len(span):
         return NOTHING
     taken = len(span) - offset if count < 0 else min(count, len(span) - offset)
@@ -145,10 +151,14 @@ class _Query:
         held = context.collection(self.key, SortedSet)
         return () if held is None else held.walk(self._span(held), self._backwards)
 
-    def members(self, context: Context) -> list[bytes]:
-        """The matching members. Raises WRONGTYPE."""
+    def reply(self, context: Context) -> Pairs | list[bytes]:
+        """The matching members, with their scores if requested. Raises WRONGTYPE."""
         held = context.collection(self.key, SortedSet)
-        return [] if held is None else held.members_in(self._span(held), self._backwards)
+        if held is None:
+            return []
+        if self.with_scores:
+            return Pairs(held.scored_members_in(self._span(held), self._backwards))
+        return held.members_in(self._span(held), self._backwards)
 
     def count(self, context: Context) -> int:
         """The number of matching members. Raises WRONGTYPE."""
@@ -159,19 +169,13 @@ class _Query:
         return _limited(self._range.span(held), self._offset, self._count, self._backwards)
 
 
-def _answer(context: Context, query: _Query) -> Any:
-    if query.with_scores:
-        return Pairs((member, score) for score, member in query.pairs(context))
-    return query.members(context)
-
-
 @_get(
     "ZRANGE", -4, since="1.2.0", summary="Get the members in a rank, score or lexicographic range",
     syntax="key start:string stop:string sortby=[BYSCORE|BYLEX]^6.2.0 [REV]^6.2.0 [LIMIT {offset count}]^6.2.0 "
     "[WITHSCORES]",
 )  # fmt: skip
 def zrange(context: Context, argv: list[bytes]) -> Any:
-    return _answer(context, _Query(argv, 1))
+    return _Query(argv, 1).reply(context)
 
 
 @_get(
@@ -179,7 +183,7 @@ def zrange(context: Context, argv: list[bytes]) -> Any:
     syntax="key start stop [WITHSCORES]", deprecated="6.2.0 `ZRANGE` with the `REV` argument",
 )  # fmt: skip
 def zrevrange(context: Context, argv: list[bytes]) -> Any:
-    return _answer(context, _Query(argv, 1, _RankRange, True))
+    return _Query(argv, 1, _RankRange, True).reply(context)
 
 
 @_get(
@@ -188,7 +192,7 @@ def zrevrange(context: Context, argv: list[bytes]) -> Any:
     deprecated="6.2.0 `ZRANGE` with the `BYSCORE` argument",
 )  # fmt: skip
 def zrangebyscore(context: Context, argv: list[bytes]) -> Any:
-    return _answer(context, _Query(argv, 1, _ScoreRange, False))
+    return _Query(argv, 1, _ScoreRange, False).reply(context)
 
 
 @_get(
@@ -197,7 +201,7 @@ def zrangebyscore(context: Context, argv: list[bytes]) -> Any:
     deprecated="6.2.0 `ZRANGE` with the `REV` and `BYSCORE` arguments",
 )  # fmt: skip
 def zrevrangebyscore(context: Context, argv: list[bytes]) -> Any:
-    return _answer(context, _Query(argv, 1, _ScoreRange, True))
+    return _Query(argv, 1, _ScoreRange, True).reply(context)
 
 
 @_get(
@@ -205,7 +209,7 @@ def zrevrangebyscore(context: Context, argv: list[bytes]) -> Any:
     syntax="key min max [LIMIT {offset count}]", deprecated="6.2.0 `ZRANGE` with the `BYLEX` argument",
 )  # fmt: skip
 def zrangebylex(context: Context, argv: list[bytes]) -> Any:
-    return _answer(context, _Query(argv, 1, _LexRange, False))
+    return _Query(argv, 1, _LexRange, False).reply(context)
 
 
 @_get(
@@ -213,7 +217,7 @@ def zrangebylex(context: Context, argv: list[bytes]) -> Any:
     syntax="key max min [LIMIT {offset count}]", deprecated="6.2.0 `ZRANGE` with the `REV` and `BYLEX` arguments",
 )  # fmt: skip
 def zrevrangebylex(context: Context, argv: list[bytes]) -> Any:
-    return _answer(context, _Query(argv, 1, _LexRange, True))
+    return _Query(argv, 1, _LexRange, True).reply(context)
 
 
 @_zset(
@@ -296,10 +300,9 @@ def _remove_range(context: Context, key: bytes, wanted: _RankRange | _ScoreRange
     held = context.collection(key, SortedSet)
     if held is None or not (span := wanted.span(held)):
         return 0
-    if len(span) == len(held):
+    if len(span) == len(held.members):
         context.delete(key)
         return len(span)
-    held = context.mutable(key, SortedSet)
-    assert held is not None
+    context.db.begin_change(key, held)
     held.remove_span(span)
     return len(span)

@@ -50,7 +50,7 @@ def zadd(context: Context, argv: list[bytes]) -> Any:
     if len(argv) == 4:
         if argv[2].lower() in _ZADD_WORDS:
             raise CommandError(errors.SYNTAX)
-        return _put(context, argv[1], parse.floating(argv[2]), argv[3])
+        return _put_all(context, argv[1], [(parse.floating(argv[2]), argv[3])])
     position = 2
     words: set[bytes] = set()
     while position < len(argv) and (word := argv[position].lower()) in _ZADD_WORDS:
@@ -65,29 +65,16 @@ def zadd(context: Context, argv: list[bytes]) -> Any:
     return _zadd_with(context, argv, position, words)
 
 
-def _put(context: Context, key: bytes, score: float, member: bytes) -> int:
-    """Set a member's score. Returns 1 if the member is new, otherwise 0."""
-    held = context.collection(key, SortedSet)
-    if held is not None and held.maybe_score(member) == score:
-        return 0
-    held = context.mutable(key, SortedSet)
-    if held is None:
-        held = SortedSet()
-        context.db.put(key, held)
-    return int(held.put(member, score, context.keyspace.thresholds))
-
-
 def _put_all(context: Context, key: bytes, pairs: list[tuple[float, bytes]]) -> int:
-    """Set several scores and return the number of new members."""
+    """Set scores and return the number of new members."""
     held = context.collection(key, SortedSet)
-    if held is not None and all(held.maybe_score(member) == score for score, member in pairs):
+    if held is not None and held.has_pairs(pairs):
         return 0
-    held = context.mutable(key, SortedSet)
-    if held is None:
-        held = SortedSet()
-        context.db.put(key, held)
-    put, limits = held.put, context.keyspace.thresholds
-    return sum([put(member, score, limits) for score, member in pairs])
+    held = context.modify_or_create(key, held, SortedSet)
+    before = len(held.members)
+    for score, member in pairs:
+        held.put(member, score, context.keyspace.thresholds)
+    return len(held.members) - before
 
 
 def _zadd_with(context: Context, argv: list[bytes], position: int, words: set[bytes]) -> Any:
@@ -147,7 +134,8 @@ def zincrby(context: Context, argv: list[bytes]) -> Any:
     old = None if held is None else held.maybe_score(member)
     if old is not None:
         score = _sum(old, score)
-    _put(context, key, score, member)
+    if score != old:
+        context.modify_or_create(key, held, SortedSet).put(member, score, context.keyspace.thresholds)
     return score
 
 
@@ -161,10 +149,9 @@ def zrem(context: Context, argv: list[bytes]) -> Any:
     held = context.collection(key, SortedSet)
     if held is None or not (members := held.common(argv[2:])):
         return 0
-    held = context.mutable(key, SortedSet)
-    assert held is not None
-    removed = sum([held.remove(member) for member in members])
-    if not len(held):
+    context.db.begin_change(key, held)
+    removed = sum(map(held.remove, members))
+    if not held.members:
         context.delete(key)
     return removed
 
@@ -174,7 +161,7 @@ def zrem(context: Context, argv: list[bytes]) -> Any:
 )  # fmt: skip
 def zcard(context: Context, argv: list[bytes]) -> Any:
     held = context.collection(argv[1], SortedSet)
-    return 0 if held is None else len(held)
+    return 0 if held is None else len(held.members)
 
 
 @_zset(
@@ -215,7 +202,7 @@ def zrank(context: Context, argv: list[bytes]) -> Any:
 def zrevrank(context: Context, argv: list[bytes]) -> Any:
     held = context.collection(argv[1], SortedSet)
     rank = None if held is None else held.maybe_rank(argv[2])
-    return None if held is None or rank is None else len(held) - 1 - rank
+    return None if held is None or rank is None else len(held.members) - 1 - rank
 
 
 @_zset(
@@ -238,7 +225,7 @@ def zrandmember(context: Context, argv: list[bytes]) -> Any:
     if count >= len(held):
         everything = range(len(held))
         if with_scores:
-            return Pairs((member, score) for score, member in held.walk(everything))
+            return Pairs(held.scored_members_in(everything))
         return held.members_in(everything)
     drawn = held.at_ranks(draw(context.random, len(held), count))
     if with_scores:

@@ -5,6 +5,8 @@ from __future__ import annotations
 import re
 from typing import NamedTuple
 
+import msgspec
+
 from redraft.commands import errors, parse
 from redraft.commands.context import Context
 from redraft.errors import CommandError
@@ -75,7 +77,7 @@ def interval(first: bytes, last: bytes) -> tuple[int, int]:
 # XADD and XTRIM.
 
 
-class Trim(NamedTuple):
+class Trim(msgspec.Struct, frozen=True):
     """How much to trim from the beginning of a stream."""
 
     max_length: int | None
@@ -88,7 +90,7 @@ class Trim(NamedTuple):
         return stream.trim(self.max_length, self.min_id, whole_nodes=self.whole_nodes, limit=self.limit)
 
 
-class NewId(NamedTuple):
+class NewId(msgspec.Struct, frozen=True):
     """The id argument of XADD."""
 
     milliseconds: int | None
@@ -107,7 +109,10 @@ class NewId(NamedTuple):
         return self.milliseconds << 64
 
 
-class AddOptions(NamedTuple):
+_AUTOMATIC_ID = NewId(None, None)
+
+
+class AddOptions(msgspec.Struct, frozen=True):
     """The parsed options of XADD or XTRIM, and the argument index at which they end."""
 
     trim: Trim | None
@@ -120,7 +125,7 @@ def parse_add_options(argv: list[bytes], limits: Thresholds, *, adds: bool) -> A
     """Parse XADD up to its id, or all of XTRIM (t_stream.c, streamParseAddOrTrimArgsOrReply)."""
     max_length = min_id = limit = None
     whole_nodes = only_if_exists = False
-    new_id = NewId(None, None)
+    new_id = _AUTOMATIC_ID
     at = 2
     while at < len(argv):
         word, left = argv[at].lower(), len(argv) - at - 1

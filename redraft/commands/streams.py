@@ -38,7 +38,7 @@ def format_entry(entry: Entry) -> list[Any]:
 
 def format_entries(entries: Iterable[Entry], count: int) -> list[Any]:
     """Format up to `count` entries as a reply; 0 means all."""
-    return [format_entry(entry) for entry in (islice(entries, count) if count else entries)]
+    return [[format_id(number), [*fields]] for number, fields in (islice(entries, count) if count else entries)]
 
 
 # Writing.
@@ -56,7 +56,7 @@ def xadd(context: Context, argv: list[bytes]) -> Any:
     fields = tuple(argv[request.end + 1 :])
     if not fields or len(fields) % 2:
         raise errors.wrong_arity("xadd")
-    if request.new_id == (0, 0):
+    if request.new_id.milliseconds == 0 and request.new_id.sequence == 0:
         raise CommandError(_ZERO_ID)
     stream = context.collection(argv[1], Stream)
     if stream is None and request.only_if_exists:
@@ -67,7 +67,7 @@ def xadd(context: Context, argv: list[bytes]) -> Any:
     number = request.new_id.after(last_id, context.now_ms)
     if number <= last_id:
         raise CommandError(_NOT_ABOVE)
-    stream = _mutable_stream(context, argv[1])
+    stream = context.modify_or_create(argv[1], stream, Stream)
     stream.append(number, fields, context.keyspace.thresholds)
     if request.trim is not None and request.trim.apply(stream) and context.call is not None:
         context.call.later.append(("t xtrim", argv[1]))
@@ -171,11 +171,11 @@ def _range(context: Context, argv: list[bytes], first: bytes, last: bytes, *, ba
     for at in range(4, len(argv), 2):
         if argv[at].lower() != b"count" or at + 1 == len(argv):
             raise CommandError(errors.SYNTAX)
-        count = max(0, parse.integer(argv[at + 1]))
+        count = parse.integer(argv[at + 1])
     stream = context.collection(argv[1], Stream)
     if stream is None:
         return []
-    if count == 0:
+    if count is not None and count <= 0:
         return NIL_ARRAY
     return format_entries(stream.walk(start, end, backwards=backwards), count or 0)
 

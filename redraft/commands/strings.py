@@ -8,10 +8,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from redraft.commands import errors, parse
+from redraft.commands import errors, expiry, parse
 from redraft.commands.context import Context
 from redraft.commands.events import Call
-from redraft.commands.expiry import expire_options, seconds_or_ms
 from redraft.commands.joined import Joined
 from redraft.commands.table import command
 from redraft.errors import CommandError
@@ -79,23 +78,21 @@ def set_(context: Context, argv: list[bytes]) -> Any:
     if len(argv) == 3:
         context.db.put(argv[1], argv[2], keeps_deadline=False)
         return OK
-    key = argv[1]
-    options = expire_options(argv, 3, {b"nx", b"xx", b"get", b"keepttl"})
-    deadline_ms = options.deadline_ms(context, argv[0])
-    words = options.words
-    old = _immutable(context.string_for_write(key)) if b"get" in words else None
-    if words:
-        found = context.exists(key)
-        if (b"nx" in words and found) or (b"xx" in words and not found):
-            return old
-    if b"keepttl" in words:
-        context.db.delete_if_expired(key, context.now_ms)
-        context.db.put(key, argv[2])
+    key, db = argv[1], context.db
+    options, time = expiry.parse_options(argv, 3, expiry.SET_OPTIONS)
+    deadline_ms = expiry.parse_deadline(context, argv[0], options, time) if options & expiry.TIMED else None
+    old = _immutable(context.string_for_write(key)) if options & expiry.GET else None
+    if (options & expiry.NX and context.exists(key)) or (options & expiry.XX and not context.exists(key)):
+        return old
+    if deadline_ms is not None:
+        db.put(key, argv[2])
+        db.set_deadline(key, deadline_ms)
+    elif options & expiry.KEEPTTL:
+        db.delete_if_expired(key, context.now_ms)
+        db.put(key, argv[2])
     else:
-        context.db.put(key, argv[2], keeps_deadline=deadline_ms is not None)
-        if deadline_ms is not None:
-            context.db.set_deadline(key, deadline_ms)
-    return old if b"get" in words else OK
+        db.put(key, argv[2], keeps_deadline=False)
+    return old if options & expiry.GET else OK
 
 
 @command(
@@ -114,7 +111,7 @@ def setnx(context: Context, argv: list[bytes]) -> Any:
     keys=(1, 1, 1), access="OW update", acl="string", syntax="key seconds value", events="$ set, g expire",
 )  # fmt: skip
 def setex(context: Context, argv: list[bytes]) -> Any:
-    return _set_with_ttl(context, argv, 1000)
+    return _set_with_ttl(context, argv, expiry.EX)
 
 
 @command(
@@ -123,11 +120,11 @@ def setex(context: Context, argv: list[bytes]) -> Any:
     syntax="key milliseconds value", events="$ set, g expire",
 )  # fmt: skip
 def psetex(context: Context, argv: list[bytes]) -> Any:
-    return _set_with_ttl(context, argv, 1)
+    return _set_with_ttl(context, argv, expiry.PX)
 
 
-def _set_with_ttl(context: Context, argv: list[bytes], unit_ms: int) -> Any:
-    deadline_ms = seconds_or_ms(context, argv[0], argv[2], unit_ms, relative=True)
+def _set_with_ttl(context: Context, argv: list[bytes], option: int) -> Any:
+    deadline_ms = expiry.parse_deadline(context, argv[0], option, argv[2])
     context.db.put(argv[1], argv[3])
     context.db.set_deadline(argv[1], deadline_ms)
     return OK
@@ -167,17 +164,17 @@ def _getex_events(call: Call) -> None:
 )  # fmt: skip
 def getex(context: Context, argv: list[bytes]) -> Any:
     key = argv[1]
-    options = expire_options(argv, 2, {b"persist"})
+    options, time = expiry.parse_options(argv, 2, expiry.GETEX_OPTIONS)
     value = _immutable(context.string_for_write(key))
     if value is None:
         return None
-    deadline_ms = options.deadline_ms(context, argv[0])
-    if deadline_ms is not None:
-        if options.absolute and deadline_ms <= context.now_ms:
+    if options & expiry.TIMED:
+        deadline_ms = expiry.parse_deadline(context, argv[0], options, time)
+        if deadline_ms <= context.now_ms:
             context.delete(key)
         else:
             context.db.set_deadline(key, deadline_ms)
-    elif b"persist" in options.words and context.db.deadline(key) is not None:
+    elif options & expiry.PERSIST and context.db.deadline(key) is not None:
         context.db.set_deadline(key, None)
     return value
 
@@ -188,7 +185,7 @@ def getex(context: Context, argv: list[bytes]) -> Any:
     tips=("request_policy:multi_shard",), syntax="key...",
 )  # fmt: skip
 def mget(context: Context, argv: list[bytes]) -> Any:
-    values = [context.get(key) for key in argv[1:]]
+    values = context.db.get_resident(argv[1:], context.now_ms)
     if _PLAIN.issuperset(map(type, values)):
         return values
     return collect(context.replies, (bytes(each) if isinstance(each, (bytes, bytearray)) else None for each in values))

@@ -12,8 +12,8 @@ A write that clients can observe signals the key's watchers and increments `chan
 `mutable` with `notify` false, then call `signal_change` if the value did change.
 
 Flushing is copy-on-write. While log index N is being flushed, every mutating method first lets `flushing` save the
-key's state as of N. A value may therefore be modified in place only between `mutable()` and the end of the command
-handler.
+key's state as of N. A value may therefore be modified in place only between `mutable` or `begin_change` and the end of
+the command handler.
 
 Invariants (`check`): `order` has exactly the keys of the segments; `deadlines` has only live keys; `expiry_index`
 mirrors `deadlines`; every changed key is in `dirty`, or in `dirty_strings` with its value, or exists in one of the
@@ -541,13 +541,17 @@ class Database:
         if isinstance(value, (Packed, Cold)):
             self.cache.lookups += 1
             value = self.cache.make_live(self, key, value)
+        self.begin_change(key, value, notify)
+        return value
+
+    def begin_change(self, key: bytes, value: AnyValue, notify: bool = True) -> None:
+        """Like `mutable`, for a value that the current command has already looked up."""
         if self.flushing is not None or self.on_change is not None:
             self._before_change(key, notify=notify)
         self.changes += notify
         self.dirty.add(key)
         if type(value) is not bytes and key not in self.footprint.uncounted:
             self.footprint.on_change(key, value)
-        return value
 
     def _release_old(self, key: bytes, old: Stored, new: Stored) -> None:
         """Account for the replacement of a value that is not `bytes`, and free it unless it is also the new value."""

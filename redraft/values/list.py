@@ -73,6 +73,9 @@ class List:
                 self._starts = None
             return
         if blocks and (room := FULL_BLOCK - len(blocks[-1])) > 0:
+            if len(elements) <= room:
+                blocks[-1] += elements
+                return
             blocks[-1] += elements[:room]
             elements = elements[room:]
         if elements:
@@ -81,14 +84,17 @@ class List:
 
     def pop(self, count: int, *, left: bool) -> list[bytes]:
         """Pop up to `count` elements from either end, outermost first."""
+        blocks, end = self.blocks, 0 if left else -1
+        if count == 1 and blocks and len(blocks[end]) > 1:
+            self.size -= 1
+            return [blocks[end].pop(end)]
         count = min(count, self.size)
         popped: list[bytes] = []
-        blocks = self.blocks
         while len(popped) < count:
-            block = blocks[0 if left else -1]
+            block = blocks[end]
             wanted = count - len(popped)
             if wanted >= len(block):
-                del blocks[0 if left else -1]
+                del blocks[end]
                 self._starts = None
                 popped += block if left else block[::-1]
             elif left:
@@ -144,7 +150,8 @@ class List:
     def keep(self, start: int, end: int) -> None:
         """Remove everything outside of the positions from `start` up to but not including `end`."""
         self.pop(self.size - end, left=False)
-        self.pop(start, left=True)
+        if start:
+            self.pop(start, left=True)
 
     def position(self, element: bytes) -> int:
         """The first position of an equal element; -1 when there is none."""

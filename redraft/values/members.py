@@ -62,6 +62,13 @@ class Members:
             return member in self._segments[hash(member) >> SEGMENT_SHIFT & self._mask]
         return member in self.members
 
+    def has_all(self, others: list[bytes]) -> bool:
+        """Whether all of `others` are members."""
+        for other in others:  # noqa: SIM110 (a generator triples the cost for one item)
+            if self.position(other) < 0:
+                return False
+        return True
+
     def common(self, others: list[bytes]) -> list[bytes]:
         """The items of `others` that are members, in their original order."""
         segments, mask = self._segments, self._mask

@@ -36,7 +36,7 @@ class Set(Members):
 
     def add(self, member: bytes, limits: Thresholds) -> bool:
         """Add a member and return whether it is new."""
-        if member in self:
+        if self.position(member) >= 0:
             return False
         self.append(member)
         if self.compact and (len(self.members) > limits.set_max_intset_entries or parse_int64(member) is None):

@@ -1,15 +1,14 @@
 """The sort keys of a small sorted set, in a plain list.
 
-It has the part of `SortedList`'s interface that sorted sets use, and is much cheaper to create and to update.
+It has the interface of `LargeOrder`, and is cheaper to create and to update.
 """
 
 from __future__ import annotations
 
-from bisect import bisect_left, bisect_right, insort
-from collections.abc import Iterable
+from bisect import bisect_left, insort
 
 MAX_KEYS = 128
-"""A larger sorted set uses a `SortedList`."""
+"""A larger sorted set uses a `LargeOrder`."""
 
 
 class SmallOrder(list[bytes]):
@@ -25,22 +24,19 @@ class SmallOrder(list[bytes]):
         """Remove an existing key."""
         del self[bisect_left(self, key)]
 
-    def bisect_left(self, key: bytes) -> int:
+    def rank(self, key: bytes) -> int:
         """The number of keys below `key`."""
         return bisect_left(self, key)
 
-    def bisect_right(self, key: bytes) -> int:
-        """The number of keys up to and including `key`."""
-        return bisect_right(self, key)
+    def between(self, start: int, stop: int) -> list[bytes]:
+        """The keys with the ranks [`start`, `stop`)."""
+        return self[start:stop]
 
-    def islice(self, start: int, stop: int, reverse: bool = False) -> Iterable[bytes]:
-        """The keys at the indexes [`start`, `stop`)."""
-        return reversed(self[start:stop]) if reverse else self[start:stop]
-
-    def irange(self, low: bytes, high: bytes, inclusive: tuple[bool, bool]) -> Iterable[bytes]:
-        """The keys between two bounds."""
-        start = (bisect_left if inclusive[0] else bisect_right)(self, low)
-        return self[start : (bisect_right if inclusive[1] else bisect_left)(self, high)]
+    def take(self, start: int, stop: int) -> list[bytes]:
+        """Remove and return the keys with the ranks [`start`, `stop`)."""
+        keys = self[start:stop]
+        del self[start:stop]
+        return keys
 
     def copy(self) -> SmallOrder:
         """Return an independent copy."""

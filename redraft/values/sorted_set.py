@@ -1,9 +1,7 @@
 """The sorted set type.
 
 Redis pairs a hash table with a skip list. Here `Members` and a parallel list of scores replace the hash table, and a
-`SortedList` of sort keys replaces the skip list. It holds sublists of about a thousand items, searches them in O(log n)
-comparisons in C, and answers rank queries from a tree of sublist lengths. Updating that tree is O(log(n/1000)). After a
-sublist splits or merges, once in hundreds of changes, the next rank query rebuilds it (0.3 ms per million members).
+sorted sequence of sort keys (`values.small_order`, `values.large_order`) replaces the skip list.
 
 A sort key is a nine-byte order-preserving encoding of the score, followed by the member. Cache misses dominate in large
 sets, and comparing strings causes half as many as comparing (float, string) tuples: an update takes 16 µs instead of
@@ -25,16 +23,15 @@ from __future__ import annotations
 import math
 import struct
 from collections.abc import Iterator
-from dataclasses import dataclass
 from itertools import islice
 from operator import lt
 from typing import ClassVar, Self
 
 import msgspec
-from sortedcontainers import SortedList
 
 from redraft.errors import CorruptDataError
 from redraft.values import codec
+from redraft.values.large_order import BLOCK_KEYS, LargeOrder
 from redraft.values.members import Members, longest
 from redraft.values.sizes import NUMBER_BYTES, SLOT_BYTES, list_bytes, strings_bytes
 from redraft.values.slices import SLICE_MEMBERS, decode_items, header, slices
@@ -42,7 +39,7 @@ from redraft.values.small_order import MAX_KEYS, SmallOrder
 from redraft.values.thresholds import DEFAULT, Thresholds
 
 ORDER_BYTES = 432
-"""The memory used by an empty SortedList."""
+"""The memory used by a `LargeOrder` without its keys."""
 INTEGER_SCORES = 2.0**32
 """Integral scores of a lower magnitude are packed as integers. Larger ones would be no shorter than floats."""
 
@@ -60,6 +57,8 @@ _pack_negative = struct.Struct(">BQ").pack
 _score_at = struct.Struct(">d").unpack_from
 _bits_at = struct.Struct(">Q").unpack_from
 _ALL_BITS = (1 << 64) - 1
+_SUCCESSOR = b"\0"
+"""Appended to a string, gives the lowest string above it."""
 
 
 def sort_key_of(score: float, member: bytes = b"") -> bytes:
@@ -78,24 +77,20 @@ def pair_at(sort_key: bytes) -> Pair:
     return _score_at(_pack_negative(0, _ALL_BITS ^ bits), 1)[0], sort_key[SCORE_BYTES:]
 
 
-def _order_of(sort_keys: list[bytes]) -> SmallOrder | SortedList[bytes]:
+def _order_of(sort_keys: list[bytes]) -> SmallOrder | LargeOrder:
     """Index sort keys, in any order."""
-    if len(sort_keys) > MAX_KEYS:
-        return SortedList(sort_keys)
     sort_keys.sort()
-    return SmallOrder(sort_keys)
+    return LargeOrder(sort_keys) if len(sort_keys) > MAX_KEYS else SmallOrder(sort_keys)
 
 
-@dataclass(frozen=True, slots=True)
-class ScoreBound:
+class ScoreBound(msgspec.Struct, frozen=True):
     """One end of a range of scores."""
 
     score: float
     exclusive: bool = False
 
 
-@dataclass(frozen=True, slots=True)
-class LexBound:
+class LexBound(msgspec.Struct, frozen=True):
     """One end of a lexicographic range: `member`, or minus or plus infinity if `infinity` is -1 or 1."""
 
     infinity: int
@@ -180,10 +175,18 @@ class SortedSet(Members):
         position = self.position(member)
         return self.scores[position] if position >= 0 else None
 
+    def has_pairs(self, pairs: list[Pair]) -> bool:
+        """Whether each of these members is present with this score."""
+        for score, member in pairs:
+            position = self.position(member)
+            if position < 0 or self.scores[position] != score:
+                return False
+        return True
+
     def maybe_rank(self, member: bytes) -> int | None:
         """The member's rank, or None if it is absent. O(log n)."""
         position = self.position(member)
-        return self._order.bisect_left(sort_key_of(self.scores[position], member)) if position >= 0 else None
+        return self._order.rank(sort_key_of(self.scores[position], member)) if position >= 0 else None
 
     def put(self, member: bytes, score: float, limits: Thresholds) -> bool:
         """Set a member's score, which must not be NaN. Returns whether the member is new. O(log n)."""
@@ -218,7 +221,8 @@ class SortedSet(Members):
 
     def pop(self, *, highest: bool) -> Pair:
         """Remove and return the lowest or highest pair. O(log n)."""
-        member = self._order.pop(-1 if highest else 0)[SCORE_BYTES:]
+        rank = len(self.members) - 1 if highest else 0
+        member = self._order.take(rank, rank + 1)[0][SCORE_BYTES:]
         return self._forget(member), member
 
     def _forget(self, member: bytes) -> float:
@@ -236,20 +240,24 @@ class SortedSet(Members):
         """The span from rank `start` to `end`, both included; negative ones count from the end."""
         count = len(self.members)
         first = max(start + count, 0) if start < 0 else start
-        last = end + count if end < 0 else min(end, count - 1)
+        last = end + count if end < 0 else end if end < count else count - 1
         return range(first, last + 1) if first <= last else NOTHING
 
     def score_span(self, low: ScoreBound, high: ScoreBound) -> range:
         """The span of the scores between two bounds. O(log n)."""
-        start = self._after(low.score) if low.exclusive else self._order.bisect_left(sort_key_of(low.score + 0.0))
-        stop = self._order.bisect_left(sort_key_of(high.score + 0.0)) if high.exclusive else self._after(high.score)
+        start = self._after(low.score) if low.exclusive else self._before(low.score)
+        stop = self._before(high.score) if high.exclusive else self._after(high.score)
         return range(start, stop) if start < stop else NOTHING
+
+    def _before(self, score: float) -> int:
+        """The number of lower scores."""
+        return 0 if score == -math.inf else self._order.rank(sort_key_of(score + 0.0))
 
     def _after(self, score: float) -> int:
         """The position of the first score that is greater."""
         if score == math.inf:
             return len(self._order)
-        return self._order.bisect_left(sort_key_of(math.nextafter(score, math.inf) + 0.0))
+        return self._order.rank(sort_key_of(math.nextafter(score, math.inf) + 0.0))
 
     def lex_span(self, low: LexBound, high: LexBound, backwards: bool = False) -> range:
         """The span between two lexicographic bounds.
@@ -261,13 +269,13 @@ class SortedSet(Members):
         if not order:
             return NOTHING
         score = order[0][:SCORE_BYTES]
-        if score != order[-1][:SCORE_BYTES]:
+        if score != order[len(order) - 1][:SCORE_BYTES]:
             return self._walked_span(low, high, backwards)
         start, stop = 0, len(order)
         if low.infinity == 0:
-            start = (order.bisect_right if low.exclusive else order.bisect_left)(score + low.member)
+            start = order.rank(score + low.member + (_SUCCESSOR if low.exclusive else b""))
         if high.infinity == 0:
-            stop = (order.bisect_left if high.exclusive else order.bisect_right)(score + high.member)
+            stop = order.rank(score + high.member + (b"" if high.exclusive else _SUCCESSOR))
         return range(start, stop) if start < stop and low.infinity <= 0 <= high.infinity else NOTHING
 
     def _walked_span(self, low: LexBound, high: LexBound, backwards: bool) -> range:
@@ -286,11 +294,26 @@ class SortedSet(Members):
 
     def walk(self, span: range, backwards: bool = False) -> Iterator[Pair]:
         """Iterate over the pairs of a span, optionally in reverse. Any change invalidates the iterator."""
-        return map(pair_at, self._order.islice(span.start, span.stop, reverse=backwards))
+        offsets = range(0, len(span), BLOCK_KEYS)
+        for offset in reversed(offsets) if backwards else offsets:
+            yield from map(pair_at, self._keys_in(span[offset : offset + BLOCK_KEYS], backwards))
 
     def members_in(self, span: range, backwards: bool = False) -> list[bytes]:
         """The members of a span, optionally in reverse."""
-        return [sort_key[SCORE_BYTES:] for sort_key in self._order.islice(span.start, span.stop, reverse=backwards)]
+        return [sort_key[SCORE_BYTES:] for sort_key in self._keys_in(span, backwards)]
+
+    def scored_members_in(self, span: range, backwards: bool = False) -> list[tuple[bytes, float]]:
+        """The (member, score) pairs of a span, optionally in reverse."""
+        return [
+            (sort_key[SCORE_BYTES:], (_score_at(sort_key, 1) if sort_key[0] else pair_at(sort_key))[0])
+            for sort_key in self._keys_in(span, backwards)
+        ]
+
+    def _keys_in(self, span: range, backwards: bool) -> list[bytes]:
+        sort_keys = self._order.between(span.start, span.stop)
+        if backwards:
+            sort_keys.reverse()
+        return sort_keys
 
     def at_ranks(self, ranks: list[int]) -> Iterator[Pair]:
         """Iterate over the pairs with the given ranks. O(log n) each, or O(n) in total if that is faster."""
@@ -299,16 +322,15 @@ class SortedSet(Members):
         return map(pairs.__getitem__, ranks)
 
     def between(self, low: float, high: float) -> Iterator[Pair]:
-        """Iterate over the pairs with scores in [`low`, `high`). This never has to rebuild the rank index. Any change
-        invalidates the iterator."""
-        return map(pair_at, self._order.irange(sort_key_of(low + 0.0), sort_key_of(high + 0.0), (True, False)))
+        """Iterate over the pairs with scores in [`low`, `high`). Any change invalidates the iterator."""
+        return self.walk(range(self._before(low), self._before(high)))
 
     def remove_span(self, span: range) -> list[Pair]:
-        """Remove and return the pairs of a span, in order. O(m log n) for m pairs, or O(n) for a large span."""
-        gone = list(self.walk(span))
-        del self._order[span.start : span.stop]
-        for _, member in gone:
-            self._forget(member)
+        """Remove and return the pairs of a span, in order."""
+        gone = []
+        for sort_key in self._order.take(span.start, span.stop):
+            member = sort_key[SCORE_BYTES:]
+            gone.append((self._forget(member), member))
         return gone
 
     # Whole-collection operations.
@@ -317,9 +339,7 @@ class SortedSet(Members):
         """Free up to `count` members of a discarded value and return the number freed."""
         released = super().release(count)
         del self.scores[-released:]
-        pop = self._order.pop
-        for _ in range(released):
-            pop()
+        self._order.take(len(self.members), len(self.members) + released)
         return released
 
     def freeze(self) -> FrozenPairs:
@@ -346,7 +366,8 @@ class SortedSet(Members):
         if isinstance(self._order, SmallOrder):
             self._order = _order_of([*self._order, *other._order])
         else:
-            self._order.update(list(other._order))
+            for sort_key in other._order:
+                self._order.add(sort_key)
         self.compact = self.compact and other.compact
 
     def maybe_items(self, max_bytes: int) -> list[Pair] | None:
@@ -393,6 +414,8 @@ class SortedSet(Members):
     def check(self) -> None:
         """Assert the invariants."""
         super().check()
+        if isinstance(self._order, LargeOrder):
+            self._order.check()
         assert len(self.scores) == len(self.members)
         assert list(self._order) == sorted(map(sort_key_of, self.scores, self.members))
         assert list(self.walk(range(len(self)))) == sorted(zip(self.scores, self.members, strict=True))

@@ -10,6 +10,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
 from itertools import chain, islice
+from operator import attrgetter
 from typing import Any, ClassVar, Self
 
 import msgspec
@@ -87,7 +88,10 @@ class Stream:
 
     def _node_index(self, number: int) -> int:
         """The index of the node that may hold an id, or -1 if the id precedes all nodes."""
-        return bisect_right(self.nodes, number, key=_first) - 1
+        nodes = self.nodes
+        if nodes and number >= nodes[-1].first:
+            return len(nodes) - 1
+        return bisect_right(nodes, number, key=_first) - 1
 
     def maybe_entry(self, number: int) -> Fields | None:
         """An entry's fields and values, or None if it does not exist."""
@@ -156,7 +160,8 @@ class Stream:
                     deleted += part
                     gone += part == count
             break
-        del self.nodes[:gone]
+        if gone:
+            del self.nodes[:gone]
         self.size -= deleted
         return deleted
 
@@ -325,8 +330,7 @@ class FrozenStream:
                 yield part([[_packed(number), *pending] for number, pending in taken])
 
 
-def _first(node: Node) -> int:
-    return node.first
+_first = attrgetter("first")
 
 
 def _packed(number: int) -> bytes:

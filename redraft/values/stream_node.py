@@ -119,9 +119,11 @@ class Node:
         size = _SMALL_INTEGER_BYTES
         size += _integer_bytes((number >> 64) - (self.first >> 64))
         size += _integer_bytes((number & MASK64) - (self.first & MASK64))
+        for string in fields[1::2] if same_names else fields:
+            size += _string_bytes(string)
         if same_names:
-            return size + sum(map(_string_bytes, fields[1::2])) + _integer_bytes(count + 3)
-        return size + _integer_bytes(count) + sum(map(_string_bytes, fields)) + _integer_bytes(2 * count + 4)
+            return size + _integer_bytes(count + 3)
+        return size + _integer_bytes(count) + _integer_bytes(2 * count + 4)
 
     def check(self) -> None:
         """Assert the invariants."""
