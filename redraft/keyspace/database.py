@@ -215,6 +215,10 @@ class Database:
         """Batch version of `stored`. All keys must exist."""
         return list(map(getitem, self._segments_of(keys), keys))
 
+    def maybe_stored_all(self, keys: list[bytes]) -> list[Stored | None]:
+        """Batch version of `stored`."""
+        return list(map(dict.get, self._segments_of(keys), keys))
+
     def type_name(self, key: bytes, now_ms: int) -> bytes | None:
         """The type of the key's value, or None if it is missing or expired."""
         return type_name_of(self.segments[segment_of(key)][key]) if self.exists(key, now_ms) else None

@@ -64,7 +64,8 @@ class Deadlines(Mapping[bytes, int]):
         if not self.size:
             return [None] * len(keys)
         segments = self.segments
-        return [segments[hash(key) % DEADLINE_SEGMENTS].get(key) for key in keys]
+        # In a C loop the CPU overlaps the cache misses of the lookups.
+        return list(map(dict.get, [segments[hash(key) % DEADLINE_SEGMENTS] for key in keys], keys))
 
     def among(self, keys: Iterable[bytes]) -> list[bytes]:
         """Those of `keys` that have a deadline."""

@@ -17,7 +17,7 @@ Whole slots are dirty after a migration or when the image is rebuilt. The flush 
 (`scan_index`), adds their keys to `waiting` in batches, and writes each slot once the walk has passed it. A key that
 changes ahead of the walk is saved too, and joins the next batch.
 
-Strings and small collections are written in small batches. A batch that contains anything else is written key by key.
+Strings, small collections and deletions are written in small batches. A batch with anything else is written key by key.
 The record of a cold value is copied from the image, which does not change until the flush is ingested.
 
 Invariants: keys in `waiting` or `strings` are not written yet, and `waiting` takes precedence; a key in `saved` is in
@@ -41,7 +41,6 @@ from redraft.keyspace.cold.store import ColdKey
 from redraft.keyspace.database import ALL_SLOTS
 from redraft.keyspace.image_keys import prefix_of
 from redraft.keyspace.scan_index import CRC_BITS, scan_position
-from redraft.keyspace.segments import HASH_SHIFT, SEGMENT_MASK
 from redraft.slots import ranges_in, slots_of
 from redraft.values import codec
 from redraft.values.packed import Packed
@@ -90,8 +89,10 @@ class RecordWriter(Protocol):
         """Delete a record, which need not exist."""
 
 
-Saved = bytes | tuple[codec.FrozenRecord | Cold | None, int | None]
-"""A key's encoded record, or its frozen or cold value (None if deleted) and deadline (Unix ms)."""
+Saved = bytes | tuple[codec.FrozenRecord | Cold, int | None]
+"""A key's encoded record, or its frozen or cold value and deadline (Unix ms)."""
+DELETED = b""
+"""Stands for the record of a deleted key. A real record is never empty."""
 
 
 class DatabaseFlush:
@@ -170,15 +171,20 @@ class DatabaseFlush:
                 saved[key] = self._snapshot_key(key)
 
     def _snapshot_key(self, key: bytes) -> Saved:
-        value = self._database.stored(key)
-        deadline_ms = self._database.deadlines.get(key)
-        if type(value) is bytes and len(value) <= LONG_BYTES:
-            return codec.encode(value, deadline_ms)
-        if value is None or isinstance(value, Cold):
-            return value, deadline_ms
-        if (packed := self._database.maybe_packed(key, value)) is not None:
-            return codec.with_deadline(packed, deadline_ms)
-        return codec.freeze(value), deadline_ms
+        value, deadline_ms = self._database.stored(key), self._database.deadlines.get(key)
+        if (record := self._maybe_record(key, value, deadline_ms)) is not None:
+            return record
+        assert value is not None
+        return value if isinstance(value, Cold) else codec.freeze(value), deadline_ms
+
+    def _maybe_record(self, key: bytes, value: Stored | None, deadline_ms: int | None) -> bytes | None:
+        """A key's record, or None if its value is large or cold."""
+        if type(value) is bytes:
+            return codec.encode(value, deadline_ms) if len(value) <= LONG_BYTES else None
+        if value is None:
+            return DELETED
+        packed = value if type(value) is Packed else self._database.maybe_packed(key, value)
+        return None if packed is None else codec.with_deadline(packed, deadline_ms)
 
     def work(self, writer: RecordWriter) -> Iterator[int]:
         """Run the flush in small steps, yielding the cost of each in units of about one written record."""
@@ -251,7 +257,7 @@ class DatabaseFlush:
                 for key, image_key in zip(keys, image_keys[first : first + BATCH_KEYS], strict=True):
                     yield from self._write(key, image_key, writer)
                 continue
-            writer.put_all(image_keys[first : first + BATCH_KEYS], records)
+            _write_records(image_keys[first : first + BATCH_KEYS], records, writer)
             yield len(keys)
 
     def _take_strings(self, keys: list[bytes]) -> list[bytes] | None:
@@ -265,31 +271,20 @@ class DatabaseFlush:
     def _take_records(self, keys: list[bytes]) -> list[bytes] | None:
         """Mark keys as written and return their records. Does nothing and returns None unless all are short."""
         waiting, saved, strings = self.waiting, self.saved, self.strings
-        segments = self._database.segments
         records: list[bytes] = []
-        for key, deadline_ms in zip(keys, self._database.deadlines.get_all(keys), strict=True):
-            if key not in waiting:
-                value: Stored | None = strings[key]
-            elif key in saved:
-                record = saved[key]
-                if type(record) is not bytes:
-                    return None
-                records.append(record)
-                continue
+        record: Saved | None
+        looked_up = list(filter(waiting.__contains__, keys)) if strings else keys
+        database = self._database
+        states = zip(database.maybe_stored_all(looked_up), database.deadlines.get_all(looked_up), strict=True)
+        for key in keys:
+            if strings and key not in waiting:
+                record = self._maybe_record(key, strings[key], None)
             else:
-                value = segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK].get(key)
-            if type(value) is Packed and deadline_ms is None:
-                records.append(value[:])  # as plain bytes
-                continue
-            if type(value) is not bytes:
-                if value is None or (packed := self._database.maybe_packed(key, value)) is None:
-                    return None
-                records.append(codec.with_deadline(packed, deadline_ms))
-                continue
-            if len(value) > LONG_BYTES:
+                value, deadline_ms = next(states)
+                record = saved[key] if key in saved else self._maybe_record(key, value, deadline_ms)
+            if type(record) is not bytes:
                 return None
-            has_deadline = deadline_ms is not None and key in waiting
-            records.append(codec.encode(value, deadline_ms) if has_deadline else b"\0" + value)
+            records.append(record)
         self._mark_written(keys)
         return records
 
@@ -310,9 +305,7 @@ class DatabaseFlush:
             record = self.saved[key] if key in self.saved else self._snapshot_key(key)
         self._mark_written([key])
         if isinstance(record, bytes):
-            writer.put(image_key, record)
-        elif record[0] is None:
-            writer.delete(image_key)
+            _write_record(image_key, record, writer)
         elif isinstance(record[0], Cold):
             old = self._database.cold_store.read_for_flush(self._database.generation, key, record[0])
             for _ in writer.put_pieces(image_key, codec.record_pieces(codec.with_deadline(old, record[1]))):
@@ -355,6 +348,21 @@ class DatabaseFlush:
     def check(self) -> None:
         """Assert the invariants."""
         assert set(self.saved) <= self.waiting.union(self._changed_ahead)
+
+
+def _write_record(image_key: bytes, record: bytes, writer: RecordWriter) -> None:
+    if record == DELETED:
+        writer.delete(image_key)
+    else:
+        writer.put(image_key, record)
+
+
+def _write_records(image_keys: list[bytes], records: list[bytes], writer: RecordWriter) -> None:
+    if DELETED not in records:
+        writer.put_all(image_keys, records)
+        return
+    for image_key, record in zip(image_keys, records, strict=True):
+        _write_record(image_key, record, writer)
 
 
 class Flush:

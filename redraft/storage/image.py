@@ -418,9 +418,13 @@ class ImageWriter:
 
     def delete(self, key: bytes) -> None:
         """Remove a record, whether it is there or not. Raises StorageError."""
-        self._delete_parts(key, 0)
-        with self._translated():
+        if key in self._split:
+            self._delete_parts(key, 0)
+        try:
             del self._writer[key]
+        except Exception:
+            with self._translated():
+                raise
 
     def finish(self, meta: ImageMeta) -> None:
         """Ingest the written records and `meta`, atomically and durably. Slow. Raises StorageError."""
