@@ -3,7 +3,7 @@ r"""The request parser: hiredis where it agrees with Redis, and the strict parse
 `resp.strict` is the reference. hiredis is much faster, but it accepts more (`+OK` or `:5` inside a request, RESP3 types
 between requests), waits where Redis fails (`$600000000`), and preallocates every element that a header declares. So:
 
-* A small chunk with one command is split at CRLF, and accepted if every length header matches its argument.
+* A small chunk of complete commands is split at CRLF, and accepted if every length header matches its argument.
 * A chunk goes to hiredis only if no input is pending, it starts with `*`, it is too short for an oversized argument,
   and it does not declare too many elements (`_declares_too_many`). Before AUTH it must also pass
   `_is_safe_before_auth`.
@@ -22,7 +22,7 @@ Invariant (tested): any input, however it is chunked, yields the same commands a
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from itertools import chain
 from typing import cast
 
@@ -36,13 +36,15 @@ _LARGE_HEADER = re.compile(rb"\*([0-9]{4,19})\r")
 _LONG_HEADER = re.compile(rb"\*[0-9]{2}")
 _LARGE_REPLY_HEADER = re.compile(rb"[~>%|]([0-9]{4,19})\r")
 """Large RESP3 set, push, map and attribute headers. This search is slow, so memchr checks run first."""
-SINGLE_BYTES = 1024
-SINGLE_ARGUMENTS = 31
-"""Limits of the single-command fast path. Splitting at CRLF and re-encoding takes half the time of hiredis plus
-verification, and is correct whenever it reproduces the input."""
-_COUNTS = {b"*%d" % count: count for count in range(1, SINGLE_ARGUMENTS + 1)}
-_SIZES = [b"$%d" % size for size in range(SINGLE_BYTES + 1)]
-"""Bulk string headers by length. For two to four arguments, comparing these is twice as fast as re-encoding."""
+_CR, _BULK, _ARRAY, _SET, _PUSH, _MAP, _ATTRIBUTE = b"\r$*~>%|"
+"""Searching bytes for an integer is several times as fast as for a string of one byte."""
+SMALL_BYTES = 1024
+SMALL_ARGUMENTS = 31
+"""Limits of the chunks that are split at CRLF. For a few commands that takes half the time of hiredis plus
+verification."""
+_COUNTS = {b"*%d" % count: count for count in range(1, SMALL_ARGUMENTS + 1)}
+_SIZES = [b"$%d" % size for size in range(SMALL_BYTES + 1)]
+"""Bulk string headers by length."""
 AUTH_COMMANDS = (b"AUTH", b"HELLO")
 """Commands that can authenticate a client."""
 _NOTHING = object()
@@ -57,10 +59,31 @@ def pack_large(command: Sequence[bytes]) -> bytes:
     return b"".join([b"*%d\r\n" % len(command), *pieces])
 
 
+def _parse_lines(lines: Iterator[bytes]) -> list[list[bytes]] | None:
+    """Parse a small chunk that was split at CRLF. Returns None unless it consists of complete, canonical commands."""
+    commands: list[list[bytes]] = []
+    sizes = _SIZES
+    for header in lines:
+        missing = _COUNTS.get(header)
+        if missing is None:
+            return commands if not header and next(lines, None) is None else None
+        command: list[bytes] = []
+        for size in lines:
+            argument = next(lines, b"")
+            if size != sizes[len(argument)]:
+                return None
+            command.append(argument)
+            missing -= 1
+            if not missing:
+                break
+        commands.append(command)
+    return None
+
+
 def _declares_too_many(data: bytes) -> bool:
     """Whether the chunk's headers, possibly nested, could make hiredis preallocate too much memory."""
     counts = _LARGE_HEADER.findall(data)
-    if b"~" in data or b">" in data or b"%" in data or b"|" in data:
+    if _SET in data or _PUSH in data or _MAP in data or _ATTRIBUTE in data:
         counts += _LARGE_REPLY_HEADER.findall(data)
     return bool(counts) and sum(map(int, counts)) >= MAX_DECLARED_ELEMENTS
 
@@ -105,7 +128,7 @@ class RequestParser:
         "_authenticated",
         "_fast_path",
         "_reader",
-        "_single_bytes",
+        "_small_bytes",
         "_strict",
         "error",
         "packed",
@@ -117,7 +140,7 @@ class RequestParser:
         self._strict = StrictParser(limits.max_bulk_bytes)
         self._reader = hiredis.Reader(notEnoughData=_NOTHING)
         self._authenticated = limits.authenticated
-        self._single_bytes = min(SINGLE_BYTES, limits.max_bulk_bytes)
+        self._small_bytes = min(SMALL_BYTES, limits.max_bulk_bytes)
         self.query_buffer_limit = limits.query_buffer_limit
         self.error: ProtocolError | None = None
         """The first protocol error. No further input is accepted once it is set."""
@@ -155,26 +178,21 @@ class RequestParser:
 
     def feed(self, data: bytes) -> list[list[bytes]]:
         """Return the commands that `data` completes. On a protocol error, set `error` and return the preceding ones."""
-        if self._fast_path and len(data) <= self._single_bytes and data.rfind(b"*") == 0:
-            # One small command, as a client without pipelining sends it.
+        if self._fast_path and len(data) <= self._small_bytes:
             sizes = _SIZES
+            commands: list[list[bytes]] | None
             match data.split(b"\r\n"):
-                case [b"*2", a, name, b, key, b""]:
-                    command = [name, key]
-                    is_complete = a == sizes[len(name)] and b == sizes[len(key)]
-                case [b"*3", a, name, b, key, c, value, b""]:
-                    command = [name, key, value]
-                    is_complete = a == sizes[len(name)] and b == sizes[len(key)] and c == sizes[len(value)]
-                case [b"*4", a, name, b, key, c, field, d, value, b""]:
-                    command = [name, key, field, value]
-                    is_complete = a == sizes[len(name)] and b == sizes[len(key)] and c == sizes[len(field)]
-                    is_complete = is_complete and d == sizes[len(value)]
-                case parts:
-                    command = parts[2::2]
-                    is_complete = _COUNTS.get(parts[0]) == len(command) and _pack(tuple(command)) == data
-            if is_complete:
+                case [b"*2", a, name, b, key, b""] if a == sizes[len(name)] and b == sizes[len(key)]:
+                    commands = [[name, key]]
+                case [b"*3", a, name, b, key, c, value, b""] if (
+                    a == sizes[len(name)] and b == sizes[len(key)] and c == sizes[len(value)]
+                ):
+                    commands = [[name, key, value]]
+                case lines:
+                    commands = _parse_lines(iter(lines))
+            if commands:
                 self.packed = data
-                return [command]
+                return commands
         self.packed = None
         self.waiting = False
         if self.error is not None:
@@ -200,7 +218,7 @@ class RequestParser:
         rest = self._strict.take_rest()
         commands = self._feed_chunk(rest) if rest else []
         if self.packed is not None or not rest:
-            pack = _pack if len(command) > SINGLE_ARGUMENTS else pack_large
+            pack = _pack if len(command) > SMALL_ARGUMENTS else pack_large
             self.packed = pack(tuple(command)) + (self.packed or b"")
         return [command, *commands]
 
@@ -233,14 +251,14 @@ class RequestParser:
             end = data.rfind(b"\r\n*") + 2 if unfinished else len(data)
             last = commands[-1] if commands else []
             verified = (
-                not (b"\r" in arguments or b"$" in arguments or b"*" in arguments)
+                not (_CR in arguments or _BULK in arguments or _ARRAY in arguments)
                 and data.count(b"\r\n$", 0, end) == sum(map(len, commands))
                 and (are_counted or data.count(b"\r\n*", 0, end) == len(commands) - 1)
                 and type(last) is list
                 and data.endswith(b"\r\n" + _pack(tuple(last[-1:]))[4:], 0, end)
             )
             if not verified:
-                canonical = b"".join(_pack(tuple(command)) for command in commands)
+                canonical = b"".join(map(_pack, map(tuple, commands)))
                 end = len(canonical)
                 verified = data.startswith(canonical) and (unfinished or end == len(data))
         except TypeError:
