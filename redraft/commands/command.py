@@ -18,8 +18,10 @@ from redraft.commands.events import EventRule, read
 from redraft.commands.joined import Joined
 from redraft.commands.options import block_time_at
 from redraft.commands.traits import (
+    BEGINS_QUEUE,
     BLOCKS_BY_OPTION,
     BY_NODE,
+    EXECUTES_QUEUE,
     FOR_LEADER,
     MISSES,
     NEEDS_KEYS,
@@ -102,6 +104,17 @@ class Kind(enum.IntEnum):
     DATA_WRITE = 0
     DATA_READ = 1
     SESSION = 2
+
+
+class Role(enum.Enum):
+    """What a command does among mixed calls (`shard.mixed`)."""
+
+    READ = enum.auto()
+    WRITE = enum.auto()
+    BEGIN = enum.auto()
+    """Begins a transaction."""
+    END = enum.auto()
+    """Executes a transaction."""
 
 
 class Basis(enum.Enum):
@@ -221,6 +234,8 @@ class Command:
     is_unbatched: bool = field(init=False)
     """Whether calls must be dispatched one at a time: true for session commands, blocking commands, scripts, and writes
     that traverse whole values."""
+    role: Role | None = field(init=False)
+    """None if the command cannot be among mixed calls."""
     is_light: bool = field(init=False)
     """Whether calls have a uniform cost and short replies, so that they can be batched across clients. SET qualifies
     only without options, because GET returns the old value."""
@@ -275,6 +290,12 @@ class Command:
         )
         may_take_long = self.is_speculative or self.group == "scripting" or WALKS_VALUES in self.traits
         self.is_unbatched = self.kind is Kind.SESSION or self.blocking or may_take_long
+        if self.has_keys and not (self.is_unbatched or self.internal):
+            self.role = Role.READ if self.kind is Kind.DATA_READ else Role.WRITE
+        else:
+            self.role = (
+                Role.BEGIN if BEGINS_QUEUE in self.traits else Role.END if EXECUTES_QUEUE in self.traits else None
+            )
 
     def copy(self) -> Command:
         """Copy the declaration, with fresh statistics."""

@@ -40,7 +40,7 @@ def maybe_finder(command: Command) -> Finder | None:
     looks = MISSES in command.traits
     if command.name == "set":
         # SET is frequent enough to get a fast path.
-        return lambda argv: [argv[1]] if len(argv) > 3 and b"get" in [word.lower() for word in argv[3:]] else []
+        return lambda argv: [argv[1]] if len(argv) > 3 and b"get" in map(bytes.lower, argv[3:]) else []
     if _VARIABLE in accesses[0].flags:
 
         def find_by_options(argv: list[bytes]) -> list[bytes]:

@@ -24,7 +24,7 @@ from redraft.errors import CommandError, UserError
 from redraft.levels import FIRST, NEWEST
 from redraft.resp.reply import Status
 
-MAX_CACHED_ARGC = 8
+MAX_CACHED_ARGC = 32
 """A call with more arguments than this is not cached, since clients could make the cache grow without bound."""
 
 
@@ -180,10 +180,11 @@ class CommandTable:
         command = self.calls.get((first[0], len(first))) or self._find_call((first[0], len(first)))
         if len(commands) == 1 or command is None:
             return command
-        lengths = list(map(len, commands))
-        if [argv[0] for argv in commands].count(first[0]) != len(commands):
-            return None
-        return command if command.accepts(min(lengths)) and command.accepts(max(lengths)) else None
+        name, argc = first[0], len(first)
+        for argv in commands:
+            if argv[0] != name or (len(argv) != argc and not command.accepts(len(argv))):
+                return None
+        return command
 
     def _find_call(self, call: tuple[bytes, int]) -> Command | None:
         """Resolve and cache a (name, argument count) pair. Returns None for containers and invalid calls."""

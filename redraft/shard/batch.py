@@ -6,7 +6,8 @@ entry is applied, without being logged. A pipeline of alternating writes and rea
 
 Consecutive calls of one command form a run, across clients: fifty SETs execute in one loop and are logged as one MSET
 (`commands.joined`). A script's log fragment is empty until speculative execution fills it (`shard.speculation`). A
-transaction is dropped if a watched key expires by the entry's timestamp (`expire`).
+transaction is dropped if a watched key expires by the entry's timestamp (`expire`). Pipelines of different commands
+also share one item across clients (`shard.mixed`).
 
 Invariants: `items` is in execution order; `fragments` encodes exactly its writes in that order, possibly coalesced; a
 batch with an `index` was proposed in `term` and accepts only unlogged items, until it is applied.
@@ -19,11 +20,13 @@ from typing import Any, NamedTuple
 
 from redraft.commands.command import Command, Kind, Reply
 from redraft.commands.joined import Joined
+from redraft.errors import CommandError
 from redraft.ids import Index, Term
 from redraft.keyspace.undo_log import KeyspaceUndoLog
 from redraft.keyspace.waiters import DbKey
 from redraft.resp.reply import NIL_ARRAY
 from redraft.shard import entry
+from redraft.shard.mixed import Mixed
 
 NEVER_MS = 1 << 63
 """A deadline that is never reached."""
@@ -96,12 +99,27 @@ Recipients = list[tuple[Any, int]]
 
 
 class Run(NamedTuple):
-    """Consecutive calls of one command, from one or more clients, or a single transaction."""
+    """Consecutive calls of one command or mixed calls, from one or more clients, or a single transaction."""
 
-    command: Command | Transaction | EffectReplay
+    command: Command | Mixed | Transaction | EffectReplay
     argvs: list[list[bytes]]
     database: int
     recipients: Recipients
+
+    def calls(self) -> list[tuple[Command, list[bytes], int]]:
+        """The command, arguments and database of each call that the shard has yet to execute."""
+        command, argvs, database, _ = self
+        if isinstance(command, Command):
+            return [(command, argv, database) for argv in argvs]
+        if isinstance(command, Mixed):
+            return [(each, argv, database) for each, argv in zip(command.commands, argvs, strict=True)]
+        if isinstance(command, Transaction):
+            return [(step.command, step.argv, step.database) for step in command.steps if step.command is not None]
+        return []
+
+    def refusals(self, error: CommandError) -> list[Reply]:
+        """The replies if the batch fails."""
+        return self.command.refusals(error) if isinstance(self.command, Mixed) else [error] * len(self.argvs)
 
 
 class WithdrawnCall(NamedTuple):
@@ -224,6 +242,25 @@ class Batch:
             self.joins = command
         self.fragments.append(arguments)
         self.joined_end = len(self.fragments)
+
+    def add_mixed(self, owner: Any, mixed: Mixed, argvs: list[list[bytes]], database: int, packed: bytes) -> None:
+        """Append mixed calls, taking ownership of `mixed` and `argvs`. `packed` is the encoding of `mixed.logged`."""
+        if packed:
+            if database != self.database:
+                self._select(database)
+            self.fragments.append(packed)
+            self.logged_bytes += len(packed)
+            self.logged += len(mixed.logged)
+            self.writes += mixed.writes
+        last = self.items[-1] if self.items else None
+        if last is not None and type(earlier := last.command) is Mixed and last.database == database:
+            earlier.commands += mixed.commands
+            earlier.logged += mixed.logged
+            last.argvs.extend(argvs)
+            last.recipients.append((owner, len(argvs)))
+        else:
+            self.joins = None
+            self.items.append(Run(mixed, argvs, database, [(owner, len(argvs))]))
 
     def add_unlogged(self, owner: Any, command: Command | Transaction, argv: list[bytes], database: int) -> None:
         """Append a read or a read-only transaction, which executes in order but is not logged."""
@@ -354,6 +391,7 @@ class Batch:
             owners = [owner for owner, count in run.recipients for _ in range(count)]
             taken = {each for each in range(position if at == item else 0, len(owners)) if is_selected(owners[each])}
             if taken:
+                assert not isinstance(run.command, Mixed), "calls behind a script are batched one by one"
                 calls += [WithdrawnCall(owners[i], run.command, run.argvs[i], run.database) for i in sorted(taken)]
                 run.argvs[:] = [argv for each, argv in enumerate(run.argvs) if each not in taken]
                 run.recipients[:] = [(owner, 1) for each, owner in enumerate(owners) if each not in taken]
@@ -376,6 +414,9 @@ class Batch:
                 self._speculate_last()
             elif isinstance(run.command, Transaction):
                 self._log_transaction(run.command, _writes_of(run.command))
+            elif isinstance(run.command, Mixed):
+                for argv in run.command.logged:
+                    self._log(argv, run.database)
             elif isinstance(run.command, Command) and run.command.kind is Kind.DATA_WRITE:
                 for argv in run.argvs:
                     self._log(argv, run.database)

@@ -6,6 +6,7 @@ from redraft.commands.command import Command
 from redraft.shard.batch import Batch, Transaction
 from redraft.shard.error_counts import ErrorCounts
 from redraft.shard.executor import Executor
+from redraft.shard.mixed import Mixed
 
 
 class DeferredCounts:
@@ -17,6 +18,8 @@ class DeferredCounts:
         for run in batch.items:
             if isinstance(run.command, Command):
                 self._commands.add(run.command)
+            elif isinstance(run.command, Mixed):
+                self._commands.update(run.command.commands)
             elif isinstance(run.command, Transaction):
                 self._commands.update([step.command for step in run.command.steps if step.command is not None])
 

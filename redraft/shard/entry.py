@@ -67,7 +67,7 @@ def pack_all(commands: list[list[bytes]]) -> bytes:
     True
     """
     if len(commands) < MANY or len(lengths := set(map(len, commands))) > 1:
-        return b"".join([pack(tuple(argv)) for argv in commands])
+        return b"".join(map(pack, map(tuple, commands)))
     (argc,) = lengths
     words = list(chain.from_iterable(commands))
     values: list[bytes | int] = [*words, *words]

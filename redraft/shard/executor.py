@@ -38,12 +38,13 @@ from redraft.keyspace.keyspace import Keyspace
 from redraft.keyspace.usage import KeyspaceUsage
 from redraft.keyspace.waiters import Waiter
 from redraft.resp.budget import TOO_LARGE, TOO_LARGE_AFTER_WRITE, ReplyBudget, reply_bytes
-from redraft.resp.reply import OK
+from redraft.resp.reply import OK, QUEUED
 from redraft.shard.batch import Batch, Recipients, Transaction
 from redraft.shard.entry import EntryHeader, LoggedRun
 from redraft.shard.error_counts import ErrorCounts
 from redraft.shard.event_emitter import EventEmitter
 from redraft.shard.lookups import Lookups
+from redraft.shard.mixed import BEGIN, EXEC, MULTI, READ, UNLIMITED_NS, WRITE, Mixed
 from redraft.shard.read_clock import ReadClock
 from redraft.shard.slot_figures import SlotStats
 from redraft.shard.used_keys import note
@@ -53,7 +54,8 @@ log = logging.getLogger("redraft.shard")
 SlowCallback = Callable[[object, Command, list[bytes], int], None]
 """(owner, command, argv, duration in ns), called for a command that took at least `slow_ns`."""
 
-_MARKS = ([b"MULTI"], [b"EXEC"])
+_MARKS = (MULTI, EXEC)
+_DATA_WRITE = Kind.DATA_WRITE
 RUN_NS = 1_000_000
 """If the threshold for slow commands is below this, commands are timed one by one and not run in bulk."""
 
@@ -170,13 +172,98 @@ class Executor:
         context = self.write_context
         if command.growth is not None and command.growth.basis is not Basis.RELOCATION and self.keyspace.lazy_free:
             self._free_ahead(command, argvs, database)
-        if not self.keyspace.waiters or context.in_transaction:
+        if not self.keyspace.waiters.by_token or context.in_transaction:
             return self._run(context, command, argvs, database, recipients)
         replies: list[Reply] = []
         for position, argv in enumerate(argvs):
             replies += self._run(context, command, [argv], database, [(recipient_at(recipients, position), 1)])
             self._serve()
         return replies
+
+    def execute(
+        self,
+        recipients: Recipients,
+        commands: list[Command],
+        argvs: list[list[bytes]],
+        database: int,
+        until_ns: int = UNLIMITED_NS,
+    ) -> list[Reply]:
+        """Execute mixed calls (`shard.mixed`) and return a reply for each. Stops after the call or transaction that
+        passes the monotonic time `until_ns`."""
+        keyspace, reading, writing = self.keyspace, self.read_context, self.write_context
+        monotonic_ns, counts_calls, budget, cache = (
+            self._monotonic_ns,
+            self.counts_calls,
+            reading.replies,
+            keyspace.cache,
+        )
+        db = keyspace.databases.get(database)
+        if db is not None:
+            reading.db = writing.db = db
+            reading.database = writing.database = database
+        needs_runs = db is None or self.event_emitter is not None or self.slots is not None
+        replies: list[Reply] = []
+        reply: Reply
+        queue_start = 0
+        started = monotonic_ns()
+        for position, command in enumerate(commands):
+            if started >= until_ns and position and not reading.in_transaction:
+                break
+            argv, role = argvs[position], command.role
+            if role is READ or role is WRITE:
+                if needs_runs or command.growth is not None:
+                    replies += self._execute_as_run(recipient_at(recipients, position), command, argv, database)
+                    started = monotonic_ns()
+                    continue
+                context = reading if role is READ else writing
+                if cache.is_urgent:
+                    cache.trim()
+                if command.counts_lookups and counts_calls:
+                    self.lookups.count_keys(command, [argv], context.db, context.now_ms)
+                try:
+                    handler = command.handler
+                    assert handler is not None
+                    reply = handler(context, argv)
+                    if type(reply) is not int and reply is not None and reply is not OK:
+                        size = len(reply) if type(reply) is bytes else reply_bytes(reply)
+                        budget.unmetered_bytes -= size
+                        if budget.unmetered_bytes < 0:
+                            _charge(budget, recipient_at(recipients, position), command, size)
+                except Exception as error:  # noqa: BLE001 - see the module's docstring
+                    reply = self.failed(command, argv, error)
+                if self.uses is not None:
+                    note(self.uses, context, command, [argv])
+                if role is READ:
+                    if not (reply and command.reply_implies_hit):
+                        self.lookups.count_read(context, command, argv, reply)
+                elif keyspace.waiters.by_token and not context.in_transaction:
+                    self._serve()
+                self.commands += counts_calls
+            elif role is BEGIN:
+                self.enter_transaction(inside=True)
+                reply, queue_start = OK, position + 1
+            else:
+                self.enter_transaction(inside=False)
+                reply = replies[queue_start:]
+                replies[queue_start:] = [QUEUED] * len(reply)
+            replies.append(reply)
+            ended = monotonic_ns()
+            took, started = ended - started, ended
+            if counts_calls:
+                command.calls += 1
+                command.nanoseconds += took
+                command.latency_buckets[took.bit_length()] += 1
+            if took >= self.slow_ns and self.on_slow is not None:
+                self.on_slow(recipient_at(recipients, position), command, argv, took)
+        if cache.is_urgent:
+            cache.trim()
+        return replies
+
+    def _execute_as_run(self, owner: object, command: Command, argv: list[bytes], database: int) -> list[Reply]:
+        """Execute one call with keyspace events, slot statistics, growth tracking and the check of its database."""
+        if command.kind is _DATA_WRITE:
+            return self._write(command, [argv], database, [(owner, 1)])
+        return self.read([(owner, 1)], command, [argv], database)
 
     def _free_ahead(self, command: Command, argvs: list[list[bytes]], database: int) -> None:
         """Free about as much garbage as some writes will allocate. Otherwise a loop that overwrites one key with large
@@ -245,10 +332,8 @@ class Executor:
                     size = len(reply) if type(reply) is bytes else _size(command, reply)
                     budget = context.replies
                     budget.unmetered_bytes -= size
-                    if budget.unmetered_bytes < 0 and not (
-                        command.keeps_reply or budget.charge(recipient_at(recipients, len(replies)), size)
-                    ):
-                        raise too_large(command)
+                    if budget.unmetered_bytes < 0:
+                        _charge(budget, recipient_at(recipients, len(replies)), command, size)
                 replies.append(reply)
             except CommandError as error:
                 error.__traceback__ = None  # avoid a reference cycle through its frames
@@ -299,11 +384,13 @@ class Executor:
         replies: list[list[Reply]] = []
         for command, argvs, database, recipients in batch.items:
             if not isinstance(command, Command):
-                if isinstance(command, Transaction):
+                if isinstance(command, Mixed):
+                    replies.append(self.execute(recipients, command.commands, argvs, database))
+                elif isinstance(command, Transaction):
                     replies.append([self.transaction(recipients[0][0], command)])
                 else:
                     replies.append(command.repeat())
-            elif command.kind is Kind.DATA_WRITE:
+            elif command.kind is _DATA_WRITE:
                 replies.append(self._write(command, argvs, database, recipients))
             else:
                 context = self.read_context
@@ -318,10 +405,8 @@ class Executor:
         for command, argv, database, answer in transaction.steps:
             if command is None:
                 replies.append(answer())
-            elif command.kind is Kind.DATA_WRITE:
-                replies += self.write(owner, command, [argv], database)
             else:
-                replies += self.read([(owner, 1)], command, [argv], database)
+                replies += self._execute_as_run(owner, command, argv, database)
         self.enter_transaction(inside=False)
         return replies
 
@@ -329,29 +414,49 @@ class Executor:
         """Enter or leave a transaction. On leaving, serve the blocked commands whose keys it has made ready."""
         self.write_context.in_transaction = self.read_context.in_transaction = inside
         self.write_context.waiter_token = None
-        if not inside and self.keyspace.waiters:
+        if not inside and self.keyspace.waiters.by_token:
             self._serve()
 
     def apply_logged(self, header: EntryHeader, runs: list[LoggedRun]) -> None:
         """Apply an entry that has no local client, on a follower or during replay."""
         self.counts_calls = False
         self.begin(header)
+        commands: list[Command] = []  # consecutive single writes, which execute as mixed calls
+        calls: list[list[bytes]] = []
+        selected = 0
         for database, argvs in runs:
-            if argvs[0] in _MARKS:
-                self.enter_transaction(inside=argvs[0] == _MARKS[0])
-                continue
-            command = self._logged(argvs[0])
-            if "|" not in command.name and all(map(command.accepts, set(map(len, argvs)))):
-                self.followed += len(argvs) if len(argvs) > 1 else len(argvs[0]) // 2  # an MSET stands for many SETs
-                token = self.write_context.waiter_token
-                replies = self.write(None, command, argvs, database)
-                if token is not None and command.blocking and not isinstance(replies[0], Waiter):
-                    # The client may be connected here, and the leader it was forwarded to may have failed.
-                    self.write_context.served.append((token, replies[0]))
+            command = self._table.lookup_run(argvs) if len(argvs) == 1 else None
+            if command is not None and (command.role is not WRITE or self.write_context.waiter_token is not None):
+                command = None
+            if commands and (command is None or database != selected):
+                self.execute([], commands, calls, selected)
+                commands, calls = [], []
+            if command is None:
+                self._apply_run(argvs, database)
             else:
-                for argv in argvs:
-                    self.write(None, self._logged(argv), [argv], database)
+                commands.append(command)
+                calls += argvs
+                selected = database
+                self.followed += len(argvs[0]) // 2  # an MSET stands for many SETs
+        if commands:
+            self.execute([], commands, calls, selected)
         self.counts_calls = True
+
+    def _apply_run(self, argvs: list[list[bytes]], database: int) -> None:
+        if argvs[0] in _MARKS:
+            self.enter_transaction(inside=argvs[0] == MULTI)
+            return
+        command = self._logged(argvs[0])
+        if "|" not in command.name and all(map(command.accepts, set(map(len, argvs)))):
+            self.followed += len(argvs) if len(argvs) > 1 else len(argvs[0]) // 2
+            token = self.write_context.waiter_token
+            replies = self.write(None, command, argvs, database)
+            if token is not None and command.blocking and not isinstance(replies[0], Waiter):
+                # The client may be connected here, and the leader it was forwarded to may have failed.
+                self.write_context.served.append((token, replies[0]))
+        else:
+            for argv in argvs:
+                self.write(None, self._logged(argv), [argv], database)
 
     def abort_entry(self) -> None:
         """Reset the execution state after an entry was interrupted."""
@@ -380,8 +485,9 @@ class Executor:
         return served
 
     def _serve(self) -> None:
-        """Retry the commands blocked on touched keys."""
-        waiters = self.keyspace.waiters
+        """Retry the commands blocked on touched keys. The selected database stays the same."""
+        waiters, context = self.keyspace.waiters, self.write_context
+        selected = context.database, context.db
         places = deque(waiters.take_touched())
         while places:
             place = places.popleft()
@@ -398,6 +504,7 @@ class Executor:
                     self.keyspace.remove_waiter(waiter.token)
                     self.write_context.served.append((waiter.token, reply))
                     places += touched
+        context.database, context.db = selected
 
     def _retry(self, waiter: Waiter, key: bytes) -> Reply:
         context = self.write_context
@@ -436,6 +543,12 @@ class Executor:
 
 def _size(command: Command, reply: Reply) -> int:
     return reply_bytes(reply, is_regular=not command.is_speculative and command.group != "scripting")
+
+
+def _charge(budget: ReplyBudget, owner: object, command: Command, size: int) -> None:
+    """Charge a reply to its owner. Raises CommandError if it does not fit."""
+    if not (command.keeps_reply or budget.charge(owner, size)):
+        raise too_large(command)
 
 
 def too_large(command: Command) -> CommandError:

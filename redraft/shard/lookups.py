@@ -48,6 +48,15 @@ class Lookups:
         elif command.kind is Kind.DATA_READ:
             self.count_keys(command, argvs, db, now_ms)
 
+    def count_read(self, context: Context, command: Command, argv: list[bytes], reply: Reply) -> None:
+        """Like `count_run`, for one read whose reply does not imply a hit."""
+        if command.null_is_miss:
+            self._inferred_misses += reply is None
+        elif command.reply_implies_hit:
+            self._inferred_misses += not context.db.exists(argv[command.first_key], context.now_ms)
+        else:
+            self.count_keys(command, [argv], context.db, context.now_ms)
+
     def count_keys(self, command: Command, argvs: list[list[bytes]], db: Database, now_ms: int) -> None:
         """Count hits and misses by looking the keys up. For a write, call this before executing it."""
         if command not in self._finders:

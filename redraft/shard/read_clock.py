@@ -68,6 +68,12 @@ class ReadClock:
             self._context.now_ms = self._state_ms
             self.set_clock(0)
 
+    def is_any_newly_expired(self, database: int) -> bool:
+        """Whether `has_newly_expired` can hold for any read of a database."""
+        context = self._context
+        db = context.keyspace.databases.get(database)
+        return db is not None and db.expires_between(context.now_ms, context.clock_ms)
+
     def has_newly_expired(self, command: Command, argvs: list[list[bytes]], database: int) -> bool:
         """Whether the reads need a new entry first, because a key has expired by the leader's clock but not by
         replicated time."""

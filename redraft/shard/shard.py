@@ -48,6 +48,7 @@ from redraft.shard import entry
 from redraft.shard.batch import Batch, Recipients, Transaction
 from redraft.shard.deferred_counts import DeferredCounts
 from redraft.shard.executor import Executor
+from redraft.shard.mixed import Mixed
 from redraft.shard.speculation import SpeculationAbortedError, Speculator
 
 BATCH_BYTES = 4 * 1024 * 1024
@@ -184,6 +185,12 @@ class Shard:
         if batch.logged_bytes >= BATCH_BYTES:
             self._close_batch()
         return batch
+
+    def add_mixed(self, owner: Any, mixed: Mixed, argvs: list[list[bytes]], database: int, packed: bytes) -> None:
+        """Add mixed calls, whose writes are RESP-encoded in `packed`, to the open batch."""
+        self.batch.add_mixed(owner, mixed, argvs, database, packed)
+        if self.batch.logged_bytes >= BATCH_BYTES:
+            self._close_batch()
 
     def add_transaction(self, owner: Any, transaction: Transaction, argv: list[bytes], database: int) -> Batch:
         """Add a transaction with writes to the open batch and return that batch."""
@@ -608,4 +615,4 @@ class Shard:
 def _refused(batch: Batch, text: str, *, is_retryable: bool = False) -> Outcome:
     batch.applied = True
     error = CommandError(text)
-    return Outcome(batch, [[error] * len(run.argvs) for run in batch.items], is_retryable=is_retryable)
+    return Outcome(batch, [run.refusals(error) for run in batch.items], is_retryable=is_retryable)

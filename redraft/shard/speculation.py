@@ -51,6 +51,7 @@ from redraft.shard import entry
 from redraft.shard.batch import ABORTED, Batch, EffectReplay, Run, Transaction, TransactionStep
 from redraft.shard.effects import Effect, Part, logged, parts_of
 from redraft.shard.executor import RUN_NS, Executor, recipient_at
+from redraft.shard.mixed import Mixed
 from redraft.shard.script_context import LeftShard
 from redraft.shard.speculation_meter import Quota, SpeculationMeter
 from redraft.shard.used_keys import note
@@ -188,7 +189,7 @@ class Speculator:
                         batch.items[position] = run._replace(command=ABORTED)
                     elif isinstance(command, Transaction):
                         parts = self._transaction_parts(command, batch, position)
-                    elif isinstance(command, EffectReplay):
+                    elif not isinstance(command, Command):
                         parts = []  # all its calls were deferred
                     elif command.kind is Kind.DATA_WRITE and not command.is_speculative:
                         parts = self._metered(command, batch, position)
@@ -261,6 +262,8 @@ class Speculator:
         command = run.command
         if isinstance(command, Transaction):
             self._executor.transaction(None, Transaction([step for step in command.steps if step.command]))
+        elif isinstance(command, Mixed):
+            self._executor.execute([], *command.without_reads(run.argvs), run.database)
         elif isinstance(command, Command) and command.kind is Kind.DATA_WRITE:
             self._executor.write(None, command, run.argvs, run.database)
 

@@ -18,6 +18,7 @@ DOCUMENT = Path(__file__).parents[2] / "docs" / "architecture.md"
 REQUEST_PATHS = {
     "A SET at the leader": (1, "SET k v", b"OK"),
     "A GET at the leader": (1, "GET k", b"v"),
+    "A mixed pipeline at the leader": (1, "GET k; SET k w; GET k", b"v OK w"),
     "A SET at a follower": (2, "SET k v", b"OK"),
     "A GET at a follower": (2, "GET k", b"v"),
 }
@@ -43,7 +44,7 @@ ALLOWED_NAMES = {
     "node/transactions/sections.py": "multi exec",
     "shard/trial.py": "watch exec",
     "shard/entry.py": "multi exec select",
-    "shard/executor.py": "multi exec",
+    "shard/mixed.py": "multi exec",
     # SCRIPT KILL and FUNCTION KILL are recognised in bytes that are not parsed yet; "command" is a field of a reply.
     "node/scripts/busy_script.py": "script function command",
     # Options, fields, labels and attributes that are only spelled like a command.
@@ -84,11 +85,11 @@ def test_a_command_follows_its_documented_request_path(fleet: Fleet, title: str)
             code = frame.f_code
             called.append((code.co_filename.rpartition("/redraft/")[2], code.co_qualname))
 
-    client.ask(command)
+    client.ask(*command.split(";"))
     sys.setprofile(record)
     fleet.settle()
     sys.setprofile(None)
-    assert client.replies() == [reply]
+    assert client.replies() == reply.split()
     steps = described(title)
     assert steps
     position = 0

@@ -8,7 +8,8 @@ There are two kinds of checks:
 * Request checks (`Node.request_checks`) see every call with its arguments, on every path. They run on the client's node
   with the client's own session. Internal sessions skip them, because they carry calls that were already admitted.
 
-`admit_run` never rejects: the calls that it does not admit go through `admit` one by one, which raises the error.
+`admit_run` and `admit_prefix` never reject: the calls that they do not admit go through `admit` one by one, which
+raises the error.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ from redraft.errors import CommandError
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.session import Session
 from redraft.node.replica.memory_quota import MemoryQuota
+from redraft.shard.mixed import Mixed, classify
 
 RequestCheck = Callable[[Session, Command, list[bytes]], None]
 """Raises CommandError to reject a call. It must be idempotent: a call that waits or is rerouted is checked again."""
@@ -53,6 +55,27 @@ class Admission:
             except CommandError:
                 return None
         return command
+
+    def admit_prefix(self, session: Session, commands: list[list[bytes]], max_apply_ns: int) -> Mixed | None:
+        """Like `admit_run`, for the leading calls that can be executed as one unit (`shard.mixed.classify`)."""
+        if not (session.fast_path and self._node.fast_path):
+            return None
+        is_watching = session.watched or session.watch_dirty or session.watches_remotely or session.sub_watchers
+        mixed = classify(self._node.table, commands, max_apply_ns, transactions=not is_watching)
+        if self._checks:
+            try:
+                for command, argv in zip(mixed.commands, commands, strict=False):
+                    self._check_request(session, command, argv)
+            except CommandError:
+                return None
+        return mixed if mixed.commands else None
+
+    def admit_in_multi(self, session: Session, argv: list[bytes]) -> Command | None:
+        """Like `admit_run`, for a call in an open transaction whose command has a `role`."""
+        if not (self._node.fast_path and session.is_only_queuing()) or self._checks or self._memory_quota.may_be_full():
+            return None
+        command = self._known_calls.get((argv[0], len(argv))) or self._node.table.lookup_run([argv])
+        return command if command is not None and command.role is not None else None
 
     def admit_mixed(self, session: Session, commands: list[list[bytes]]) -> bool:
         """Like `admit_run`, for calls of different data commands. Returns whether they may be batched."""

@@ -94,8 +94,8 @@ class Scheduler:
         self._clock = clock
         self._registry = registry
         self._log_throttle = log_throttle
-        self._ends_ns = 0
-        """When the current time slice ends."""
+        self.ends_ns = 0
+        """When the current time slice ends. Writes shorten the slice by their expected duration."""
         self.preempted: dict[Session, None] = {}
         """An ordered set of the sessions waiting for their next time slice."""
         self._paused: dict[Session, bool] = {}
@@ -105,16 +105,16 @@ class Scheduler:
 
     def begin(self) -> None:
         """Start a session's time slice."""
-        self._ends_ns = self._clock.monotonic_ns() + TIME_SLICE_NS
+        self.ends_ns = self._clock.monotonic_ns() + TIME_SLICE_NS
 
     def is_exhausted(self) -> bool:
         """Whether the current time slice is used up."""
-        return self._clock.monotonic_ns() >= self._ends_ns
+        return self._clock.monotonic_ns() >= self.ends_ns
 
     def charge(self, command: Command, min_ns: int = 0) -> None:
         """Deduct the estimated duration of a write, which executes later, from the current time slice."""
         mean_ns = command.nanoseconds // (command.calls or 1)
-        self._ends_ns -= mean_ns if mean_ns > min_ns else min_ns
+        self.ends_ns -= mean_ns if mean_ns > min_ns else min_ns
 
     @staticmethod
     def max_calls(command: Command) -> int:

@@ -76,6 +76,9 @@ class ReplyMode(enum.Enum):
     """CLIENT REPLY SKIP was just executed: the next command is not answered."""
 
 
+_REPLIES_ON = ReplyMode.ON  # an enum member lookup costs as much as a call
+
+
 class Segment:
     """Replies of one session that become ready together."""
 
@@ -285,17 +288,21 @@ class Session:
 
     # State that determines fast-path eligibility.
 
-    def _allows_fast_path(self) -> bool:
+    def _allows_fast_path(self, *, in_multi: bool = False) -> bool:
         return (
             self.authenticated
-            and self.multi is None
-            and self.reply_mode is ReplyMode.ON
+            and (self.multi is not None) is in_multi
+            and self.reply_mode is _REPLIES_ON
             and not self.monitor
             and not self.is_resp2_subscriber
             and not self.close_after_reply
             and not self.closed
             and not self.is_over_limit
         )
+
+    def is_only_queuing(self) -> bool:
+        """Whether an open transaction is all that keeps the session off the fast path."""
+        return self._allows_fast_path(in_multi=True)
 
     def set_authenticated(self, authenticated: bool) -> None:
         """Set whether the client is authenticated, and update its parser's limits."""
@@ -428,8 +435,8 @@ class Session:
         """Reply to the current command, subject to CLIENT REPLY. NO_REPLY is ignored."""
         if reply is NO_REPLY:
             return
-        if self.reply_mode is ReplyMode.ON:
-            self.answer(reply)
+        if self.reply_mode is _REPLIES_ON:
+            self.answer_encoded(encode(reply, self.protocol))
         elif self.reply_mode is ReplyMode.SKIP_NEXT:
             self.set_reply_mode(ReplyMode.ON)
 
@@ -437,7 +444,7 @@ class Session:
         """The segment that receives the current command's reply when `batch` is applied. If replies are off, its
         content is discarded, but later commands are still ordered after this one."""
         segment = self.segment_for(batch)
-        if self.reply_mode is ReplyMode.ON:
+        if self.reply_mode is _REPLIES_ON:
             return segment
         if self.reply_mode is ReplyMode.SKIP_NEXT:
             self.set_reply_mode(ReplyMode.ON)

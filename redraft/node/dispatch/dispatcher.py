@@ -9,9 +9,10 @@ A session's commands take effect in order:
 * A command that blocks, or would affect how earlier replies are encoded or sent (HELLO, RESET, CLIENT REPLY), waits in
   the backlog with all later commands until no replies are pending.
 
-`route` handles a chunk that `Admission.admit_run` admits as one run, and is deliberately flat. Other chunks are
-dispatched call by call, and any call that is not an admitted data command goes through the resolver to
-`dispatch_resolved`. All paths give the same replies, and reach the shard only through `ShardAccess`.
+`route` handles a chunk that `Admission.admit_run` admits as one run, and is deliberately flat. A chunk of different
+commands goes to `MixedDispatch`. What remains is dispatched call by call, and any call that is not an admitted data
+command goes through the resolver to `dispatch_resolved`. All paths give the same replies, and reach the shard only
+through `ShardAccess`.
 """
 
 from __future__ import annotations
@@ -36,6 +37,7 @@ from redraft.node.clients.pause import Pause
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.scheduler import PIECE_BYTES, Scheduler, walk_ns
 from redraft.node.clients.session import Session, SessionKind
+from redraft.node.dispatch.mixed_dispatch import MixedDispatch
 from redraft.node.dispatch.read_batcher import ReadBatcher
 from redraft.node.dispatch.resolver import Destination, Resolved, Resolver
 from redraft.node.replica.access import ShardAccess
@@ -92,6 +94,7 @@ class Dispatcher:
         registry: SessionRegistry,
         recorder: StatsRecorder,
         level_wait: LevelWait,
+        mixed: MixedDispatch,
         pause: Pause,
         quota: WriteQuota,
         resolver: Resolver,
@@ -108,12 +111,14 @@ class Dispatcher:
         self._access = access
         self._cold_databases = state.shard.keyspace.cache.cold_databases
         self._admit_run = admission.admit_run
+        self._admit_in_multi = admission.admit_in_multi
         self._blocking = blocking
         self._busy = busy
         self._read_batcher = read_batcher
         self._registry = registry
         self._recorder = recorder
         self._level_wait = level_wait
+        self._mixed = mixed
         self._pause = pause
         self._quota = quota
         self._resolver = resolver
@@ -149,7 +154,12 @@ class Dispatcher:
         if command is None or command.is_unbatched:
             if command is not None and command.is_speculative and not self._watches.watchers:
                 self._route_scripts(session, command, commands)
-            elif commands:
+            elif command is None and len(commands) > 1:
+                if not self._state.is_activated:
+                    self._state.activate()
+                if (done := self._mixed.dispatch(session, commands, 0, packed)) < len(commands):
+                    self._route_each(session, None, commands, permit, done)
+            elif commands and (len(commands) > 1 or not self._transaction_step(session, command, commands[0], permit)):
                 self._route_each(session, command, commands, permit)
             return
         session.last_command = command
@@ -207,20 +217,32 @@ class Dispatcher:
         return self._pause.defers_writes or self._access.prefetch.is_active
 
     def _route_each(
-        self, session: Session, run: Command | None, commands: list[list[bytes]], permit: ReadPermit
+        self, session: Session, run: Command | None, commands: list[list[bytes]], permit: ReadPermit, start: int = 0
     ) -> None:
-        """Dispatch commands one by one. `run` is their common command if they were admitted as a run."""
+        """Dispatch the commands from `start`, one by one unless they qualify as mixed calls. `run` is their common
+        command if they were admitted as a run."""
         self._state.activate()
         access, admit_run, scheduler = self._access, self._admit_run, self._scheduler
         command = None
-        for position, argv in (rest := enumerate(commands)):
+        check_at, mixed_at = REPLIES_PER_CHECK, 1 if run is None else len(commands)
+        for position, argv in (rest := enumerate(commands[start:], start)):
             if position:
                 if scheduler.is_exhausted():
                     self._preempt(session, commands[position:])
                     return
-                if not position % REPLIES_PER_CHECK and self.enforce_output_limit(session):
-                    return
+                if position >= check_at:
+                    if self.enforce_output_limit(session):
+                        return
+                    check_at = position - position % REPLIES_PER_CHECK + REPLIES_PER_CHECK
             command = run or admit_run(session, [argv])
+            if position >= mixed_at and command is not None and command.role is not None:
+                count = self._mixed.dispatch(session, commands, position, None)
+                if count < 2:
+                    mixed_at = check_at  # classifying is wasted on this part of the pipeline
+                if count:
+                    skip(rest, count - 1)
+                    command = None
+                    continue
             if command is not None and not command.is_unbatched:
                 if command.kind is READ:
                     if replies := access.read([(session, 1)], command, [argv], session.database, session):
@@ -234,10 +256,11 @@ class Dispatcher:
                         session.backlog.extend(commands[position:])
                         return
                     continue
-            found = self._resolver.resolve(session, argv, may_serve=True)
-            if not self.dispatch_resolved(session, found, argv, permit):
-                session.backlog.extend(commands[position:])
-                return
+            if session.multi is None or not self._transaction_step(session, None, argv, permit):
+                found = self._resolver.resolve(session, argv, may_serve=True)
+                if not self.dispatch_resolved(session, found, argv, permit):
+                    session.backlog.extend(commands[position:])
+                    return
             if session.is_blocked():
                 session.backlog.extend(commands[position + 1 :])
                 return
@@ -245,6 +268,27 @@ class Dispatcher:
                 skip(rest, self.answer_repeats(session, command, commands, position + 1))
         if command is not None:
             session.last_command = command
+
+    def _transaction_step(
+        self, session: Session, command: Command | None, argv: list[bytes], permit: ReadPermit
+    ) -> bool:
+        """Dispatch MULTI, a queued data command or EXEC if nothing can reject or delay it. Returns whether it did.
+        `command` is the result of `admit_run`."""
+        if session.multi is not None:
+            command = self._admit_in_multi(session, argv)
+        if command is None or command.role is None:
+            return False
+        session.last_command = command
+        if NOT_QUEUED not in command.traits:
+            session.queue(command, argv)
+            session.answer(QUEUED)
+        elif session.segments:
+            return False
+        else:
+            self._state.activate()
+            self._busy.caller = session.id
+            session.reply(self._session_commands.execute(session, command, argv, permit))
+        return True
 
     def _preempt(self, session: Session, remaining: list[list[bytes]]) -> None:
         """Defer commands to the session's next time slice."""

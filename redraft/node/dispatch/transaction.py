@@ -145,9 +145,11 @@ class Transactions:
         until_ms: int = NEVER_MS,
     ) -> Any:
         steps: list[TransactionStep] = []
-        may_leave_shard = False
+        may_leave_shard = writes = grows = False
         for command, argv in queued:
             if command.kind is not Kind.SESSION:
+                writes = writes or command.kind is Kind.DATA_WRITE
+                grows = grows or command.growth is not None
                 steps.append(TransactionStep(command, argv, session.database))
                 if command.group == "scripting" and not command.is_speculative:
                     may_leave_shard = self._scripts.handover.serves(session)
@@ -159,14 +161,11 @@ class Transactions:
                 steps.append(TransactionStep(None, argv, session.database, answer))
             self._dispatcher.feed_monitors(session, command, argv)
         is_metered = False
-        if any(command.growth for command, _ in queued):
+        if grows:
             calls = [(step.command, step.argv, step.database) for step in steps if step.command is not None]
             is_metered = self._quota.admit(calls, may_wait=False) is Verdict.TRY
         transaction = Transaction(steps, watched, until_ms, is_metered, may_leave_shard)
-        shard = self._shard
-        if (watched and shard.batch.speculative) or any(
-            step.command is not None and step.command.kind is Kind.DATA_WRITE for step in steps
-        ):
+        if writes or (watched and self._shard.batch.speculative):
             self._access.write(session, transaction, [[b"EXEC"]])
             return NO_REPLY
         if may_leave_shard:  # its steps may run twice, but its session commands must not

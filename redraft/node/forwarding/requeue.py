@@ -18,12 +18,13 @@ from redraft.node.clients.session import Segment, Session
 from redraft.node.dispatch.transaction_plan import REQUEUED_EXEC
 from redraft.node.replica.proxy_sessions import ProxySessions
 from redraft.shard.batch import Batch, EffectReplay, Transaction
+from redraft.shard.mixed import Mixed
 
 
 class _Piece(NamedTuple):
     """One session's commands within a run of a batch."""
 
-    command: Command | Transaction | EffectReplay
+    command: Command | Mixed | Transaction | EffectReplay
     argvs: list[list[bytes]]
     is_answered: bool
     """Whether the client wants the replies."""
@@ -69,7 +70,7 @@ def _requeue_session(registry: SessionRegistry, session: Session, pieces: list[_
         if not is_answered or (isinstance(command, Command) and command.internal):
             return False
     argvs = [argv for piece in pieces for argv in piece.argvs]
-    if REQUEUED_EXEC in argvs:
+    if any(REQUEUED_EXEC in piece.argvs for piece in pieces if not isinstance(piece.command, Mixed)):
         transaction = pieces[0].command
         if len(argvs) > 1 or not isinstance(transaction, Transaction):
             return False

@@ -16,6 +16,7 @@ from redraft.node.replica.prepared_keys import PreparedKeys
 from redraft.node.replica.session_prefetch import SessionPrefetch
 from redraft.node.replica.watches import Watches
 from redraft.shard.batch import Recipients, Transaction
+from redraft.shard.mixed import READ, UNLIMITED_NS, WRITE, Mixed
 from redraft.shard.shard import Shard
 
 _REPLIES_ON = ReplyMode.ON
@@ -57,19 +58,27 @@ class ShardAccess:
     def read(
         self,
         recipients: Recipients,
-        command: Command | Transaction,
+        command: Command | Mixed | Transaction,
         argvs: list[list[bytes]],
         database: int,
         queue_for: Session | None = None,
         wait_token: int = 0,
+        until_ns: int = UNLIMITED_NS,
     ) -> list[Reply] | None:
-        """Execute a run of reads, or a read-only transaction, and return the replies.
+        """Execute a run of reads, mixed reads or a read-only transaction, and return the replies.
 
         Returns None if they must wait for a log entry: one that expires a key, decides a prepared transaction, or has
         earlier writes of `queue_for`. That session's single call is then queued and answered when the entry is applied.
         Without `queue_for` nothing is queued. A blocking read, identified by `wait_token`, always executes immediately.
+        Mixed reads are queued together, or execute until the monotonic time `until_ns`.
         """
-        if isinstance(command, Transaction):
+        if isinstance(command, Mixed):
+            has_expired = is_prepared = False
+            if self._shard.read_clock.is_any_newly_expired(database) or self._executor.keyspace.ledger.prepared:
+                has_expired, is_prepared = self._check_mixed(command, argvs, database)
+            if not (has_expired or is_prepared or (queue_for and queue_for.segments)):
+                return self._executor.execute(recipients, command.commands, argvs, database, until_ns)
+        elif isinstance(command, Transaction):
             has_expired = self._reads_expired_keys(command)
             if not (has_expired or (queue_for and queue_for.segments) or self._reads_prepared_keys(command)):
                 return [self._shard.executor.transaction(recipients[0][0], command)]
@@ -90,8 +99,20 @@ class ShardAccess:
             owner = (
                 queue_for.segment_for(batch) if queue_for.reply_mode is _REPLIES_ON else queue_for.reply_segment(batch)
             )
-            shard.add_unlogged(owner, command, argvs[0], database)
+            if isinstance(command, Mixed):
+                batch.add_mixed(owner, command, argvs, database, b"")
+            else:
+                shard.add_unlogged(owner, command, argvs[0], database)
         return None
+
+    def _check_mixed(self, mixed: Mixed, argvs: list[list[bytes]], database: int) -> tuple[bool, bool]:
+        """Whether mixed reads need a newly expired key, and whether they need a key of the prepared transaction."""
+        has_expired = is_prepared = False
+        for command, argv in zip(mixed.commands, argvs, strict=True):
+            if command.role is READ:
+                has_expired = has_expired or self._has_newly_expired(command, [argv], database)
+                is_prepared = is_prepared or self._prepared.blocks(command, [argv])
+        return has_expired, is_prepared
 
     def defer_blocking_read(self, session: Session, command: Command, argv: list[bytes]) -> bool:
         """If a blocking read must wait for a prepared transaction, make its session resume after the next entry."""
@@ -114,7 +135,7 @@ class ShardAccess:
     def write(
         self,
         session: Session,
-        command: Command | Transaction,
+        command: Command | Mixed | Transaction,
         argvs: list[list[bytes]],
         packed: bytes | None = None,
         *,
@@ -125,8 +146,18 @@ class ShardAccess:
 
         `argvs` is one call, a run of scripts, or a run that is logged as the bytes `packed`. The last form requires
         that replies are on and no key is watched. A metered write is logged only if it turns out to fit in memory.
+        Mixed calls require that replies are on, and `packed` encodes their writes. They include the reads that follow a
+        write.
         """
         shard = self._shard
+        if isinstance(command, Mixed):
+            assert packed
+            if self._watches.watchers:
+                for each, argv in zip(command.commands, argvs, strict=True):
+                    if each.role is WRITE:
+                        self._watches.on_batched(each, argv, session.database, shard.batch)
+            shard.add_mixed(session.segment_for(shard.batch), command, argvs, session.database, packed)
+            return
         if packed is not None:
             shard.add_writes(session.segment_for(shard.batch), command, argvs, session.database, packed)  # type: ignore[arg-type]
             return

@@ -31,7 +31,7 @@ from redraft.errors import CommandError
 from redraft.keyspace.database import Database
 from redraft.node.base.events import Event
 from redraft.shard import entry
-from redraft.shard.batch import NEVER_MS, Batch, Transaction
+from redraft.shard.batch import NEVER_MS, Batch
 
 if TYPE_CHECKING:
     from redraft.keyspace.keyspace import Keyspace
@@ -145,14 +145,8 @@ class Watches:
         """Whether a batch that is still to be applied may change a key."""
         if batch.touched is not None and batch.touched.has_touched(db_key):
             return True  # commands after the last script were not executed speculatively; see below
-        for command, argvs, database, _ in batch.items:
-            if isinstance(command, Transaction):
-                steps = [(s.command, s.argv, s.database) for s in command.steps if s.command is not None]
-            elif isinstance(command, Command):
-                steps = [(command, argv, database) for argv in argvs]
-            else:
-                continue
-            for step, arguments, number in steps:
+        for run in batch.items:
+            for step, arguments, number in run.calls():
                 if step.kind is not Kind.DATA_WRITE or step.is_speculative:
                     continue  # `on_speculated` handles scripts
                 targets = _target_keys(step, arguments, number)

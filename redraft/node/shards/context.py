@@ -19,6 +19,7 @@ from redraft.node.base.events import Event
 from redraft.node.base.state import ShardState
 from redraft.node.dispatch.dispatcher import Dispatcher
 from redraft.node.dispatch.forward_request import ForwardedRequest
+from redraft.node.dispatch.mixed_dispatch import MixedDispatch
 from redraft.node.dispatch.read_batcher import ReadBatcher
 from redraft.node.dispatch.resolver import Resolver
 from redraft.node.dispatch.transaction import Transactions
@@ -159,6 +160,7 @@ class ShardContext(ShardState):
             node.registry,
             node.recorder,
             node.level_wait,
+            MixedDispatch(self.shard, self.access, self.admission, self.memory_quota, self.quota, node.scheduler),
             node.pause,
             self.quota,
             self.resolver,

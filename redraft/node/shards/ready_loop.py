@@ -338,7 +338,7 @@ class ReadyLoop:
         for batch, replies, _ in outcomes:
             if batch.is_exclusive:
                 continue
-            if replies and is_lost_leader_error(replies[0][0]):
+            if replies and is_lost_leader_error(replies[0][-1]):
                 self._disconnect_clients(batch)
             for run, answers in zip(batch.items, replies, strict=True):
                 recipients = run.recipients

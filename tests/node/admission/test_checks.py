@@ -136,7 +136,7 @@ def entered(monkeypatch: pytest.MonkeyPatch) -> list[Entered]:
     ("entry", "lines"),
     [
         ("read", ["GET unset", "GET a", "GET b"]),
-        ("read", ["SET {unset}1 v", "GET unset"]),
+        ("read", ["SET {unset}1 v", "PING", "GET unset"]),
         ("read", ["MULTI", "GET unset", "EXEC"]),
         ("read", ["XADD {s} * f v", "XREAD BLOCK 0 STREAMS {s} 0-0"]),
         ("write", ["SET x v", "SET a v", "SET b v"]),

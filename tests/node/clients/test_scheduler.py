@@ -171,6 +171,7 @@ def test_forwarded_commands_are_time_sliced_on_the_leader() -> None:
     leader, follower = fleet[1], fleet[2]
     flood, other = follower.connect(), leader.connect()
     leader.clock.look_ns = LOOK_NS
+    say(fleet, other, "INCR a", "SET a 1", "GET a")  # batched calls are charged their mean duration
     lines = [line for number in range(300) for line in (f"INCR n{number % 3}", f"SET k{number} v", f"GET k{number}")]
     flood.ask(*lines)
     fleet.tick_all()

@@ -48,9 +48,9 @@ def test_a_transaction_is_one_atomic_log_entry(world: World, client: Client, oth
     client.ask("MULTI", "SET a 1", "SET b 1", "EXEC")
     world.settle()
     assert other("MGET a b") == [b"0", None]
-    assert client.replies() == [b"OK", b"QUEUED", b"QUEUED"]
+    assert client.replies() == []
     world.release()
-    assert client.replies() == [[b"OK", b"OK"]]
+    assert client.replies() == [b"OK", b"QUEUED", b"QUEUED", [b"OK", b"OK"]]
     assert other("MGET a b") == [b"1", b"1"]
     assert world.node.shards[0].shard.raft.last_index == before + 1
 
