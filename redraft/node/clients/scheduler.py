@@ -204,13 +204,18 @@ class Scheduler:
             if self.is_exhausted():
                 self.preempt(session)
                 return
-            data = unread.popleft()
-            wanted = session.parser.wanted_bytes
-            is_fast = session.parser.authenticated and (wanted or data[0] == ARRAY)
-            size = wanted + (PIECE_BYTES if is_fast else SLOW_PIECE_BYTES)
-            if len(data) > size:
-                unread.appendleft(data[size:])
-            self.chunk_ready.emit(session, bytes(data[:size]))
+            self.parse_piece(session)
+
+    def parse_piece(self, session: Session) -> int:
+        """Parse and route the next piece of a session's buffered input. Returns its size in bytes."""
+        data = session.unread.popleft()
+        wanted = session.parser.wanted_bytes
+        is_fast = session.parser.authenticated and (wanted or data[0] == ARRAY)
+        size = min(len(data), wanted + (PIECE_BYTES if is_fast else SLOW_PIECE_BYTES))
+        if len(data) > size:
+            session.unread.appendleft(data[size:])
+        self.chunk_ready.emit(session, bytes(data[:size]))
+        return size
 
     def run_preempted(self) -> None:
         """Give preempted sessions another time slice within the tick's budget. The rest run first in the next tick."""

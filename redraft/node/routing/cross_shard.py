@@ -5,8 +5,9 @@ A pipeline over several shards becomes one operation too. That keeps its order w
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from functools import partial
-from itertools import chain
+from itertools import accumulate, chain
 from typing import NamedTuple
 
 from redraft.commands import errors
@@ -21,8 +22,9 @@ from redraft.node.routing.scatter_gather import join_replies
 from redraft.node.routing.spanning_watches import watchers_of
 from redraft.node.shards.context import ShardContext
 from redraft.node.shards.services import NodeServices
-from redraft.node.transactions.client_operations import Pipeline, RunPipeline, Step, Unit, needs_speculation
+from redraft.node.transactions.client_operations import CommandPipeline, Pipeline, Step, Unit, needs_speculation
 from redraft.node.transactions.footprint import is_script, shards_of
+from redraft.node.transactions.merged_reads import MAX_OPERATION_KEYS, MergeableReads, is_mergeable
 from redraft.node.transactions.operation import Operation
 from redraft.node.transactions.service import TransactionService
 
@@ -38,8 +40,10 @@ class Prefix(NamedTuple):
     length: int
     units: list[Unit]
     spans_shards: bool
-    only_shard: int | None
-    """The shard of all its commands, if they are the whole pipeline and use just one."""
+
+
+def _mean_ns(command: Command) -> int:
+    return command.nanoseconds // (command.calls or 1)
 
 
 class CrossShardRequests:
@@ -51,6 +55,9 @@ class CrossShardRequests:
         self._slot_map = node.slot_map
         self._admission = admission
         self._service = service
+        self._direct = {each for each in node.table if not (each.is_unbatched or needs_speculation(each))}
+        self._direct_reads = {each for each in self._direct if each.kind is Kind.DATA_READ}
+        self._mergeable = {*filter(is_mergeable, self._direct)}
 
     def serves(self, session: Session) -> bool:
         """Whether a session sees one server. Cluster-aware clients get Redis Cluster's rules instead."""
@@ -88,17 +95,38 @@ class CrossShardRequests:
 
     # Pipelines.
 
-    def submit_run(
-        self, session: Session, command: Command, argvs: list[list[bytes]], shards: list[int], size: int
-    ) -> bool:
-        """Submit admitted calls of a single-key command, unless they need `scan`. `size` is their bytes, or 0."""
-        size = size or sum(map(len, chain.from_iterable(argvs)))
-        if command.is_unbatched or needs_speculation(command) or size > MAX_PIPELINE_BYTES:
-            return False
-        operation = RunPipeline(session, self._respond, self._node.recorder, command, argvs, size)
-        operation.route(shards, self._slot_map.version)
-        session.last_command = command
+    def submit_calls(
+        self, session: Session, called: list[Command], argvs: list[list[bytes]], shards: list[int], size: int
+    ) -> int:
+        """Submit a few time slices of admitted single-key calls, given their commands and shards. Returns how many it
+        took; 0 if they need `scan`. `size` is at least their bytes, or 0 if unknown."""
+        distinct = {*called}
+        if not distinct <= self._direct or (self.reads_stale(session) and distinct & self._direct_reads):
+            return 0
+        count, size = len(argvs), size or sum(map(len, chain.from_iterable(argvs)))
+        if size > MAX_PIPELINE_BYTES:
+            return 0
+        if count * max(map(_mean_ns, distinct)) > MAX_PIPELINE_NS:
+            count = min(count, bisect_left([*accumulate(map(_mean_ns, called))], MAX_PIPELINE_NS) + 1)
+            called, argvs, shards = called[:count], argvs[:count], shards[:count]
+        operation = CommandPipeline(session, self._respond, self._node.recorder, called, argvs)
+        operation.route(shards, self._slot_map.version, size, is_read_only=distinct <= self._direct_reads)
+        session.last_command = called[-1]
         self._submit(operation)
+        return count
+
+    def submit_mergeable(self, session: Session, command: Command, argvs: list[list[bytes]]) -> bool:
+        """Submit an admitted run if it can be merged with other clients' reads. Returns whether it did."""
+        if (
+            command not in self._mergeable
+            or sum(map(len, argvs)) > MAX_OPERATION_KEYS
+            or self._slot_map.is_any_frozen()
+        ):
+            return False
+        if session.segments or session.is_internal or self.reads_stale(session) or not self.serves(session):
+            return False
+        session.last_command = command
+        self._submit(MergeableReads(session, self._respond, self._node.recorder, [command] * len(argvs), argvs))
         return True
 
     def scan(self, session: Session, commands: list[list[bytes]]) -> Prefix:
@@ -128,7 +156,7 @@ class CrossShardRequests:
                 shards.update(shards_of(slot_map, command, argv) or (self._node.default_index,))
                 if command.is_unbatched:
                     shards.update(self._node.spanning_scripts.expected_shards(command, argv))
-                cost_ns += command.nanoseconds // (command.calls or 1)
+                cost_ns += _mean_ns(command)
                 if steps is not None:
                     steps.append(Step(command, argv, database))
                     continue
@@ -138,9 +166,7 @@ class CrossShardRequests:
             length, units_size, spans_shards = position, size, len(shards) > 1
             if cost_ns >= MAX_PIPELINE_NS:
                 break
-        return Prefix(
-            length, units, spans_shards, shards.pop() if len(shards) == 1 and length == len(commands) else None
-        )
+        return Prefix(length, units, spans_shards)
 
     def submit_prefix(self, session: Session, prefix: Prefix) -> None:
         """Submit the commands that `scan` found."""

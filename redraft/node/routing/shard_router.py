@@ -19,6 +19,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
+from itertools import chain
 from operator import attrgetter
 
 from redraft.commands import errors
@@ -26,7 +27,6 @@ from redraft.commands.command import Command, Kind
 from redraft.commands.traits import (
     AWAITS_LEADER,
     BY_NODE,
-    CARRIES_SCRIPT,
     EXECUTES_QUEUE,
     IN_ANY_SHARD,
     NOT_TWICE,
@@ -47,9 +47,10 @@ from redraft.node.clients.scheduler import Scheduler
 from redraft.node.clients.session import Session
 from redraft.node.dispatch.resolver import Destination, Resolved
 from redraft.node.routing import spanning_watches
-from redraft.node.routing.cross_shard import CrossShardRequests
+from redraft.node.routing.cross_shard import MAX_PIPELINE_BYTES, CrossShardRequests
 from redraft.node.routing.held_sessions import HeldSessions, maybe_command
 from redraft.node.routing.local_shards import LocalShards
+from redraft.node.routing.locator import ShardLocator
 from redraft.node.routing.pipeline_batcher import PipelineBatcher
 from redraft.node.routing.scan import scan
 from redraft.node.routing.scatter_gather import Repeat, ScatterGather
@@ -66,13 +67,16 @@ from redraft.node.transactions.splitting import (
     split_by_keys,
 )
 from redraft.resp.encoder import encode
-from redraft.slots import key_slot, slots_of
+from redraft.shard.mixed import UNLIMITED_NS
+from redraft.slots import key_slot
 
 NOT_LOCAL = "ERR Script attempted to access a non local key in a cluster node"
 NOT_ATOMIC = "ERR '{name}' affects all shards and cannot be executed atomically across them"
 NULLS = (encode(None, 2), encode(None, 3))
 MAX_AT_ONCE = 1000
 """Maximum number of pipelined commands partitioned by shard at a time."""
+FEW_COMMANDS = 16
+"""A piece of input with fewer commands may be in one shard by chance, although the pipeline spans shards."""
 MULTI_SHARD = -1
 """Sentinel shard index for a command that spans several shards."""
 OUTDATED = -3
@@ -108,8 +112,7 @@ class ShardRouter:
         self._scheduler = scheduler
         self.held = HeldSessions(node, registry)
         self._local_shards = LocalShards(node, slot_map)
-        self._key_positions: dict[bytes, int] = {}
-        """Cache of the key position of single-key commands, by command name."""
+        self._locator = ShardLocator(node.table, slot_map, script_cache, cross_shard)
 
     def route(
         self, session: Session, commands: list[list[bytes]], packed: bytes | None, permit: ReadPermit | None
@@ -118,32 +121,62 @@ class ShardRouter:
         if session.backlog or session.blocked is not None:
             session.backlog.extend(commands)
             return
-        slot_map = self._slot_map
         if session.is_internal:
-            if session.map_version == slot_map.version:
+            if session.map_version == self._slot_map.version:
                 self._dispatch(session.shard_index, session, commands, packed, permit)
                 return
             if session.wait_token and self._node.shards[session.shard_index].proxies.refuse(session):
                 return
-        if len(commands) == 1:
-            alone = commands[0]
-            key_at = self._key_positions.get(alone[0], len(alone))
-            if key_at < len(alone) and (shard_index := slot_map.shard_indexes[key_slot(alone[key_at])]) != FROZEN:
-                if self._node.shards[shard_index].holds_lease or not self._batch_reads(session, commands, shard_index):
-                    self._dispatch(shard_index, session, commands, packed, permit)
-                return
-        run, known = self._known_shard_indexes(session, commands[:MAX_AT_ONCE]) if len(commands) > 1 else (None, [])
-        if known and known.count(shard_index := known[0]) == len(commands):
-            if self._node.shards[shard_index].holds_lease or not self._batch_reads(session, commands, shard_index):
-                self._dispatch(shard_index, session, commands, packed, permit)
+        shard_index = self._locator.only_shard(session, commands)
+        if session.unread and (shard_index is None or len(commands) < FEW_COMMANDS):
+            extended = self._read_ahead(session, commands)
+            if len(extended) > len(commands):
+                commands, packed, shard_index = extended, None, self._locator.only_shard(session, extended)
+        if shard_index is None:
+            self._route_spanning(session, commands, packed, permit)
+        elif self._node.shards[shard_index].holds_lease or not self._batch_reads(session, commands, shard_index):
+            self._dispatch(shard_index, session, commands, packed, permit)
+
+    def _read_ahead(self, session: Session, commands: list[list[bytes]]) -> list[list[bytes]]:
+        """Extend commands with the session's unparsed input, up to the limits of one operation. Otherwise each piece of
+        an ordered pipeline would need a commit of its own."""
+        if not (commands and session.fast_path and self._cross_shard.keeps_order(session)) or session.segments:
+            return commands
+        size, backlog = sum(map(len, chain.from_iterable(commands))), session.backlog
+        backlog.extend(commands)  # `route` appends to a backlog that is not empty
+        while session.unread and size < MAX_PIPELINE_BYTES and len(backlog) < MAX_AT_ONCE:
+            size += self._scheduler.parse_piece(session)
+        commands = list(backlog)
+        backlog.clear()
+        return commands
+
+    def _route_spanning(
+        self, session: Session, commands: list[list[bytes]], packed: bytes | None, permit: ReadPermit | None
+    ) -> None:
+        """Route a chunk that no single shard is known to take."""
+        leading, size = commands[:MAX_AT_ONCE], len(packed or b"")
+        run = self._admission.admit_run(session, leading)
+        if run is not None and self._cross_shard.submit_mergeable(session, run, commands):
             return
+        known = self._locator.leading_shards(leading) if len(commands) > 1 else []
         if len(commands) > 1 and self._needs_order(session, run):
-            if self._route_in_order(session, run, commands, known, packed, permit):
+            if self._route_in_order(session, run, commands, known, size):
                 return
-        elif known and self._batch_pipeline(session, run, commands, known, len(packed or b"")):
+        elif known and self._batch_pipeline(session, run, commands, known, size):
             return
+        self._route_each(session, commands, known, packed, permit)
+
+    def _route_each(
+        self,
+        session: Session,
+        commands: list[list[bytes]],
+        known: list[int],
+        packed: bytes | None,
+        permit: ReadPermit | None,
+    ) -> None:
+        """Dispatch consecutive commands for one shard together. `known` has the shards of the leading ones."""
         begin = shard_index = 0
-        shard_indexes, key_positions = slot_map.shard_indexes, self._key_positions
+        shard_indexes, key_positions = self._slot_map.shard_indexes, self._locator.key_positions
         for position, argv in enumerate(commands):
             at = key_positions.get(argv[0])
             if position < len(known):
@@ -202,66 +235,45 @@ class ShardRouter:
         proxy.reply(shard_ctx.dispatcher.refuse(proxy, argv, CommandError(IS_MOVING)))
         return False
 
-    def _known_shard_indexes(self, session: Session, commands: list[list[bytes]]) -> tuple[Command | None, list[int]]:
-        """Return the calls' command if they are admitted as a run, and their shard indexes up to the first call that
-        is not single-key or whose slot is frozen."""
-        at = self._key_positions.get(commands[0][0])
-        run = None if at is None else self._admission.admit_run(session, commands)
-        keys = self._first_keys(commands) if at is None or run is None else [argv[at] for argv in commands]
-        shard_indexes = list(map(self._slot_map.shard_indexes.__getitem__, slots_of(keys)))
-        return run, shard_indexes[: shard_indexes.index(FROZEN)] if FROZEN in shard_indexes else shard_indexes
-
-    def _first_keys(self, commands: list[list[bytes]]) -> list[bytes]:
-        """Return the keys of the leading single-key commands."""
-        keys: list[bytes] = []
-        for argv in commands:
-            at = self._key_positions.get(argv[0], len(argv))
-            if at >= len(argv):
-                break
-            keys.append(argv[at])
-        return keys
-
     def _needs_order(self, session: Session, run: Command | None) -> bool:
         is_stale = run is not None and run.kind is Kind.DATA_READ and self._cross_shard.reads_stale(session)
         return not is_stale and self._cross_shard.keeps_order(session)
 
     def _route_in_order(
-        self,
-        session: Session,
-        run: Command | None,
-        commands: list[list[bytes]],
-        shard_indexes: list[int],
-        packed: bytes | None,
-        permit: ReadPermit | None,
+        self, session: Session, run: Command | None, commands: list[list[bytes]], shard_indexes: list[int], size: int
     ) -> bool:
-        """Pass the leading commands to the coordinator if they span shards, and the rest to the backlog, or dispatch
-        all to their only shard. Returns False if they must be routed one by one. `shard_indexes` are those of the
-        leading single-key commands."""
-        cross_shard, size = self._cross_shard, len(packed or b"")
-        if run is not None and shard_indexes:
-            if len({*shard_indexes}) == 1:
-                return False
-            count = min(len(shard_indexes), self._scheduler.max_calls(run))
-            if session.segments or cross_shard.submit_run(session, run, commands[:count], shard_indexes[:count], size):
-                session.backlog.extend(commands if session.segments else commands[count:])
+        """Pass the leading commands to the coordinator if they span shards, and the rest to the backlog. Returns False
+        if they must be routed one by one. `shard_indexes` are those of the leading single-key commands."""
+        cross_shard, count = self._cross_shard, len(shard_indexes)
+        spans_shards = len({*shard_indexes}) > 1
+        if run is not None and count and not spans_shards:
+            return False
+        if spans_shards and (called := self._admit_single_key(session, run, commands, count)):
+            count = len(called)
+            if session.segments:
+                session.backlog.extend(commands)
+                return True
+            if count := cross_shard.submit_calls(session, called, commands[:count], shard_indexes[:count], size):
+                session.backlog.extend(commands[count:])
                 return True
         prefix = cross_shard.scan(session, commands[:MAX_AT_ONCE])
         if prefix.spans_shards:
             if not session.segments:
                 cross_shard.submit_prefix(session, prefix)
             session.backlog.extend(commands if session.segments else commands[prefix.length :])
-            return True
-        if (
-            prefix.only_shard is None
-            or len(commands) > MAX_AT_ONCE
-            or session.is_internal
-            or self._slot_map.is_any_frozen()
-        ):
-            return False
-        for step in [step for unit in prefix.units for step in unit.steps if CARRIES_SCRIPT in step.command.traits]:
-            self._script_cache.record_source(step.command, step.argv)
-        self._dispatch(prefix.only_shard, session, commands, packed, permit)
-        return True
+        return prefix.spans_shards
+
+    def _admit_single_key(
+        self, session: Session, run: Command | None, commands: list[list[bytes]], count: int
+    ) -> list[Command]:
+        """Admit up to `count` leading single-key calls and return their commands. Returns none if `scan` may find a
+        longer operation."""
+        if run is not None:
+            return [run] * min(count, self._scheduler.max_calls(run))
+        if count < min(len(commands), MAX_AT_ONCE):
+            return []
+        mixed = self._admission.admit_prefix(session, commands[:count], UNLIMITED_NS)
+        return mixed.commands if mixed is not None and len(mixed.commands) == count else []
 
     def _batch_pipeline(
         self, session: Session, run: Command | None, commands: list[list[bytes]], shard_indexes: list[int], size: int
@@ -367,8 +379,6 @@ class ShardRouter:
                 shard_indexes |= {0, MULTI_SHARD}
         elif command.has_keys:
             shard_indexes = self.shard_indexes(command, argv, session)
-            if self._is_single_key(command) and argv[0] in self._node.table.by_name:
-                self._key_positions[argv[0]] = command.first_key
         elif UNWATCHES in command.traits:
             return self._watching_shard(session)
         elif AWAITS_LEADER in command.traits:
@@ -409,12 +419,6 @@ class ShardRouter:
     def _is_multi_shard(self, command: Command) -> bool:
         """Whether a command spans all shards and there is more than one. A merge or recovery may leave only one."""
         return spans_all_shards(command) and (self._node.is_sharded() or self._slot_map.is_any_frozen())
-
-    @staticmethod
-    def _is_single_key(command: Command) -> bool:
-        """Whether a command can always be routed by a single key at a fixed position."""
-        is_one = command.find_keys is None and command.first_key == command.last_key < abs(command.arity)
-        return is_one and WATCHES not in command.traits and "|" not in command.name
 
     def _is_cluster_aware(self, session: Session) -> bool:
         """Whether a session is a cluster-aware client. Proxy sessions are not: the sender has checked their

@@ -12,11 +12,11 @@ from redraft.node.base.slot_map import SlotMap, shard_index_of
 from redraft.node.base.state import NodeState
 from redraft.node.forwarding.forwarder import HOLD_MS
 from redraft.node.shards.context import ShardContext
-from redraft.node.transactions.availability import Availability, logged_slots
+from redraft.node.transactions.availability import Availability
 from redraft.node.transactions.ballot import Ballot
 from redraft.node.transactions.calls import RunAborted
 from redraft.node.transactions.execution import Execution, MissingLock, ScriptRunner
-from redraft.node.transactions.local_reads import holds_all_leases, read_locally
+from redraft.node.transactions.local_reads import may_read_locally, read_locally
 from redraft.node.transactions.lock_set import LockSet
 from redraft.node.transactions.messenger import Messenger
 from redraft.node.transactions.operation import Operation
@@ -121,13 +121,12 @@ class Attempt:
     def _read_without_locks(self) -> bool:
         """Complete a batch of direct reads at once, if this node can."""
         env = self._env
-        if env.slot_map.is_any_frozen() or any(each.needs_locks for each in self.operations):
+        if any(each.needs_locks for each in self.operations):
             return False
-        shards = [env.node.shards[shard] for shard in set().union(*[each.shards for each in self.operations])]
-        if not holds_all_leases(shards) or not all(
-            env.availability.is_routed(each.shard_index, logged_slots(env.slot_map, each.shard)) for each in shards
-        ):
+        wanted = set[int]().union(*[each.shards for each in self.operations])
+        if not may_read_locally(env.node, env.slot_map, env.availability, wanted):
             return False
+        shards = [env.node.shards[shard] for shard in wanted]
         partition = Partition(self.operations, env.new_reply_limit())
         if len(partition.sections) < len(shards) or not read_locally(shards, partition):
             return False

@@ -23,7 +23,7 @@ from redraft.node.transactions.splitting import ERRORS, ReplyMerger, SubRequest,
 from redraft.resp import elements
 from redraft.resp.encoder import encode
 from redraft.resp.reply import NIL_ARRAY
-from redraft.slots import key_slot, slots_of
+from redraft.slots import key_slot
 
 BYTES_PER_WEIGHT = 1024
 SPECULATIVE_WEIGHT = 20
@@ -80,7 +80,7 @@ class Pipeline(Operation):
     ) -> None:
         super().__init__(session)
         self._recorder = recorder
-        self._respond = respond
+        self.respond = respond
         self._units = units
         self.watchers = watchers
 
@@ -173,7 +173,7 @@ class Pipeline(Operation):
                 recorder.record_replies(unit.steps[0].command, (reply,))
             else:
                 recorder.record_rejected(unit.steps[0].command, unit.refusal.text)
-        self._respond(self.session, encoded)
+        self.respond(self.session, encoded)
 
     def _reply(self, unit: Unit, replies: list[bytes]) -> bytes:
         if unit.refusal is not None:
@@ -195,40 +195,41 @@ class Pipeline(Operation):
         self.complete([])
 
 
-class RunPipeline(Pipeline):
-    """A pipeline of one direct single-key command. It builds no units unless some call is refused."""
+class CommandPipeline(Pipeline):
+    """A pipeline of direct commands outside MULTI. It builds units only if it has to be planned or refused."""
 
     def __init__(
         self,
         session: Session,
         respond: Respond,
         recorder: StatsRecorder,
-        command: Command,
+        called: list[Command],
         argvs: list[list[bytes]],
-        size: int,
     ) -> None:
+        """`called` has the command of each call."""
         super().__init__(session, respond, recorder, [])
-        self._command = command
+        self.called = called
         self.commands = argvs
-        self.is_read_only = command.kind is Kind.DATA_READ
-        self.weight = len(argvs) + size // BYTES_PER_WEIGHT
 
-    def route(self, targets: list[int], map_version: int) -> None:
-        """Take the calls' shards from the router, which saves the first `plan`."""
+    @property
+    def has_units(self) -> bool:
+        """Whether it has been planned or refused, after which `commands` may differ from the client's calls."""
+        return bool(self._units)
+
+    def route(self, targets: list[int], map_version: int, size: int, *, is_read_only: bool) -> None:
+        """Take each call's only shard from the router, which saves the first `plan`. `size` is the calls' bytes."""
         self.targets, self.shards, self.map_version = targets, {*targets}, map_version
-
-    def plan(self, slot_map: SlotMap) -> None:
-        if self._units:
-            super().plan(slot_map)
-        else:
-            slots = slots_of([argv[self._command.first_key] for argv in self.commands])
-            self.route([slot_map.owners[slot] for slot in slots], slot_map.version)
+        self.is_read_only, self.weight = is_read_only, len(targets) + size // BYTES_PER_WEIGHT
 
     def _build_units(self) -> None:
         self._units = self._units or [
-            Unit([Step(self._command, argv, self.session.database)], 0, shards=(shard,))
-            for argv, shard in zip(self.commands, self.targets, strict=True)
+            Unit([Step(command, argv, self.session.database)], sum(map(len, argv)), shards=self.targets[at : at + 1])
+            for at, (command, argv) in enumerate(zip(self.called, self.commands, strict=True))
         ]
+
+    def plan(self, slot_map: SlotMap) -> None:
+        self._build_units()
+        super().plan(slot_map)
 
     def refuse(self, errors: Mapping[int, str], *, only_growth: bool) -> None:
         self._build_units()
@@ -238,8 +239,8 @@ class RunPipeline(Pipeline):
         if self._units:
             super().complete(replies)
         else:
-            self._recorder.record_replies(self._command, replies)
-            self._respond(self.session, replies)
+            self._recorder.record_forwarded(self.called, b"".join(replies))
+            self.respond(self.session, replies)
 
     def fail(self, text: str) -> None:
         self._build_units()

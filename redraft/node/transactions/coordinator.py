@@ -9,6 +9,7 @@ from collections.abc import Callable, Generator
 
 from redraft.error_codes import NO_LEADER, UNKNOWN_OUTCOME
 from redraft.node.transactions.attempt import Attempt, Environment
+from redraft.node.transactions.merged_reads import read_merged
 from redraft.node.transactions.operation import Operation
 
 MAX_BATCH_WEIGHT = 4000
@@ -58,6 +59,8 @@ class Coordinator:
 
     def start(self) -> None:
         """Start an attempt with the oldest operations whose shards are available."""
+        queue, self.queue = self.queue, []
+        self.queue[:0] = read_merged(self._env, queue)
         batch: list[Operation] = []
         self._weight = 0
         self._fill(batch, lambda _: True)

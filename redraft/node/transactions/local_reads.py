@@ -2,18 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
+from redraft.node.base.slot_map import SlotMap
+from redraft.node.base.state import NodeState
 from redraft.node.shards.context import ShardContext
+from redraft.node.transactions.availability import Availability, logged_slots
 from redraft.node.transactions.partition import Partition
 from redraft.node.transactions.sections import build_batch, encode_replies
 from redraft.shard.batch import EffectReplay
 from redraft.shard.deferred_counts import DeferredCounts
 
 
-def holds_all_leases(shards: Sequence[ShardContext]) -> bool:
+def may_read_locally(
+    node: NodeState[ShardContext], slot_map: SlotMap, availability: Availability, shards: Iterable[int]
+) -> bool:
     """Whether this node may read all these shards for the commands received so far."""
-    return all(each.leadership.sole_voter_permit or each.leadership.permit() for each in shards)
+    return not slot_map.is_any_frozen() and all(
+        (each.leadership.sole_voter_permit or each.leadership.permit())
+        and availability.is_routed(each.shard_index, logged_slots(slot_map, each.shard))
+        for each in map(node.shards.__getitem__, shards)
+    )
 
 
 def read_locally(shards: Sequence[ShardContext], partition: Partition) -> bool:

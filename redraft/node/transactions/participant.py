@@ -8,7 +8,6 @@ from __future__ import annotations
 from contextlib import suppress
 from functools import partial
 
-from redraft.commands.command import Command
 from redraft.error_codes import NO_LEADER
 from redraft.ids import NO_NODE, NodeId
 from redraft.keyspace.transactions import Prepared, encode_header
@@ -308,8 +307,9 @@ class Participant:
         return self._shard.has_expiry_by(submit.header.time_ms) and (
             submit.was_speculated
             or any(
-                not isinstance(command, Command) or self._shard.read_clock.has_newly_expired(command, argvs, database)
-                for command, argvs, database, _ in batch.items
+                self._shard.read_clock.has_newly_expired(command, [argv], database)
+                for run in batch.items
+                for command, argv, database in run.calls()
             )
         )
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from itertools import groupby, islice, repeat
 from operator import itemgetter
 
@@ -12,8 +13,11 @@ from redraft.node.transport.transaction_messages import Section
 from redraft.resp.encoder import encode_each
 from redraft.shard import entry
 from redraft.shard.batch import Batch, Recipients, Transaction, TransactionStep
+from redraft.shard.mixed import classify
 
 MULTI, EXEC = [b"MULTI"], [b"EXEC"]
+LONG_RUN = 12
+"""Runs of this mean length execute faster than mixed calls."""
 _NAME = itemgetter(0)
 
 
@@ -24,7 +28,8 @@ def build_batch(table: CommandTable, sections: list[Section], coordinator: NodeI
     for section in sections:
         database = section.database
         owners = zip(zip(repeat(coordinator), section.clients) if section.clients else repeat(None), repeat(1))
-        for _, calls in groupby(section.commands, _NAME):
+        start = _add_mixed(batch, table, section, owners) if steps is None else 0
+        for _, calls in groupby(section.commands[start:], _NAME):
             argvs = list(calls)
             recipients: Recipients = list(islice(owners, len(argvs)))
             if argvs[0] == MULTI:
@@ -37,6 +42,18 @@ def build_batch(table: CommandTable, sections: list[Section], coordinator: NodeI
             else:
                 steps += [TransactionStep(table.lookup_logged(argv), argv, database) for argv in argvs]
     return batch
+
+
+def _add_mixed(batch: Batch, table: CommandTable, section: Section, owners: Iterator[tuple[object, int]]) -> int:
+    """Add a section's leading data commands as one item, unless they form long runs. Returns their number."""
+    argvs = section.commands
+    if len(argvs) < 2 or len([*groupby(argvs, _NAME)]) <= 1 + len(argvs) // LONG_RUN:
+        return 0
+    mixed = classify(table, argvs, transactions=False)
+    if count := len(mixed.commands):
+        batch.add_mixed(None, mixed, argvs[:count], section.database, entry.pack_all(mixed.logged))
+        batch.items[-1].recipients[-1:] = islice(owners, count)
+    return count
 
 
 def _add_run(batch: Batch, table: CommandTable, argvs: list[list[bytes]], database: int, owners: Recipients) -> None:

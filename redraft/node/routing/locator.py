@@ -1,0 +1,102 @@
+"""Finds the shards of a chunk's calls from their keys alone.
+
+It neither validates nor admits them. Calls whose shard depends on more than their keys are left to `shard_router`.
+"""
+
+from __future__ import annotations
+
+from redraft.commands.command import Command, Kind
+from redraft.commands.table import CommandTable
+from redraft.commands.traits import BEGINS_QUEUE, EXECUTES_QUEUE, WATCHES
+from redraft.errors import CommandError
+from redraft.node.base.slot_map import FROZEN, SlotMap
+from redraft.node.clients.session import Session
+from redraft.node.routing.cross_shard import CrossShardRequests
+from redraft.node.routing.spanning_watches import watchers_of
+from redraft.node.scripts.script_cache import ReceivedScripts
+from redraft.slots import key_slot, slots_of
+
+
+def _is_single_key(command: Command) -> bool:
+    """Whether a command can always be routed by a single key at a fixed position."""
+    is_one = command.find_keys is None and command.first_key == command.last_key < abs(command.arity)
+    return is_one and command.has_keys and WATCHES not in command.traits
+
+
+class ShardLocator:
+    """Maps calls to shard indexes."""
+
+    def __init__(
+        self, table: CommandTable, slot_map: SlotMap, script_cache: ReceivedScripts, cross_shard: CrossShardRequests
+    ) -> None:
+        self._table = table
+        self._slot_map = slot_map
+        self._script_cache = script_cache
+        self._cross_shard = cross_shard
+        self.key_positions = {name: each.first_key for name, each in table.by_name.items() if _is_single_key(each)}
+        """The key position of each single-key command, by name. Commands of later feature levels are added on use."""
+
+    def only_shard(self, session: Session, commands: list[list[bytes]]) -> int | None:
+        """The shard that can take a whole chunk: it has the keys of all commands, scripts and complete transactions.
+        None if there is no such shard, or a slot is frozen. Caches the sources of scripts."""
+        shard = last_key = None
+        in_multi = False
+        for argv in commands:
+            at = self.key_positions.get(argv[0])
+            if at is not None and at < len(argv):
+                if argv[at] == last_key:
+                    continue
+                last_key = argv[at]
+                found: int | None = self._slot_map.shard_indexes[key_slot(last_key)]
+            elif (command := self._table.by_name.get(argv[0])) is None or session.is_internal or not session.fast_path:
+                return None
+            elif len(argv) == 1:
+                if (EXECUTES_QUEUE if in_multi else BEGINS_QUEUE) not in command.traits:
+                    return None
+                if in_multi and watchers_of(session):
+                    return None
+                in_multi = not in_multi
+                continue
+            elif (found := self._shard_of_call(session, command, argv)) is None:
+                return None
+            if shard is not None and found != shard:
+                return None
+            shard = found
+        return None if in_multi or shard == FROZEN else shard
+
+    def _shard_of_call(self, session: Session, command: Command, argv: list[bytes]) -> int | None:
+        """The shard of a data command with any number of keys, if it is expected to use just one."""
+        if _is_single_key(command):
+            self.key_positions[argv[0]] = command.first_key
+        if command.kind is Kind.SESSION or command.may_cross_slots is not None or not command.accepts(len(argv)):
+            return None
+        try:
+            positions = command.key_positions(argv)
+        except CommandError:
+            return None
+        if not positions:
+            return None
+        shard_indexes, first = self._slot_map.shard_indexes, key_slot(argv[positions[0]])
+        for position in positions[1:]:
+            slot = key_slot(argv[position])
+            if slot != first and not (
+                shard_indexes[slot] == shard_indexes[first] and self._cross_shard.serves(session)
+            ):
+                return None
+        if command.is_unbatched:
+            if self._cross_shard.expects_other_shards(session, command, argv):
+                return None
+            self._script_cache.record_source(command, argv)
+        return shard_indexes[first]
+
+    def leading_shards(self, commands: list[list[bytes]]) -> list[int]:
+        """The shard of each call, up to the first that is not single-key or whose slot is frozen."""
+        position_of, keys = self.key_positions, []
+        try:
+            for argv in commands:
+                keys.append(argv[position_of[argv[0]]])
+        except LookupError:
+            if not keys:
+                return []
+        shards = list(map(self._slot_map.shard_indexes.__getitem__, slots_of(keys)))
+        return shards[: shards.index(FROZEN)] if FROZEN in shards else shards
