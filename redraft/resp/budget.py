@@ -44,6 +44,8 @@ def reply_bytes(reply: Any, *, is_regular: bool = True) -> int:
     """
     if type(reply) is bytes:
         return len(reply)
+    if type(reply) is float:
+        return 0
     if isinstance(reply, _ARRAYS):
         if type(reply) is Pairs or type(reply) is Map:
             return 2 * ELEMENT_BYTES * len(reply) + _content_bytes(chain.from_iterable(reply), is_regular)

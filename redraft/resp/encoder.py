@@ -33,6 +33,7 @@ ENCODED_OK = b"+OK\r\n"
 _NULL = (b"", b"", b"$-1\r\n", b"_\r\n")
 _NULL_LINE = (b"", b"", b"$-1", b"_")
 _SMALL_INTS = [b":%d\r\n" % n for n in range(1024)]
+_SMALL_INT_LINES = [b":%d" % n for n in range(256)]
 _BULK_HEADERS = [b"$%d" % n for n in range(1024)]
 _DOUBLE = b"%.17g"
 
@@ -52,6 +53,8 @@ def encode(value: Any, protocol: int) -> bytes:
         return _SMALL_INTS[value] if 0 <= value < 1024 else b":%d\r\n" % value
     if value is None:
         return _NULL[protocol]
+    if kind is Status:
+        return b"+%b\r\n" % value.text
     if kind is CommandError:
         return encode_error(value.text)
     if kind is Encoded:
@@ -116,7 +119,7 @@ def _elements(out: list[bytes], values: Iterable[Any], protocol: int) -> None:
             out.append(_BULK_HEADERS[size] if size < 1024 else b"$%d" % size)
             out.append(value)
         elif kind is int:
-            out.append(b":%d" % value)
+            out.append(_SMALL_INT_LINES[value] if 0 <= value < 256 else b":%d" % value)
         elif value is None:
             out.append(_NULL_LINE[protocol])
         elif kind is list and len(value) < MANY_STRINGS:

@@ -138,6 +138,8 @@ def _integer_bytes(number: int) -> int:
     """An integer's size in a listpack, after wrapping to signed 64 bits."""
     if 0 <= number < 128:
         return _SMALL_INTEGER_BYTES
+    if -4096 <= number < 4096:
+        return 3
     number = (number + (1 << 63) & MASK64) - (1 << 63)
     bits = (number if number >= 0 else ~number).bit_length() + 1
     if bits <= 13:
