@@ -40,6 +40,7 @@ from redraft.keyspace.cold.marker import ChangeSet, Cold, Stored
 from redraft.keyspace.cold.store import ColdKey
 from redraft.keyspace.database import ALL_SLOTS
 from redraft.keyspace.image_keys import prefix_of
+from redraft.keyspace.in_flight import InFlightKeys
 from redraft.keyspace.scan_index import CRC_BITS, scan_position
 from redraft.slots import ranges_in, slots_of
 from redraft.values import codec
@@ -102,6 +103,7 @@ class DatabaseFlush:
         "_changed_ahead",
         "_database",
         "_has_slots",
+        "_in_flight",
         "_slots",
         "_walked_to",
         "keys",
@@ -117,10 +119,12 @@ class DatabaseFlush:
         self._database = database
         self._has_slots = has_slots
         self.prefix = prefix_of(database.generation, has_slots=has_slots)
-        if database.cache.recency is None:  # the cache is far from full, so save the copy
+        self._in_flight: InFlightKeys | None = None
+        if database.cache.recency is None:  # the cache is far from full, so no value needs to be unloaded
             database.in_flight = ChangeSet((), (), ALL_SLOTS)
         else:
-            database.in_flight = ChangeSet(database.dirty.copy(), set(database.dirty_strings), database.dirty_slots)
+            self._in_flight = InFlightKeys(database.dirty, database.dirty_strings)
+            database.in_flight = ChangeSet(self._in_flight, (), database.dirty_slots)
         if database.is_rewritten:
             database.is_rewritten = False
             database.dirty_all()
@@ -324,6 +328,8 @@ class DatabaseFlush:
                 if known:
                     part = [key for key in part if key not in known]
                 self._add_by_slot(part, by_slot)
+                if self._in_flight is not None:
+                    self._in_flight.mark(part)
                 yield RUN_UNITS
         return by_slot
 

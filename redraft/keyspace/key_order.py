@@ -36,6 +36,8 @@ SMALL_RUN_KEYS = 64
 """A run of at most this many keys goes directly into the sorted list."""
 MAX_RUNS = 128
 """Beyond this many pending runs, each new run moves twice its length into the sorted list."""
+STEP_KEYS = 128
+"""That work is spread over the following inserts, in a step after this many."""
 LOADED_RUN_KEYS = RUN_KEYS * RUNS_MERGED
 """Keys per run of a loaded database. Sorting them takes about 3 ms."""
 DELETIONS_PER_PURGE = 256
@@ -63,7 +65,7 @@ class KeyOrder:
     [b'b', b'c']
     """
 
-    __slots__ = ("_fresh", "_merged", "_on_run", "_purged", "_tombstones", "_unsorted", "run_keys", "runs")
+    __slots__ = ("_fresh", "_merged", "_on_run", "_overdue", "_purged", "_tombstones", "_unsorted", "run_keys", "runs")
 
     def __init__(
         self, keys: Sequence[bytes] = (), on_run: Callable[[list[bytes]], None] | None = None, *, is_sorted: bool = True
@@ -78,6 +80,8 @@ class KeyOrder:
         """Runs not yet merged into the sorted list. Read-only."""
         self._fresh: dict[bytes, None] = {}
         self._tombstones: set[bytes] = set()
+        self._overdue = 0
+        """The number of keys to move into the sorted list before the next run closes."""
         self._purged = 0
         """The number of the run that was purged last."""
         self.run_keys = RUN_KEYS
@@ -96,6 +100,8 @@ class KeyOrder:
         self._fresh[key] = None
         if len(self._fresh) >= self.run_keys:
             self.close_run()
+        elif self._overdue and not len(self._fresh) % STEP_KEYS:
+            self._index_overdue(2 * STEP_KEYS)
 
     def add_all(self, keys: list[bytes]) -> None:
         """Add distinct new keys."""
@@ -108,6 +114,13 @@ class KeyOrder:
         self._fresh.update(dict.fromkeys(keys))
         if len(self._fresh) >= self.run_keys:
             self.close_run()
+        elif self._overdue:
+            self._index_overdue(2 * len(keys))
+
+    def _index_overdue(self, max_keys: int) -> None:
+        keys = self._overdue if self._unsorted else min(max_keys, self._overdue)  # a sort cannot be divided
+        self._overdue -= keys
+        self.index_pending(keys)
 
     def discard(self, key: bytes) -> None:
         """Remove an existing key. O(log n)."""
@@ -273,8 +286,8 @@ class KeyOrder:
             self._merged.update(fresh)
             return
         runs = self.runs
-        if len(runs) >= MAX_RUNS:
-            self.index_pending(2 * len(fresh))
+        self.index_pending(self._overdue)
+        self._overdue = 2 * len(fresh) if len(runs) >= MAX_RUNS else 0
         runs.append(sorted(fresh))
         newest = runs[-RUNS_MERGED:]
         if len(runs) - self._unsorted >= RUNS_MERGED and max(map(len, newest)) < 2 * RUN_KEYS:

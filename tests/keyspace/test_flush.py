@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from redraft.keyspace import flush as flushes
+from redraft.keyspace.cache.recency import Recency
 from redraft.keyspace.flush import BATCH_KEYS, MAX_BUCKET_KEYS, RUN_KEYS
 from redraft.keyspace.image_keys import key_of, slot_of
 from redraft.keyspace.keyspace import Keyspace
@@ -436,3 +437,21 @@ def test_migrated_keys_are_neither_listed_for_the_flush_nor_scanned_in_one_step(
         assert 0 <= waiting <= flush.keys
     assert len(image.file) == len(keys) == flush.keys
     assert 0 < most < 2 * RUN_KEYS
+
+
+@pytest.mark.parametrize("is_rewritten", [False, True])
+def test_changed_keys_count_as_unflushed_until_the_flush_is_durable(image: Any, is_rewritten: bool) -> None:
+    keyspace = Keyspace(1)
+    keyspace.cache.recency = Recency()
+    database, keys = keyspace.databases[0], [b"%d" % number for number in range(300)]
+    database.replace_all(keys[:200], keys[:200])
+    for key in keys[100:]:
+        database.put(key, b"v")
+    database.is_rewritten = is_rewritten
+    flush, is_written = keyspace.begin_flush(image), False
+    while not is_written:
+        is_written = flush.step(1)
+        assert not any(map(database.is_flushed, keys))
+    assert sum(database.is_flushed(b"other" + key) for key in keys) > 250
+    keyspace.on_flushed()
+    assert all(map(database.is_flushed, keys))

@@ -189,3 +189,14 @@ def test_loaded_keys_are_sorted_on_demand_or_in_idle_time() -> None:
     while idle.runs:
         idle.index_pending(1000)
     assert list(idle.keys_from(b"")) == expected
+
+
+def test_surplus_runs_are_merged_in_small_steps(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(key_order, "MAX_RUNS", 2)
+    order = KeyOrder()
+    for number in range(8 * key_order.RUN_KEYS):
+        merged = len(order._merged)
+        order.add(b"%d" % number)
+        assert len(order._merged) - merged <= 2 * key_order.STEP_KEYS
+    assert len(order.runs) <= 3
+    order.check()
