@@ -40,6 +40,7 @@ from redraft.server.net.connection import RECEIVE_BYTES, RETRY_ERRNOS, Connectio
 from redraft.server.net.peer_sockets import PeerSockets
 from redraft.server.net.writer import Writer
 from redraft.server.store.log_writer import LogWriter
+from redraft.server.system.gc_control import collect_burst
 
 log = logging.getLogger("redraft.server")
 
@@ -169,6 +170,7 @@ class Reactor:
                     slice_ns = BUSY_SCHEDULE_NS if self._busy_tasks else SCHEDULE_NS
                     continues = not self.stopping and time.monotonic_ns() - began_ns < slice_ns
                     events = self._next_events() if continues else None
+                collect_burst()
             await self._drain()
         finally:
             self._close_all()

@@ -16,6 +16,11 @@ _YOUNG_GENERATION = 1 if gc.get_threshold()[2] else 0
 
 The incremental collector of early Python 3.14 releases has no third threshold, and scans old objects when given 1.
 """
+BURST_OBJECTS = 2000
+"""The number of new containers after which `collect_burst` collects."""
+LITTLE_GARBAGE = 100
+_last_garbage = [0]
+"""The number of unreachable objects that the last collection found."""
 _loading: list[None] = []
 """One element per image being loaded; a list serves as a thread-safe counter."""
 
@@ -45,4 +50,13 @@ def gc_suspended() -> Iterator[None]:
 def collect_young() -> None:
     """Collect the young generations, unless an image is being loaded."""
     if not _loading:
-        gc.collect(_YOUNG_GENERATION)
+        _last_garbage[0] = gc.collect(_YOUNG_GENERATION)
+
+
+def collect_burst() -> None:
+    """Collect ahead of schedule if there are many new containers, so that they are scanned while few and small.
+
+    Does nothing while the workload creates cycles, because each collection retains those that are still in use.
+    """
+    if gc.get_count()[0] > BURST_OBJECTS and _last_garbage[0] <= LITTLE_GARBAGE:
+        collect_young()

@@ -33,6 +33,17 @@ def test_young_garbage_is_collected() -> None:
     assert found() is None
 
 
+def test_a_burst_of_objects_is_collected_early_unless_there_were_many_cycles() -> None:
+    gc_control.collect_young()
+    first = weakref.ref(Cycle())
+    gc_control.collect_burst()
+    assert first() is not None
+    for is_collected in (True, False):
+        found = [weakref.ref(Cycle()) for _ in range(gc_control.BURST_OBJECTS + 1)]
+        gc_control.collect_burst()
+        assert (found[0]() is None) == is_collected
+
+
 def test_survivors_are_not_scanned_again() -> None:
     survivor = Cycle()
     found = weakref.ref(survivor)
