@@ -302,7 +302,10 @@ class Node(NodeServices[ShardContext]):
 
     def congested(self) -> bool:
         """Whether to stop reading from clients because too many proposals are uncommitted."""
-        return not self.loading and True in [shard_ctx.shard.congested for shard_ctx in self.visited]
+        for shard_ctx in self.visited:
+            if shard_ctx.shard.congested:
+                return not self.loading
+        return False
 
     def flush(self, on_done: Callable[[], None] | None = None) -> None:
         """Write all shards' memtables into their images; `on_done` is called when all are durable."""
@@ -352,15 +355,18 @@ class Node(NodeServices[ShardContext]):
         self.now_ms = self.clock.now_ms()
         now_ns = self.clock.monotonic_ns()
         first = self.shards[0]
-        before_ms, self.steady_ms = (self.steady_ms, first.state_ms), now_ns // 1_000_000
+        steady_ms, state_ms = self.steady_ms, first.state_ms
+        self.steady_ms = now_ns // 1_000_000
         if not self.loading:
             first.update_time(now_ns)
-            if before_ms != (self.steady_ms, first.state_ms) or first.shard.raft.has_ready():
+            has_time_passed = steady_ms != self.steady_ms or state_ms != first.state_ms
+            if not first.is_activated and (has_time_passed or first.shard.raft.has_ready()):
                 first.visit()
-            self.drop_idle_shards()
-            for shard_ctx in self.visited:
-                if shard_ctx is not first:
-                    shard_ctx.update_time(self.clock.monotonic_ns())
+            if self.visited:
+                self.drop_idle_shards()
+                for shard_ctx in self.visited:
+                    if shard_ctx is not first:
+                        shard_ctx.update_time(now_ns)
         if (due_ns := self.registry.timers.next_ns()) is not None and due_ns <= now_ns:
             for shard_ctx in self.awake:
                 shard_ctx.visit()
@@ -371,7 +377,8 @@ class Node(NodeServices[ShardContext]):
             self.eviction.step(begins_tick=True)
         if self.prefetcher.ready:
             self.prefetcher.notify()
-        self.scheduler.run_preempted()
+        if self.scheduler.preempted:
+            self.scheduler.run_preempted()
 
     def drive_raft(self, *, entries_first: bool = False) -> list[Persist]:
         """Propose batched writes and apply committed entries. Returns the Readies to persist next.
@@ -425,7 +432,8 @@ class Node(NodeServices[ShardContext]):
             self.log_repair.hold(persists)
             return
         for group, raft, ready in persists:
-            self.peers.send_raft(group, ready.messages)
+            if ready.messages:
+                self.peers.send_raft(group, ready.messages)
             raft.advance(ready)
             if group != self.config.group:
                 shard_ctx = self.shards[group - FIRST_SHARD_GROUP]
@@ -447,7 +455,8 @@ class Node(NodeServices[ShardContext]):
         self._advance_internal_sessions()
         if self.registry.fanout:
             self.registry.advance_fanout()
-        self.incremental.step()
+        if self.incremental.unfinished:
+            self.incremental.step()
         if self.loading:
             return
         if self.value_cache.changed or self.value_cache.has_work():
@@ -486,15 +495,20 @@ class Node(NodeServices[ShardContext]):
             return False
         if self.transactions.is_active and self.transactions.coordinator.can_start():
             return True
-        return self.pipeline_batcher.has_writes or True in [shard_ctx.shard.may_propose() for shard_ctx in self.visited]
+        for shard_ctx in self.visited:
+            if shard_ctx.shard.may_propose():
+                return True
+        return self.pipeline_batcher.has_writes
 
     def wants_tick(self) -> bool:
         """Whether another tick should follow at once."""
         if self.is_repairing_log and not self.log_repair.may_end():
             return self.has_deferred_work() or True in [shard_ctx.flusher.active() for shard_ctx in self.visited]
-        return self.has_deferred_work() or (
-            not self.loading and True in [shard_ctx.ready_loop.wants_tick() for shard_ctx in self.visited]
-        )
+        if not self.loading:
+            for shard_ctx in self.visited:
+                if shard_ctx.ready_loop.wants_tick():
+                    return True
+        return self.has_deferred_work()
 
     def raft_tick(self) -> None:
         """Advance the Raft clocks and run periodic work."""

@@ -60,7 +60,7 @@ class Follower:
             if first_new <= last:
                 self._confs.truncate(first_new)
                 self.apply_conf_changes(message.entries[first_new - last - 1 :])
-            log.committed = Index(max(log.committed, min(message.commit, last)))
+            log.committed = max(log.committed, min(message.commit, last))
             self._on_matched(last)
             return self._acknowledge(message, last)
         if message.prev_index < log.committed:
@@ -105,8 +105,7 @@ class Follower:
     def check_recovered(self) -> None:
         """Complete amnesia recovery if the log has caught up. Only durable entries count; others could be lost
         again."""
-        index = min(self.matched, self._log.durable)
-        if self._amnesia.amnesiac and index:
+        if self._amnesia.amnesiac and (index := min(self.matched, self._log.durable)):
             self._amnesia.on_reached(Position(self._log.known_term(index), index))
 
     def _on_matched(self, index: Index) -> None:

@@ -34,7 +34,7 @@ from redraft.raft.errors import (
     TransferInProgressError,
     UncommittedFullError,
 )
-from redraft.raft.log import Log
+from redraft.raft.log import Log, payload_bytes
 from redraft.raft.membership import ChangeKind, ConfChange, Configurations, changed, encode_change
 from redraft.raft.messages import (
     NOT_REPORTED,
@@ -50,7 +50,7 @@ from redraft.raft.messages import (
     SnapshotMeta,
     TimeoutNow,
 )
-from redraft.raft.progress import Progress, ProgressState
+from redraft.raft.progress import PROBE, REPLICATE, SNAPSHOT, Progress
 from redraft.raft.ready import ReadState
 from redraft.raft.rounds import Rounds
 
@@ -80,7 +80,7 @@ class Leader:
         """Whether TimeoutNow was sent to the transferee."""
         self._aborted_transfers = 0
         """Number of transfers aborted after TimeoutNow was sent."""
-        self._sizes: dict[Index, int] = {}
+        self._sizes: dict[int, int] = {}
         self._uncommitted_bytes = 0
         self._ticks = 0
         self._quorum_ticks = 0
@@ -150,7 +150,7 @@ class Leader:
         first, last = Index(progress.match + 1), log.last_index
         if first > last:
             return True
-        has_begun = progress.match > 0 and progress.state is not ProgressState.SNAPSHOT
+        has_begun = progress.match > 0 and progress.state is not SNAPSHOT
         if not has_begun or last - progress.match > config.max_promotion_lag:
             return False
         return first >= log.first_cached_index and log.entries(first, config.max_promotion_bytes)[-1].index == last
@@ -194,7 +194,7 @@ class Leader:
         if index <= log.committed or log.term(index) != self.term:
             return False
         for each in range(log.committed + 1, index + 1):
-            self._uncommitted_bytes -= self._sizes.pop(Index(each), 0)
+            self._uncommitted_bytes -= self._sizes.pop(each, 0)
         log.committed = index
         self._to_send = bool(self.followers)
         if self._early_reads:
@@ -236,7 +236,7 @@ class Leader:
             # With entries in flight, a later message carries the commit index soon enough.
             lacks_commit = progress.match == last_index and progress.commit_sent < self._log.applying
             has_advanced = lacks_commit and not self._defers_commit
-            needs_probe = progress.state is ProgressState.PROBE and not progress.awaiting
+            needs_probe = progress.state is PROBE and not progress.awaiting
             if progress.next > last_index and (has_advanced or needs_probe):
                 self._send(member, progress, empty=True)
 
@@ -255,7 +255,7 @@ class Leader:
         log = self._log
         previous = Index(progress.next - 1)
         # Read from disk only for a responsive follower whose match index is known.
-        empty = empty or (progress.state is ProgressState.PROBE and progress.next < log.first_cached_index)
+        empty = empty or (progress.state is PROBE and progress.next < log.first_cached_index)
         try:
             term = log.term(previous)
             entries = [] if empty else log.entries(progress.next, self._config.max_append_bytes)
@@ -271,8 +271,8 @@ class Leader:
         )  # fmt: skip
         progress.commit_sent = log.applying
         if entries:
-            progress.on_sent(entries[-1].index, sum(len(entry.data) for entry in entries))
-        elif progress.state is ProgressState.PROBE:
+            progress.on_sent(entries[-1].index, payload_bytes(entries))
+        elif progress.state is PROBE:
             progress.awaiting = True
 
     def heartbeat(self, now_ms: int) -> None:
@@ -358,7 +358,7 @@ class Leader:
             and not self._rounds.has_reads()
             and self._log.committed == last
             and all(
-                each.state is ProgressState.REPLICATE and each.match == each.commit_sent == last
+                each.state is REPLICATE and each.match == each.commit_sent == last
                 for member, each in self.followers.items()
                 if member not in absent
             )
@@ -408,7 +408,7 @@ class Leader:
             return
         if message.rejected:
             if message.is_non_member:
-                if progress.state is not ProgressState.SNAPSHOT:
+                if progress.state is not SNAPSHOT:
                     progress.wait_for_snapshot()
                     self.snapshot_requests.append(message.sender)
                 return
@@ -430,9 +430,11 @@ class Leader:
             return
         was_paused = progress.paused(self._config)
         if progress.on_accepted(message.index):
-            self.commit()
+            if message.index > self._log.committed:
+                self.commit()
             self._maybe_send_timeout_now()
-        if was_paused or progress.next <= self._log.last_index or progress.commit_sent < self._log.applying:
+        lacks_commit = not self._defers_commit and progress.commit_sent < self._log.applying
+        if was_paused or lacks_commit or progress.next <= self._log.last_index:
             self._to_send = True
 
     def _verify_match(self, progress: Progress, message: AppendReply) -> bool:
@@ -440,12 +442,14 @@ class Leader:
         index, term = message.index, message.index_term
         if not term and index <= self._log.last_index:
             return True  # older versions do not report the term
+        if term and self._log.known_term(index) == term:
+            return True
         self._check_has(message.sender, index, term)
         sent = progress.snapshot
-        if self._log.known_term(index) == term or (sent is not None and (sent.index, sent.term) == (index, term)):
+        if sent is not None and (sent.index, sent.term) == (index, term):
             return True
         has_more = sent is not None and index > sent.index
-        if index < self._log.first_index and (has_more or progress.state is not ProgressState.SNAPSHOT):
+        if index < self._log.first_index and (has_more or progress.state is not SNAPSHOT):
             # The next entry and its predecessor are compacted, and any snapshot already sent is too old.
             progress.wait_for_snapshot()
             self.snapshot_requests.append(message.sender)
@@ -477,20 +481,20 @@ class Leader:
         if progress is None:
             return
         progress.repair_index = message.repair_index
-        if message.repair_index and progress.state is not ProgressState.SNAPSHOT:
+        if message.repair_index and progress.state is not SNAPSHOT:
             self.snapshot_requests.append(sender)
         progress.awaiting = False
-        if progress.state is ProgressState.REPLICATE and progress.match < self._log.last_index:
+        if progress.state is REPLICATE and progress.match < self._log.last_index:
             if progress.next > self._log.last_index or progress.in_flight():
                 # If the entries were lost, the follower refuses an empty Append that follows them.
                 self._send(sender, progress, empty=True)
-        elif progress.state is ProgressState.PROBE:
+        elif progress.state is PROBE:
             # Large entries may still be in flight, so probe without resending them.
             self._send(sender, progress, empty=True)
         elif progress.snapshot is not None:
             # The follower has not acknowledged the snapshot. If it has installed it, it acknowledges it again.
             self.send_snapshot(sender, progress.snapshot)
-        elif progress.state is ProgressState.SNAPSHOT:
+        elif progress.state is SNAPSHOT:
             # Request it again: the snapshot the driver just delivered may have been for an earlier term.
             self.snapshot_requests.append(sender)
 
@@ -597,7 +601,7 @@ class Leader:
                 (progress.match, member)
                 for member, progress in self.followers.items()
                 if self._conf.is_voter(member) and member not in self._amnesiac_peers
-                if progress.state is ProgressState.REPLICATE and not progress.repair_index
+                if progress.state is REPLICATE and not progress.repair_index
             ),
             default=(Index(0), NO_NODE),
         )
@@ -638,7 +642,7 @@ class Leader:
     def send_snapshot(self, to: NodeId, meta: SnapshotMeta) -> None:
         """Tell a follower to install the snapshot that the driver has delivered to it."""
         progress = self.followers.get(to)
-        if progress is not None and progress.state is ProgressState.SNAPSHOT:
+        if progress is not None and progress.state is SNAPSHOT:
             progress.snapshot = meta
             self.out.append(
                 InstallSnapshot(self._config.id, to, self.term, meta, self._rounds.newest, self._aborted_transfers)

@@ -71,6 +71,14 @@ class PauseReason(enum.Enum):
     """The state machine is corrupt (`RaftNode.halt`)."""
 
 
+def payload_bytes(entries: list[Entry]) -> int:
+    """Return the total size of the entries' data."""
+    size = 0
+    for entry in entries:
+        size += len(entry.data)
+    return size
+
+
 class Log:
     """Combined view of the stored and unstable entries."""
 
@@ -78,6 +86,8 @@ class Log:
         self._storage = storage
         self.stable = storage.last_index()
         """Index of the last persisted entry."""
+        self.last_index = self.stable
+        """Index of the last entry, persisted or not."""
         self.committed = Index(max(committed, applied, storage.first_index() - 1))
         self.applying = Index(max(applied, storage.first_index() - 1))
         """Index of the last entry released for applying."""
@@ -89,11 +99,6 @@ class Log:
         self._persisting = self.stable
         self._restored: SnapshotMeta | None = None
         """A snapshot that the storage may not have yet."""
-
-    @property
-    def last_index(self) -> Index:
-        """Index of the last entry, persisted or not."""
-        return self._unstable[-1].index if self._unstable else self.stable
 
     @property
     def last_term(self) -> Term:
@@ -112,17 +117,15 @@ class Log:
 
     def term(self, index: Index) -> Term:
         """An entry's term. Raises CompactedError, UnavailableError."""
-        if self._unstable and index >= self._unstable[0].index:
-            if index > self._unstable[-1].index:
+        if index > self.stable:
+            if index > self.last_index:
                 raise UnavailableError(f"entry {index} is beyond the end of the log")
-            return self._unstable[index - self._unstable[0].index].term
+            return self._unstable[index - self.stable - 1].term
         if self._restored is not None:
             if index == self._restored.index:
                 return self._restored.term
             if index < self._restored.index:
                 raise CompactedError(f"entry {index} is in the snapshot")
-        if index > self.stable:
-            raise UnavailableError(f"entry {index} is beyond the end of the log")
         return self._storage.term(index)
 
     def matches(self, index: Index, term: Term) -> bool:
@@ -158,10 +161,10 @@ class Log:
             found = self._storage.entries(low, Index(self.stable + 1), max_bytes)
             if found[-1].index < self.stable:
                 return found
+            size, unstable = payload_bytes(found), self._unstable
         else:
-            found = []
-        size = sum(len(entry.data) for entry in found)
-        for entry in self._unstable[max(0, low - self.stable - 1) :]:
+            found, size, unstable = [], 0, self._unstable[low - self.stable - 1 :]
+        for entry in unstable:
             size += len(entry.data)
             if size > max_bytes and found:
                 break
@@ -174,6 +177,7 @@ class Log:
         """Append an entry proposed by this member as leader."""
         assert entry.index == self.last_index + 1
         self._unstable.append(entry)
+        self.last_index = entry.index
 
     def try_append(self, prev_index: Index, prev_term: Term, entries: list[Entry]) -> Index | None:
         """Append a leader's entries, truncating conflicting ones (paper, section 5.3), and return the first new index.
@@ -189,13 +193,14 @@ class Log:
         if not self.matches(prev_index, prev_term):
             return None
         for offset, entry in enumerate(entries):
-            if self.matches(entry.index, entry.term):
-                continue
             if entry.index <= self.last_index:
+                if self.matches(entry.index, entry.term):
+                    continue
                 if entry.index <= self.committed:
                     raise DivergedError(f"committed entry {entry.index} conflicts with the leader's log")
                 self._truncate(entry.index)
             self._unstable += entries[offset:]
+            self.last_index = entries[-1].index
             return entry.index
         return Index(prev_index + len(entries) + 1)
 
@@ -203,6 +208,7 @@ class Log:
         """Discard the entries from `index` on."""
         self._unstable = [entry for entry in self._unstable if entry.index < index]
         self.stable = Index(min(self.stable, index - 1))
+        self.last_index = Index(min(self.last_index, index - 1))
         self._persisting = Index(min(self._persisting, index - 1))
         self.epoch += 1
 
@@ -233,25 +239,24 @@ class Log:
         self._unstable.clear()
         self._restored = meta
         self.epoch += 1
-        self.stable = self._persisting = self.committed = self.applying = meta.index
+        self.last_index = self.stable = self._persisting = self.committed = self.applying = meta.index
 
     # Output.
 
     def take_unstable(self) -> list[Entry]:
         """Return the unstable entries not yet included in a Ready."""
-        if not self._unstable or self._persisting >= self._unstable[-1].index:
-            return []
-        fresh = [entry for entry in self._unstable if entry.index > self._persisting]
-        self._persisting = fresh[-1].index
-        return fresh
+        count = self.last_index - self._persisting
+        self._persisting = self.last_index
+        return self._unstable[-count:] if count else []
 
     def stable_to(self, index: Index, epoch: int | None = None) -> None:
         """Mark entries up to `index` as persisted. Ignored if entries were replaced since `epoch`, because the
         replacements are persisted by a later Ready."""
         if epoch is not None and epoch != self.epoch:
             return
-        self._unstable = [entry for entry in self._unstable if entry.index > index]
-        self.stable = Index(max(self.stable, index))
+        if index > self.stable:
+            del self._unstable[: index - self.stable]
+            self.stable = index
 
     def on_storage_restored(self, meta: SnapshotMeta) -> None:
         """Record that storage has installed the snapshot."""
@@ -260,7 +265,7 @@ class Log:
 
     def take_committed(self, max_bytes: int, gate: Callable[[list[Entry]], int] | None = None) -> list[Entry]:
         """Release the next committed and persisted entries for applying, or as many of them as `gate` returns."""
-        end = min(self.committed, self.stable)
+        end = self.committed if self.committed < self.stable else self.stable
         if end <= self.applying or self._restored is not None or self.apply_pauses:
             return []
         try:
@@ -275,10 +280,10 @@ class Log:
 
     def has_unstable(self) -> bool:
         """Whether `take_unstable` would return anything."""
-        return bool(self._unstable) and self._persisting < self._unstable[-1].index
+        return self._persisting < self.last_index
 
     def has_output(self) -> bool:
         """Whether `take_unstable` or `take_committed` would return anything."""
         if self.committed > self.applying < self.stable and self._restored is None and not self.apply_pauses:
             return True
-        return bool(self._unstable) and self.has_unstable()
+        return self._persisting < self.last_index

@@ -660,45 +660,45 @@ class RaftNode:
         elif message.term < self.term:
             self._reply_to_stale(message)
             return
-        match message:
-            case Vote():
-                self._on_vote(message)
-            case VoteReply():
-                self._on_vote_reply(message)
-            case Append() | Heartbeat() | InstallSnapshot():
-                self.is_reported_non_member = False
-                self._on_leader_contact(message.sender, message.aborted_transfers)
-                if isinstance(message, Append):
-                    self._messages.append(self._follower.on_append(message))
-                elif isinstance(message, Heartbeat):
-                    self._on_heartbeat(message)
-                else:
-                    self._messages.append(self._follower.on_snapshot(message))
-                    if self._follower.snapshot is not None:
-                        self._applied = self._follower.snapshot.index
-            case AppendReply():
-                if self.leader is not None:
-                    self.leader.on_append_reply(message)
-            case HeartbeatReply():
-                if self.leader is not None:
-                    self.leader.on_heartbeat_reply(message)
-            case TimeoutNow():
-                if self.leader is None and self._promise.allows(message.transfer_id, 1):
-                    self._promise.pending_transfer = message.transfer_id
+        if isinstance(message, AppendReply):
+            if self.leader is not None:
+                self.leader.on_append_reply(message)
+        elif isinstance(message, (Append, Heartbeat, InstallSnapshot)):
+            self._on_leader_message(message)
+        elif isinstance(message, HeartbeatReply):
+            if self.leader is not None:
+                self.leader.on_heartbeat_reply(message)
+        elif isinstance(message, Vote):
+            self._on_vote(message)
+        elif isinstance(message, VoteReply):
+            self._on_vote_reply(message)
+        elif isinstance(message, TimeoutNow) and self.leader is None and self._promise.allows(message.transfer_id, 1):
+            self._promise.pending_transfer = message.transfer_id
+
+    def _on_leader_message(self, message: Append | Heartbeat | InstallSnapshot) -> None:
+        self.is_reported_non_member = False
+        self._on_leader_contact(message.sender, message.aborted_transfers)
+        if isinstance(message, Append):
+            self._messages.append(self._follower.on_append(message))
+        elif isinstance(message, Heartbeat):
+            self._on_heartbeat(message)
+        else:
+            self._messages.append(self._follower.on_snapshot(message))
+            if self._follower.snapshot is not None:
+                self._applied = self._follower.snapshot.index
 
     # Output.
 
     def has_ready(self) -> bool:
         """Whether `ready` would return anything to do."""
-        leader = self.leader
-        return (
-            self._log.has_output()
-            or (leader is not None and leader.has_output())
-            or bool(self._messages)
-            or self._follower.snapshot is not None
-            or self._promise.pending_transfer != NO_TRANSFER
-            or self._must_persist()
-        )
+        log, leader = self._log, self.leader
+        if self._messages or (log.applying < log.last_index and log.has_output()):
+            return True
+        if self._follower.snapshot is not None or self._promise.pending_transfer != NO_TRANSFER:
+            return True
+        if self._promise.ms > self._persisted.promise_ms:
+            return True
+        return self._must_persist_vote() if leader is None else leader.has_output()
 
     def ready(self, *, entries_first: bool = False) -> Ready:
         """Return the pending work. Each entry is returned once, even while an earlier Ready is being persisted.
@@ -754,7 +754,7 @@ class RaftNode:
             self._log.stable_to(ready.entries[-1].index, ready.log_epoch)
         if ready.must_sync:
             self._follower.check_recovered()
-        if self.role is Role.CANDIDATE:
+        if self.leader is None and self.role is Role.CANDIDATE:
             self._count_votes()
         if self.leader is not None and ready.entries:
             self.leader.on_persisted()
@@ -773,7 +773,8 @@ class RaftNode:
     @property
     def is_apply_paused(self) -> bool:
         """Whether `pause_apply` is in effect."""
-        return PauseReason.REQUEST in self._log.apply_pauses
+        pauses = self._log.apply_pauses
+        return bool(pauses) and PauseReason.REQUEST in pauses  # hashing an enum member is slow
 
     def applied_to(self, index: Index) -> None:
         """The state machine has applied everything up to `index`."""

@@ -28,6 +28,10 @@ class ProgressState(enum.Enum):
     """Send no entries until the follower has its snapshot."""
 
 
+# Before Python 3.12, looking up an enum member costs as much as a call.
+PROBE, REPLICATE, SNAPSHOT = ProgressState.PROBE, ProgressState.REPLICATE, ProgressState.SNAPSHOT
+
+
 class Progress:
     """The leader's replication state for one follower or learner."""
 
@@ -53,7 +57,7 @@ class Progress:
         """Last index that is durable on the follower and matches the leader's log."""
         self.next = next_index
         """Index of the next entry to send."""
-        self.state = ProgressState.PROBE
+        self.state = PROBE
         self.awaiting = False
         """Whether a probe is awaiting its reply."""
         self.active = True
@@ -76,19 +80,19 @@ class Progress:
     def probe(self) -> None:
         """Enter PROBE. An ongoing probe keeps its position: without a match index, a new one would start at the first
         entry, which is probably compacted."""
-        if self.state is ProgressState.PROBE:
+        if self.state is PROBE:
             self.awaiting = False
             return
         self.next = Index(max(self.match, self.snapshot.index if self.snapshot else 0) + 1)
-        self._enter(ProgressState.PROBE)
+        self._enter(PROBE)
 
     def wait_for_snapshot(self) -> None:
         """Pause replication until the follower has a snapshot: the entries that it needs were compacted."""
-        self._enter(ProgressState.SNAPSHOT)
+        self._enter(SNAPSHOT)
 
     def needs_snapshot(self) -> bool:
         """Whether the driver has yet to deliver a snapshot."""
-        return self.snapshot is None and (self.state is ProgressState.SNAPSHOT or self.repair_index > 0)
+        return self.snapshot is None and (self.state is SNAPSHOT or self.repair_index > 0)
 
     def _enter(self, state: ProgressState) -> None:
         self.state = state
@@ -99,11 +103,11 @@ class Progress:
 
     def paused(self, config: RaftConfig) -> bool:
         """Whether flow control blocks sending entries."""
-        if self.state is ProgressState.REPLICATE:
+        if self.state is REPLICATE:
             return (
                 len(self._inflight) >= config.max_inflight_appends or self._inflight_bytes >= config.max_inflight_bytes
             )
-        return self.awaiting or self.state is ProgressState.SNAPSHOT
+        return self.awaiting or self.state is SNAPSHOT
 
     def in_flight(self) -> int:
         """Return the number of unacknowledged Appends with entries."""
@@ -111,7 +115,7 @@ class Progress:
 
     def on_sent(self, last: Index, size_bytes: int) -> None:
         """Entries up to `last` were sent."""
-        if self.state is ProgressState.REPLICATE:
+        if self.state is REPLICATE:
             self._inflight.append((last, size_bytes))
             self._inflight_bytes += size_bytes
             self.next = Index(last + 1)
@@ -120,24 +124,25 @@ class Progress:
 
     def on_accepted(self, index: Index) -> bool:
         """Record an acknowledgement up to `index`. Return whether the match index advanced."""
-        has_advanced = index > self.match
-        self.match = Index(max(self.match, index))
-        self.next = Index(max(self.next, index + 1))
+        if has_advanced := index > self.match:
+            self.match = index
+        if index >= self.next:
+            self.next = Index(index + 1)
         while self._inflight and self._inflight[0][0] <= index:
             self._inflight_bytes -= self._inflight.popleft()[1]
-        if self.state is ProgressState.PROBE:
-            self._enter(ProgressState.REPLICATE)
+        if self.state is PROBE:
+            self._enter(REPLICATE)
             self.next = Index(self.match + 1)
-        elif self.state is ProgressState.SNAPSHOT and self.snapshot and self.match >= self.snapshot.index:
-            self._enter(ProgressState.PROBE)
+        elif self.state is SNAPSHOT and self.snapshot and self.match >= self.snapshot.index:
+            self._enter(PROBE)
             self.next = Index(self.match + 1)
         return has_advanced
 
     def on_rejected(self, index: Index, hint: Index) -> bool:
         """Record a rejection at `index` and retry after `hint`. Return False if the reply is stale."""
-        if self.state is ProgressState.SNAPSHOT:
+        if self.state is SNAPSHOT:
             return False
-        if self.state is ProgressState.REPLICATE:
+        if self.state is REPLICATE:
             if index <= self.match:
                 return False
             self.probe()
@@ -155,4 +160,4 @@ class Progress:
         """Assert the invariants."""
         assert self.match < self.next
         assert self._inflight_bytes == sum(size for _, size in self._inflight)
-        assert self.state is ProgressState.REPLICATE or not self._inflight
+        assert self.state is REPLICATE or not self._inflight

@@ -19,7 +19,8 @@ class VoteResult(enum.Enum):
 
 def reached(conf: ConfState, value_of: Callable[[NodeId], int]) -> int:
     """Return the highest value reached by a majority of voters (of both halves, if joint); 0 without voters."""
-    value = _reached(conf.voters, value_of)
+    voters = conf.voters
+    value = value_of(voters[0]) if len(voters) == 1 else _reached(voters, value_of)
     return min(value, _reached(conf.outgoing, value_of)) if conf.outgoing else value
 
 

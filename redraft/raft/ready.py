@@ -11,7 +11,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import NamedTuple
 
 import msgspec
 
@@ -26,7 +25,7 @@ class ReadState(msgspec.Struct, frozen=True):
     index: Index
 
 
-class Ready(NamedTuple):
+class Ready(msgspec.Struct, frozen=True):
     """One batch of work for the driver."""
 
     hard_state: HardState | None

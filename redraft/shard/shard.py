@@ -311,8 +311,11 @@ class Shard:
         With no entry in flight, any non-empty batch qualifies. Below the in-flight limit it must be full or urgent and
         contain no script, since a script must see all earlier writes. A batch closed early always qualifies.
         """
-        if not (self.batch.items or self._closed) or self.holds_back() or self.raft.is_halted:
+        if not (self.batch.items or self._closed):
             return False
+        return self._is_batch_due() and not (self.holds_back() or self.raft.is_halted)
+
+    def _is_batch_due(self) -> bool:
         if self._closed and self._closed[0].is_early:
             return True
         if not self._in_flight:
@@ -366,7 +369,7 @@ class Shard:
             return outcomes
         # Close the open batch only when no other is queued. Otherwise a steady stream of scripts would always keep a
         # batch queued, and every WATCH would fail.
-        while self._closed or (self.batch.items and (everything or self.may_propose())):
+        while self._closed or (self.batch.items and (everything or self._is_batch_due())):
             if self.raft.is_halted:
                 break  # the batches go to the next leader
             if not self._closed:
@@ -447,7 +450,8 @@ class Shard:
     def _apply(self, ready: Ready, outcomes: list[Outcome]) -> None:
         conf, time_ms, table_version = self.applied.conf, self.applied.time_ms, self.applied.table_version
         for committed in ready.committed:
-            outcomes += self._superseded_by(committed)
+            if self._in_flight:
+                outcomes += self._superseded_by(committed)
             if committed.kind is EntryKind.NORMAL and committed.data:
                 header = entry.header(committed.data)
                 if header.time_ms < time_ms:

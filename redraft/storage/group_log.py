@@ -105,7 +105,7 @@ class GroupLog:
             return before.term
         runs = self._runs
         if runs and self._last >= index >= runs[0][0] and index > before.index:
-            return runs[bisect_right(runs, index, key=_first) - 1][1]
+            return runs[-1 if index >= runs[-1][0] else bisect_right(runs, index, key=_first) - 1][1]
         term = self._terms_read.get(index)
         if term is None or index <= before.index:
             try:
@@ -158,12 +158,13 @@ class GroupLog:
             tail.clear()
             self._tail_bytes = 0
         tail += entries
-        self._tail_bytes += sum(len(entry.data) for entry in entries)
         for entry in entries:
-            self.sizes.append(entry.index, len(entry.data))
+            size = len(entry.data)
+            self._tail_bytes += size
+            self.sizes.append(entry.index, size)
             if not self._runs or self._runs[-1][1] != entry.term:
                 self._runs.append((entry.index, entry.term))
-            if len(entry.data) > LARGE_BYTES:
+            if size > LARGE_BYTES:
                 self._large.append(entry.index)
         self._last = entries[-1].index
         self._trim()

@@ -318,7 +318,7 @@ class LogStore:
         fsync, so large entries are sideloaded. Raises StorageError, also for entries that would leave a gap."""
         self._write(lambda: self._batch_of(updates, self._sideload(updates) if may_wait else {}), "writing the log")
         for group, hard_state, entries in updates:
-            own = self.group(group)
+            own = self._groups[group]
             if hard_state is not None:
                 own.hard_state = hard_state
             if entries:
@@ -328,9 +328,9 @@ class LogStore:
         """Durably sideload the large entries of at most one group, since each group costs an fsync. Raises
         StorageError, which disables the store."""
         for group, _, entries in updates:
-            large = [each for each in entries if len(each.data) > SIDELOADED_BYTES]
-            if large and self.may_sideload and not self.is_rebuilding:
-                return self._add_sideloaded(group, large)
+            for entry in entries:
+                if len(entry.data) > SIDELOADED_BYTES and self.may_sideload and not self.is_rebuilding:
+                    return self._add_sideloaded(group, [each for each in entries if len(each.data) > SIDELOADED_BYTES])
         return {}
 
     def _add_sideloaded(self, group: GroupId, entries: list[Entry]) -> Pointers:

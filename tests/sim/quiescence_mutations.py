@@ -20,7 +20,7 @@ QUIESCENCE_MUTATIONS = (
         ("raft/member.py", "self._deferred_vote = self._config.election_ticks, None", "self._deferred_vote = 0, None"),
     ), shards=4, only="rest"),
     Mutation("rests-without-all", "a member quiesces although it lacks entries", (
-        ("raft/leader.py", "each.state is ProgressState.REPLICATE and each.match == each.commit_sent == last", "True"),
+        ("raft/leader.py", "each.state is REPLICATE and each.match == each.commit_sent == last", "True"),
         ("raft/leader.py", "each.active and each.round >= self._waking_round", "each.active"),
         ("raft/member.py", "self.is_quiesced = has_all and not", "self.is_quiesced = not"),
     ), shards=4, only="break lagging_replica", profiles="light frequent-faults"),

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from msgspec import structs
+
 from redraft.commands.command import Command, Reply
 from redraft.ids import FIRST_SHARD_GROUP, GroupId, NodeId
 from redraft.levels import BULK_MIGRATION, MOVES
@@ -228,7 +230,7 @@ class WatchedShard(Shard):
         invariants = self._machine.cluster.invariants
         for committed in ready.committed:
             self._machine.works()
-            outcomes += super().apply_committed(ready._replace(committed=[committed]))
+            outcomes += super().apply_committed(structs.replace(ready, committed=[committed]))
             if self.raft.is_halted:
                 break
             invariants.applied(self._machine, self.group, committed)

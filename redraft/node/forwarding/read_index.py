@@ -173,7 +173,9 @@ class ReadIndexReads:
 
     def step(self) -> None:
         """Execute the rounds whose read index has been applied."""
-        if self._rounds and self._shard.raft.is_halted:
+        if not self._rounds:
+            return
+        if self._shard.raft.is_halted:
             return  # they time out and are forwarded
         applied = self._shard.applied.index
         for found in [each for each in self._rounds.values() if each.index is not None and each.index <= applied]:
@@ -365,7 +367,7 @@ class ReadIndexReads:
 
     def on_raft_message(self, message: AnyMessage) -> None:
         """Record the arrival time and commit index of a message from the leader."""
-        if isinstance(message, Append | Heartbeat) and message.sender == self._shard.raft.leader_id:
+        if message.sender == self._shard.raft.leader_id and isinstance(message, (Append, Heartbeat)):
             self._state.leader_heard_ns = self._node.clock.monotonic_ns()
             commit = message.commit if isinstance(message, Append) else message.leader_commit
             self._leader_commit = max(self._leader_commit, commit)

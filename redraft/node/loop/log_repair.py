@@ -23,6 +23,8 @@ from __future__ import annotations
 import logging
 from collections.abc import Mapping
 
+from msgspec import structs
+
 from redraft.errors import CorruptDataError
 from redraft.ids import FIRST_SHARD_GROUP, GroupId, Index
 from redraft.node.base.integrity import LOG, Integrity
@@ -167,4 +169,4 @@ def _start_after(gap: Gap, applied: AppliedPoint) -> Position:
 def _without_acknowledgements(persist: Persist) -> Persist:
     """Remove the append acknowledgements from a Ready whose group has since dropped entries."""
     messages = [each for each in persist.ready.messages if not isinstance(each, AppendReply)]
-    return persist._replace(ready=persist.ready._replace(messages=messages))
+    return persist._replace(ready=structs.replace(persist.ready, messages=messages))

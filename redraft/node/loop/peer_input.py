@@ -120,9 +120,9 @@ class PeerInput:
         if not frame.busy:  # BUSY replies must not prevent replacing a blocked leader
             self._liveness.on_frame(sender)
         self._quiescence.on_frame(sender)
-        if self._bootstrap.in_progress and frame.watermarks:
+        if frame.watermarks and self._bootstrap.in_progress:
             self._bootstrap.on_removed(frame.watermarks[-1].gone)
-        if self._bootstrap.in_progress:
+        if is_bootstrapping := self._bootstrap.in_progress:
             self._early_watermarks.update((sender, watermark) for watermark in frame.watermarks)
         else:
             # Watermarks must be processed before Raft messages, which do not carry the sender's boot epoch.
@@ -133,7 +133,7 @@ class PeerInput:
         for group, message in frame.raft:
             if message.sender != sender or message.to != node.id:
                 raise FrameError("Raft message has the wrong sender or recipient")
-            if not self._bootstrap.in_progress:
+            if not is_bootstrapping:
                 self._step_group(group, message, frame.table_version)
         if words is not None:
             for shard_ctx in node.awake:
@@ -198,12 +198,8 @@ class PeerInput:
         for answer in frame.answers:
             if (shard_ctx := activate_shard(answer.group)) is not None:
                 shard_ctx.forwarder.on_answer(sender, answer)
-        groups, epochs = frame.read_index_groups or repeat(FIRST_SHARD_GROUP), frame.read_index_epochs or repeat(0)
-        for number, group, epoch in zip(frame.read_index_requests, groups, epochs, strict=False):
-            if (shard_ctx := activate_shard(group)) is not None:
-                shard_ctx.reads.on_read_index_request(sender, number, epoch)
-            else:
-                peers.send_read_index(sender, ReadIndex(number, refused=True, group=group))
+        if frame.read_index_requests:
+            self._dispatch_read_index_requests(sender, frame)
         for read_index in frame.read_indexes:
             if (shard_ctx := activate_shard(read_index.group)) is not None:
                 shard_ctx.reads.on_read_index(read_index)
@@ -211,11 +207,19 @@ class PeerInput:
             if (shard_ctx := activate_shard(report.group)) is not None:
                 shard_ctx.key_accesses.on_report(report)
 
+    def _dispatch_read_index_requests(self, sender: NodeId, frame: Frame) -> None:
+        groups, epochs = frame.read_index_groups or repeat(FIRST_SHARD_GROUP), frame.read_index_epochs or repeat(0)
+        for number, group, epoch in zip(frame.read_index_requests, groups, epochs, strict=False):
+            if (shard_ctx := self._activate_shard(group)) is not None:
+                shard_ctx.reads.on_read_index_request(sender, number, epoch)
+            else:
+                self._peers.send_read_index(sender, ReadIndex(number, refused=True, group=group))
+
     def _step_group(self, group: int, message: AnyMessage, table_version: int) -> None:
         node = self._node
         if (shard_ctx := self._find(group)) is not None:
             raft = shard_ctx.shard.raft
-            is_heartbeat = isinstance(message, Heartbeat | HeartbeatReply) and (
+            is_heartbeat = isinstance(message, (Heartbeat, HeartbeatReply)) and (
                 not shard_ctx.is_quiesced or raft.is_late_heartbeat_reply(message)
             )
             if is_heartbeat and not (raft.is_quiesced and is_wake_notice(message)):  # Raft quiesces one tick earlier

@@ -124,14 +124,19 @@ class Leadership:
 
     def refresh(self) -> None:
         """Refresh the leader, readiness and lease from Raft, and run the callbacks for any change."""
-        node = self._node
-        if node.loading:
+        if self._node.loading:
             return
         raft = self._shard.raft
         led = (raft.leader_id, raft.term)
         if led != self._leader_and_term:
             before, self._leader_and_term = self._leader_and_term, led
             self._on_leader_changed(*before)
+        if raft.leader is not None or self._state.is_ready_leader:
+            self._refresh_lease()
+        self.refreshed.emit()
+
+    def _refresh_lease(self) -> None:
+        node, raft = self._node, self._shard.raft
         leader, alone = raft.leader, raft.is_alone
         holds_lease = is_ready_leader = (
             leader is not None and not self.is_transferring() and self._shard.applied.index >= leader.first_index
@@ -149,7 +154,6 @@ class Leadership:
             if is_ready_leader and self._must_recheck_settings:
                 self._must_recheck_settings = False
                 self._replicate_settings()
-        self.refreshed.emit()
 
     def permit(self) -> ReadPermit | None:
         """Issue a read permit for the commands received so far; None unless this node holds the lease."""
@@ -166,7 +170,7 @@ class Leadership:
 
     def is_lost(self) -> bool:
         """Whether this node has lost leadership and `on_lost` has not been called yet."""
-        return self._leader_and_term[0] == self._node.id and self._shard.raft.leader is None
+        return self._shard.raft.leader is None and self._leader_and_term[0] == self._node.id
 
     def defer_commit_broadcast(self) -> None:
         """Delay the commit index until the next entry or a timeout, because more writes are expected."""
@@ -265,7 +269,7 @@ class Leadership:
             log.info("shard %d: node %d is no longer the leader (term %d)", self._shard.group, before, new_term)
         if before == node.id:
             self._state.holds_lease = self._state.is_ready_leader = False
-            self.sole_voter_permit = None
+            self.sole_voter_permit, self.lease_until_ns = None, 0
             self.lost.emit()
         elif before != NO_NODE:
             self.peer_deposed.emit(before)

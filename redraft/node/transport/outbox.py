@@ -189,26 +189,6 @@ def decode_frame(data: bytes | memoryview) -> Frame:
         raise FrameError(f"malformed frame: {error}") from error
 
 
-def _empty(table_version: int) -> Frame:
-    return Frame(
-        [],
-        [],
-        [],
-        [],
-        [],
-        [],
-        [],
-        watermarks=[],
-        uses=[],
-        published=[],
-        read_index_groups=[],
-        read_index_epochs=[],
-        leads=[],
-        slow=[],
-        table_version=table_version,
-    )
-
-
 class Outbox:
     """The outgoing message queues of all connected peers."""
 
@@ -296,7 +276,7 @@ class Outbox:
         """The frame being built for a peer; None without a link."""
         frame = self._frames.get(peer)
         if frame is None and peer in self._links:
-            frame = self._frames[peer] = _empty(self.table_version)
+            frame = self._frames[peer] = Frame(table_version=self.table_version)
         return frame
 
     def _queue(self, peer: NodeId, size: int) -> Frame | None:
@@ -306,7 +286,7 @@ class Outbox:
             held = self._sizes.get(peer, 0)
             if held + size > FULL_BYTES and held:
                 self._full.append((peer, queue))
-                queue = self._frames[peer] = _empty(self.table_version)
+                queue = self._frames[peer] = Frame(table_version=self.table_version)
                 held = 0
             self._sizes[peer] = held + size
         return queue
@@ -422,16 +402,20 @@ class Outbox:
             self._is_busy_announced = False
             for peer in self._links:
                 self._frame(peer)
-        frames = [(peer, _encode(frame)) for peer, frame in self._full]
-        self._full.clear()
-        self._sizes.clear()
+        if not (self._frames or self._pongs) and self._run_ids is None:
+            return []
+        frames = []
+        if self._sizes:
+            frames = [(peer, _encode(frame)) for peer, frame in self._full]
+            self._full.clear()
+            self._sizes.clear()
         needs_clock_report = self._needs_clock_report
-        for peer in self._links if self._frames or self._pongs or self._run_ids is not None else ():
+        for peer in self._links:
             frame, pong = self._frames.pop(peer, None), self._pongs.pop(peer, 0)
             if frame is None:
                 if self._run_ids is None and not pong:
                     continue
-                frame = _empty(self.table_version)
+                frame = Frame(table_version=self.table_version)
             if self._run_ids is not None or pong:
                 frame = structs.replace(frame, run_ids=self._run_ids, ping=self._ping, pong=pong)
             piggybacked = self._piggybacked.pop(peer, None)

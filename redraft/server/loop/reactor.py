@@ -227,21 +227,8 @@ class Reactor:
             self._read_links()
             node.raft_clock.tick()
             self._end_pauses(started_ns)
-        # Group commit: input that arrived meanwhile can share the log entry and the fsync.
-        while node.has_writes() and not self._persisting:
-            if node.shard_router is not None and True in [
-                shard_ctx.shard.batch.is_urgent for shard_ctx in node.visited
-            ]:
-                break
-            expects = not node.pipeline_batcher.has_writes and True in [
-                shard_ctx.shard.expects_more() for shard_ctx in node.visited
-            ]
-            if time.monotonic_ns() - started_ns >= (COMMIT_DELAY_NS if expects else GROUP_COMMIT_NS):
-                break
-            more = self._epoll.poll(EPOLL_WAIT_SECONDS if expects else 0, EVENTS_PER_TICK)
-            if not more:
-                break
-            self._serve(more)
+        if not self._persisting and node.has_writes():
+            self._gather_writes(started_ns)
         self._persist()
         self._send()
         node.end_tick(idle=not events)
@@ -267,6 +254,25 @@ class Reactor:
         if took_ns > LONG_TICK_NS:
             node.recorder.took("tick", took_ns)
 
+    def _gather_writes(self, started_ns: int) -> None:
+        """Group commit: read the input that arrived meanwhile, so that it shares the log entries and the fsync."""
+        node = self._node
+        while True:
+            expects = False
+            for shard_ctx in node.visited:
+                if shard_ctx.shard.batch.is_urgent and node.shard_router is not None:
+                    return
+                expects = expects or shard_ctx.shard.expects_more()
+            expects = expects and not node.pipeline_batcher.has_writes
+            if time.monotonic_ns() - started_ns >= (COMMIT_DELAY_NS if expects else GROUP_COMMIT_NS):
+                return
+            events = self._epoll.poll(EPOLL_WAIT_SECONDS if expects else 0, EVENTS_PER_TICK)
+            if not events:
+                return
+            self._serve(events)
+            if not node.has_writes():
+                return
+
     def _end_pauses(self, now_ns: int) -> None:
         pauses, self._pauses = self._pauses, []
         for until_ns, over in pauses:
@@ -278,7 +284,8 @@ class Reactor:
     def _send(self) -> None:
         """Send pending frames, which may carry replies to forwarded commands, and then client replies."""
         self.links.send_frames()
-        self.writer.send_all()
+        if self._node.registry.outgoing:
+            self.writer.send_all()
 
     def _serve(self, events: list[tuple[int, int]]) -> None:
         """Handle epoll events: accept, read and write."""
@@ -408,12 +415,11 @@ class Reactor:
                 self._persisting = True
                 return
             node.on_persisted(persists)
+            if is_follower or None in map(_LEADER_STATE, persists):
+                self.links.send_frames()  # the leader waits for the acknowledgement
             before_ns, self._persisted_ns = self._persisted_ns, time.monotonic_ns()
             if self._persisted_ns - before_ns < SCHEDULE_NS and node.peers.has_links():
                 self._replicating_until_ns = self._persisted_ns + int(REPLICATION_WAIT_SECONDS * 1e9)
-            if is_follower or None in map(_LEADER_STATE, persists):
-                # The leader waits for the acknowledgement.
-                self.links.send_frames()
 
     # Peers.
 

@@ -16,7 +16,7 @@ import trio
 
 from redraft.ids import NodeId
 from redraft.node.node import Node
-from redraft.node.transport.framing import frame_header, framed
+from redraft.node.transport.framing import frame_header
 from redraft.server.net.connection import ByteSocket
 
 log = logging.getLogger("redraft.server")
@@ -53,18 +53,20 @@ class OutgoingLink:
 
     def send(self, frame: bytes) -> None:
         """Send a frame, buffering whatever the socket does not accept. Raises OSError."""
-        idle = not self._unsent
-        if idle:
-            self._progress_at = time.monotonic()
-        elif self._unsent_bytes > MAX_UNSENT_BYTES and time.monotonic() - self._progress_at > STUCK_SECONDS:
+        if self._unsent_bytes > MAX_UNSENT_BYTES and time.monotonic() - self._progress_at > STUCK_SECONDS:
             raise OSError("the peer has stopped reading")
-        if len(frame) <= COPIED_BYTES:
-            self._unsent.append(memoryview(framed(frame)))
-        else:
-            self._unsent += (memoryview(frame_header(len(frame))), memoryview(frame))
-        self._unsent_bytes += len(frame_header(0)) + len(frame)
-        if idle:
-            self.flush()
+        header = frame_header(len(frame))
+        for data in (header + frame,) if len(frame) <= COPIED_BYTES else (header, frame):
+            sent = 0
+            if not self._unsent:
+                try:
+                    sent = self.socket.send(data)
+                except BlockingIOError:
+                    sent = 0
+                self._progress_at = time.monotonic()
+            if sent < len(data):
+                self._unsent.append(memoryview(data)[sent:])
+                self._unsent_bytes += len(data) - sent
 
     def flush(self) -> None:
         """Send as many buffered bytes as possible. Raises OSError."""

@@ -74,11 +74,13 @@ class LogWriter:
 
         The thread calls `wake` when `finished` becomes true. Set `is_follower` on followers. Raises StorageError.
         """
-        needs_fsync = any(persist.needs_fsync(self._settings.appendfsync) for persist in persists)
+        needs_fsync, updates = False, []
+        for persist in persists:
+            needs_fsync = needs_fsync or persist.needs_fsync(self._settings.appendfsync)
+            updates.append(GroupUpdate(persist.group, persist.ready.hard_state, persist.ready.entries))
         if needs_fsync:
             limit_ns = (FAST_NS if self.threaded else SLOW_NS) * (FOLLOWER_FACTOR if is_follower else 1)
             self.threaded = self.mean_ns > limit_ns
-        updates = [GroupUpdate(group, ready.hard_state, ready.entries) for group, _, ready in persists]
         is_fast = self.mean_ns <= SLOW_NS * FOLLOWER_FACTOR and self._mean_write_ns <= SLOW_WRITE_NS
         started_ns = time.monotonic_ns()
         self._store.write(updates, may_wait=needs_fsync and is_fast)
