@@ -168,6 +168,9 @@ class Phase(enum.Enum):
     FINISHING = "finishing"
 
 
+_IDLE, _WRITING = Phase.IDLE, Phase.WRITING  # tested in every tick, and an enum lookup costs as much as a call
+
+
 class Flusher:
     """Runs the flushes of one shard."""
 
@@ -396,12 +399,12 @@ class Flusher:
             # A snapshot is about to replace the image, so start nothing. A log repair is exempt: the install waits for
             # it.
             return
-        if self.phase is Phase.IDLE and (self._wanted or self._is_queued or self._due()) and not self._is_reserved():
+        if self.phase is _IDLE and (self._wanted or self._is_queued or self._due()) and not self._is_reserved():
             self._is_queued = True
             self._flush_queue.join(self, self._state.visit)
             if self._may_begin():
                 self._begin()
-        if self.phase is Phase.WRITING and self._may_write():
+        if self.phase is _WRITING and self._may_write():
             self._write_slice()
         if self._is_rebuilding and self._shard.flush is not None:
             self.rebuilding.emit()
@@ -411,8 +414,8 @@ class Flusher:
         """Whether there is work for the next tick even without client activity."""
         if self._shard.raft.is_halted:
             return False
-        wanted = (self._wanted or self._is_queued) and self.phase is Phase.IDLE and self._may_begin()
-        is_writing = self.phase is Phase.WRITING and self._may_write()
+        wanted = (self._wanted or self._is_queued) and self.phase is _IDLE and self._may_begin()
+        is_writing = self.phase is _WRITING and self._may_write()
         return (wanted and not self._is_reserved()) or is_writing or bool(self._shard.keyspace.lazy_free)
 
     def _may_write(self) -> bool:
