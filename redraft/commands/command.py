@@ -237,8 +237,8 @@ class Command:
     role: Role | None = field(init=False)
     """None if the command cannot be among mixed calls."""
     is_light: bool = field(init=False)
-    """Whether calls have a uniform cost and short replies, so that they can be batched across clients. SET qualifies
-    only without options, because GET returns the old value."""
+    """Whether calls have a uniform cost and short replies, so that they can be batched across clients. For the
+    exception see `is_batchable`."""
     calls: int = 0
     """The number of client calls executed on this node. `nanoseconds` is their total duration."""
     forwarded_calls: int = 0
@@ -285,7 +285,7 @@ class Command:
         self.is_speculative = SPECULATIVE in self.traits
         self.needs_leader = self.kind is not Kind.SESSION or FOR_LEADER in self.traits
         returns_data = any("access" in access.flags for access in self.accesses())
-        self.is_light = (self.run is not None and not self.is_speculative) or (
+        self.is_light = (self.run is not None and self.kind is Kind.DATA_WRITE and not self.is_speculative) or (
             "fast" in self.flags and not returns_data
         )
         may_take_long = self.is_speculative or self.group == "scripting" or WALKS_VALUES in self.traits
@@ -315,8 +315,11 @@ class Command:
         return argc == self.arity if self.arity > 0 else argc >= -self.arity
 
     def is_batchable(self, argv: list[bytes]) -> bool:
-        """Whether this write can be executed or forwarded in a batch with other clients' writes."""
-        return self.is_light and (self.joined is None or len(argv) == -self.arity)
+        """Whether this call can be executed or forwarded in a batch with other clients' writes. SET's GET option rules
+        that out, because it returns the old value."""
+        if self.joined is None or len(argv) == -self.arity:
+            return self.is_light
+        return b"GET" not in map(bytes.upper, argv[-self.arity :])
 
     def blocks(self, argv: list[bytes]) -> bool:
         """Whether this call can block. XREAD and XREADGROUP block only with the BLOCK option."""

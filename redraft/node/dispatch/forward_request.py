@@ -21,9 +21,8 @@ class ForwardedRequest:
         "began_ms",
         "begins_watch",
         "blocks_locally",
-        "calls",
+        "called",
         "client_writes",
-        "command",
         "commands",
         "deadline_ns",
         "epoch",
@@ -55,9 +54,8 @@ class ForwardedRequest:
         self.client_writes: list[ClientWrites] = []
         """The per-client parts of a write batch (`write_batcher`). If set, `session` is an internal session and
         `commands` is empty."""
-        self.command: Command | None = None
-        """The command common to all `calls`, if known. Always set for a write batch."""
-        self.calls = 0
+        self.called: list[Command] = []
+        """The command of each call, if known. Always set for a write batch."""
         self.writes = False
         self.may_wait = False
         """Whether it is a single command that may block, as BLPOP does."""

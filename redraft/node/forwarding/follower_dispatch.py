@@ -8,6 +8,8 @@ it survives a leader change.
 
 from __future__ import annotations
 
+from operator import attrgetter
+
 from redraft.commands.command import Command, Kind
 from redraft.commands.traits import STATELESS, UNWATCHES, WATCHES
 from redraft.node.admission.checks import Admission
@@ -20,7 +22,7 @@ from redraft.node.dispatch.forward_request import ForwardedRequest
 from redraft.node.dispatch.resolver import Destination, Resolver
 from redraft.node.forwarding.forwarder import Forwarder, may_wait
 from redraft.node.forwarding.read_index import ReadIndexReads
-from redraft.node.forwarding.write_batcher import MAX_SHARE_BYTES, WriteBatcher
+from redraft.node.forwarding.write_batcher import WriteBatcher
 from redraft.node.replica.watches import Watches
 from redraft.node.scripts.script_cache import ReceivedScripts
 from redraft.node.transport.outbox import Outbox
@@ -33,7 +35,12 @@ GROUPABLE_WITH = {
 }
 """For each destination of a first command, the destinations of the commands that may be sent along with it."""
 
+MAX_MIXED_CALLS = 256
+"""A longer chunk of different commands is routed call by call, within the session's time slice."""
+
 _MAY_WAIT = (Destination.INDEX, Destination.LEADER)
+_WRITE = Kind.DATA_WRITE
+_KIND = attrgetter("kind")
 
 
 class FollowerDispatch:
@@ -75,9 +82,49 @@ class FollowerDispatch:
         if session.segments and self._shard.has_pending_speculation():
             session.backlog.extend(commands)  # a request could overtake a script that is yet to leave the shard
             return
-        run = self._admission.admit_run(session, commands)
-        if run is not None and not run.is_unbatched and self._route_run(session, run, commands, packed):
-            return
+        if not self._route_chunk(session, commands, packed):
+            self._route_each(session, commands)
+
+    def _route_chunk(self, session: Session, commands: list[list[bytes]], packed: bytes | None) -> bool:
+        """Route ordinary data commands as a unit, without resolving or encoding each. Returns whether it did."""
+        if self._shard.raft.leader is not None or self._redirect.applies_to(session):
+            return False
+        if (run := self._admission.admit_run(session, commands)) is not None:
+            if run.is_unbatched:
+                return False
+            called, writes = [run] * len(commands), run.kind is _WRITE
+        elif called := self._admit_mixed(session, commands):
+            writes = _WRITE in map(_KIND, called)
+        else:
+            return False
+        if (run is None or not writes) and (
+            session.reads_stale or session.segments or self._node.settings.read_consistency == "stale"
+        ):
+            return False
+        if not writes and self._shard.is_held:
+            if not self._peers.linked(self._shard.raft.leader_id):
+                return False
+            self._reads.enqueue(session, commands, run)
+        elif not (writes and packed and self._write_batcher.enqueue(session, run, called, commands, packed)):
+            request = ForwardedRequest(session, commands)
+            request.writes, request.packed, request.called = writes, packed, called
+            self._forwarder.forward(request)
+        session.last_command = called[-1]
+        return True
+
+    def _admit_mixed(self, session: Session, commands: list[list[bytes]]) -> list[Command]:
+        """Return the command of each call if all are ordinary data commands and admitted, or else an empty list."""
+        if len(commands) > MAX_MIXED_CALLS:
+            return []
+        called = []
+        for argv in commands:
+            command = self._admission.admit_run(session, [argv])
+            if command is None or command.is_unbatched:
+                return []
+            called.append(command)
+        return called
+
+    def _route_each(self, session: Session, commands: list[list[bytes]]) -> None:
         scheduler = self._scheduler
         where, gathered = Destination.HERE, ForwardedRequest(session, [])
         for position, argv in (rest := enumerate(commands)):
@@ -120,34 +167,6 @@ class FollowerDispatch:
                 return
         self._send(where, gathered)
 
-    def _route_run(self, session: Session, command: Command, commands: list[list[bytes]], packed: bytes | None) -> bool:
-        """Route an admitted run as a unit. Returns whether it did."""
-        if self._shard.raft.leader is not None or self._redirect.applies_to(session):
-            return False
-        if command.kind is Kind.DATA_READ:
-            if session.reads_stale or session.segments or self._node.settings.read_consistency == "stale":
-                return False
-            if not self._shard.is_held:
-                self._forward_run(session, command, commands, packed)
-            elif self._peers.linked(self._shard.raft.leader_id):
-                self._reads.enqueue(session, commands, command)
-            else:
-                return False
-        elif packed is not None and len(packed) <= MAX_SHARE_BYTES and command.is_batchable(commands[0]):
-            self._write_batcher.enqueue(session, command, commands, packed)
-        else:
-            self._forward_run(session, command, commands, packed)
-        session.last_command = command
-        return True
-
-    def _forward_run(
-        self, session: Session, command: Command, commands: list[list[bytes]], packed: bytes | None
-    ) -> None:
-        request = ForwardedRequest(session, commands)
-        request.writes, request.packed = command.kind is Kind.DATA_WRITE, packed
-        request.command, request.calls = command, len(commands)
-        self._forwarder.forward(request)
-
     def _join(self, gathered: ForwardedRequest, command: Command, argv: list[bytes]) -> None:
         if command.group == "scripting":
             argv = self._script_cache.for_forwarding(self._shard, command, argv)
@@ -167,6 +186,7 @@ class FollowerDispatch:
         elif where is Destination.INDEX:
             self._reads.enqueue(gathered.session, gathered.commands)
         else:
-            for argv in gathered.commands:
-                self._dispatcher.feed_monitors(gathered.session, self._node.table.lookup_forwarded(argv), argv)
+            gathered.called = list(map(self._node.table.lookup_forwarded, gathered.commands))
+            for command, argv in zip(gathered.called, gathered.commands, strict=True):
+                self._dispatcher.feed_monitors(gathered.session, command, argv)
             self._forwarder.forward(gathered)

@@ -501,11 +501,9 @@ class Forwarder:
         if request.split is not None:
             self._finish_transaction(request, request.split, data)
             return
-        if request.command is not None:
-            self._recorder.record_forwarded_run(request.command, request.calls, data)
-        elif not request.is_internal:
-            commands = [self._node.table.lookup_forwarded(argv) for argv in request.commands]
-            self._recorder.record_forwarded(commands, data)
+        if not request.is_internal:
+            called = request.called or list(map(self._node.table.lookup_forwarded, request.commands))
+            self._recorder.record_forwarded(called, data)
         self._finish(request, data)
 
     def _finish_transaction(self, request: ForwardedRequest, split: TransactionPlan, data: bytes) -> None:
@@ -537,7 +535,7 @@ class Forwarder:
         self._finish(request, encode(NIL_ARRAY, request.session.protocol))
 
     def _fail(self, request: ForwardedRequest, text: str) -> None:
-        count = 1 if request.split is not None else request.calls or len(request.commands)
+        count = 1 if request.split is not None else len(request.called or request.commands)
         self._finish(request, encode(CommandError(text), request.session.protocol) * count)
 
     def fail_all(self) -> None:

@@ -1,11 +1,15 @@
 """Forwards the writes of many clients to the leader in one request.
 
 Forwarding a SET on its own (a request, a proxy session and a reply) costs several times more than executing it. So a
-tick's writes with the same command, database and protocol form one write batch. It is sent by an internal session, for
-which the leader keeps an ordinary proxy session, and the replies are distributed to the clients.
+tick's writes with the same command, database and protocol form one write batch, and so do its pipelines of different
+commands. A batch is sent by an internal session, for which the leader keeps an ordinary proxy session, and the replies
+are distributed to the clients.
 
-Each client waits for the whole batch, so only short runs of similar cost are batched. A batch that is refused or cannot
-be sent immediately is split into per-client requests: only `forwarder` handles waiting for a leader.
+Each client waits for the whole batch, and the size of its replies is limited. So only short pipelines of cheap commands
+with short replies are batched.
+
+A batch that is refused or cannot be sent immediately is split into per-client requests: only `forwarder` handles
+waiting for a leader.
 
 Invariants (`check`): a client session is in at most one batch and is blocked meanwhile; an internal session has at most
 one batch in flight.
@@ -13,17 +17,14 @@ one batch in flight.
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from collections.abc import Callable
 from functools import partial
-from itertools import accumulate
-from operator import itemgetter
 
 from redraft.commands.command import Command
 from redraft.ids import NodeId, Term
 from redraft.node.base.events import Event
 from redraft.node.base.state import NodeState, ShardState
-from redraft.node.clients.batching import BatchKey, check_batched, replies_by_client
+from redraft.node.clients.batching import check_batched, replies_by_client
 from redraft.node.clients.internal_sessions import new_internal_session
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import Origin, Session, SessionKind
@@ -35,8 +36,17 @@ MAX_SHARE_BYTES = 4 << 10
 """Maximum size of one client's part; larger runs are forwarded separately."""
 MAX_BYTES = 256 << 10
 """A batch accepts no more writes once it reaches this size."""
-_PACKED = itemgetter(2)
-"""Extracts the encoded commands from a client's part."""
+
+
+class _WriteBatch:
+    """The writes that will form one request."""
+
+    __slots__ = ("called", "client_writes", "packed")
+
+    def __init__(self) -> None:
+        self.client_writes: list[ClientWrites] = []
+        self.called: list[Command] = []
+        self.packed = bytearray()
 
 
 class WriteBatcher:
@@ -53,50 +63,63 @@ class WriteBatcher:
         self._shard = state.shard
         self._registry = registry
         self._needs_leader = needs_leader
-        self.queued: dict[BatchKey, list[ClientWrites]] = {}
-        """Unsent writes, by command, database and protocol."""
+        self.queued: list[_WriteBatch] = []
+        """The unsent batches."""
+        self._open: dict[tuple[Command | None, int, int], _WriteBatch] = {}
+        """The newest of them by command (None if mixed), database and protocol."""
         self._free: list[Session] = []
         """Idle internal sessions, kept for reuse."""
 
-    def enqueue(self, session: Session, command: Command, commands: list[list[bytes]], packed: bytes) -> None:
-        """Queue a run of writes for the leader, and block the session until the replies arrive."""
+    def enqueue(
+        self, session: Session, run: Command | None, called: list[Command], commands: list[list[bytes]], packed: bytes
+    ) -> bool:
+        """Queue calls for the leader and block the session, unless they cannot share a batch. Returns whether it did.
+        `called` has the command of each call; `run` is their common command, if any."""
+        if len(packed) > MAX_SHARE_BYTES:
+            return False
+        if run is not None and (len(commands) == 1 or max(map(len, commands)) == abs(run.arity)):  # no options differ
+            if not run.is_batchable(commands[0]):
+                return False
+        elif not all(map(Command.is_batchable, called, commands)):
+            return False
         SessionRegistry.hold(session)
-        key = (command, session.database, session.protocol)
-        if key in self.queued:
-            self.queued[key].append((session, commands, packed))
-        else:
-            self.queued[key] = [(session, commands, packed)]
+        key = (run, session.database, session.protocol)
+        batch = self._open.get(key)
+        if batch is None or len(batch.packed) >= MAX_BYTES:
+            batch = self._open[key] = _WriteBatch()
+            self.queued.append(batch)
+        batch.client_writes.append((session, commands, packed))
+        batch.called += called
+        batch.packed += packed
+        return True
 
     def reroute(self) -> None:
         """Split the queued writes into per-client requests, for rerouting after a slot map change."""
-        queued, self.queued = self.queued, {}
-        for client_writes in queued.values():
-            self._forward_individually(client_writes, NO_TARGET)
+        for batch in self._take_queued():
+            self._forward_individually(batch.client_writes, NO_TARGET)
 
     def send(self, send_now: Callable[[ForwardedRequest], bool]) -> None:
         """Send the queued writes. Called before the tick's frames are sent."""
-        queued, self.queued = self.queued, {}
-        for (command, database, protocol), client_writes in queued.items():
-            while client_writes:
-                ends = list(accumulate(map(len, map(_PACKED, client_writes))))
-                count = bisect_left(ends, MAX_BYTES) + 1
-                request = self._request(command, database, protocol, client_writes[:count])
-                if not send_now(request):
-                    self.unbatch(request)
-                client_writes = client_writes[count:]
+        for batch in self._take_queued():
+            request = self._request(batch)
+            if not send_now(request):
+                self.unbatch(request)
 
-    def _request(
-        self, command: Command, database: int, protocol: int, client_writes: list[ClientWrites]
-    ) -> ForwardedRequest:
+    def _take_queued(self) -> list[_WriteBatch]:
+        queued, self.queued = self.queued, []
+        self._open.clear()
+        return queued
+
+    def _request(self, batch: _WriteBatch) -> ForwardedRequest:
+        first = batch.client_writes[0][0]
         batch_session = self._free.pop() if self._free else self._new_batch_session()
-        batch_session.database = database
-        if batch_session.protocol != protocol:
-            batch_session.set_protocol(protocol)
+        batch_session.database = first.database
+        if batch_session.protocol != first.protocol:
+            batch_session.set_protocol(first.protocol)
         request = ForwardedRequest(batch_session, [])
-        request.writes, request.command, request.client_writes = True, command, client_writes
-        request.calls = sum([len(commands) for _, commands, _ in client_writes])
-        request.packed = b"".join([packed for _, _, packed in client_writes])
-        self._registry.batched_calls[batch_session.id] = partial(_calls_of, client_writes)
+        request.writes, request.called, request.packed = True, batch.called, bytes(batch.packed)
+        request.client_writes = batch.client_writes
+        self._registry.batched_calls[batch_session.id] = partial(_calls_of, batch.client_writes)
         return request
 
     def _new_batch_session(self) -> Session:
@@ -122,7 +145,7 @@ class WriteBatcher:
         """Distribute a batch's replies to its clients. Raises ValueError if the reply count is wrong."""
         batch_session, registry, group = request.session, self._registry, self._shard.group
         write_index = batch_session.written.get(group, 0)
-        count = request.calls
+        count = len(request.called)
         all_ok = data == ENCODED_OK * count
         replies = [ENCODED_OK] * count if all_ok else split_replies(data, count)
         may_fail = not all_ok and b"-" in data
@@ -137,7 +160,7 @@ class WriteBatcher:
 
     def check(self) -> None:
         """Assert the invariants."""
-        check_batched([session for client_writes in self.queued.values() for session, _, _ in client_writes])
+        check_batched([session for batch in self.queued for session, _, _ in batch.client_writes])
         assert len(self._free) == len(set(self._free))
 
     def _recycle(self, batch_session: Session) -> None:

@@ -212,7 +212,8 @@ class ReadyLoop:
             if raft.leader is not None and not raft.is_alone and shard.has_writes():
                 self._leadership.defer_commit_broadcast()
             ready = raft.ready(entries_first=entries_first)
-            self._peers.send_raft(shard.group, ready.urgent)
+            if ready.urgent:
+                self._peers.send_raft(shard.group, ready.urgent)
             if ready.snapshot_requests:
                 self._want_snapshot(ready.snapshot_requests)
             if ready.snapshot is not None:
@@ -227,7 +228,8 @@ class ReadyLoop:
                     if self._ownership is not None and not self._ownership.slots:
                         self._detect_split()
                     self._refresh_routing()
-                self.deliver(outcomes)
+                if outcomes:
+                    self.deliver(outcomes)
                 node.entries_applied.emit()
                 self._blocking.on_served(shard.executor.take_served())
             if ready.reads or not self._state.holds_lease:
@@ -235,7 +237,8 @@ class ReadyLoop:
                 self._reads.step()
             if ready.must_sync:
                 return ready
-            self._peers.send_raft(shard.group, ready.messages)
+            if ready.messages:
+                self._peers.send_raft(shard.group, ready.messages)
             raft.advance(ready)
         if self.has_advanced:
             self.has_advanced = False

@@ -174,11 +174,6 @@ class StatsRecorder:
                 command.forwarded_calls += 1
         self._count_errors(commands, answer, at)
 
-    def record_forwarded_run(self, command: Command, calls: int, answer: bytes) -> None:
-        """Count a forwarded run of one command and its errors. Raises ValueError for malformed replies."""
-        command.forwarded_calls += calls
-        self._count_errors([command] * calls, answer, 0)
-
     def _count_errors(self, commands: Sequence[Command | None], answer: bytes, at: int) -> None:
         if not answer.startswith(b"-", at) and b"\r\n-" not in answer:
             return

@@ -48,6 +48,38 @@ def test_batches_are_grouped_by_command_database_and_protocol(fleet: Fleet, clie
     assert [client.replies()[0] for client in clients[:4]] == [b"OK"] * 4
 
 
+def test_writes_with_options_share_a_request(fleet: Fleet, clients: list[Client]) -> None:
+    for client in clients:
+        client.ask("SET lock get NX PX 1000")
+    fleet.tick_all()
+    assert len(requests(fleet)) == 1
+    fleet.settle()
+    assert [client.replies() for client in clients] == [[b"OK"]] + [[None]] * (MANY - 1)
+
+
+def test_pipelines_of_different_commands_share_a_request(fleet: Fleet, clients: list[Client]) -> None:
+    for number, client in enumerate(clients):
+        client.ask("SCARD s", f"SADD s {number}", "INCR s", "EXPIRE s 100")
+    fleet.tick_all()
+    assert len(requests(fleet)) == 1
+    fleet.settle()
+    for number, client in enumerate(clients):
+        size, added, error, expires = client.replies()
+        assert (size, added, str(error).split()[0], expires) == (number, 1, "WRONGTYPE", 1)
+    counted = [fleet[2].node.table.by_name[name] for name in (b"scard", b"incr")]
+    assert [(each.forwarded_calls, each.failed_calls) for each in counted] == [(MANY, 0), (MANY, MANY)]
+
+
+@pytest.mark.parametrize("last", ["GET k", "SET k w gEt", "GETDEL k"])
+def test_a_pipeline_that_returns_a_value_has_its_own_request(fleet: Fleet, clients: list[Client], last: str) -> None:
+    for number, client in enumerate(clients):
+        client.ask(f"SET k {number}", last)
+    fleet.tick_all()
+    assert len(requests(fleet)) == MANY
+    fleet.settle()
+    assert [client.replies() for client in clients] == [[b"OK", b"%d" % number] for number in range(MANY)]
+
+
 def test_an_error_reaches_only_the_client_that_caused_it(fleet: Fleet, clients: list[Client]) -> None:
     assert say(fleet, clients[0], "SET text x") == [b"OK"]
     for place, client in enumerate(clients):
