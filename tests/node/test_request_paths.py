@@ -51,7 +51,6 @@ ALLOWED_NAMES = {
     "node/replica/blocking.py": "keys",
     "node/clients/client_info.py": "multi watch",
     "node/replica/durability_waits.py": "wait",
-    "node/dispatch/forward_request.py": "command",
     "node/clients/hello.py": "auth",
     "node/status/metrics.py": "command",
     "node/clients/migrate_request.py": "auth copy keys migrate",

@@ -14,6 +14,7 @@ SUBCOMMANDS = {
     "memory": "bytes per key and restart time for each type, compared with Redis",
     "cluster": "cluster throughput; cost of more processes or shards",
     "latency": "latency of one unpipelined client",
+    "forwarding": "CPU cost of a forwarded command, compared with a local one",
     "heavy": "expensive commands on large collections",
     "cold": "more data than the value cache: random GETs, memory, load and restart time",
     "channels": "Pub/Sub fan-out",
