@@ -99,9 +99,10 @@ class Member:
             return
         counters = random.choices(self._counters, k=random.choice((1, 2, 3, 6)))
         self._asked.extend((counter, writes) for counter in counters)
-        self.connection.send_immediately(
-            *[("INCRBY", each.key, each.step) if writes else ("GET", each.key) for each in counters]
-        )
+        calls = [("INCRBY", each.key, each.step) if writes else ("GET", each.key) for each in counters]
+        if writes and len(calls) == 2:  # a follower batches pipelines of different commands too
+            calls[1] = ("DECRBY", counters[1].key, -counters[1].step)
+        self.connection.send_immediately(*calls)
 
     def _on_reply(self, connection: ShortConnection) -> None:
         reply: Any = connection.replies[-1]
