@@ -24,7 +24,7 @@ INT_MIN, INT_MAX = -(1 << 31), (1 << 31) - 1
 UINT64_MAX = (1 << 64) - 1
 
 
-@lru_cache(maxsize=64)
+@lru_cache(maxsize=16)
 def integer(data: bytes, error: str = errors.NOT_AN_INTEGER) -> int:
     """Parse a signed 64-bit integer in canonical decimal form. Cached, since most are constants such as TTLs."""
     number = parse_int64(data)
