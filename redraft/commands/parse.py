@@ -23,11 +23,14 @@ _FINITE_DIGITS = 309
 INT_MIN, INT_MAX = -(1 << 31), (1 << 31) - 1
 UINT64_MAX = (1 << 64) - 1
 
+_SHORT_BYTES = 8
+_parse_short = lru_cache(maxsize=32)(parse_int64)
+"""Short integer arguments are mostly constants, such as TTLs and counts. Long ones are mostly timestamps."""
 
-@lru_cache(maxsize=16)
+
 def integer(data: bytes, error: str = errors.NOT_AN_INTEGER) -> int:
-    """Parse a signed 64-bit integer in canonical decimal form. Cached, since most are constants such as TTLs."""
-    number = parse_int64(data)
+    """Parse a signed 64-bit integer in canonical decimal form."""
+    number = _parse_short(data) if len(data) <= _SHORT_BYTES else parse_int64(data)
     if number is None:
         raise CommandError(error)
     return number
