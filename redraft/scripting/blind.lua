@@ -11,8 +11,10 @@ local delivered = 0 -- number of values in `buffer` already delivered to the hos
 
 -- A nil `name` disables buffering.
 function private.begin_buffering(name)
-  count = 0
-  buffer, delivered = {}, 0
+  if count > 0 then
+    count = 0
+    buffer, delivered = {}, 0
+  end
   private.blind, private.has_kept = name and {[name] = true, [upper(name)] = true}, false
   private.last_caller = 1 -- the last invocation that called the host; the host already knows of the first
 end

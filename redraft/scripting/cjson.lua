@@ -1,10 +1,10 @@
 -- JSON encoding and decoding compatible with lua-cjson 2.1 as configured in Redis.
 
 local private = ...
-local select, type, next, rawget, tonumber, getmetatable = select, type, next, rawget, tonumber, getmetatable
+local select, type, next, rawget, tonumber, unpack = select, type, next, rawget, tonumber, unpack
 local byte, char, find, format, gsub, sub = string.byte, string.char, string.find, string.format, string.gsub, string.sub
-local concat, floor, huge = table.concat, math.floor, math.huge
-local raise = private.raise
+local match, concat, floor, huge = string.match, table.concat, math.floor, math.huge
+local raise, shown = private.raise, private.shown
 local null = private.null
 
 local INT_MAX = 2 ^ 31 - 1
@@ -15,6 +15,8 @@ local escapes = {['"'] = '\\"', ['\\'] = '\\\\', ['/'] = '\\/', ['\127'] = '\\u0
 for code = 0, 31 do escapes[char(code)] = format('\\u%04x', code) end
 escapes['\b'], escapes['\t'], escapes['\n'], escapes['\f'], escapes['\r'] = '\\b', '\\t', '\\n', '\\f', '\\r'
 local ESCAPED = '[%z\1-\31"\\/\127]'
+-- The complement of ESCAPED, most frequent ranges first. An anchored match is several times as fast as a search.
+local VERBATIM_PREFIX = '^[_-~0-[ !#-.\128-\255%]^]*()'
 
 local function cannot(value, reason)
   raise('Cannot serialise %s: %s', value == null and 'userdata' or type(value), reason)
@@ -32,6 +34,7 @@ local function name_of(key)
 end
 
 local parts, count -- the output buffer
+local EMPTY, INITIAL_PARTS = {}, 64 -- preallocation saves a rehash at each power of two
 
 local function put_number(n, options)
   if n ~= n or n == huge or n == -huge then
@@ -53,7 +56,7 @@ end
 local function length_of(value, options)
   local maximum, items = 0, 0
   for key in next, value do
-    if type(key) ~= 'number' or key < 1 or floor(key) ~= key then return nil end
+    if type(key) ~= 'number' or key < 1 or key % 1 > 0 then return nil end
     if key > maximum then maximum = key < 2 ^ 31 and key or -2 ^ 31 end -- emulates C int overflow
     items = items + 1
   end
@@ -67,7 +70,7 @@ end
 local function put(value, depth, options)
   local kind = type(value)
   if kind == 'string' then
-    if find(value, ESCAPED) then value = gsub(value, ESCAPED, escapes) end
+    if match(value, VERBATIM_PREFIX) <= #value then value = gsub(value, ESCAPED, escapes) end
     parts[count + 1], parts[count + 2], parts[count + 3] = '"', value, '"'
     count = count + 3
   elseif kind == 'number' then
@@ -83,7 +86,7 @@ local function put(value, depth, options)
   else
     depth = depth + 1
     if depth > options.encode_depth then raise('Cannot serialise, excessive nesting (%d)', depth) end
-    value = private.shown(value)
+    value = shown(value)
     local length = length_of(value, options)
     count = count + 1
     if length then
@@ -99,15 +102,16 @@ local function put(value, depth, options)
     local first = count
     parts[first] = '{'
     for key, item in next, value do
-      if type(key) == 'number' then
+      local name = names[key] or type(key) == 'string' and name_of(key)
+      if name then
+        count = count + 1
+        parts[count] = name
+      elseif type(key) == 'number' then
         count = count + 1
         parts[count] = '"'
         put_number(key, options)
         count = count + 1
         parts[count] = '":'
-      elseif type(key) == 'string' then
-        count = count + 1
-        parts[count] = names[key] or name_of(key)
       else
         cannot(key, 'table key must be a number or string')
       end
@@ -126,7 +130,10 @@ local TOKENS = {
   ['{'] = 'T_OBJ_BEGIN', ['}'] = 'T_OBJ_END', ['['] = 'T_ARR_BEGIN', [']'] = 'T_ARR_END', [','] = 'T_COMMA',
   [':'] = 'T_COLON', ['\0'] = 'T_END', [''] = 'T_END',
 }
-local WORDS = {{'true', 'T_BOOLEAN', true}, {'false', 'T_BOOLEAN', false}, {'null', 'T_NULL', null}}
+local WORDS = { -- by first byte
+  [116] = {'true', 'T_BOOLEAN', true}, [102] = {'false', 'T_BOOLEAN', false}, [110] = {'null', 'T_NULL', null},
+}
+local ENDS_NUMBER = {[10] = true, [32] = true, [44] = true, [93] = true, [125] = true}
 local UNESCAPED = {['"'] = '"', ['\\'] = '\\', ['/'] = '/', b = '\b', t = '\t', n = '\n', f = '\f', r = '\r'}
 
 local function utf8(code)
@@ -213,10 +220,8 @@ local function token(text, at, options)
     if not value then return problem, stop, false end
     return 'T_STRING', stop, true, value
   end
-  for i = 1, 3 do
-    local word = WORDS[i]
-    if sub(text, at, at + #word[1] - 1) == word[1] then return word[2], at + #word[1] - 1, true, word[3] end
-  end
+  local word = WORDS[byte(sign)]
+  if word and sub(text, at, at + #word[1] - 1) == word[1] then return word[2], at + #word[1] - 1, true, word[3] end
   local strict = not options.decode_invalid
   local odd = find(text, '^%+', at) or find(text, '^-?0[xX%d]', at) or find(text, '^-?[iI][nN][fF]', at)
     or find(text, '^-?[nN][aA][nN]', at)
@@ -241,6 +246,9 @@ local function deeper(depth, at, options)
   end
 end
 
+-- Positions in the text being decoded. A string that ends before both needs no unescaping.
+local next_backslash, first_nul
+
 -- Parses the value at `at`. Returns it and the next position.
 local function read(text, at, depth, options)
   local code = byte(text, at)
@@ -249,18 +257,27 @@ local function read(text, at, depth, options)
     code = byte(text, at)
   end
   if code == 34 then
-    local _, stop, value = find(text, '^([^"\\%z]*)"', at + 1)
-    if stop then return value, stop + 1 end
+    if next_backslash < at then next_backslash = find(text, '\\', at, true) or huge end
+    local stop = find(text, '"', at + 1, true)
+    if stop and stop < next_backslash and stop < first_nul then return sub(text, at + 1, stop - 1), stop + 1 end
+  elseif code and code >= 45 and code <= 57 then
+    -- A decimal without an exponent. Leading zeros depend on the options, so they are left to `token`.
+    local digits, behind = match(text, '^(-?[1-9]%d*%.?%d*)()', at)
+    if not digits then digits, behind = match(text, '^(-?0%.%d+)()', at) end
+    if not digits and code == 48 then digits, behind = '0', at + 1 end
+    if digits and ENDS_NUMBER[byte(text, behind)] then return tonumber(digits), behind end
   elseif code == 123 then
     depth = depth + 1
     if depth > options.decode_depth then deeper(depth, at, options) end
     local object = {}
-    at = find(text, '[^ \t\n\r]', at + 1) or #text + 1
-    if byte(text, at) == 125 then return object, at + 1 end
+    at = at + 1
+    local first = at
     while true do
-      local _, stop, key = find(text, '^[ \t\n\r]*"([^"\\%z]*)"[ \t\n\r]*:', at)
-      if not stop then
+      local key, stop = match(text, '^[ \t\n\r]*"([^"\\%z]*)"[ \t\n\r]*():', at)
+      if not key then
+        local is_first = at == first
         at = find(text, '[^ \t\n\r]', at) or #text + 1
+        if is_first and byte(text, at) == 125 then return object, at + 1 end
         local name, behind, _, value = token(text, at, options)
         if name ~= 'T_STRING' then wrong('object key string', text, at, options) end
         stop = find(text, '[^ \t\n\r]', behind + 1) or #text + 1
@@ -281,8 +298,8 @@ local function read(text, at, depth, options)
     depth = depth + 1
     if depth > options.decode_depth then deeper(depth, at, options) end
     local array, size = {}, 0
-    local first = find(text, '[^ \t\n\r]', at + 1)
-    if first and byte(text, first) == 93 then return array, first + 1 end
+    local behind = match(text, '^[ \t\n\r]*%]()', at + 1)
+    if behind then return array, behind end
     at = at + 1
     while true do
       size = size + 1
@@ -350,7 +367,7 @@ local function new()
     new = new,
     encode = function(...)
       if select('#', ...) ~= 1 then private.bad_argument(1, 'encode', 'expected 1 argument') end
-      parts, count = {}, 0
+      parts, count = {unpack(EMPTY, 1, INITIAL_PARTS)}, 0
       put((...), 0, options)
       local text = concat(parts, '', 1, count)
       parts = nil
@@ -361,11 +378,12 @@ local function new()
       if select('#', ...) ~= 1 then private.bad_argument(1, 'decode', 'expected 1 argument') end
       if type(text) == 'number' then text = text .. '' end
       if type(text) ~= 'string' then private.expected('string', 1, 'decode', text, 1) end
-      if #text > 1 and (byte(text) == 0 or byte(text, 2) == 0) then
+      next_backslash, first_nul = 0, find(text, '\0', 1, true) or huge
+      if #text > 1 and first_nul <= 2 then
         raise('JSON parser does not support UTF-16 or UTF-32')
       end
       local value, at = read(text, 1, 0, options)
-      local behind = find(text, '[^ \t\n\r]', at)
+      local behind = at <= #text and find(text, '[^ \t\n\r]', at)
       if behind and byte(text, behind) ~= 0 then wrong('the end', text, behind, options) end
       return value
     end,

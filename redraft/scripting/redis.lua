@@ -16,37 +16,28 @@ local redis = private.add('redis', {
   REDIS_VERSION = '7.0.15', REDIS_VERSION_NUM = 0x0007000f,
 })
 
-local function ask(one, many, ...)
-  local a, b, c, d = ...
-  local count, place = select('#', ...), private.invocation
-  if count < 5 and count > 0 then
-    if type(a) == 'number' then a = format('%.17g', a) end
-    if type(b) == 'number' then b = format('%.17g', b) end
-    if type(c) == 'number' then c = format('%.17g', c) end
-    if type(d) == 'number' then d = format('%.17g', d) end
-    if type(a) == 'string' and (count < 2 or type(b) == 'string') and (count < 3 or type(c) == 'string')
-      and (count < 4 or type(d) == 'string') then
-      if count == 3 then return one(place, a, b, c) end
-      if count == 2 then return one(place, a, b) end
-      if count == 4 then return one(place, a, b, c, d) end
-      return one(place, a)
-    end
-  end
+-- Converts a command's arguments to strings and passes them to the host.
+local function ask(one, many, count, ...)
   if count == 0 then return 'ERR Please specify at least one argument for this redis lib call', OWN_ERROR end
-  local words, sizes, total = {...}, {}, 0
+  local words, total = {...}, 0
   for i = 1, count do
     local word = words[i]
-    if type(word) == 'number' then
-      word = format('%.17g', word)
+    local kind = type(word)
+    if kind == 'number' then
+      word = format(word % 1 == 0 and word > 0 and word < 2 ^ 53 and '%d' or '%.17g', word) -- the same, but cheaper
       words[i] = word
-    elseif type(word) ~= 'string' then
+    elseif kind ~= 'string' then
       return 'ERR Lua redis lib command arguments must be strings or integers', OWN_ERROR
     end
-    sizes[i], total = #word, total + #word
+    total = total + #word
   end
-  if total > private.MAX_EXPORT_BYTES then return 'OOM the arguments exceed half of lua-memory-limit', OWN_ERROR end
-  if count < MANY then return one(place, unpack(words, 1, count)) end
-  return many(place, concat(words), concat(sizes, ' '))
+  if count > 4 and total > private.MAX_EXPORT_BYTES then
+    return 'OOM the arguments exceed half of lua-memory-limit', OWN_ERROR
+  end
+  if count < MANY then return one(private.invocation, unpack(words, 1, count)) end
+  local sizes = {}
+  for i = 1, count do sizes[i] = #words[i] end
+  return many(private.invocation, concat(words), concat(sizes, ' '))
 end
 
 local function answer(raises, value, kind)
@@ -80,7 +71,7 @@ local function caller(raises)
       and (count < 4 or type(d) == 'string') then
       a, b = call(place, ...)
     else
-      a, b = ask(call, call_many, ...)
+      a, b = ask(call, call_many, count, ...)
     end
     if not b then return a end
     if b == STATUS then return {ok = a} end
@@ -92,7 +83,7 @@ redis.call, redis.pcall = caller(true), caller(false)
 
 function redis.acl_check_cmd(...)
   before_host_call()
-  return answer(true, ask(host.may_call, host.may_call_many, ...)) == 1
+  return answer(true, ask(host.may_call, host.may_call_many, select('#', ...), ...)) == 1
 end
 
 local function refuse(text)

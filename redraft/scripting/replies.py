@@ -17,6 +17,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from itertools import islice
 from typing import Any
 
 from redraft.errors import CommandError
@@ -47,7 +48,7 @@ def to_lua(value: Any, protocol: int, table: MakeTable) -> Any:
     if value is None or kind is NilArray:
         return None if protocol == 3 else False
     if kind is list or kind is tuple:
-        return table([to_lua(item, protocol, table) for item in value])
+        return table([item if type(item) is bytes else to_lua(item, protocol, table) for item in value])
     if kind is Status:
         return table({b"ok": value.text})
     if kind is CommandError:
@@ -121,39 +122,39 @@ _ARRAY, _STATUS, _ERROR, _DOUBLE, _MAP, _SET, _BIG_NUMBER, _VERBATIM, _BOOLEAN =
 
 def from_lua(parts: list[Any]) -> Any:
     """Convert a flattened script result to a reply value."""
-    if parts[1] == _ARRAY:
-        items = parts[3:]
-        kinds = set(map(type, items))
-        if bool not in kinds:  # no nested arrays or nulls
-            return items if kinds == {bytes} else [item if type(item) is bytes else integer(item) for item in items]
-    return _read(iter(parts))
+    return _read(iter(parts), 1)[0]
 
 
 def from_series(results: list[Any], parts: list[Any]) -> list[Any]:
     """Convert a series' results to replies. Each is a string, a number, True for OK, or False for the next value in
     `parts`."""
-    rest = iter(parts)
+    rest = iter(_read(iter(parts), sum([each is False for each in results])) if parts else ())
     return [
-        OK if each is True else _read(rest) if each is False else integer(each) if type(each) is float else each
+        OK if each is True else next(rest) if each is False else integer(each) if type(each) is float else each
         for each in results
     ]
 
 
-def _read(parts: Iterator[Any]) -> Any:
-    part = next(parts)
-    if type(part) is bytes:
-        return part
-    if part is False:
-        return None
-    if part is not True:
-        return integer(part)
-    kind, value = next(parts), next(parts)
-    if kind == _ARRAY:
-        return [_read(parts) for _ in range(value)]
+def _read(parts: Iterator[Any], count: int) -> list[Any]:
+    """Read the next `count` values."""
+    values = []
+    for part in islice(parts, count):
+        if type(part) is bytes or type(part) is int:
+            values.append(part)
+        elif part is True:
+            kind, value = next(parts), next(parts)
+            values.append(_read(parts, value) if kind == _ARRAY else _read_typed(kind, value, parts))
+        else:
+            values.append(None if part is False else integer(part))
+    return values
+
+
+def _read_typed(kind: int, value: Any, parts: Iterator[Any]) -> Any:
     if kind == _MAP:
-        return Map([(_read(parts), _read(parts)) for _ in range(value)])
+        items = _read(parts, 2 * value)
+        return Map(zip(items[::2], items[1::2], strict=True))
     if kind == _SET:
-        return SetReply([_read(parts) for _ in range(value)])
+        return SetReply(_read(parts, value))
     if kind == _STATUS:
         return status(value)
     if kind == _ERROR:
@@ -174,6 +175,4 @@ def status(text: bytes) -> Status:
 
 def integer(number: float) -> int:
     """Truncate a Lua number to an integer. Values outside the 64-bit range become INT64_MIN."""
-    if type(number) is int:
-        return number
     return int(number) if -(2.0**63) <= number < 2.0**63 else -(2**63)

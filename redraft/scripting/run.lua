@@ -2,7 +2,7 @@
 
 local private = ...
 local select, type, next, rawget, unpack, error, xpcall = select, type, next, rawget, unpack, error, xpcall
-local format, gcinfo = string.format, gcinfo
+local format, gcinfo, getmetatable = string.format, gcinfo, getmetatable
 local globals, explain = private.globals, private.explain
 
 -- A result is returned as a scalar or as (tag, …). Keep the tags in sync with `replies.py` and `state.py`.
@@ -13,48 +13,22 @@ local VALUES_PER_CALL = 200 -- maximum values passed to Python in one call
 
 local parts, count -- the flattened result being built
 
-local function put(value, depth)
-  local kind = type(value)
-  if kind == 'string' or kind == 'number' then
-    count = count + 1
-    parts[count] = value
-    return
-  elseif kind == 'boolean' then
-    if private.protocol == 3 then
-      parts[count + 1], parts[count + 2], parts[count + 3] = true, BOOLEAN, value and 1 or 0
-      count = count + 3
-    else
-      count = count + 1
-      parts[count] = value and 1
-    end
-    return
-  elseif kind ~= 'table' then
-    count = count + 1
-    parts[count] = false
-    return
-  end
-  local at = count
-  parts[at + 1], parts[at + 2], parts[at + 3] = true, ARRAY, 0 -- type and size are finalized later
-  count = at + 3
-  if depth == MAX_DEPTH then
-    parts[at + 2], parts[at + 3] = ERROR_REPLY, 'ERR reached lua stack limit'
-    return
-  end
+local text_bytes -- the size of the current reply's strings
+local put
+
+local function put_text(at, tag, text)
+  parts[at + 2], parts[at + 3], text_bytes = tag, text, text_bytes + #text
+  return true
+end
+
+-- Completes the header at `at` if a field of the table selects a reply type. Returns whether one does.
+local function put_typed(value, depth, at)
   local field = rawget(value, 'err')
-  if type(field) == 'string' then
-    parts[at + 2], parts[at + 3] = ERROR_REPLY, field
-    return
-  end
+  if type(field) == 'string' then return put_text(at, ERROR_REPLY, field) end
   field = rawget(value, 'ok')
-  if type(field) == 'string' then
-    parts[at + 2], parts[at + 3] = STATUS, field
-    return
-  end
+  if type(field) == 'string' then return put_text(at, STATUS, field) end
   field = rawget(value, 'double')
-  if type(field) == 'number' then
-    parts[at + 2], parts[at + 3] = DOUBLE, format('%.17g', field)
-    return
-  end
+  if type(field) == 'number' then return put_text(at, DOUBLE, format('%.17g', field)) end
   field = rawget(value, 'map')
   if type(field) == 'table' then
     local size = 0
@@ -64,7 +38,7 @@ local function put(value, depth)
       size = size + 1
     end
     parts[at + 2], parts[at + 3] = MAP, size
-    return
+    return true
   end
   field = rawget(value, 'set')
   if type(field) == 'table' then
@@ -74,45 +48,62 @@ local function put(value, depth)
       size = size + 1
     end
     parts[at + 2], parts[at + 3] = SET, size
-    return
+    return true
   end
   field = rawget(value, 'big_number')
-  if type(field) == 'string' then
-    parts[at + 2], parts[at + 3] = BIG_NUMBER, field
-    return
-  end
+  if type(field) == 'string' then return put_text(at, BIG_NUMBER, field) end
   field = rawget(value, 'verbatim_string')
   if type(field) == 'table' then
     local text, form = rawget(field, 'string'), rawget(field, 'format')
     if type(text) == 'string' and type(form) == 'string' then
-      parts[at + 2], parts[at + 3], parts[at + 4] = VERBATIM, form, text
-      count = at + 4
-      return
+      put(text, depth)
+      return put_text(at, VERBATIM, form)
     end
   end
-  local size = 0
-  while true do
-    local item = rawget(value, size + 1)
-    if item == nil then break end
-    size = size + 1
-    put(item, depth + 1)
+  return false
+end
+
+function put(value, depth)
+  local kind, at = type(value), count
+  if kind == 'number' then
+    count, parts[at + 1] = at + 1, value
+  elseif kind == 'string' then
+    count, text_bytes, parts[at + 1] = at + 1, text_bytes + #value, value
+  elseif kind == 'table' then
+    parts[at + 1], parts[at + 2], parts[at + 3] = true, ARRAY, 0 -- type and size are finalized later
+    count = at + 3
+    if depth == MAX_DEPTH then return put_text(at, ERROR_REPLY, 'ERR reached lua stack limit') end
+    local is_plain = getmetatable(value) == nil -- then indexing equals rawget, and saves a call
+    local may_be_typed = not is_plain or value.err or value.ok or value.double or value.map or value.set
+      or value.big_number or value.verbatim_string
+    if may_be_typed and put_typed(value, depth, at) then return end
+    local size = 0
+    while true do
+      local item
+      if is_plain then item = value[size + 1] else item = rawget(value, size + 1) end
+      if item == nil then break end
+      size = size + 1
+      put(item, depth + 1)
+    end
+    parts[at + 3] = size
+  elseif kind == 'boolean' and private.protocol == 3 then
+    parts[at + 1], parts[at + 2], parts[at + 3] = true, BOOLEAN, value and 1 or 0
+    count = at + 3
+  else
+    count, parts[at + 1] = at + 1, value == true and 1
   end
-  parts[at + 2], parts[at + 3] = ARRAY, size
 end
 
 -- Appends a reply to `parts`. Lua holds a repeated string once, but each occurrence is copied on its way out.
 local function put_reply(value)
-  local before, size = count, 0
+  local before = count
+  text_bytes = 0
   put(value, 0)
-  for i = before + 1, count do
-    local part = parts[i]
-    if type(part) == 'string' then size = size + #part end
-  end
-  if size > private.MAX_EXPORT_BYTES then
+  if text_bytes > private.MAX_EXPORT_BYTES then
     count = before
     put({err = 'ERR the script was executed, but its reply exceeds half of lua-memory-limit'}, 0)
   end
-  return size
+  return text_bytes
 end
 
 local function take(from)
@@ -262,9 +253,16 @@ return {
     local all, begun, last_ns = answers or {}, private.invocation, began_ns
     private.begin()
     answers, began_ns = nil, nil
-    return count or 0, last_ns, unpack(all, 1, begun)
+    if (count or 0) == 0 then rest() end
+    return count, last_ns, unpack(all, 1, begun)
   end,
   load = private.load_library,
-  more = take,
+  -- Returns the next values of `parts`, and clears the invocation after the last ones.
+  more = function(from)
+    if from + VALUES_PER_CALL <= count then return take(from) end
+    local all, last = parts, count
+    rest()
+    return unpack(all, from, last)
+  end,
   rest = rest,
 }

@@ -19,6 +19,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, NamedTuple
 
+import msgspec
 from lupa.lua51 import LuaMemoryError, LuaRuntime
 
 from redraft.errors import CommandError, UncatchableError
@@ -64,7 +65,7 @@ class Failed(NamedTuple):
     line: int = 0
 
 
-class Series(NamedTuple):
+class Series(msgspec.Struct, frozen=True):
     """A batch of calls to one script or function, all with the same key and argument counts. Both the number of calls
     and the total number of values are limited to `VALUES_PER_CALL`."""
 
@@ -212,7 +213,7 @@ class State:
         Returns the results of the executed calls; the last may be a `Failed` or a host exception. Returns an empty list
         if there is too little memory for the arguments.
         """
-        calls, key_count, words, monotonic_ns, max_ns, on_last_call, blind = series
+        calls, key_count, words, monotonic_ns, max_ns, on_last_call, blind = msgspec.structs.astuple(series)
         max_bytes = self._used_bytes() + SERIES_BYTES
         if sum(map(len, words)) > SERIES_BYTES // 2 or max_bytes + HEADROOM_BYTES > self._half:
             return []
@@ -228,7 +229,8 @@ class State:
             failed = _FAILED, OUT_OF_MEMORY
         self._runtime.set_max_memory(0)  # completed calls need their replies even if memory ran out
         self._collect_at = 1 << 62  # a collection would restore the limit
-        self._end_series()
+        if blind is not None:
+            self._end_series()
         self._host, self._invocation, self._blind_words = None, 1, 0
         count, began_ns, *results = self._answers()
         parts = self._all_parts([], count)
@@ -253,7 +255,6 @@ class State:
         while len(parts) < count:
             more = self._more(len(parts) + 1)
             parts += more if type(more) is tuple else (more,)
-        self._rest()
         return parts
 
     def memory_bytes(self) -> int:
@@ -315,9 +316,11 @@ class State:
                 self._invocation, self._protocol = invocation, 2
                 self._host.begin(invocation - 1)
             reply = self._host.call([*argv])
-            if reply is OK and self._used_bytes() + HEADROOM_BYTES < self._memory_limit:
-                return _OK
-            return reply if type(reply) is int else self._for_lua(reply)
+            if type(reply) is int:
+                return reply
+            if type(reply) is bytes:
+                return self._text(reply)
+            return _OK if reply is OK and self._has_memory(0) else self._for_lua(reply)
         except BaseException as error:  # noqa: BLE001 - raised again when Lua has returned
             return self._error_for_lua(error)
 
