@@ -193,7 +193,8 @@ class Keyspace:
     def adopt_waiters(self, waiters: Waiters) -> None:
         """Replace all waiters, after a reload from disk or at the start or end of a speculation."""
         self.waiters = waiters
-        self._install_hooks()
+        if waiters.by_token or self.observers or self._on_change is not None:
+            self._install_hooks()
 
     def _install_hooks(self) -> None:
         observers = [] if self.undo_log is not None else [observer.on_write for observer in self.observers]

@@ -63,13 +63,14 @@ decode = msgspec.msgpack.Decoder(LibrarySnapshot).decode
 class Library:
     """The scripts and function libraries of one shard."""
 
-    __slots__ = ("_base", "_cache", "_pinned", "flushes", "functions", "scripts_version")
+    __slots__ = ("_base", "_cache", "_overlay", "_pinned", "flushes", "functions", "scripts_version")
 
     def __init__(self, snapshot: LibrarySnapshot = EMPTY) -> None:
         self._cache = ScriptCache(snapshot.scripts)
         self._pinned = ScriptCache(snapshot.pinned, max_bytes=MAX_PINNED_BYTES)
         self._base: tuple[dict[str, bytes], ...] = ()
         """In an overlay, the scripts of the underlying library."""
+        self._overlay: Library | None = None
         self.scripts_version = object()
         """A token that is replaced whenever the scripts change."""
         self.flushes = snapshot.flushes
@@ -93,8 +94,12 @@ class Library:
         return len(self._cache.sources) + len(self._pinned.sources) + sum(map(len, self._base))
 
     def overlay(self) -> Library:
-        """A view for speculative execution, in O(1). Changing it neither changes this library nor evicts from it."""
-        overlay = Library()
+        """A view for speculative execution, in O(1). Changing it neither changes this library nor evicts from it.
+        The same view is returned until either of them changes."""
+        overlay = self._overlay
+        if overlay and overlay.scripts_version is self.scripts_version and overlay.functions is self.functions:
+            return overlay
+        overlay = self._overlay = Library()
         overlay._base, overlay.scripts_version = (self._cache.sources, self._pinned.sources), self.scripts_version
         overlay.flushes, overlay.functions = self.flushes, self.functions
         return overlay
@@ -139,6 +144,7 @@ class Library:
 
     def _replace_scripts(self, sources: Mapping[str, bytes], pinned: Mapping[str, bytes]) -> None:
         self._cache, self._pinned = ScriptCache(sources), ScriptCache(pinned, max_bytes=MAX_PINNED_BYTES)
+        self._overlay = None
         self.scripts_version = object()
 
 

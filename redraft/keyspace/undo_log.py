@@ -31,6 +31,7 @@ if TYPE_CHECKING:
 
 
 NEVER = 1 << 62
+_IMMUTABLE = (bytes, Cold)
 
 
 class DatabaseUndoLog:
@@ -62,14 +63,12 @@ class DatabaseUndoLog:
         if key in self.saved:
             return
         value = self._database.stored(key)
-        if value is not None and not isinstance(value, (bytes, Cold)):
-            self._keep(value)
-        self.saved[key] = value, self._database.deadlines.get(key)
-
-    def _keep(self, value: AnyValue) -> None:
-        """Preserve a mutable value by copying it or tracking its changes."""
-        if not isinstance(value, bytes) and id(value) not in self._originals:
+        if value is None:
+            self.saved[key] = None, None
+            return
+        if not isinstance(value, _IMMUTABLE) and id(value) not in self._originals:
             self._originals[id(value)] = value, value if change_tracking.maybe_track(value) else value.copy()
+        self.saved[key] = value, self._database.deadlines.get(key)
 
     def save_all(self, keys: Iterable[bytes]) -> None:
         """Batch version of `save`."""
@@ -92,28 +91,14 @@ class DatabaseUndoLog:
         database = self._database
         on_change = database.on_change
         database.flushing = database.on_change = None
-        saved = self.saved.items()
-        strings = {key: value for key, (value, deadline_ms) in saved if type(value) is bytes and deadline_ms is None}
-        if strings:
-            database.replace_all([*strings], [*strings.values()])
-        added = [key for key, (value, _) in saved if value is None]
-        for key in database.take_strings(added):
-            database.take(key)
-        if len(strings) + len(added) < len(saved):
-            self._restore_others(strings)
-        database.on_change = on_change
-
-    def _restore_others(self, strings: dict[bytes, bytes]) -> None:
-        """Restore the keys that had a TTL or were not plain strings."""
-        database, originals = self._database, self._originals
         for key, (value, deadline_ms) in self.saved.items():
-            if key in strings or value is None:
+            if value is None:
+                database.take(key)
                 continue
-            if not isinstance(value, (bytes, Cold)):
-                value = originals[id(value)][1]
-            database.put(key, value)
+            database.put(key, value if isinstance(value, _IMMUTABLE) else self._originals[id(value)][1])
             if database.deadlines.get(key) != deadline_ms:
                 database.set_deadline(key, deadline_ms)
+        database.on_change = on_change
 
 
 class KeyspaceUndoLog:
@@ -189,9 +174,10 @@ class KeyspaceUndoLog:
         """Roll back all changes to the keyspace."""
         self._was_reshaped = self.is_reshaped
         keyspace = self._keyspace
-        for database in (*keyspace.databases.values(), *keyspace._abandoned):
-            if database not in self._databases.values() and database.flushing is None:
-                database.abandon()  # it replaced an emptied database
+        if keyspace.databases != self._databases or keyspace._abandoned:
+            for database in (*keyspace.databases.values(), *keyspace._abandoned):
+                if database not in self._databases.values() and database.flushing is None:
+                    database.abandon()  # it replaced an emptied database
         keyspace.databases, keyspace.generations[:] = self._databases, self._generations
         for value, copy in self.originals.values():
             if value is copy:

@@ -6,12 +6,12 @@ made a single call of the same write command.
 
 from __future__ import annotations
 
-from typing import NamedTuple
-
 import msgspec
 
 from redraft.commands.command import Command, Kind
 from redraft.shard import entry
+
+WRITE = Kind.DATA_WRITE  # an enum member lookup costs as much as a call
 
 
 class Effect(msgspec.Struct, gc=False):
@@ -24,7 +24,7 @@ class Effect(msgspec.Struct, gc=False):
     """The encoded reply from speculative execution, for `Speculator.verifies_replies`."""
 
 
-class Part(NamedTuple):
+class Part(msgspec.Struct, gc=False):
     """Effects that are logged together, as a run or as a transaction."""
 
     effects: list[Effect]
@@ -44,7 +44,7 @@ def parts_of(scripts: list[list[Effect]]) -> list[Part]:
             if command is last and effect.database == database:
                 run.append(effect)
                 continue
-            if _can_join_run(command):
+            if command.kind is WRITE and not command.blocking:
                 last, database = command, effect.database
                 run = [effect]
                 parts.append(Part(run, is_run=True))
@@ -55,18 +55,15 @@ def parts_of(scripts: list[list[Effect]]) -> list[Part]:
     return parts
 
 
-def _can_join_run(command: Command) -> bool:
-    return command.kind is Kind.DATA_WRITE and not command.blocking
-
-
 def logged(parts: list[Part], selected: int) -> tuple[bytes, int]:
     """Encode `parts` as a log fragment and return it with its command count. The fragment starts and ends in database
     `selected`."""
     fragments: list[bytes] = []
     count = 0
     database = selected
-    for effects, is_run in parts:
-        if is_run:
+    for part in parts:
+        effects = part.effects
+        if part.is_run:
             if effects[0].database != database:
                 database = effects[0].database
                 fragments.append(entry.select(database))
@@ -75,7 +72,7 @@ def logged(parts: list[Part], selected: int) -> tuple[bytes, int]:
             fragments.append(fragment)
             count += size
             continue
-        writes = [effect for effect in effects if effect.command.kind is Kind.DATA_WRITE]
+        writes = [effect for effect in effects if effect.command.kind is WRITE]
         if not writes:
             continue
         fragments.append(entry.MULTI)
@@ -94,6 +91,8 @@ def logged(parts: list[Part], selected: int) -> tuple[bytes, int]:
 
 
 def _run(effects: list[Effect]) -> tuple[bytes, int]:
+    if len(effects) == 1:
+        return entry.pack(tuple(effects[0].argv)), 1
     argvs, joined = [effect.argv for effect in effects], effects[0].command.joined
     if joined is not None and (call := joined.maybe_call(argvs)) is not None:
         return entry.pack(call), 1

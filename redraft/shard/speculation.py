@@ -49,7 +49,7 @@ from redraft.resp.encoder import ENCODED_OK, encode
 from redraft.resp.reply import OK
 from redraft.shard import entry
 from redraft.shard.batch import ABORTED, Batch, EffectReplay, Run, Transaction, TransactionStep
-from redraft.shard.effects import Effect, Part, logged, parts_of
+from redraft.shard.effects import WRITE, Effect, Part, logged, parts_of
 from redraft.shard.executor import RUN_NS, Executor, recipient_at
 from redraft.shard.mixed import Mixed
 from redraft.shard.script_context import LeftShard
@@ -181,7 +181,8 @@ class Speculator:
             for position in range(batch.speculative[-1].item + 1):
                 run = batch.items[position]
                 command = run.command
-                self.flush_blind_writes()
+                if self._blind:
+                    self.flush_blind_writes()
                 self.current_owner = _no_owner
                 if position in speculative:
                     if isinstance(command, Transaction) and self._is_watch_broken(command, time_ms):
@@ -191,14 +192,14 @@ class Speculator:
                         parts = self._transaction_parts(command, batch, position)
                     elif not isinstance(command, Command):
                         parts = []  # all its calls were deferred
-                    elif command.kind is Kind.DATA_WRITE and not command.is_speculative:
+                    elif command.kind is WRITE and not command.is_speculative:
                         parts = self._metered(command, batch, position)
                     else:
                         scripts, replies = self._scripts(command, batch, position, is_preemptible=is_preemptible)
                         parts = parts_of(scripts)
                         if replies:  # otherwise all its calls were withdrawn
                             repeat = partial(self._apply_parts, parts, replies)
-                            batch.items[position] = run._replace(command=EffectReplay(repeat))
+                            batch.items[position] = Run(EffectReplay(repeat), run.argvs, run.database, run.recipients)
                     self._parts[position] = parts
                 else:
                     self._execute_ordinary(run)
@@ -220,7 +221,8 @@ class Speculator:
     def begin(self, batch: Batch, time_ms: int, seed: int) -> KeyspaceUndoLog:
         """Start executing speculatively, with an entry's timestamp and seed. `roll_back` must follow."""
         executor = self._executor
-        executor.install_keyspace(self._apply_executor.keyspace)
+        if executor.keyspace is not self._apply_executor.keyspace:
+            executor.install_keyspace(self._apply_executor.keyspace)
         executor.read_context.scripts = self.services
         executor.read_context.uses = self._apply_executor.uses
         executor.read_context.key_cursors = self._apply_executor.read_context.key_cursors
@@ -264,7 +266,7 @@ class Speculator:
             self._executor.transaction(None, Transaction([step for step in command.steps if step.command]))
         elif isinstance(command, Mixed):
             self._executor.execute([], *command.without_reads(run.argvs), run.database)
-        elif isinstance(command, Command) and command.kind is Kind.DATA_WRITE:
+        elif isinstance(command, Command) and command.kind is WRITE:
             self._executor.write(None, command, run.argvs, run.database)
 
     def _roll_back_to(self, batch: Batch, item: int) -> None:
@@ -278,10 +280,10 @@ class Speculator:
         for position in range(item):
             if position not in self._parts:
                 self._execute_ordinary(batch.items[position])
-            for effects, is_run in self._parts.get(position, ()):
-                executor.enter_transaction(inside=not is_run)
-                for effect in effects:
-                    if effect.command.kind is Kind.DATA_WRITE:
+            for part in self._parts.get(position, ()):
+                executor.enter_transaction(inside=not part.is_run)
+                for effect in part.effects:
+                    if effect.command.kind is WRITE:
                         executor.write(None, effect.command, [effect.argv], effect.database)
                 executor.enter_transaction(inside=False)
 
@@ -340,9 +342,9 @@ class Speculator:
         _, argvs, database, recipients = batch.items[item]
         first_ns = self._monotonic_ns()
         run = self._run = _SpeculativeRun(database, self.keyspace.waiters.by_key, first_ns)
-        replies = run.replies
+        replies, budget = run.replies, self._context.replies
         self.current_owner = lambda: recipient_at(recipients, run.position)
-        is_in_bulk = command.run is not None and self._apply_executor.slow_ns >= RUN_NS
+        is_in_bulk = len(argvs) > 1 and command.run is not None and self._apply_executor.slow_ns >= RUN_NS
         self._executor.enter_transaction(inside=True)
         while (done := len(replies)) < len(argvs):
             self.begin_call(0)
@@ -353,7 +355,10 @@ class Speculator:
                     if type(reply) is LeftShard:
                         self._hand_over_call(batch, item)
                         break
-                    reply = self._executor.limited(command, recipient_at(recipients, len(replies)), reply)
+                    if (size := reply_bytes(reply, is_regular=False)) <= budget.unmetered_bytes:
+                        budget.unmetered_bytes -= size  # finding the owner would take linear time
+                    else:
+                        reply = self._executor.limited(command, recipient_at(recipients, len(replies)), reply)
                 replies.append(reply)
             now_ns, last = self._monotonic_ns(), len(replies) - 1
             if type(reply) is LeftShard:
@@ -457,9 +462,9 @@ class Speculator:
         effects: list[Effect] = []
         executor.enter_transaction(inside=True)
         for position, (command, argv, database, _) in enumerate(steps):
-            if command is None or not (command.kind is Kind.DATA_WRITE or command.group == "scripting"):
+            if command is None or not (command.kind is WRITE or command.group == "scripting"):
                 continue
-            if command.kind is Kind.DATA_WRITE and not command.is_speculative:
+            if command.kind is WRITE and not command.is_speculative:
                 if transaction.is_metered:
                     self._charge_growth(command, argv, database)
                 executor.write(None, command, [argv], database)
@@ -494,8 +499,9 @@ class Speculator:
     def _apply_parts(self, parts: list[Part], replies: list[Reply]) -> list[Reply]:
         """Apply committed script effects and return the scripts' saved replies."""
         apply_executor = self._apply_executor
-        for effects, is_run in parts:
-            if is_run:
+        for part in parts:
+            effects = part.effects
+            if part.is_run:
                 argvs = [effect.argv for effect in effects]
                 answers = apply_executor.write(None, effects[0].command, argvs, effects[0].database)
                 self._compare(effects, answers)
@@ -547,7 +553,7 @@ class Speculator:
 
     def has_written(self) -> bool:
         """Whether the script has written something."""
-        return any(effect.command.kind is Kind.DATA_WRITE and not effect.command.internal for effect in self._effects)
+        return any(effect.command.kind is WRITE and not effect.command.internal for effect in self._effects)
 
     def select(self, number: bytes) -> None:
         """Select the database for the script's following commands. Raises CommandError."""
@@ -590,8 +596,7 @@ class Speculator:
         if self._blind:
             self.flush_blind_writes()
         context = self._executor.read_context
-        context.database = self.database
-        context.db = self._apply_executor.keyspace.database(self.database)
+        context.select(self.database)
         if context.db.cache.is_urgent:
             context.db.cache.trim()
         try:
@@ -608,8 +613,7 @@ class Speculator:
         context, undo, database = self._context, self._undo, self.database
         touches, draws = undo.touches, context.draws
         was_reshaped = not command.first_key and undo.is_reshaped  # a second SWAPDB can restore the shape
-        context.database = database
-        context.db = self._apply_executor.keyspace.database(database)
+        context.select(database)
         size = 0
         try:
             size = self._meter.charge_effect(command, argv)

@@ -50,12 +50,14 @@ class SpeculationMeter:
 
     def begin_call(self) -> None:
         """Give the next script its own unchecked allowance, so that it does not fail for an earlier one."""
-        self._check_at = max(0, self._effect_bytes) + UNCHECKED_BYTES
+        self._check_at = self._effect_bytes + UNCHECKED_BYTES if self._effect_bytes > 0 else UNCHECKED_BYTES
         self._unchecked_bytes = 0
 
     def charge_effect(self, command: Command, argv: list[bytes]) -> int:
         """Account for a command that is kept until the commit, and return its size. Raises CommandError."""
-        size = EFFECT_BYTES + WORD_BYTES * len(argv) + sum(map(len, argv))
+        size = EFFECT_BYTES
+        for word in argv:
+            size += WORD_BYTES + len(word)
         total = self._effect_bytes + size
         if total > self._check_at:
             if total > MAX_EFFECTS_BYTES:

@@ -282,6 +282,8 @@ class Scripts:
 
     def write_series(self, speculation: Speculator, argvs: list[list[bytes]], *, by_sha: bool) -> list[Any] | None:
         """Run the leading EVALs or EVALSHAs that call the same, already known script as one series."""
+        if argvs[0][1] != argvs[1][1]:
+            return None
         is_current = speculation.scripts_version is self._known_version
         script = self._known[by_sha].get(argvs[0][1]) if is_current else None
         return None if script is None else self._series(speculation, argvs, script.sha, None, script.flags)
@@ -390,10 +392,10 @@ class Scripts:
 
     def find(self, argv: list[bytes]) -> Command:
         """Look up a command and check that a script may call it. Raises CommandError."""
-        if self.check_keys is not None:
-            self.confine(self._callable.get((argv[0], len(argv))) or self.look_up(argv), argv)
         call = argv[0], len(argv)
         command = self._callable.get(call)
+        if self.check_keys is not None:
+            self.confine(command or self.look_up(argv), argv)
         if command is not None:
             return command
         command = self.look_up(argv)

@@ -32,6 +32,8 @@ class ReceivedScripts:
     def __init__(self, node: NodeState[ShardState]) -> None:
         self._node = node
         self._cache = ScriptCache({}, MAX_SEEN_SCRIPTS)
+        self._newest: bytes | None = None
+        """The source that was cached last. Comparing with it is much cheaper than hashing."""
         self._flushes: dict[GroupId, int] = {}
         """Each shard's last observed SCRIPT FLUSH count."""
         self._sent_in_term: dict[tuple[GroupId, str], Term] = {}
@@ -42,11 +44,14 @@ class ReceivedScripts:
     def record_source(self, command: Command, argv: list[bytes]) -> None:
         """Cache the script source in a client's command, if there is one."""
         if CARRIES_SCRIPT in command.traits and len(argv) > 1:
-            self.put(sha1(argv[1]), argv[1])
+            self._clear_if_flushed()
+            if argv[1] != self._newest:
+                self.put(sha1(argv[1]), argv[1])
 
     def put(self, sha: str, source: bytes) -> None:
         """Cache a script that was run or loaded on this node."""
         self._clear_if_flushed()
+        self._newest = source
         if self._cache.add(sha, source):
             self._sent_in_term.clear()
 
@@ -84,11 +89,12 @@ class ReceivedScripts:
     def _clear_if_flushed(self) -> None:
         before = self._flushes
         for shard_ctx in self._node.shards:
-            group, flushes = shard_ctx.shard.group, shard_ctx.shard.keyspace.library.flushes
-            if flushes > before.setdefault(group, flushes):
-                before[group] = flushes
+            shard = shard_ctx.shard
+            flushes = shard.executor.keyspace.library.flushes
+            if flushes > before.setdefault(shard.group, flushes):
+                before[shard.group] = flushes
                 self._clear()
 
     def _clear(self) -> None:
-        self._cache = ScriptCache({}, MAX_SEEN_SCRIPTS)
+        self._cache, self._newest = ScriptCache({}, MAX_SEEN_SCRIPTS), None
         self._sent_in_term.clear()
