@@ -31,6 +31,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sized
 from copy import copy
 from functools import partial
+from itertools import groupby
+from operator import attrgetter
 from random import Random
 from typing import Any, Protocol
 
@@ -58,6 +60,7 @@ from redraft.shard.used_keys import note
 
 BULK = 100
 """Maximum calls passed to a bulk handler at once."""
+_ROLE_AND_DATABASE = attrgetter("command.role", "database")
 
 
 class SpeculationAbortedError(Exception):
@@ -499,6 +502,8 @@ class Speculator:
     def _apply_parts(self, parts: list[Part], replies: list[Reply]) -> list[Reply]:
         """Apply committed script effects and return the scripts' saved replies."""
         apply_executor = self._apply_executor
+        if len(parts) > 1 and not apply_executor.keyspace.waiters:  # nothing can run between two scripts
+            parts = [Part([effect for part in parts for effect in part.effects], is_run=False)]
         for part in parts:
             effects = part.effects
             if part.is_run:
@@ -512,13 +517,19 @@ class Speculator:
         return replies
 
     def _apply_effects(self, effects: list[Effect], reply: Reply) -> Reply:
-        for effect in effects:
-            if effect.command.kind is Kind.SESSION:
-                self.services.answer(effect.command, effect.argv)
-            else:
-                self._compare(
-                    [effect], self._apply_executor.write(None, effect.command, [effect.argv], effect.database)
-                )
+        """Apply committed effects inside a transaction, and return `reply`."""
+        executor = self._apply_executor
+        for (role, database), group in groupby(effects, _ROLE_AND_DATABASE):
+            some = [*group]
+            if role is not None:
+                commands, argvs = [each.command for each in some], [each.argv for each in some]
+                self._compare(some, executor.execute([], commands, argvs, database))
+                continue
+            for effect in some:
+                if effect.command.kind is Kind.SESSION:
+                    self.services.answer(effect.command, effect.argv)
+                else:
+                    self._compare([effect], executor.write(None, effect.command, [effect.argv], database))
         return reply
 
     def _compare(self, effects: list[Effect], replies: list[Reply]) -> None:
