@@ -86,6 +86,7 @@ class DatabaseUndoLog:
         database.flushing, database.lazy_free = self._flushing, self._lazy_free
         database.order.run_keys = RUN_KEYS
         database.set_aside = None
+        del self._undo_log  # a reference cycle would keep the saved values until the next garbage collection
 
     def _restore_keys(self) -> None:
         database = self._database
@@ -184,6 +185,7 @@ class KeyspaceUndoLog:
                 change_tracking.undo(value)
         for part in self._parts.values():
             part.undo()
+        self.originals.clear()
         keyspace.limit, keyspace.thresholds, keyspace.library = self._limit, self._thresholds, self._library
         keyspace.ownership = self._ownership
         keyspace._next_generation, keyspace._abandoned = self._next_generation, self._abandoned

@@ -373,7 +373,8 @@ class Speculator:
             self._uncharged_ns += now_ns - began_ns
             if self._uncharged_ns >= RUN_NS and is_preemptible:
                 self._charge(recipient_at(recipients, last), batch, item, last + 1)
-        self.begin_call(0)
+        if run.waiters:
+            self.flush_blind_writes()
         self._executor.enter_transaction(inside=False)
         del self._run
         if argvs:

@@ -55,9 +55,7 @@ class SpeculationMeter:
 
     def charge_effect(self, command: Command, argv: list[bytes]) -> int:
         """Account for a command that is kept until the commit, and return its size. Raises CommandError."""
-        size = EFFECT_BYTES
-        for word in argv:
-            size += WORD_BYTES + len(word)
+        size = EFFECT_BYTES + WORD_BYTES * len(argv) + sum(map(len, argv))
         total = self._effect_bytes + size
         if total > self._check_at:
             if total > MAX_EFFECTS_BYTES:

@@ -35,7 +35,8 @@ class ReceivedScripts:
         self._newest: bytes | None = None
         """The source that was cached last. Comparing with it is much cheaper than hashing."""
         self._flushes: dict[GroupId, int] = {}
-        """Each shard's last observed SCRIPT FLUSH count."""
+        """Each shard's highest observed SCRIPT FLUSH count."""
+        self._last_counts: list[int] = []
         self._sent_in_term: dict[tuple[GroupId, str], Term] = {}
         """The term in which each script was sent to a shard's leader; a later leader may lack it."""
         self._may_have_missed_flush = False
@@ -87,12 +88,14 @@ class ReceivedScripts:
         return [b"EVAL_RO" if command.kind is Kind.DATA_READ else b"EVAL", source, *argv[2:]]
 
     def _clear_if_flushed(self) -> None:
-        before = self._flushes
-        for shard_ctx in self._node.shards:
-            shard = shard_ctx.shard
-            flushes = shard.executor.keyspace.library.flushes
-            if flushes > before.setdefault(shard.group, flushes):
-                before[shard.group] = flushes
+        counts = [each.shard.executor.keyspace.library.flushes for each in self._node.shards]
+        if counts == self._last_counts:
+            return
+        before, self._last_counts = self._flushes, counts
+        for shard_ctx, flushes in zip(self._node.shards, counts, strict=True):
+            group = shard_ctx.shard.group
+            if flushes > before.setdefault(group, flushes):
+                before[group] = flushes
                 self._clear()
 
     def _clear(self) -> None:
