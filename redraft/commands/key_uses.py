@@ -52,6 +52,8 @@ def maybe_finder(command: Command) -> Finder | None:
     first, others = (every or access.flags[0] == "RO" for access in (accesses[0], accesses[-1]))
     if not first and not others:
         return None
+    if first and command.first_key == command.last_key == 1 and command.find_keys is None:
+        return lambda argv: argv[1:2]
 
     def find(argv: list[bytes]) -> list[bytes]:
         try:

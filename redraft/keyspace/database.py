@@ -495,7 +495,7 @@ class Database:
     def take_strings(self, keys: Iterable[bytes]) -> list[bytes]:
         """Remove the keys that hold a string without a TTL, three times as fast as `take`. Returns the other keys.
 
-        Observers and the dirty set are bypassed, as is needed to roll back speculatively added keys.
+        Observers and the dirty set are bypassed.
         """
         segments, deadlines, discard = self.segments, self.deadlines, self.order.discard
         others: list[bytes] = []

@@ -1,7 +1,7 @@
 -- JSON encoding and decoding compatible with lua-cjson 2.1 as configured in Redis.
 
 local private = ...
-local select, type, next, rawget, tonumber, unpack = select, type, next, rawget, tonumber, unpack
+local select, type, next, rawget, tonumber = select, type, next, rawget, tonumber
 local byte, char, find, format, gsub, sub = string.byte, string.char, string.find, string.format, string.gsub, string.sub
 local match, concat, floor, huge = string.match, table.concat, math.floor, math.huge
 local raise, shown = private.raise, private.shown
@@ -34,7 +34,8 @@ local function name_of(key)
 end
 
 local parts, count -- the output buffer
-local EMPTY, INITIAL_PARTS = {}, 64 -- preallocation saves a rehash at each power of two
+local spare -- a cleared buffer; reusing it saves a rehash at each power of two
+local MAX_SPARE_PARTS = 256
 
 local function put_number(n, options)
   if n ~= n or n == huge or n == -huge then
@@ -367,9 +368,13 @@ local function new()
     new = new,
     encode = function(...)
       if select('#', ...) ~= 1 then private.bad_argument(1, 'encode', 'expected 1 argument') end
-      parts, count = {unpack(EMPTY, 1, INITIAL_PARTS)}, 0
+      parts, count, spare = spare or {}, 0, nil
       put((...), 0, options)
       local text = concat(parts, '', 1, count)
+      if count <= MAX_SPARE_PARTS then
+        for i = 1, count do parts[i] = false end
+        spare = parts
+      end
       parts = nil
       return text
     end,

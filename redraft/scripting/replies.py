@@ -137,7 +137,7 @@ def from_series(results: list[Any], parts: list[Any]) -> list[Any]:
 
 def _read(parts: Iterator[Any], count: int) -> list[Any]:
     """Read the next `count` values."""
-    values = []
+    values: list[Any] = []
     for part in islice(parts, count):
         if type(part) is bytes or type(part) is int:
             values.append(part)

@@ -236,3 +236,29 @@ def test_a_non_integer_raises_no_python_exception(lua: Interpreter, call: str, a
 def test_a_verbatim_string_format_always_has_three_bytes(lua: Interpreter) -> None:
     reply = evaluate(lua, r"return {verbatim_string = {format = '\255ab', string = 'text'}}")
     assert encode(reply, 3) == b"=8\r\n\xffab:text\r\n"
+
+
+@pytest.mark.parametrize("size", [196, 197, 198, 397, 398])
+def test_a_reply_is_complete_at_the_boundaries_of_its_transfers(lua: Interpreter, size: int) -> None:
+    assert evaluate(lua, f"local t = {{}} for i = 1, {size} do t[i] = i end return t") == [*range(1, size + 1)]
+
+
+def test_converting_a_reply_runs_no_metamethods(lua: Interpreter) -> None:
+    assert evaluate(lua, "return setmetatable({1}, {__index = error, __metatable = false})") == [1]
+
+
+@pytest.mark.parametrize("number", [0.0, -0.0, 7, -7, 0.1, 2**31, 2**53 - 1, 2**53, 1e17, 1e300])
+def test_a_numeric_argument_has_17_significant_digits(lua: Interpreter, number: float) -> None:
+    host = DictHost()
+    evaluate(lua, "redis.call('SET', 'k', tonumber(ARGV[1]))", repr(number).encode(), host=host)
+    assert host.data == {b"k": b"%.17g" % number}
+
+
+def test_cjson_escapes_exactly_the_special_bytes(lua: Interpreter) -> None:
+    source = "local t = {} for i = 0, 255 do if #cjson.encode(string.char(i)) > 3 then t[#t + 1] = i end end return t"
+    assert evaluate(lua, source) == [*range(32), *b'"/\\\x7f']
+
+
+def test_cjson_decodes_plain_strings_between_escaped_ones(lua: Interpreter) -> None:
+    text = rb'["a","\"","b",{"\\":"c"},"\n",0,-0.5,10,{}]'
+    assert evaluate(lua, "return cjson.encode(cjson.decode(ARGV[1]))", text) == text

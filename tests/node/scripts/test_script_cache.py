@@ -61,3 +61,17 @@ def test_compiled_scripts_are_bounded_in_bytes(world: World, client: Client, mon
     for number in range(40):
         assert client("EVAL_RO", f"return #'{number:0100000}'", 0) == 100_000
     assert world.node.shards[0].scripts.memory_bytes() < 3_000_000
+
+
+@pytest.mark.parametrize("changes_overlay", [False, True])
+@pytest.mark.parametrize(
+    "change", [("add_script", b"b"), ("pin_script", b"b"), ("flush_scripts",), ("add_functions", "f", b"c"), ("clear",)]
+)
+def test_an_overlay_is_reused_only_while_it_matches_its_library(change: tuple, changes_overlay: bool) -> None:
+    library = Library(LibrarySnapshot({sha1(b"a"): b"a"}))
+    first = library.overlay()
+    assert library.overlay() is first
+    getattr(first if changes_overlay else library, change[0])(*change[1:])
+    second = library.overlay()
+    assert dict(second.scripts) == dict(library.scripts)
+    assert (second.functions, second.flushes) == (library.functions, library.flushes)
