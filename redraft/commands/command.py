@@ -321,6 +321,12 @@ class Command:
             return self.is_light
         return b"GET" not in map(bytes.upper, argv[-self.arity :])
 
+    def is_run_batchable(self, argvs: list[list[bytes]]) -> bool:
+        """Whether `is_batchable` holds for all these calls."""
+        if self.joined is None or (len(argvs[0]) if len(argvs) == 1 else max(map(len, argvs))) == -self.arity:
+            return self.is_light
+        return all(map(self.is_batchable, argvs))
+
     def blocks(self, argv: list[bytes]) -> bool:
         """Whether this call can block. XREAD and XREADGROUP block only with the BLOCK option."""
         return self.blocking and (BLOCKS_BY_OPTION not in self.traits or block_time_at(argv) > 0)

@@ -472,7 +472,8 @@ class Node(NodeServices[ShardContext]):
         if self.scatter_gather.in_flight:
             self.scatter_gather.answer_finished()
         if self.shard_router is not None:
-            self.pipeline_batcher.answer_finished()
+            if self.pipeline_batcher.in_flight:
+                self.pipeline_batcher.answer_finished()
             self.migrations.step()
 
     def has_deferred_work(self) -> bool:

@@ -159,7 +159,7 @@ class Dispatcher:
                     self._state.activate()
                 if (done := self._mixed.dispatch(session, commands, 0, packed)) < len(commands):
                     self._route_each(session, None, commands, permit, done)
-            elif commands and (len(commands) > 1 or not self._transaction_step(session, command, commands[0], permit)):
+            elif commands and (len(commands) > 1 or not self.transaction_step(session, command, commands[0], permit)):
                 self._route_each(session, command, commands, permit)
             return
         session.last_command = command
@@ -256,7 +256,7 @@ class Dispatcher:
                         session.backlog.extend(commands[position:])
                         return
                     continue
-            if session.multi is None or not self._transaction_step(session, None, argv, permit):
+            if session.multi is None or not self.transaction_step(session, None, argv, permit):
                 found = self._resolver.resolve(session, argv, may_serve=True)
                 if not self.dispatch_resolved(session, found, argv, permit):
                     session.backlog.extend(commands[position:])
@@ -269,8 +269,8 @@ class Dispatcher:
         if command is not None:
             session.last_command = command
 
-    def _transaction_step(
-        self, session: Session, command: Command | None, argv: list[bytes], permit: ReadPermit
+    def transaction_step(
+        self, session: Session, command: Command | None, argv: list[bytes], permit: ReadPermit | None
     ) -> bool:
         """Dispatch MULTI, a queued data command or EXEC if nothing can reject or delay it. Returns whether it did.
         `command` is the result of `admit_run`."""

@@ -135,6 +135,11 @@ class FollowerDispatch:
                 return
             if position and not position % REPLIES_PER_CHECK and self._dispatcher.enforce_output_limit(session):
                 return
+            if not gathered.commands and self._transaction_step(session, argv):
+                if session.is_blocked():
+                    session.backlog.extend(commands[position + 1 :])
+                    return
+                continue
             found = self._resolver.resolve(session, argv, may_serve=False)
             command = found.command
             may_block = command is not None and found.where in _MAY_WAIT and may_wait(command, argv)
@@ -166,6 +171,13 @@ class FollowerDispatch:
                 session.backlog.extend(commands[position + 1 :])
                 return
         self._send(where, gathered)
+
+    def _transaction_step(self, session: Session, argv: list[bytes]) -> bool:
+        """Queue a data command or start EXEC without the resolver, unless it may be redirected. Returns whether it
+        did."""
+        if session.multi is None or self._redirect.applies_to(session):
+            return False
+        return self._dispatcher.transaction_step(session, None, argv, None)
 
     def _join(self, gathered: ForwardedRequest, command: Command, argv: list[bytes]) -> None:
         if command.group == "scripting":

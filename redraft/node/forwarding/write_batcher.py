@@ -77,10 +77,7 @@ class WriteBatcher:
         `called` has the command of each call; `run` is their common command, if any."""
         if len(packed) > MAX_SHARE_BYTES:
             return False
-        if run is not None and (len(commands) == 1 or max(map(len, commands)) == abs(run.arity)):  # no options differ
-            if not run.is_batchable(commands[0]):
-                return False
-        elif not all(map(Command.is_batchable, called, commands)):
+        if not (all(map(Command.is_batchable, called, commands)) if run is None else run.is_run_batchable(commands)):
             return False
         SessionRegistry.hold(session)
         key = (run, session.database, session.protocol)

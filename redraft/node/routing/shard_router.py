@@ -314,7 +314,7 @@ class ShardRouter:
         if (
             run is None
             or run.kind is not Kind.DATA_READ
-            or not self._pipeline_batcher.may_share(session, run, commands[0])
+            or not self._pipeline_batcher.may_share(session, run, commands)
         ):
             return False
         self._pipeline_batcher.enqueue(session, run, commands, [shard_index] * len(commands))
