@@ -10,6 +10,7 @@ from binascii import crc_hqx
 from collections.abc import Collection, Iterable
 from functools import lru_cache
 from itertools import repeat
+from operator import and_
 
 from redraft.ids import SLOT_COUNT, Slot
 
@@ -47,7 +48,7 @@ def may_have_tags(keys: Collection[bytes]) -> bool:
 
     Searching the joined keys is ten times faster than checking each. Very long keys return True to avoid the copy.
     """
-    return max(map(len, keys), default=0) > LONG_KEY_BYTES or b"{" in b"".join(keys)
+    return sum(map(len, keys)) > LONG_KEY_BYTES * len(keys) or _BRACE in b"".join(keys)
 
 
 def slots_of(keys: Collection[bytes]) -> Iterable[int]:
@@ -57,7 +58,7 @@ def slots_of(keys: Collection[bytes]) -> Iterable[int]:
     ([12182, 12182], [12430, 237], [12182, 5061])
     """
     if not may_have_tags(keys):
-        return map((SLOT_COUNT - 1).__and__, map(crc_hqx, keys, repeat(0)))
+        return map(and_, map(crc_hqx, keys, repeat(0)), repeat(SLOT_COUNT - 1))
     first = next(iter(keys))
     start = first.find(b"{")
     end = first.find(b"}", start + 1)

@@ -5,6 +5,8 @@ It neither validates nor admits them. Calls whose shard depends on more than the
 
 from __future__ import annotations
 
+from itertools import takewhile
+
 from redraft.commands.command import Command, Kind
 from redraft.commands.table import CommandTable
 from redraft.commands.traits import BEGINS_QUEUE, EXECUTES_QUEUE, WATCHES
@@ -16,11 +18,13 @@ from redraft.node.routing.spanning_watches import watchers_of
 from redraft.node.scripts.script_cache import ReceivedScripts
 from redraft.slots import key_slot, slots_of
 
+_SESSION = Kind.SESSION  # an enum member lookup costs as much as a call
+
 
 def _is_single_key(command: Command) -> bool:
     """Whether a command can always be routed by a single key at a fixed position."""
     is_one = command.find_keys is None and command.first_key == command.last_key < abs(command.arity)
-    return is_one and command.has_keys and WATCHES not in command.traits
+    return is_one and command.has_keys and command.may_cross_slots is None and WATCHES not in command.traits
 
 
 class ShardLocator:
@@ -66,9 +70,9 @@ class ShardLocator:
 
     def _shard_of_call(self, session: Session, command: Command, argv: list[bytes]) -> int | None:
         """The shard of a data command with any number of keys, if it is expected to use just one."""
-        if _is_single_key(command):
+        if command.first_key == command.last_key > 0 and _is_single_key(command):
             self.key_positions[argv[0]] = command.first_key
-        if command.kind is Kind.SESSION or command.may_cross_slots is not None or not command.accepts(len(argv)):
+        if command.kind is _SESSION or command.may_cross_slots is not None or not command.accepts(len(argv)):
             return None
         try:
             positions = command.key_positions(argv)
@@ -91,12 +95,11 @@ class ShardLocator:
 
     def leading_shards(self, commands: list[list[bytes]]) -> list[int]:
         """The shard of each call, up to the first that is not single-key or whose slot is frozen."""
-        position_of, keys = self.key_positions, []
+        position_of, shard_indexes = self.key_positions, self._slot_map.shard_indexes
         try:
-            for argv in commands:
-                keys.append(argv[position_of[argv[0]]])
+            keys = [argv[position_of[argv[0]]] for argv in commands]
         except LookupError:
-            if not keys:
-                return []
-        shards = list(map(self._slot_map.shard_indexes.__getitem__, slots_of(keys)))
+            leading = takewhile(lambda argv: 0 < position_of.get(argv[0], 0) < len(argv), commands)
+            keys = [argv[position_of[argv[0]]] for argv in leading]
+        shards = [shard_indexes[slot] for slot in slots_of(keys)]
         return shards[: shards.index(FROZEN)] if FROZEN in shards else shards

@@ -127,6 +127,13 @@ class ShardRouter:
                 return
             if session.wait_token and self._node.shards[session.shard_index].proxies.refuse(session):
                 return
+        if len(commands) == 1 and not session.unread:  # `only_shard`, inlined for the most common request
+            argv = commands[0]
+            at = self._locator.key_positions.get(argv[0])
+            if at and at < len(argv) and (owner := self._slot_map.shard_indexes[key_slot(argv[at])]) != FROZEN:
+                if self._node.shards[owner].holds_lease or not self._batch_reads(session, commands, owner):
+                    self._dispatch(owner, session, commands, packed, permit)
+                return
         shard_index = self._locator.only_shard(session, commands)
         if session.unread and (shard_index is None or len(commands) < FEW_COMMANDS):
             extended = self._read_ahead(session, commands)
@@ -451,9 +458,8 @@ class ShardRouter:
         """Reject a script's call that accesses another shard or all shards, since a script executes and is logged in
         one shard. The shard's log overrides the slot map: the script may precede the seal of a frozen slot, and the
         leader's metadata may not yet show newly received slots."""
-        at = command.first_key
-        is_single_key = 0 < at == command.last_key < len(argv) and not (command.find_keys or command.may_cross_slots)
-        if is_single_key and self._slot_map.shard_indexes[key_slot(argv[at])] == shard_index:
+        at = self._locator.key_positions.get(argv[0])
+        if at and at < len(argv) and self._slot_map.shard_indexes[key_slot(argv[at])] == shard_index:
             return
         if self._is_multi_shard(command) and PICKS not in command.traits:
             owned = self._slot_map.slots_by_log(self._node.shards[shard_index].shard)

@@ -131,8 +131,9 @@ class Attempt:
         if len(partition.sections) < len(shards) or not read_locally(shards, partition):
             return False
         env.statistics.reads += len(self.operations)
+        replies = partition.replies()
         for operation in self.operations:
-            operation.complete(partition.replies_of(operation))
+            operation.complete(replies[operation])
         return True
 
     def _wait(self, is_done: Callable[[], bool]) -> Iterator[None]:
@@ -269,12 +270,12 @@ class Attempt:
                 statistics.commits += len(self.operations)
             for action in execution.deferred:
                 action()
-        again = []
+        again, replies = [], partition.replies()
         for operation in self.operations:
             if is_committed and (operation.is_speculative or operation.shards <= self._done.keys()):
                 if not operation.is_read_only:
                     operation.session.written.update(written)
-                operation.complete(partition.replies_of(operation))
+                operation.complete(replies[operation])
             elif operation.is_read_only:
                 again.append(operation)
             else:

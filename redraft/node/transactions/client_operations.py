@@ -238,9 +238,12 @@ class CommandPipeline(Pipeline):
     def complete(self, replies: list[bytes]) -> None:
         if self._units:
             super().complete(replies)
+            return
+        if self.called.count(self.called[0]) == len(replies):
+            self._recorder.record_replies(self.called[0], replies)
         else:
             self._recorder.record_forwarded(self.called, b"".join(replies))
-            self.respond(self.session, replies)
+        self.respond(self.session, replies)
 
     def fail(self, text: str) -> None:
         self._build_units()

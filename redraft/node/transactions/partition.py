@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from bisect import bisect_right
-from collections import deque
+from collections import defaultdict
 from collections.abc import Iterable
+from itertools import repeat
 
 from redraft.node.transactions.operation import Operation
 from redraft.node.transactions.reply_limits import ReplyLimit
@@ -17,38 +17,28 @@ class Partition:
     def __init__(self, operations: Iterable[Operation], limit: ReplyLimit) -> None:
         self._limit = limit
         self.sections: dict[int, list[Section]] = {}
-        self._positions: dict[int, list[int]] = {}
-        self._starts: dict[Operation, int] = {}
+        self._replies: dict[int, list[bytes]] = {}
         groups: dict[tuple[int, int], list[Operation]] = {}
         for operation in operations:
             groups.setdefault((operation.session.database, operation.session.protocol), []).append(operation)
-        commands: list[list[bytes]] = []
-        targets: list[int] = []
-        clients: list[int] = []
+        self._ordered = [operation for members in groups.values() for operation in members]
         for (database, protocol), members in groups.items():
-            first = len(commands)
+            commands: defaultdict[int, list[list[bytes]]] = defaultdict(list)
+            clients: defaultdict[int, list[int]] = defaultdict(list)
             for operation in members:
-                self._starts[operation] = len(commands)
-                commands += operation.commands
-                targets += operation.targets
-                clients += [operation.session.id] * len(operation.targets)
-            order, start = sorted(range(first, len(commands)), key=targets.__getitem__), 0
-            while start < len(order):
-                shard = targets[order[start]]
-                end = bisect_right(order, shard, start, key=targets.__getitem__)
-                positions, start = order[start:end], end
-                senders = list(map(clients.__getitem__, positions))
-                section = Section(database, protocol, list(map(commands.__getitem__, positions)), senders)
-                self.sections.setdefault(shard, []).append(section)
-                self._positions.setdefault(shard, []).extend(positions)
-        self._replies = [b""] * len(commands)
+                client = operation.session.id
+                for shard, argv in zip(operation.targets, operation.commands, strict=True):
+                    commands[shard].append(argv)
+                    clients[shard].append(client)
+            for shard in sorted(commands):
+                self.sections.setdefault(shard, []).append(Section(database, protocol, commands[shard], clients[shard]))
 
     def store(self, shard: int, replies: list[bytes]) -> None:
         """Take a shard's replies, and drop those that exceed the limit."""
         self._limit.fit_encoded(self.sections.get(shard, []), replies)
-        deque(map(self._replies.__setitem__, self._positions.get(shard, ()), replies), maxlen=0)
+        self._replies[shard] = replies
 
-    def replies_of(self, operation: Operation) -> list[bytes]:
-        """The replies to an operation's commands."""
-        start = self._starts[operation]
-        return self._replies[start : start + len(operation.commands)]
+    def replies(self) -> dict[Operation, list[bytes]]:
+        """The replies to each operation's commands. Those of a shard that has not answered are empty."""
+        pending = {shard: iter(self._replies.get(shard) or repeat(b"")) for shard in self.sections}
+        return {each: [next(pending[shard]) for shard in each.targets] for each in self._ordered}

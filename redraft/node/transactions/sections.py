@@ -47,7 +47,7 @@ def build_batch(table: CommandTable, sections: list[Section], coordinator: NodeI
 def _add_mixed(batch: Batch, table: CommandTable, section: Section, owners: Iterator[tuple[object, int]]) -> int:
     """Add a section's leading data commands as one item, unless they form long runs. Returns their number."""
     argvs = section.commands
-    if len(argvs) < 2 or len([*groupby(argvs, _NAME)]) <= 1 + len(argvs) // LONG_RUN:
+    if not any(islice(groupby(argvs, _NAME), 1 + len(argvs) // LONG_RUN, None)):
         return 0
     mixed = classify(table, argvs, transactions=False)
     if count := len(mixed.commands):
