@@ -204,7 +204,7 @@ class Executor:
         needs_runs = db is None or self.event_emitter is not None or self.slots is not None
         replies: list[Reply] = []
         reply: Reply
-        queue_start = 0
+        queue_start, uses, slow_ns = 0, self.uses, self.slow_ns
         started = monotonic_ns()
         for position, command in enumerate(commands):
             if started >= until_ns and position and not reading.in_transaction:
@@ -224,15 +224,15 @@ class Executor:
                     handler = command.handler
                     assert handler is not None
                     reply = handler(context, argv)
-                    if type(reply) is not int and reply is not None and reply is not OK:
-                        size = len(reply) if type(reply) is bytes else reply_bytes(reply)
+                    if reply is not None and (kind := type(reply)) is not int and reply is not OK:
+                        size = len(reply) if kind is bytes else reply_bytes(reply)
                         budget.unmetered_bytes -= size
                         if budget.unmetered_bytes < 0:
                             _charge(budget, recipient_at(recipients, position), command, size)
                 except Exception as error:  # noqa: BLE001 - see the module's docstring
                     reply = self.failed(command, argv, error)
-                if self.uses is not None:
-                    note(self.uses, context, command, [argv])
+                if uses is not None:
+                    note(uses, context, command, [argv])
                 if role is READ:
                     if not (reply and command.reply_implies_hit):
                         self.lookups.count_read(context, command, argv, reply)
@@ -253,7 +253,7 @@ class Executor:
                 command.calls += 1
                 command.nanoseconds += took
                 command.latency_buckets[took.bit_length()] += 1
-            if took >= self.slow_ns and self.on_slow is not None:
+            if took >= slow_ns and self.on_slow is not None:
                 self.on_slow(recipient_at(recipients, position), command, argv, took)
         if cache.is_urgent:
             cache.trim()
@@ -425,7 +425,7 @@ class Executor:
         calls: list[list[bytes]] = []
         selected = 0
         for database, argvs in runs:
-            command = self._table.lookup_run(argvs) if len(argvs) == 1 else None
+            command = self._table.lookup_run(argvs) if len(argvs) == 1 and len(argvs[0]) > 1 else None
             if command is not None and (command.role is not WRITE or self.write_context.waiter_token is not None):
                 command = None
             if commands and (command is None or database != selected):

@@ -46,8 +46,10 @@ class Admission:
         if len(commands) == 1:
             argv = commands[0]
             command = self._known_calls.get((argv[0], len(argv))) or self._node.table.lookup_run(commands)
+        elif commands and commands[0][0] == commands[-1][0]:
+            command = self._node.table.lookup_run(commands)
         else:
-            command = self._node.table.lookup_run(commands) if commands else None
+            return None
         if self._checks and command is not None:
             try:
                 for argv in commands:
