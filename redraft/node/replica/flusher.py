@@ -54,6 +54,9 @@ log = logging.getLogger("redraft.flush")
 
 SLICE_NS = 1_000_000
 """A flush's time budget per tick."""
+REST_SLICES = 3
+"""After a slice, ticks with input skip the flush for this many slices, unless it is falling behind. A tick that serves
+unpipelined clients is about as short as a slice, so a slice in each would halve their throughput."""
 RECOUNT_BYTES = 16 * 1024
 """Dirty keys are counted again only after this many more bytes were logged, since that visits every database."""
 SLICE_UNITS = 64
@@ -214,7 +217,7 @@ class Flusher:
         retention.add(self._log)
         self.last_flush_ms = node.now_ms
         self.last_duration_ms = 0
-        self._started_ns = 0
+        self._started_ns = self._rests_until_ms = 0
         self.flushes: int = 0
         self._seen_logged_bytes = 0
         self._digests = 0
@@ -391,7 +394,7 @@ class Flusher:
         """Whether a background job is using the image."""
         return self.phase is Phase.FINISHING or self._digests > 0
 
-    def step(self) -> None:
+    def step(self, *, has_input: bool = False) -> None:
         """Do one tick's flush and lazy-free work."""
         if self._shard.raft.is_halted:
             return
@@ -404,7 +407,7 @@ class Flusher:
             self._flush_queue.join(self, self._state.visit)
             if self._may_begin():
                 self._begin()
-        if self.phase is _WRITING and self._may_write():
+        if self.phase is _WRITING and self._may_write() and not (has_input and self._is_resting()):
             self._write_slice()
         if self._is_rebuilding and self._shard.flush is not None:
             self.rebuilding.emit()
@@ -417,6 +420,10 @@ class Flusher:
         wanted = (self._wanted or self._is_queued) and self.phase is _IDLE and self._may_begin()
         is_writing = self.phase is _WRITING and self._may_write()
         return (wanted and not self._is_reserved()) or is_writing or bool(self._shard.keyspace.lazy_free)
+
+    def _is_resting(self) -> bool:
+        """Whether the flush leaves this tick to the clients. It does not while the value cache is filling up."""
+        return self._node.steady_ms < self._rests_until_ms and self._shard.keyspace.cache.recency is None
 
     def _may_write(self) -> bool:
         return not self._is_prefetching and (self.writer is not None or self._may_begin())
@@ -566,12 +573,14 @@ class Flusher:
                 self.on_image_corrupt(error)
                 return
             self._deferred = DeferredWriter()  # only the flush may keep the writer alive
-        monotonic_ns = self._node.clock.monotonic_ns
-        behind = 1 + self._shard.keyspace.dirty_keys() // max(1, self._node.settings.flush_dirty_keys)
+        monotonic_ns, settings = self._node.clock.monotonic_ns, self._node.settings
+        behind = 1 + self._shard.keyspace.dirty_keys() // max(1, settings.flush_dirty_keys)
         end_ns = monotonic_ns() + SLICE_NS * min(behind, 8)
         with suppress(ColdReadError):  # the replica has halted, which aborts the flush below
             while not flush.step(SLICE_UNITS):
                 if self._awaits_records(flush) or monotonic_ns() >= end_ns:
+                    is_on_time = behind == 1 and self._shard.logged_bytes_since_flush < settings.flush_log_bytes
+                    self._rests_until_ms = (end_ns + REST_SLICES * SLICE_NS) // 1_000_000 if is_on_time else 0
                     return
         self.completing.emit()
         if self.phase is not Phase.WRITING:

@@ -159,7 +159,7 @@ class ReadyLoop:
         """Run this tick's background work. `idle` means that there was no input."""
         self._shard.is_speculation_paused = False
         monotonic_ns = self._node.clock.monotonic_ns
-        self._flusher.step()
+        self._flusher.step(has_input=not idle)
         if not idle:
             self._last_input_ns = monotonic_ns()
         elif self._may_sort_keys():
