@@ -313,7 +313,8 @@ def test_a_full_disk_during_the_shutdown_flush_loses_nothing(
     mount: Callable[..., Path], start: Callable[..., Any]
 ) -> None:
     disk = mount(64)
-    server = start("--disk-reserve", "0", directory=disk / "data")  # else it may flush while the disk fills up
+    # Neither the filling disk nor the pause in the writes may cause an earlier flush.
+    server = start("--disk-reserve", "0", "--flush-log-bytes", "64gb", directory=disk / "data")
     client = server.client()
     for number in range(100):
         client.set(f"key:{number}", value(number))
