@@ -290,9 +290,11 @@ _EFFECTIVE = (
     _row(RAFT, "auto-split-load", Int(0, LONG_MAX), "0",
          "Split a shard that exceeds this many commands per second for a minute; 0 disables it. The split divides "
          "the load in half, and is skipped if one slot causes most of it. Set it on all nodes."),
-    _row(RAFT, "move-rest", Int(0, 1000), "4",
-         "Minimum milliseconds between slot migration chunks while the node is busy with clients. A chunk is 128 KB "
-         "or 250 keys. A node without idle time extends the pause to 60 ms. 0 disables throttling."),
+    _row(RAFT, "move-rest", Int(0, 1000), "60",
+         "Milliseconds between slot migration chunks while the node is busy with clients. A chunk is 128 KB or 250 "
+         "keys. Lower values speed up migration at the expense of clients; 0 disables throttling."),
+    _row(RAFT, "move-adaptive", BoolFlag(), "yes",
+         "Shorten move-rest, down to a fifteenth, while the node has idle time and chunks commit quickly."),
     _row(RAFT, "replicas", Int(1, 9), "3",
          "Replicas per shard in a new multi-shard cluster, capped by the number of nodes. Use the same value on all "
          "initial members. A single-shard cluster replicates to every node.",

@@ -92,6 +92,7 @@ class Settings:
     auto_split: int
     auto_split_load: int
     move_rest: int
+    move_adaptive: bool
     replicas: int
     processes: int
     shared_port: int

@@ -257,7 +257,11 @@ class Machine:
         self.starting = False
         self.clock.stand(still=False)
         self.clock = SimClock(self.events, self.clock.rate_ppm, self.clock.wall_offset_ms)
-        defaults = {"move_rest": MIGRATION_PAUSE_MS, "value_cache_size": self.cluster.draw_budget() or "auto"}
+        defaults = {
+            "move_rest": MIGRATION_PAUSE_MS,
+            "move_adaptive": "no",
+            "value_cache_size": self.cluster.draw_budget() or "auto",
+        }
         settings = Settings(**{**defaults, **self.cluster.settings, **self.settings})
         identity = self.disk.identity
         assert identity is not None

@@ -428,13 +428,13 @@ def main(argv: list[str]) -> None:
     parser.add_argument("--split-mb", type=int, default=0, help="size of the shard to split and merge (default: skip)")
     parser.add_argument("--fields", type=int, default=1_000_000, help="fields in the large hash (default %(default)s)")
     parser.add_argument("--half-load-mb", type=int, default=0, help="only migrate this much data under half load")
-    parser.add_argument("--move-rest", metavar="MS", help="the nodes' move-rest option")
+    parser.add_argument("--move-rest", metavar="MS", help="a fixed move-rest, instead of the adaptive default")
     add_directory_option(parser)
     add_json_option(parser)
     options = parser.parse_args(argv)
     if options.half_load_mb:
         options.moves = options.fields = options.copy_mb = 0
-    pacing = ["--move-rest", options.move_rest] if options.move_rest else []
+    pacing = ["--move-rest", options.move_rest, "--move-adaptive", "no"] if options.move_rest else []
     with temporary_directory(options.directory) as name, ExitStack() as stack:
         cluster, names, value = RealCluster(Path(name)), slot_tags(), b"v" * options.value_bytes
         stack.callback(cluster.stop)

@@ -1,8 +1,8 @@
 """Throttles slot migration in favor of client traffic.
 
 Copying keys and deleting leftovers can saturate every replica's CPU and delay clients. So a busy node does one step of
-a few milliseconds at a time, at least `move-rest` apart. The interval grows, up to `MAX_REST_MS`, with the time that a
-step takes to commit, and while the event loop has no idle time. A lightly loaded node is not throttled.
+a few milliseconds at a time, `move-rest` apart. With `move-adaptive`, the interval is shorter while steps commit
+quickly and the event loop has idle time. A lightly loaded node is not throttled.
 
 After the initial copy, a migration must outpace client writes. Its urgency rises with each round that fails to halve
 the remaining changes, and each level halves the pause.
@@ -24,8 +24,8 @@ MIN_SAMPLE_MS = 100
 """The shortest interval over which commands are counted."""
 MAX_SAMPLE_MS = 1000
 """Longer sampling intervals are capped to this when computing the command rate."""
-MAX_REST_MS = 60
-"""The pause on a saturated node, unless `move-rest` is longer."""
+MAX_SPEEDUP = 15
+"""`move-adaptive` divides the interval by at most this."""
 STEP_IDLE_US = 500
 """The idle time of the event loop that each step requires."""
 MAX_IDLE_US = 8 * STEP_IDLE_US
@@ -77,9 +77,8 @@ class MigrationThrottle:
         if self._is_in_flight:
             self._round_trip_ms = now_ms - self._began_ms
         self._is_in_flight = unanswered > 0
-        if rest_ms:
-            wanted_ms = ROUND_TRIPS * self._round_trip_ms if has_idle_time and not unanswered else MAX_REST_MS
-            rest_ms = max(rest_ms, min(MAX_REST_MS, wanted_ms))
+        if self._settings.move_adaptive and has_idle_time and not unanswered:
+            rest_ms = min(rest_ms, max(1, rest_ms // MAX_SPEEDUP, ROUND_TRIPS * self._round_trip_ms))
         if now_ms < self._began_ms + (rest_ms >> urgency):
             return False
         self._began_ms, self._round_trip_ms = now_ms, 0

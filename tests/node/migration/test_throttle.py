@@ -17,7 +17,8 @@ from support.world import World
 
 
 def test_a_busy_node_throttles_as_configured_and_resumes_when_load_stops() -> None:
-    pace = MigrationThrottle(World(move_rest=80).node.settings)
+    pace = MigrationThrottle(World(move_rest=80, move_adaptive="no").node.settings)
+    pace.record_work(0, 1000)
     pace.sample(5000, 1000)
     assert not pace.is_quiet()
     assert sum(map(pace.try_acquire, range(1000, 2000))) == 13
@@ -29,7 +30,7 @@ def test_a_busy_node_throttles_as_configured_and_resumes_when_load_stops() -> No
 
 @pytest.mark.parametrize(
     ("move_rest", "idle_percent", "unanswered", "steps"),
-    [(4, 50, 0, 300), (4, 5, 0, 120), (4, 0, 0, 20), (4, 50, 2, 20), (100, 50, 0, 12), (0, 0, 2, 1200)],
+    [(60, 50, 0, 300), (60, 5, 0, 120), (60, 0, 0, 20), (60, 50, 2, 20), (150, 50, 0, 120), (0, 0, 2, 1200)],
 )
 def test_a_busy_node_migrates_in_its_idle_time(move_rest: int, idle_percent: int, unanswered: int, steps: int) -> None:
     pace = MigrationThrottle(World(move_rest=move_rest).node.settings)
@@ -64,6 +65,7 @@ def test_a_migration_speeds_up_until_it_outpaces_client_writes(
     keys = [key for key in (f"key-{number}" for number in range(80)) if key_slot(key.encode()) // 4096 == 1]
     client, moving, hastes = fleet[2].connect(), fleet[2].node.migrations, set()
     fleet[2].node.settings.move_rest = 3 * RAFT_TICK_MS
+    fleet[2].node.settings.move_adaptive = False
     say(fleet, client, *[f"SET {key} 0" for key in keys])
     fleet[3].node.proposals.propose(MoveSlots(((4096, 8191),), GroupId(1)), lambda _: None)
     for number in range(2000):
