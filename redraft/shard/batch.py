@@ -144,6 +144,7 @@ class Batch:
         "fragments",
         "index",
         "inflow_bytes",
+        "is_abandoned",
         "is_early",
         "is_exclusive",
         "is_urgent",
@@ -191,6 +192,8 @@ class Batch:
         self.defers_counts = False
         """Whether this node is the batch's coordinator and counts its commands itself (`deferred_counts`)."""
         self.replies: list[list[Reply]] | None = None
+        self.is_abandoned = False
+        """Whether this only stands for an entry in flight, which is applied from the log (`abandon_in_flight`)."""
         self.is_early = False
         """Whether the batch was closed before it was full and awaits its first proposal. This is not congestion."""
         self.speculative: list[SpeculativeItem] = []

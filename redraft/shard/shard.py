@@ -505,6 +505,21 @@ class Shard:
             outcomes.append(_refused(self._in_flight.popleft(), UNKNOWN_OUTCOME))
         return outcomes
 
+    def abandon_in_flight(self) -> list[Outcome]:
+        """Give the clients of all in-flight batches an unknown outcome, at shutdown.
+
+        The entries may still commit while this replica leads. They therefore stay in flight, without their clients:
+        votes, locks and scripts all rely on knowing about every unapplied entry.
+        """
+        outcomes: list[Outcome] = []
+        for position, batch in enumerate(list(self._in_flight)):
+            if not batch.is_exclusive:
+                placeholder = self._in_flight[position] = Batch()
+                placeholder.index, placeholder.term = batch.index, batch.term
+                placeholder.is_exclusive = placeholder.is_abandoned = True
+                outcomes.append(_refused(batch, UNKNOWN_OUTCOME))
+        return outcomes
+
     def _close_batch(self) -> None:
         self._closed.append(self.batch)
         self.batch = Batch()
@@ -533,7 +548,7 @@ class Shard:
                 displaced = batch.term
             if displaced is not None and batch.term == displaced:
                 outcomes.append(_refused(batch, NOT_PROPOSED, is_retryable=True))
-            elif batch.index < committed.index:
+            elif batch.index < committed.index or (batch.is_abandoned and batch.index == committed.index):
                 outcomes.append(_refused(batch, UNKNOWN_OUTCOME))
             else:
                 break

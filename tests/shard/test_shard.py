@@ -20,6 +20,7 @@ from redraft.raft.messages import ConfState, Entry, EntryKind
 from redraft.raft.ready import Ready
 from redraft.resp.reply import OK
 from redraft.shard import entry, shard
+from redraft.shard.batch import Batch
 from redraft.shard.shard import FEW_WRITES, FULL_BYTES, MAX_IN_FLIGHT, AppliedPoint, Outcome, Shard
 from support.member import NOW_MS, Member, state
 from support.memory_log import MemoryStorage
@@ -361,6 +362,25 @@ def refused(outcomes: list[Outcome]) -> bool:
     replies = answers(outcomes)
     is_told = all(isinstance(reply, CommandError) and reply.text == NOT_PROPOSED for reply in replies)
     return bool(replies) and is_told and all(outcome.is_retryable for outcome in outcomes)
+
+
+def test_an_entry_abandoned_at_shutdown_stays_in_flight_until_it_is_applied(follower: Follower) -> None:
+    follower.add("INCR", "a")
+    follower.propose()
+    assert unknown(follower.shard.abandon_in_flight())
+    assert follower.shard.has_in_flight()
+    assert follower.shard.abandon_in_flight() == []
+    assert answers(follower.commit("INCR a", index=11)) == []
+    assert follower.read("GET", "a") == b"1"
+    assert not follower.shard.has_in_flight()
+
+
+def test_shutdown_does_not_abandon_the_entry_of_a_lock_holder(follower: Follower) -> None:
+    """The participant would vote against a transaction whose PREPARE can still commit."""
+    follower.shard.is_locked = True
+    follower.shard.propose_exclusive(batch := Batch())
+    assert follower.shard.abandon_in_flight() == []
+    assert not batch.applied
 
 
 def test_a_batch_overwritten_by_another_leader_is_not_executed(follower: Follower) -> None:

@@ -287,15 +287,16 @@ class ReadyLoop:
     def on_leadership_lost(self) -> None:
         """Requeue unproposed writes for the next leader. In-flight writes fail unless its log shows their outcome in
         time."""
-        shard, term = self._shard, self._shard.raft.term
+        shard = self._shard
         self.deliver(shard.reject_unproposed())
         if shard.has_in_flight():
+            term = max(batch.term for batch in shard.unapplied() if batch.term)  # this node may lead the current term
             deadline_ns = self._node.clock.monotonic_ns() + FOLLOW_MS * 1_000_000
             self._registry.timers.at(deadline_ns, lambda: self.deliver(shard.fail_in_flight(term)))
 
     def fail_all(self) -> None:
         """Fail all batched and in-flight writes at shutdown."""
-        self.deliver(self._shard.reject_unproposed() + self._shard.fail_in_flight(self._shard.raft.term))
+        self.deliver(self._shard.reject_unproposed() + self._shard.abandon_in_flight())
 
     def _want_snapshot(self, peers: Sequence[NodeId]) -> None:
         """Schedule a snapshot for `peers`, flushing first if there is no image yet or it is too old for a repair."""
