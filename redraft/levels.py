@@ -34,6 +34,9 @@ with an error if restarted on their data directory. A new cluster starts at the 
 | 19    | Handshakes report the level, for use at bootstrap          | node.placement.reconciler      |
 | 20    | Transactions across shards                                 | node.transactions              |
 | 20    | Eviction from shards that other nodes lead                 | node.replica.node_eviction     |
+| 21    | ACL users in the cluster metadata                          | cluster.users                  |
+| 21    | Queries between nodes                                      | node.transport.queries         |
+| 21    | Events and changed keys of shards without a local replica  | node.feed                      |
 """
 
 FIRST = 1
@@ -64,5 +67,8 @@ USAGE_HISTORY = 19
 HANDSHAKE_LEVELS = 19
 TRANSACTIONS = 20
 EVICTION_REQUESTS = 20
-NEWEST = 20
+USERS = 21
+PEER_QUERIES = 21
+SHARD_FEED = 21
+NEWEST = 21
 """The highest level this version supports."""

@@ -161,6 +161,7 @@ class Node(NodeServices[ShardContext]):
             self.clock_offsets,
             self.transactions,
             self.eviction,
+            self.queries,
         )
         self.log_repair = LogRepair(self, self.registry, self.state_loss, self.integrity)
         self.disk_quota = DiskQuota(self, self.members, self.state_loss)
@@ -194,6 +195,7 @@ class Node(NodeServices[ShardContext]):
         self.entries_applied.subscribe(self.membership.step, self.out_of_memory.on_entries_applied, self.eviction.step)
         self.recorder.was_reset.subscribe(self.eviction.reset_statistics)
         self.group_waking.subscribe(self.raft_clock.wake)
+        self.link_lost.subscribe(self.queries.on_link_lost)
         self.proposals.applied.subscribe(
             self.eviction_hold.refresh, self.membership.on_metadata_changed, self.level_wait.resume
         )
@@ -580,6 +582,7 @@ class Node(NodeServices[ShardContext]):
             for shard_ctx in self.shards:
                 shard_ctx.request_handler.on_link_opened(peer)
                 shard_ctx.forwarder.step()
+        self.link_opened.emit(peer)
 
     def on_link_lost(self, peer: NodeId) -> None:
         """Handle the loss of an outbound link and of the messages in flight on it."""
@@ -590,6 +593,7 @@ class Node(NodeServices[ShardContext]):
             self.transactions.on_link_lost(peer)
             for shard_ctx in self.shards:
                 shard_ctx.lose_link(peer)
+        self.link_lost.emit(peer)
 
     def check(self) -> None:
         """Assert the invariants."""

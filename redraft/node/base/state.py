@@ -90,6 +90,10 @@ class NodeState(Generic[S_co]):
         """A shard applied committed entries."""
         self.group_waking: Event[[]] = Event()
         """A quiesced Raft group is about to wake."""
+        self.link_opened: Event[[NodeId]] = Event()
+        """The outbound link to a peer opened."""
+        self.link_lost: Event[[NodeId]] = Event()
+        """The link to or from a peer closed, so messages may have been lost."""
 
     @property
     def default_shard(self) -> S_co:

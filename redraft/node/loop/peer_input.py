@@ -31,6 +31,7 @@ from redraft.node.transport.clock_messages import ReportsByShard
 from redraft.node.transport.framing import FrameError
 from redraft.node.transport.liveness import Liveness
 from redraft.node.transport.outbox import Frame, Outbox, ReadIndex, refusal
+from redraft.node.transport.queries import PeerQueries
 from redraft.node.transport.watermarks import Watermark
 from redraft.raft.errors import DivergedError
 from redraft.raft.member import RaftNode
@@ -59,7 +60,9 @@ class PeerInput:
         clock_offsets: ClockOffsets,
         transactions: TransactionService,
         eviction: NodeEviction,
+        queries: PeerQueries,
     ) -> None:
+        self._queries = queries
         self._eviction = eviction
         self._transactions = transactions
         self._node = node
@@ -98,6 +101,7 @@ class PeerInput:
             shard_ctx.request_handler.on_link_lost(peer)
             shard_ctx.forwarder.on_lost(peer)
             shard_ctx.reads.on_lost(peer)
+        self._node.link_lost.emit(peer)
 
     def receive_frame(self, sender: NodeId, frame: Frame) -> None:
         """Process a frame from an authenticated peer. Raises FrameError, DivergedError."""
@@ -152,6 +156,8 @@ class PeerInput:
             self._channels.order.on_published(sender, published)
         for word in frame.slow:
             self._recorder.remote_slowlog.on_report(sender, word)
+        for query in frame.queries:
+            self._queries.receive(sender, query)
         self._dispatch_to_shards(sender, frame)
         if frame.evictions:
             self._eviction.receive(sender, frame.evictions)

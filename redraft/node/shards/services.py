@@ -54,6 +54,7 @@ from redraft.node.stats.counters import NodeStatistics
 from redraft.node.stats.recorder import StatsRecorder
 from redraft.node.transport.liveness import Liveness
 from redraft.node.transport.outbox import Outbox
+from redraft.node.transport.queries import PeerQueries
 from redraft.shard.shard import Shard
 
 
@@ -91,6 +92,7 @@ class NodeServices(NodeState[S_co]):
 
         # Clients.
         self.registry = SessionRegistry(settings, clock)
+        self.queries = PeerQueries(self, self.peers, self.registry.timers)
         self.request_checks: list[RequestCheck] = []
         """Checks that every client command must pass, on any shard and path (`admission.checks`)."""
         self.scheduler = Scheduler(settings, clock, self.registry, self.log_throttle)

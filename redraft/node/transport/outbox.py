@@ -19,6 +19,7 @@ from redraft.ids import FIRST_SHARD_GROUP, GroupId, Index, NodeId, Term
 from redraft.node.transport.clock_messages import ClockReport
 from redraft.node.transport.eviction_messages import EvictionMessage
 from redraft.node.transport.framing import FrameError
+from redraft.node.transport.query_messages import QueryMessage
 from redraft.node.transport.slowlog_messages import SlowlogMessage
 from redraft.node.transport.transaction_messages import TransactionMessage
 from redraft.node.transport.watermarks import Watermark
@@ -166,6 +167,7 @@ class Frame(msgspec.Struct, frozen=True, array_like=True):
     """The BUSY error, if the sender made this frame from within a long script (see `busy_responder`)."""
     transactions: list[TransactionMessage] = []
     evictions: list[EvictionMessage] = []
+    queries: list[QueryMessage] = []
 
 
 FULL_BYTES = 64 << 20
@@ -314,6 +316,12 @@ class Outbox:
         queue = self._queue(peer, size)
         if queue is not None:
             queue.evictions.append(message)
+
+    def send_query(self, peer: NodeId, message: QueryMessage) -> None:
+        """Queue a query or its reply (see `queries`). It is dropped without a link."""
+        queue = self._queue(peer, len(message.body))
+        if queue is not None:
+            queue.queries.append(message)
 
     def send_uses(self, peer: NodeId, uses: KeyUses) -> None:
         """Queue a report of locally read keys. It is dropped without a link."""
