@@ -324,6 +324,9 @@ _EFFECTIVE = (
     _row(RAFT, "shared-port", Int(0, 65535), "0",
          "Additional client port shared with other local processes. Each connection goes to one of them. The "
          "processes option sets this automatically.", is_fixed=True),
+    _row(RAFT, "shared-port-nodes", Words(MAX_PROCESSES), "",
+         "Announced addresses of the nodes that listen on shared-port. Its clients see these nodes as one server. "
+         "The processes option sets this automatically.", is_fixed=True),
     _row(RAFT, "await-cluster", BoolFlag(), "no",
          "With an empty data directory, wait for redraft cluster create instead of bootstrapping a cluster.",
          is_fixed=True),

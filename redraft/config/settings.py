@@ -96,6 +96,7 @@ class Settings:
     replicas: int
     processes: int
     shared_port: int
+    shared_port_nodes: tuple[str, ...]
     auto_rebalance: bool
     await_cluster: bool
     node_gone_after: int

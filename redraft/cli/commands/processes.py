@@ -128,6 +128,7 @@ def _children(settings: Settings, plan: Plan, port: int, local_host: str, machin
     shared: dict[str, object] = {
         "shared-port": port, "processes": 1, "zone": settings.zone or socket.gethostname(), "bootstrap": "no",
         "node-id": 0, "aclfile": "",  # Its rules are already in requirepass, which may change before a restart.
+        "shared-port-nodes": " ".join(_process_address(here, number) for number in range(1, count + 1)),
     }  # fmt: skip
     if not _joins_cluster(settings):
         if joined := _joined(

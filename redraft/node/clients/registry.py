@@ -18,8 +18,10 @@ from typing import Any
 
 from redraft.common.clock import Clock
 from redraft.config.settings import Settings
+from redraft.ids import NodeId
 from redraft.node.base.events import Event
 from redraft.node.base.timers import Timers
+from redraft.node.clients.client_ids import ID_LIMIT, client_ids
 from redraft.node.clients.session import NO_REPLY, Blocked, ReplyMode, Session
 from redraft.node.clients.unknown_outcome import ends_with_lost_leader, is_lost_leader_error, without_lost_leader
 from redraft.resp.encoder import encode
@@ -27,6 +29,8 @@ from redraft.resp.parser import Limits, RequestParser
 from redraft.resp.reply import NIL_ARRAY
 
 _NIL_REPLIES = (encode(NIL_ARRAY, 2), encode(NIL_ARRAY, 3))
+_NS_PER_CLIENT_ID = 100_000
+"""A lower bound on the mean time between a process's new connections."""
 HELD = Blocked("leader")
 """The value of `Session.blocked` after `SessionRegistry.hold`."""
 MAX_FANOUT_PER_TICK = 512
@@ -36,7 +40,7 @@ MAX_FANOUT_PER_TICK = 512
 class SessionRegistry:
     """The sessions of one node."""
 
-    def __init__(self, settings: Settings, clock: Clock) -> None:
+    def __init__(self, settings: Settings, clock: Clock, node: NodeId) -> None:
         self._settings = settings
         self._clock = clock
         self.clients: dict[int, Session] = {}
@@ -59,7 +63,9 @@ class SessionRegistry:
         """Whether enough clients sent input at once to make read batching worthwhile (`read_batcher`)."""
         self.sequence: Iterator[int] = count(1)
         """Sequence numbers that order input chunks and read permits (`read_permit`)."""
-        self._next_id = 1
+        # Clients of a shared port do not see one process restart, so it skips the ids that it may have issued before.
+        self._client_ids = client_ids(node, clock.monotonic_ns() // _NS_PER_CLIENT_ID if settings.shared_port else 0)
+        self._internal_ids = count(ID_LIMIT)
         self.batched_calls: dict[int, Callable[[], list[tuple[Session, list[bytes]]]]] = {}
         """For each internal session that carries commands of several clients: lists who sent which, for the slowlog."""
         self.resumed: Event[[Session]] = Event()
@@ -80,15 +86,14 @@ class SessionRegistry:
             authenticated=not settings.requirepass,
         )
         steady_ms = self._clock.monotonic_ns() // 1_000_000
-        session = Session(self.new_id(), address, local_address, RequestParser(limits), steady_ms, unix=unix)
+        session = Session(next(self._client_ids), address, local_address, RequestParser(limits), steady_ms, unix=unix)
         session.set_authenticated(not settings.requirepass)
         self.clients[session.id] = session
         return session
 
     def new_id(self) -> int:
-        """Allocate a session id. Ids are never reused."""
-        self._next_id += 1
-        return self._next_id - 1
+        """Allocate the id of an internal session, which is above all client ids and never reused."""
+        return next(self._internal_ids)
 
     def close(self, session: Session) -> None:
         """Remove the session of a closed connection. Its in-flight writes are still applied."""

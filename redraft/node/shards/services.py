@@ -25,6 +25,7 @@ from redraft.node.clients.pause import Pause
 from redraft.node.clients.pubsub import Channels
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.scheduler import Scheduler
+from redraft.node.clients.siblings import Siblings
 from redraft.node.forwarding.forwarder import Forwarder
 from redraft.node.forwarding.read_index import ReadIndexReads
 from redraft.node.peers.amnesia import StateLossDetector
@@ -91,7 +92,8 @@ class NodeServices(NodeState[S_co]):
         self.liveness = Liveness(settings, clock, self.peers, {config.group: config.raft})
 
         # Clients.
-        self.registry = SessionRegistry(settings, clock)
+        self.registry = SessionRegistry(settings, clock, self.id)
+        self.siblings = Siblings(self)
         self.queries = PeerQueries(self, self.peers, self.registry.timers)
         self.request_checks: list[RequestCheck] = []
         """Checks that every client command must pass, on any shard and path (`admission.checks`)."""
