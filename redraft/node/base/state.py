@@ -18,6 +18,7 @@ from redraft.ids import FIRST_SHARD_GROUP, Index, NodeId
 from redraft.node.base.credentials import Cluster
 from redraft.node.base.events import Event
 from redraft.node.base.process_info import NoProcess, ProcessInfo
+from redraft.node.base.user_directory import UserDirectory
 from redraft.shard.shard import Shard
 
 S_co = TypeVar("S_co", bound="ShardState", covariant=True)
@@ -45,6 +46,7 @@ class NodeState(Generic[S_co]):
         self.run_id = run_id
         """Random identifier of this process, shown by INFO."""
         self.cluster = Cluster("", b"")
+        self.users = UserDirectory(settings)
         self.log_throttle = LogThrottle(clock.monotonic_ns)
         self.process: ProcessInfo = NoProcess()
         """Information about the process; set by the server."""

@@ -1,0 +1,1 @@
+"""Redis 7's access control lists: immutable users, the rules that change them, and the permission check."""
