@@ -6,6 +6,7 @@ import msgspec
 
 from redraft.cluster.records import NodeRecord
 from redraft.cluster.slot_moves import CancelMove, EndMove, MoveSlots, RecoverSlots, SlotsRecovered, SplitShard
+from redraft.cluster.users import ChangeUsers
 from redraft.ids import NO_NODE, GroupId, NodeId
 from redraft.levels import FIRST
 
@@ -96,6 +97,6 @@ class ConfirmEviction(msgspec.Struct, frozen=True, array_like=True, tag="confirm
 
 Change = (
     BootstrapCluster | Announce | Admit | Retire | Left | Place | ReplicaDeleted | Drop | ForceNewCluster
-    | RaiseLevel | ConfirmEviction
+    | RaiseLevel | ConfirmEviction | ChangeUsers
     | MoveSlots | SplitShard | CancelMove | EndMove | RecoverSlots | SlotsRecovered
 )  # fmt: skip

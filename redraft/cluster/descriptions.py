@@ -17,6 +17,7 @@ from redraft.cluster.changes import (
     Retire,
 )
 from redraft.cluster.slot_moves import CancelMove, EndMove, MoveSlots, RecoverSlots, SlotsRecovered, SplitShard
+from redraft.cluster.users import ChangeUsers
 from redraft.ids import group_name
 from redraft.raft.membership import ChangeKind, ConfChange
 from redraft.slots import SlotRanges
@@ -54,6 +55,11 @@ def describe_change(change: Change) -> str:
             return f"node {change.node} continues as a single-node cluster"
         case ConfirmEviction():
             return "eviction is enabled"
+        case ChangeUsers():
+            return ", ".join(
+                f"user {name.decode(errors='replace')!r} is {'deleted' if rules is None else 'set'}"
+                for name, rules in change.users.items()
+            )
         case RaiseLevel():
             return f"feature level {change.level} is in use"
         case MoveSlots(emptied=emptied) if emptied is not None:

@@ -9,18 +9,20 @@ Invariant: `tables` holds all versions, in order.
 from __future__ import annotations
 
 import logging
+from collections.abc import Iterable, Iterator
 
 import msgspec
 
 from redraft.cluster.changes import Change, Drop
 from redraft.cluster.slot_moves import RefusedError
 from redraft.cluster.table import ClusterMetadata
+from redraft.cluster.users import CONFLICT, ChangeUsers, UserTable
 from redraft.errors import CorruptDataError, StorageError
 from redraft.ids import METADATA_GROUP, GroupId, Index, NodeId
 from redraft.levels import NEWEST
 from redraft.raft.errors import RaftError
 from redraft.raft.member import RaftNode
-from redraft.raft.messages import EntryKind
+from redraft.raft.messages import Entry, EntryKind
 from redraft.raft.ready import Ready
 
 log = logging.getLogger("redraft.cluster")
@@ -55,6 +57,13 @@ def decode_proposal(data: bytes) -> Proposal:
         raise CorruptDataError(f"cannot decode metadata change: {error}") from error
 
 
+def user_changes(entries: Iterable[Entry]) -> Iterator[tuple[Index, ChangeUsers]]:
+    """The user changes among metadata log entries, with their indexes. Raises CorruptDataError."""
+    for entry in entries:
+        if entry.kind is EntryKind.NORMAL and isinstance(change := decode_proposal(entry.data).change, ChangeUsers):
+            yield entry.index, change
+
+
 class MetadataGroup:
     """One replica of the cluster metadata."""
 
@@ -66,6 +75,7 @@ class MetadataGroup:
         """The highest feature level this node supports."""
         self.tables = [ClusterMetadata()]
         """All metadata versions, starting with the empty one."""
+        self.users = UserTable()
         self.added_at: dict[GroupId, Index] = {}
         """The index of the entry that created each shard."""
         self._applied: set[tuple[NodeId, int]] = set()
@@ -99,7 +109,7 @@ class MetadataGroup:
         decided = []
         for entry in ready.committed:
             if entry.kind is EntryKind.NORMAL:
-                decided.append(self._apply(decode_proposal(entry.data)))
+                decided.append(self._apply(decode_proposal(entry.data), entry.index))
                 if len(self.added_at) < len(self.table.shards):
                     self.added_at = dict.fromkeys(self.table.shards, entry.index) | self.added_at
             elif entry.kind is EntryKind.CHANGE:
@@ -108,8 +118,10 @@ class MetadataGroup:
             self.raft.applied_to(ready.committed[-1].index)
         return decided
 
-    def _apply(self, proposal: Proposal) -> ProposalResult:
+    def _apply(self, proposal: Proposal, index: Index) -> ProposalResult:
         self._applied.add((proposal.origin, proposal.number))
+        if isinstance(proposal.change, ChangeUsers):
+            return ProposalResult(proposal, "" if self.users.apply(proposal.change, index) else CONFLICT)
         try:
             table = self.table.after(proposal.change)
         except RefusedError as error:

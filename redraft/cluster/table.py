@@ -51,6 +51,7 @@ from redraft.cluster.slot_moves import (
     SlotsRecovered,
     SplitShard,
 )  # fmt: skip
+from redraft.cluster.users import ChangeUsers
 from redraft.error_codes import CHANGE_IN_PROGRESS, MOVE_FINISHED, NOT_A_MEMBER, NOT_BOOTSTRAPPED, STALE_SPLIT
 from redraft.ids import FIRST_SHARD_GROUP, MAX_SHARDS, NO_NODE, GroupId, NodeId
 from redraft.levels import EVICTION_HOLD, EVICTIONS, FIRST, FRESH_PLANS, MOVES, REPLICAS, SHARDS, TRANSACTIONS
@@ -115,6 +116,8 @@ class ClusterMetadata(msgspec.Struct, frozen=True, array_like=True):
                 return self._raise_level(change)
             case ConfirmEviction():
                 return structs.replace(self._next(self.nodes), eviction_hold=False) if self.eviction_hold else self
+            case ChangeUsers():
+                return self  # applied to the `UserTable`
             case MoveSlots():
                 return self._move(change)
             case SplitShard():
