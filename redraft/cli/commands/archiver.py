@@ -20,7 +20,7 @@ from redraft.cli.backup.objects import InUseError
 from redraft.cli.backup.records import Backup
 from redraft.cli.backup.source import Source
 from redraft.cli.backup.store import Store, opened
-from redraft.cli.common.client import Connector
+from redraft.cli.common.client import Connector, Credentials
 from redraft.errors import RedraftError
 from redraft.server.net.certificates import peer_context_of
 from redraft.server.sidecars.archiver_ipc import LENGTH, ArchiverConfig, ArchiverReport, decode_config, encode_report
@@ -83,7 +83,7 @@ def main() -> int:
 def _archive(store: Store, orders: ArchiverConfig) -> None:
     """Archive until interrupted, retrying while another archiver holds the lock. Raises UserError."""
     password, tls = orders.password.decode(errors="surrogateescape"), _ServerTls(orders) if orders.tls else None
-    connector = Connector(orders.address, password, tls)
+    connector = Connector(orders.address, Credentials("", password, orders.node_key), tls)
     scheduler = BackupScheduler(
         store, Source(connector), BackupWriter(Source(connector), store), _Reporter(), keep=orders.keep
     )

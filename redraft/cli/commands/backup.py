@@ -19,7 +19,7 @@ from redraft.cli.backup.coverage import Coverage, coverage
 from redraft.cli.backup.records import Backup
 from redraft.cli.backup.source import Source
 from redraft.cli.backup.store import opened
-from redraft.cli.common.client import Connector, add_node_options, tls_of
+from redraft.cli.common.client import Connector, add_node_options, credentials_of, tls_of
 from redraft.cli.common.offline import format_time
 from redraft.cli.common.parser import Parser
 from redraft.cli.common.progress import ProgressLine, bar
@@ -79,7 +79,7 @@ def run(words: list[str]) -> int:
     options = parser.parse_args(words)
     if options.every is not None and not options.follow:
         parser.error("--every needs --follow")
-    connector = Connector(options.node_address, options.password, tls_of(parser, options))
+    connector = Connector(options.node_address, credentials_of(options), tls_of(parser, options))
     with opened(options.to, create=True) as store:
         writer, reporter = BackupWriter(Source(connector), store, options.limit * 1e6), _Reporter(as_json=options.json)
         scheduler = BackupScheduler(store, Source(connector), writer, reporter, keep=options.keep)

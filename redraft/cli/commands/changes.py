@@ -22,6 +22,7 @@ from redraft.cli.common.client import (
     NodeClient,
     RefusedError,
     add_node_options,
+    credentials_of,
     maps,
     pairs,
     tls_of,
@@ -57,7 +58,7 @@ def run(arguments: list[str]) -> int:
     """Run `redraft changes` and return the exit status. Raises UserError."""
     parser = build_parser()
     options = parser.parse_args(arguments)
-    connector = Connector(options.node_address, options.password, tls_of(parser, options))
+    connector = Connector(options.node_address, credentials_of(options), tls_of(parser, options))
     with _connect_to_replica(connector, options.shard) as first_node:
         first = _start(connector, first_node, options.shard, options.first, follow=options.follow)
     node: NodeClient | None = None

@@ -13,7 +13,14 @@ import time
 import uuid
 
 from redraft.cli.common.argument_types import duration
-from redraft.cli.common.client import EXIT_UNREACHABLE, TIMEOUT_SECONDS, Connector, add_node_options, tls_of
+from redraft.cli.common.client import (
+    EXIT_UNREACHABLE,
+    TIMEOUT_SECONDS,
+    Connector,
+    add_node_options,
+    credentials_of,
+    tls_of,
+)
 from redraft.cli.common.parser import Parser
 from redraft.errors import UserError
 from redraft.resp.client import ErrorReply
@@ -45,7 +52,7 @@ def run(words: list[str]) -> int:
     options = parser.parse_args(words)
     if options.clients < 1:
         parser.error("--clients must be at least 1")
-    connector = Connector(options.node_address, options.password, tls_of(parser, options))
+    connector = Connector(options.node_address, credentials_of(options), tls_of(parser, options))
     one = _writes(connector, 1, min(1.0, options.seconds / 3))
     many = _writes(connector, options.clients, options.seconds)
     alone_ms, p50_ms = statistics.median(one), statistics.median(many)

@@ -47,6 +47,7 @@ from redraft.cli.common.client import (
     Tls,
     add_node_options,
     connect_any,
+    credentials_of,
     hide_unresolved,
     pairs,
     tls_of,
@@ -186,7 +187,7 @@ def run(name: str, words: list[str]) -> int:
         if not kubernetes.is_scaled_down(kubernetes.ask(options.if_scaled_down), gethostname()):
             print(json.dumps({"removed": None}) if options.json else f"{gethostname()} stays in the cluster")
             return 0
-    again = Connector(options.node_address, options.password, tls)
+    again = Connector(options.node_address, credentials_of(options), tls)
     try:
         if name in ("leave", "remove", "replace"):
             with again() as node:
@@ -339,14 +340,14 @@ def _check_cluster(node: NodeClient, tls: Tls | None) -> HealthReport:
 
 def _peer_connector(node: NodeClient, tls: Tls | None) -> Callable[[str], NodeClient]:
     """A function that connects to other nodes with this connection's password and TLS settings."""
-    return lambda address: NodeClient(address, node.password, tls, PROBE_TIMEOUT_SECONDS)
+    return lambda address: NodeClient(address, node.credentials, tls, PROBE_TIMEOUT_SECONDS)
 
 
 def _health(options: argparse.Namespace, tls: Tls | None) -> int:
     """Print the cluster's health and return the matching exit status."""
     try:
         with hide_unresolved():
-            node = connect_any(options.node_address, options.password, tls)
+            node = connect_any(options.node_address, credentials_of(options), tls)
         with node:
             seen = check_node(node) if options.here else _check_cluster(node, tls)
         nodes, state, problems, line = seen.nodes, seen.state, seen.problems, seen.status_line()

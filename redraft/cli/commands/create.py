@@ -13,6 +13,7 @@ import time
 from redraft.cli.common.client import (
     EXIT_UNREACHABLE,
     PROBE_TIMEOUT_SECONDS,
+    Credentials,
     MismatchError,
     NodeAddresses,
     NodeClient,
@@ -20,6 +21,7 @@ from redraft.cli.common.client import (
     Tls,
     add_access_options,
     connect_any,
+    credentials_of,
     maps,
     tls_of,
 )
@@ -77,7 +79,7 @@ def run(words: list[str]) -> int:
         print(
             f"redraft: warning: shards have {len(addresses)} of {replicas} replicas until nodes join", file=sys.stderr
         )
-    create(addresses, options.shards, replicas, options.password, tls_of(parser, options))
+    create(addresses, options.shards, replicas, credentials_of(options), tls_of(parser, options))
     if options.json:
         placed = len(addresses) if options.shards == 1 else min(replicas, len(addresses))
         print(json.dumps({"nodes": addresses, "shards": options.shards, "replicas": placed}))
@@ -106,14 +108,14 @@ def _check(parser: Parser, addresses: list[str]) -> None:
         endpoints |= found
 
 
-def create(addresses: list[str], shards: int, replicas: int, password: str, tls: Tls | None) -> None:
+def create(addresses: list[str], shards: int, replicas: int, credentials: Credentials | str, tls: Tls | None) -> None:
     """Bootstrap the cluster and wait until every shard has a leader. Raises UserError."""
     members = ",".join(f"{number}={address}" for number, address in enumerate(addresses, 1))
     nodes: list[NodeClient] = []
     try:
         for address in addresses:  # check all nodes before bootstrapping any
-            nodes.append(_wait_for_node(address, password, tls))
-            password = password or nodes[-1].password
+            nodes.append(_wait_for_node(address, credentials, tls))
+            credentials = nodes[-1].credentials
             _refuse_shared_port(nodes[-1], address)
         for number, (node, address) in enumerate(zip(nodes, addresses, strict=True), 1):
             try:
@@ -123,7 +125,7 @@ def create(addresses: list[str], shards: int, replicas: int, password: str, tls:
     finally:
         for node in nodes:
             node.close()
-    _wait_for_leaders(addresses[0], password, tls)
+    _wait_for_leaders(addresses[0], credentials, tls)
 
 
 def _refuse_shared_port(node: NodeClient, address: str) -> None:
@@ -135,12 +137,12 @@ def _refuse_shared_port(node: NodeClient, address: str) -> None:
             raise UserError(f"{error} ({address})", exit_code=4) from error
 
 
-def _wait_for_node(address: str, password: str, tls: Tls | None) -> NodeClient:
+def _wait_for_node(address: str, credentials: Credentials | str, tls: Tls | None) -> NodeClient:
     deadline = time.monotonic() + STARTING_SECONDS
     line = ProgressLine()
     while True:
         try:
-            return connect_any(address, password, tls)
+            return connect_any(address, credentials, tls)
         except UserError as error:
             if error.exit_code != EXIT_UNREACHABLE or isinstance(error, MismatchError) or time.monotonic() > deadline:
                 raise
@@ -148,11 +150,11 @@ def _wait_for_node(address: str, password: str, tls: Tls | None) -> NodeClient:
         time.sleep(0.2)
 
 
-def _wait_for_leaders(address: str, password: str, tls: Tls | None) -> None:
+def _wait_for_leaders(address: str, credentials: Credentials | str, tls: Tls | None) -> None:
     deadline = time.monotonic() + BOOTSTRAP_SECONDS
     while True:
         try:
-            with NodeClient(address, password, tls, PROBE_TIMEOUT_SECONDS) as node:
+            with NodeClient(address, credentials, tls, PROBE_TIMEOUT_SECONDS) as node:
                 if all(shard["leader-id"] for shard in maps(node("REDRAFT", "SHARDS"))):
                     return
         except UserError as error:

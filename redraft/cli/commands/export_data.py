@@ -21,6 +21,7 @@ from redraft.cli.common.client import (
     NodeClient,
     Tls,
     add_node_options,
+    credentials_of,
     maps,
     pairs,
     tls_of,
@@ -68,7 +69,7 @@ def run(words: list[str]) -> int:
     options = parser.parse_args(words)
     path = output_path(options.rdb)
     tls = tls_of(parser, options)
-    connector = Connector(options.node_address, options.password, tls)
+    connector = Connector(options.node_address, credentials_of(options), tls)
     with connector() as node:
         require_sharding(node, "export")
         table, cluster_id = _table(node), _cluster_id(node)
@@ -131,7 +132,7 @@ def _have_slots_moved(connector: Connector, first: dict[str, Any], tls: Tls | No
         tables, members = [_table(node)], maps(first["nodes"])
     for member in members if len(members) > 1 else ():
         try:
-            with NodeClient(member["address"], node.password, tls, PROBE_TIMEOUT_SECONDS) as other:
+            with NodeClient(member["address"], node.credentials, tls, PROBE_TIMEOUT_SECONDS) as other:
                 table = _table(other)
         except UserError as error:
             print(f"{error}; cannot check that node for slot migrations", file=sys.stderr)

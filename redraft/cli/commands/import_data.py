@@ -16,7 +16,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from redraft.cli.common.client import Connector, NodeClient, Tls, add_node_options, tls_of
+from redraft.cli.common.client import Connector, NodeClient, Tls, add_node_options, credentials_of, tls_of
 from redraft.cli.common.parser import Parser
 from redraft.cli.common.progress import ProgressLine, bar
 from redraft.cli.common.temp_dir import scratch
@@ -130,7 +130,7 @@ def _import(words: list[str]) -> tuple[dict[str, Any], bool]:
     selection = Selection(options.db, options.match, options.exclude, drops_field_ttls=options.drop_field_ttls)
     if selection.merges_databases and options.existing == REFUSE and not options.dry_run:
         parser.error("--db merges databases whose keys may collide; choose --existing replace or keep")
-    connector = Connector(options.node_address, options.password, tls_of(parser, options))
+    connector = Connector(options.node_address, credentials_of(options), tls_of(parser, options))
     line = ProgressLine(prints_when_piped=True)
     try:
         if connect is None:

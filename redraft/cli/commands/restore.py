@@ -22,7 +22,7 @@ from redraft.cli.backup.plan import plan_restore
 from redraft.cli.backup.records import MetadataLog, ShardCopy, time_of
 from redraft.cli.backup.store import Store, file_key, opened
 from redraft.cli.backup.times import parse_time
-from redraft.cli.common.client import Connector, NodeAddresses, add_access_options, tls_of
+from redraft.cli.common.client import Connector, NodeAddresses, add_access_options, credentials_of, tls_of
 from redraft.cli.common.offline import format_time
 from redraft.cli.common.parser import Parser
 from redraft.cli.common.progress import ProgressLine
@@ -39,7 +39,7 @@ from redraft.ids import GroupId
 from redraft.raft.messages import Entry
 from redraft.server.recovery.restore import RestoredShard, require_empty, restore
 
-_INTO_ONLY = ("db", "match", "existing", "password", "tls", "cacert", "cert", "key")
+_INTO_ONLY = ("db", "match", "existing", "user", "password", "tls", "cacert", "cert", "key")
 
 
 def build_parser() -> Parser:
@@ -100,7 +100,7 @@ def run(words: list[str]) -> int:
         )
         print(json.dumps(result) if options.json else "\n".join(lines))
         return 0
-    connector = Connector(options.into, options.password, tls_of(parser, options))
+    connector = Connector(options.into, credentials_of(options), tls_of(parser, options))
     with scratch("restore") as path:
         line = ProgressLine(prints_when_piped=True)
         result, lines = _restore(options, path / "node")

@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 from redraft.cli.common.argument_types import duration
-from redraft.cli.common.client import Connector, add_node_options, tls_of
+from redraft.cli.common.client import Connector, add_node_options, credentials_of, tls_of
 from redraft.cli.common.health_check import MAX_PARALLEL_QUERIES, STATUSES, HealthReport, check_cluster
 from redraft.cli.common.parser import Parser
 from redraft.cli.common.tables import format_table, size
@@ -44,7 +44,7 @@ def run(words: list[str]) -> int:
     options = parser.parse_args(words)
     if options.every and not sys.stdout.isatty():
         print("redraft: --every needs a terminal; printing one sample", file=sys.stderr)
-    connector = Connector(options.node_address, options.password, tls_of(parser, options))
+    connector = Connector(options.node_address, credentials_of(options), tls_of(parser, options))
     while True:
         found, lines = _sample(connector)
         if not sys.stdout.isatty():

@@ -14,10 +14,12 @@ import ssl
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext, suppress
+from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple, Protocol
 
 from redraft.common.addresses import is_url, parse_endpoints, split_address, with_port
 from redraft.errors import UserError
+from redraft.node.transport.login import LOGIN, login_proof
 from redraft.resp.client import NOTHING, BadReplyError, ErrorReply, ReplyReader
 from redraft.shard.entry import pack
 from redraft.slots import SlotRanges, ranges_of
@@ -31,6 +33,7 @@ MAX_FAILOVERS = 3
 """Stop retrying a command after this many nodes have failed during it: the command may be the cause."""
 PASSWORD_VARIABLE = "REDISCLI_AUTH"
 """The same variable as redis-cli's. Other users of the machine can see arguments, but not the environment."""
+USER_VARIABLE = "REDRAFT_USER"
 PASSWORD_HINT = f"unlike in redis-cli, -a names a node; for a password, set {PASSWORD_VARIABLE} or use --password"
 
 
@@ -112,16 +115,30 @@ def context_for(ca: str | os.PathLike[str] | None) -> ssl.SSLContext:
     return context
 
 
+@dataclass(frozen=True)
+class Credentials:
+    """How a client logs in. Where a string is accepted instead, it is the default user's password."""
+
+    user: str = ""
+    password: str = field(default="", repr=False)
+    node_key: bytes = field(default=b"", repr=False)
+    """For a node's sidecar: the key of `node.transport.login`, which is tried first."""
+
+    @classmethod
+    def of(cls, given: Credentials | str) -> Credentials:
+        """Convert a bare password."""
+        return cls(password=given) if isinstance(given, str) else given
+
+
 class NodeClient:
     """A connection to a node; a context manager."""
 
     def __init__(
         self,
         address: str,
-        password: str = "",
+        credentials: Credentials | str = "",
         tls: TlsProvider | None = None,
         timeout: float = TIMEOUT_SECONDS,
-        user: str = "",
     ) -> None:
         """Connect. Raises UserError."""
         try:
@@ -143,9 +160,22 @@ class NodeClient:
             raise _unreachable_error(
                 f"redraft: no node answers at {address}: {error.strerror or error}", error
             ) from error
-        self.password = password
-        """The password, which is the same at all nodes of the cluster."""
-        if password:
+        self.credentials = Credentials.of(credentials)
+        """They are valid at all nodes of the cluster."""
+        try:
+            self.log_in()
+        except BaseException:
+            self.close()
+            raise
+
+    def log_in(self) -> None:
+        """Authenticate with `credentials`. A named user never continues as the default user. Raises UserError."""
+        user, password = self.credentials.user, self.credentials.password
+        if key := self.credentials.node_key:
+            with suppress(RefusedError):  # older versions take only the password
+                self(*LOGIN, login_proof(key, self(*LOGIN)))
+                return
+        if password or user not in ("", "default"):
             try:
                 self("AUTH", *([user] if user else []), password)
             except RefusedError as error:
@@ -211,8 +241,8 @@ class NodeClient:
 
 
 class NodeAddresses(argparse.Action):
-    """Stores addresses or URLs as comma-separated HOST:PORT, which is safe to print. A URL's scheme and password go to
-    the options of `add_access_options`; an explicit --password takes precedence."""
+    """Stores addresses or URLs as comma-separated HOST:PORT, which is safe to print. A URL's scheme and credentials go
+    to the options of `add_access_options`; an explicit --user or --password takes precedence."""
 
     def __call__(
         self, parser: argparse.ArgumentParser, options: argparse.Namespace, values: Any, flag: str | None = None
@@ -234,12 +264,14 @@ class NodeAddresses(argparse.Action):
         uses_tls = {endpoint.tls for endpoint in endpoints if endpoint.tls is not None}
         if len(passwords) > 1 or len(uses_tls) > 1:
             raise ValueError("the URLs of one cluster must have the same scheme and password")
-        if any(user not in ("", "default") for user, _ in credentials):
-            raise ValueError("a node has only the user 'default'; use redis://default:PASSWORD@HOST")
+        users = {user for user, _ in credentials if user}
+        if len(users) > 1:
+            raise ValueError("the URLs of one cluster must have the same user")
         if any(endpoint.database for endpoint in endpoints):
             raise ValueError("a node's address cannot select a database; remove the number from the end of the URL")
         setattr(options, self.dest, ",".join(endpoint.address for endpoint in endpoints))
         options.tls = options.tls or any(uses_tls)
+        options.user = options.user or next(iter(users), "")
         options.password = options.password or next(iter(passwords), "")
 
 
@@ -253,13 +285,21 @@ def add_node_options(parser: argparse.ArgumentParser) -> None:
 
 
 def add_access_options(parser: argparse._ActionsContainer) -> None:
-    """Add the options for the password and for TLS."""
+    """Add the options for the credentials and for TLS."""
+    parser.add_argument("--user", default="", help=f"the ACL user (default: {USER_VARIABLE}, or the default user)")
     help_text = f"the AUTH password; prefer setting {PASSWORD_VARIABLE} or typing it at the prompt"
     parser.add_argument("--password", default="", help=help_text)
     parser.add_argument("--tls", action="store_true", help="connect with TLS")
     parser.add_argument("--cacert", default="", metavar="FILE", help="trusted CA certificates (default: the system's)")
     parser.add_argument("--cert", default="", metavar="FILE", help="the client certificate")
     parser.add_argument("--key", default="", metavar="FILE", help="the client certificate's private key")
+
+
+def credentials_of(options: argparse.Namespace) -> Credentials:
+    """The credentials from the command line and the environment."""
+    return Credentials(
+        options.user or os.environ.get(USER_VARIABLE, ""), options.password or os.environ.get(PASSWORD_VARIABLE, "")
+    )
 
 
 def tls_of(parser: argparse.ArgumentParser, options: argparse.Namespace) -> Tls | None:
@@ -277,20 +317,23 @@ def _listed(addresses: str) -> list[str]:
     return [with_port(address.strip()) for address in addresses.split(",")]
 
 
-def connect_any(addresses: str, password: str, tls: TlsProvider | None, reported: set[str] | None = None) -> NodeClient:
+def connect_any(
+    addresses: str, credentials: Credentials | str, tls: TlsProvider | None, reported: set[str] | None = None
+) -> NodeClient:
     """Connect to the first reachable node in a comma-separated list of `HOST[:PORT]`.
 
-    Skipped nodes are reported on standard error, unless the message is already in `reported`. If `password` is empty,
-    it is read from the environment, or prompted for if the node requires one. Raises UserError.
+    Skipped nodes are reported on standard error, unless the message is already in `reported`. A missing password
+    is read from the environment, or prompted for if the node requires one. Raises UserError.
     """
     each = _listed(addresses)
-    password = password or os.environ.get(PASSWORD_VARIABLE, "")
+    credentials = Credentials.of(credentials)
+    credentials = replace(credentials, password=credentials.password or os.environ.get(PASSWORD_VARIABLE, ""))
     dead = []
     for address in each:
         try:
-            node = NodeClient(address, password, tls, TIMEOUT_SECONDS if len(each) == 1 else PROBE_TIMEOUT_SECONDS)
+            node = NodeClient(address, "", tls, TIMEOUT_SECONDS if len(each) == 1 else PROBE_TIMEOUT_SECONDS)
             try:
-                _handshake(node)
+                _handshake(node, credentials)
             except BaseException:
                 node.close()
                 raise
@@ -316,9 +359,9 @@ class Connector:
     """Opens connections to the nodes given by the user, falling back to the other members of their cluster. It prompts
     for the password once, and reports each unreachable node once."""
 
-    def __init__(self, addresses: str, password: str, tls: TlsProvider | None) -> None:
+    def __init__(self, addresses: str, credentials: Credentials | str, tls: TlsProvider | None) -> None:
         self.addresses = addresses
-        self._password = password
+        self._credentials = credentials
         self._tls = tls
         self._reported: set[str] = set()
         self._others: list[str] = []
@@ -329,8 +372,8 @@ class Connector:
         named = _listed(self.addresses)
         others = [each for each in self._others if each not in named]
         with nullcontext() if address or self._others else hide_unresolved():
-            node = connect_any(address or ",".join(named + others), self._password, self._tls, self._reported)
-        self._password = node.password
+            node = connect_any(address or ",".join(named + others), self._credentials, self._tls, self._reported)
+        self._credentials = node.credentials
         if not address:
             with suppress(RefusedError):
                 nodes = maps(pairs(node("REDRAFT", "TABLE"))["nodes"])
@@ -378,8 +421,15 @@ class FailoverClient:
         self._node.close()
 
 
-def _handshake(node: NodeClient) -> None:
+def _handshake(node: NodeClient, credentials: Credentials) -> None:
     """Ping the node, authenticate if required, and ask it to proxy commands instead of redirecting them."""
+    node.credentials = credentials
+    try:
+        node.log_in()
+    except RefusedError as error:
+        if credentials.password or "WRONGPASS" not in str(error):
+            raise
+        _authenticate(node, error)
     try:
         node("PING")
     except RefusedError as error:
@@ -391,12 +441,13 @@ def _handshake(node: NodeClient) -> None:
 
 def _authenticate(node: NodeClient, error: RefusedError) -> None:
     try:
-        node.password = getpass.getpass("Password: ") if sys.stdin.isatty() else ""
+        password = getpass.getpass("Password: ") if sys.stdin.isatty() else ""
     except EOFError:
-        node.password = ""
-    if not node.password:
+        password = ""
+    if not password:
         raise RefusedError(f"{error} Set {PASSWORD_VARIABLE}, or use --password", exit_code=4) from error
-    node("AUTH", node.password)
+    node.credentials = replace(node.credentials, password=password)
+    node.log_in()
 
 
 def pairs(flat: list[Any]) -> dict[str, Any]:

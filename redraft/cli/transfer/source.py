@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
-from redraft.cli.common.client import NodeClient, RefusedError, Tls
+from redraft.cli.common.client import Credentials, NodeClient, RefusedError, Tls
 from redraft.common.addresses import REDACTED
 from redraft.errors import UserError
 
@@ -20,7 +20,7 @@ class KeyCount(NamedTuple):
 def connect_source(address: str, tls: Tls | None, user: str, password: str) -> NodeClient:
     """Connect and authenticate. Raises UserError."""
     try:
-        return NodeClient(address, password, tls, user=user)
+        return NodeClient(address, Credentials(user, password), tls)
     except RefusedError as error:
         reason = str(error).removeprefix("redraft: ")
         if "unknown command" in reason:  # this reply quotes the arguments

@@ -10,9 +10,10 @@ PBKDF2_ITERATIONS = 100_000
 """Rounds of PBKDF2, so that each guess at a password takes some tens of milliseconds."""
 
 
-@lru_cache(maxsize=4)
-def _stretched(password: bytes, cluster_id: str) -> bytes:
-    return hashlib.pbkdf2_hmac("sha256", password, cluster_id.encode(), PBKDF2_ITERATIONS)
+@lru_cache(maxsize=8)
+def stretched(password: bytes, salt: str) -> bytes:
+    """Derive a key from a password."""
+    return hashlib.pbkdf2_hmac("sha256", password, salt.encode(), PBKDF2_ITERATIONS)
 
 
 class Cluster(NamedTuple):
@@ -27,4 +28,4 @@ class Cluster(NamedTuple):
         """The key for proofs. Older versions, which do not introduce themselves, never use the password as the key."""
         if self.secret or not self.password or not introduced:
             return self.secret
-        return _stretched(self.password, self.id)
+        return stretched(self.password, self.id)

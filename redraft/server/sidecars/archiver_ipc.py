@@ -23,6 +23,8 @@ class ArchiverConfig(msgspec.Struct, frozen=True):
     password: bytes
     tls: dict[str, Any]
     """The result of `certificates.peer_options`; empty without TLS."""
+    node_key: bytes = b""
+    """The key of `node.transport.login`."""
 
 
 class ArchiverReport(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -47,7 +47,8 @@ def test_rediss_turns_tls_on_and_the_password_flag_wins() -> None:
     [
         ("status -a redis://:hunter2@{}", "WRONGPASS"),
         ("status -a redis://:hunter2@{}/3", "cannot select a database"),
-        ("status -a redis://app:hunter2@{}", "only the user 'default'"),
+        ("status -a redis://app:hunter2@{}", "WRONGPASS"),
+        ("status -a redis://app:hunter2@{0},redis://other:hunter2@{0}", "same user"),
         ("status -a redis://:hunter2@{0},rediss://{0}", "same scheme and password"),
         ("status -a redis://:hunter2@{0},redis://:other@{0}", "same scheme and password"),
         ("restore --from backups --into redis://:hunter2@{}/3", "cannot select a database"),
