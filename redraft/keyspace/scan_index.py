@@ -46,6 +46,8 @@ POSITIONS = SLOT_COUNT << CRC_BITS
 """The exclusive upper bound of scan positions. It is below 2**53 because some clients parse cursors as doubles."""
 FIRST_POSITION = 1
 """The lowest scan position. As a cursor, it starts a scan in slot order regardless of `scan-order`."""
+PAGE_ALIGNMENT = 1 << 10
+"""A page ends at a multiple of this, which frees the low bits of its cursor (`node.routing.scan_cursor`)."""
 SINGLE_BUCKET_KEYS = 1024
 """A database with at most this many keys has a single bucket, which sorts in 0.5 ms."""
 SLOTS_PER_BUCKET = 4
@@ -265,7 +267,7 @@ class ScanIndex:
     def keys_from(self, position: int, count: int) -> tuple[list[bytes], int]:
         """Return `count` keys (at least 1) from a scan position, and the next cursor, which is 0 at the end.
 
-        There may be extra keys that share the last position, and recently deleted keys. While too many keys are
+        There may be extra keys up to an aligned position, and recently deleted keys. While too many keys are
         pending, the page is empty and the cursor does not advance.
         """
         self._scanned = True
@@ -280,9 +282,9 @@ class ScanIndex:
             first = bisect_left(key_positions, position)
             last = first + count - len(found)
             if last < len(keys):
-                position = key_positions[last - 1] + 1
+                position = (key_positions[last - 1] // PAGE_ALIGNMENT + 1) * PAGE_ALIGNMENT
                 last = bisect_left(key_positions, position, lo=last)
-                return found + keys[first:last], position
+                return found + keys[first:last], position % POSITIONS
             found += keys[first:]
             if len(found) >= count:
                 return found, end % POSITIONS

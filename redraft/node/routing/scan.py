@@ -3,7 +3,7 @@
 A cursor is a scan position (`keyspace.scan_index`) that starts with a slot, so any node can tell which shard is next.
 Each call queries one shard, up to the end of a contiguous slot range.
 
-With `redirect moved`, clients scan each leader separately. The cursor is then prefixed with a view: a fingerprint of
+With `redirect moved`, clients scan each leader separately. The cursor then also holds a view: a fingerprint of
 the slots that the node covers. If these change, the node covers all slots for the rest of the scan. It thus finishes
 its original slots even if they moved to a node whose scan has passed them. As in Redis, keys may be returned twice but
 are never missed.
@@ -16,12 +16,11 @@ from __future__ import annotations
 
 from collections.abc import Set as AbstractSet
 from typing import TYPE_CHECKING
-from zlib import crc32
 
 from redraft.commands import parse
 from redraft.ids import SLOT_COUNT
-from redraft.keyspace.key_cursors import KEY_CURSORS
-from redraft.keyspace.scan_index import CRC_BITS, FIRST_POSITION, POSITIONS
+from redraft.keyspace.scan_index import CRC_BITS, FIRST_POSITION
+from redraft.node.routing import scan_cursor
 from redraft.node.transactions.splitting import ReplyMerger, SubRequest
 from redraft.resp import elements
 from redraft.resp.encoder import encode
@@ -32,12 +31,6 @@ if TYPE_CHECKING:
 
 LAST = encode(b"0", 2)
 """The cursor at the end of a scan."""
-ALL = 1
-"""The view of a node that covers all slots because its own changed during the scan. A node that covered all slots from
-the start uses view 0."""
-VIEWS = 1 << 16
-KEY_ORDER = KEY_CURSORS.start // POSITIONS
-"""Not a view: it marks the cursors of key-ordered scans, which may date from before the first split."""
 
 
 def scan(
@@ -45,16 +38,12 @@ def scan(
 ) -> tuple[list[SubRequest], ReplyMerger]:
     """Return the sub-request and reply merger for a SCAN call. `covered` holds the indexes of the covered shards;
     `shards` is the total count. Raises CommandError."""
-    view, cursor = divmod(parse.cursor(argv[1]), POSITIONS)
-    if view >= VIEWS or view == KEY_ORDER:
-        view = cursor = 0  # not a position in slot order: the scan restarts
+    current_view = _view(slot_map, covered) if len(covered) < shards else scan_cursor.ALL_SLOTS
+    view, position = scan_cursor.unpack(parse.cursor(argv[1]), current_view)
     owners = slot_map.owners
-    if len(covered) < shards:
-        now = _view(slot_map, covered)
-        if cursor and view != now:
-            now, covered = ALL, {*owners}
-        view = now
-    slot = cursor >> CRC_BITS
+    if view != current_view:
+        covered = {*owners}
+    slot = position >> CRC_BITS
     begin = next((each for each in range(slot, SLOT_COUNT) if owners[each] in covered), SLOT_COUNT)
     if begin == SLOT_COUNT:
         return [SubRequest(owners[0], [argv[0], b"0", *argv[2:]])], lambda _: elements.array([LAST, elements.array([])])
@@ -68,10 +57,10 @@ def scan(
         if not number or number >= end << CRC_BITS:
             number = following
             keys = elements.array([key for key in elements.elements(keys) if key_slot(_bytes_of(key)) < end])
-        return elements.array([encode(b"%d" % (view * POSITIONS + number), 2) if number else LAST, keys])
+        return elements.array([encode(b"%d" % scan_cursor.pack(view, number), 2) if number else LAST, keys])
 
     return [
-        SubRequest(shard_index, [argv[0], b"%d" % max(cursor, begin << CRC_BITS, FIRST_POSITION), *argv[2:]])
+        SubRequest(shard_index, [argv[0], b"%d" % max(position, begin << CRC_BITS, FIRST_POSITION), *argv[2:]])
     ], next_page
 
 
@@ -83,5 +72,4 @@ def _bytes_of(encoded: bytes) -> bytes:
 def _view(slot_map: SlotMap, covered: AbstractSet[int]) -> int:
     """A fingerprint of the slots of some shards."""
     ranges = slot_map.ranges()
-    view = ALL + 1 + crc32(repr([ranges[shard_index] for shard_index in sorted(covered)]).encode()) % (VIEWS - ALL - 1)
-    return view + 1 if view == KEY_ORDER else view
+    return scan_cursor.view_of(repr([ranges[shard_index] for shard_index in sorted(covered)]).encode())
