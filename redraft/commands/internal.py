@@ -45,6 +45,7 @@ USAGES = {
     "MOVE": "<slots> <shard-id>",
     "MOVES": "",
     "ONCE": "<name> <command> [<arg> ...]",
+    "OVERVIEW": "",
     "PROMOTE": "<node-id>",
     "REAP": "<count>",
     "REBALANCE": "[PLAN]",
@@ -59,6 +60,7 @@ USAGES = {
     "TABLE": "[<version>]",
     "THRESHOLDS": "<hash-entries> <hash-value> <intset-entries> <zset-entries> <zset-value>",
     "TRANSFER": "<node-id>",
+    "TRANSFER-SHARD": "<shard-id> <node-id>",
     "VIEW": "",
 }
 """Usage strings of the subcommands that HELP lists. The other subcommands are used only by nodes."""

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from redraft.node.node import Node
 from redraft.node.peers.peer_watermarks import all_groups
 from redraft.node.shards.ready_loop import Persist
+from redraft.node.status.cluster_view import serve_reports
 
 BOOTSTRAP_STEPS = 3
 """Metadata changes that a single node makes before it serves: create the metadata, announce its feature level, and
@@ -35,6 +36,7 @@ def begin_to_serve(node: Node, persist: Callable[[list[Persist]], None]) -> None
             raft.campaign()
     settle()
     node.loading = False
+    serve_reports(node)
     node.on_mode_changed()
     node.refresh_routing()
     for shard_ctx in node.shards:

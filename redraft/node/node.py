@@ -57,6 +57,7 @@ from redraft.node.migration.payload_elision import PayloadElision
 from redraft.node.migration.slot_recovery import SlotRecovery
 from redraft.node.placement.auto_split import AutoSplit
 from redraft.node.placement.leader_balancer import LeaderBalancer
+from redraft.node.placement.leader_transfer import LeaderTransfers
 from redraft.node.placement.membership import Membership
 from redraft.node.placement.reconciler import Reconciler
 from redraft.node.routing.cross_shard import CrossShardRequests
@@ -68,6 +69,7 @@ from redraft.node.routing.spanning_watches import close_sub_watchers
 from redraft.node.shards.context import ShardContext, Stored
 from redraft.node.shards.ready_loop import MultiNodePersist, Persist
 from redraft.node.shards.services import Factories, NodeServices
+from redraft.node.stats.shard_load import ShardLoad
 from redraft.node.transactions.service import TransactionService
 from redraft.node.transport.clock_messages import ClockReport
 from redraft.raft.config import RaftConfig
@@ -138,6 +140,8 @@ class Node(NodeServices[ShardContext]):
         self.reconciler = Reconciler(self, self.proposals, self.fencing, self.inbound, self.members, self.peers)
         self.membership = Membership(self, self.proposals, self.registry, self.members, self.reconciler)
         self.leader_balancer = LeaderBalancer(self, self.clock_offsets)
+        self.leader_transfers = LeaderTransfers(self, self.queries, self.registry.timers, self.clock_offsets)
+        self.shard_load = ShardLoad(self)
 
         # The event loop.
         self.raft_timing = RaftTiming(settings, config.raft)
@@ -231,6 +235,7 @@ class Node(NodeServices[ShardContext]):
         self.shards.append(shard_ctx)
         self.awake.append(shard_ctx)
         self.raft_timing.add(raft)
+        self.leader_transfers.add_shard(shard_ctx)
         self.transactions.add_shard(shard_ctx)
         shard_ctx.watches.sub_watches_ended.subscribe(partial(close_sub_watchers, self.registry))
         shard_ctx.woken.subscribe(partial(self.quiescence.wake, shard_ctx))
@@ -545,6 +550,7 @@ class Node(NodeServices[ShardContext]):
             self.raft_timing.tick(self.awake)
             self.value_cache.tick()
             self.prefetcher.tick()
+            self.shard_load.tick()
             for shard_ctx in self.ticked:
                 shard_ctx.on_raft_tick()
             self.eviction.tick()

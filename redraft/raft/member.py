@@ -133,6 +133,8 @@ class RaftNode:
         self.position_at_removal = Position()
         """This member's last log position when it was removed from the group. Peers unaware of the removal still rely
         on that log, as may this member if it rejoins with an old snapshot's configuration."""
+        self.transfer_term = Term(0)
+        """The last term known to have begun with a leadership transfer. For reporting only."""
         self.is_reported_non_member = False
         """Whether a leader reported this node as a non-member and none has replicated to it since."""
         self.is_quiesced = False
@@ -642,6 +644,8 @@ class RaftNode:
         """Handle a message from a peer. Raises DivergedError."""
         if message.term > self.term:
             ahead = message.term - self.term
+            if isinstance(message, Vote) and message.transfer_id != NO_TRANSFER:
+                self.transfer_term = message.term
             if (
                 isinstance(message, Vote)
                 and message.transfer_id >= 0
@@ -843,6 +847,8 @@ class RaftNode:
             self._follower.matched = Index(0)
             self._vote = self._config.id
             self._promise.begin_term()
+        if transfer_id != NO_TRANSFER:
+            self.transfer_term = self.term
         term = Term(self.term + 1) if pre else self.term
         for member in sorted({*self.conf.voters, *self.conf.outgoing} - {self._config.id}):
             self._messages.append(

@@ -16,8 +16,9 @@ from typing import NamedTuple
 from redraft.cli.common.client import NodeClient, RefusedError, pairs
 from redraft.cli.common.tables import format_cell
 from redraft.cli.common.versions import Row, read_shards, read_view
+from redraft.cluster.view_assembly import MAX_LAG_ENTRIES
 from redraft.errors import UserError
-from redraft.node.status.readiness import FREE_PERCENT, MAX_LAG_ENTRIES
+from redraft.node.status.readiness import FREE_PERCENT
 from redraft.node.status.transactions import MAX_UNDECIDED_MS
 
 MAX_CLOCK_OFFSET_MS = 1000

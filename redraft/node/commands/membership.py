@@ -3,25 +3,33 @@
 from __future__ import annotations
 
 import hmac
-from typing import Any
+from collections.abc import Callable, Iterable
+from functools import partial
+from typing import Any, TypeVar
+
+import msgspec
 
 from redraft import __version__
 from redraft.cluster.descriptions import format_slots
+from redraft.cluster.reports import MemberStatus
 from redraft.commands import parse
 from redraft.commands.table import command
 from redraft.common.addresses import split_address
 from redraft.errors import CommandError
 from redraft.ids import NodeId
-from redraft.keyspace.keyspace import Keyspace
-from redraft.levels import FIRST
+from redraft.levels import FIRST, PEER_QUERIES
 from redraft.node.clients.session import NO_REPLY, Blocked
-from redraft.node.node import Node, SessionContext
+from redraft.node.node import SessionContext
 from redraft.node.replica.flusher import ImageDigest
+from redraft.node.status.cluster_view import gather_view, node_report, visible_keys
 from redraft.node.status.members import member_statuses
 from redraft.node.status.raft_summary import raft_summary
+from redraft.node.status.readiness import reaches_leader
 from redraft.node.status.transactions import oldest_undecided_ms
 from redraft.node.transport.handshake import join_proof
-from redraft.resp.reply import Map
+from redraft.resp.reply import OK, Map
+
+T = TypeVar("T")
 
 _FLAGS = "noscript no_multi admin"
 
@@ -126,16 +134,17 @@ def shards(context: SessionContext, argv: list[bytes]) -> Any:
     found = []
     for shard_ctx in context.node.shards if lists_all else context.node.listed_shards():
         raft, slots = shard_ctx.shard.raft.status(), context.node.slot_map.ranges()[shard_ctx.shard_index]
+        is_outdated = not (shard_ctx.shard.raft.conf.has(context.node.id) or reaches_leader(context.node, shard_ctx))
         found.append(
             Map(
                 [
                     (b"id", shard_ctx.shard.group),
                     (b"slots", format_slots(slots).encode()),
-                    (b"leader-id", raft.leader or None),
+                    (b"leader-id", None if is_outdated else raft.leader or None),
                     (b"term", raft.term),
                     (b"commit-index", raft.commit_index),
                     (b"applied-index", raft.applied_index if shard_ctx.shard.is_held else None),
-                    (b"keys", _visible_keys(shard_ctx.shard.keyspace) if shard_ctx.shard.is_held else None),
+                    (b"keys", visible_keys(shard_ctx.shard.keyspace) if shard_ctx.shard.is_held else None),
                     (b"replicas", list(context.node.members.of_shard(shard_ctx.shard))),
                     (b"learners", list(shard_ctx.shard.raft.conf.learners)),
                     *([(b"ready", int(shard_ctx.shard.has_applied_earlier_terms()))] if lists_all else []),
@@ -186,11 +195,63 @@ def transfer(context: SessionContext, argv: list[bytes]) -> Any:
 
 
 @command(
+    "REDRAFT TRANSFER-SHARD", 4, _FLAGS, group="server", since="7.0.0", acl="admin dangerous", level=PEER_QUERIES,
+    summary="Make a node the leader of a shard, and exempt the shard from leader balancing while it leads",
+)  # fmt: skip
+def transfer_shard(context: SessionContext, argv: list[bytes]) -> Any:
+    group = parse.integer_in(argv[2], 1, (1 << 63) - 1, "ERR shard id must be a positive integer")
+    target, transfers = _node_id(argv[3]), context.node.leader_transfers
+    return _reply_later(
+        context, partial(transfers.transfer, group, target), lambda error: CommandError(error) if error else OK
+    )
+
+
+@command(
+    "REDRAFT OVERVIEW", 2, _FLAGS, group="server", since="7.0.0", acl="admin dangerous",
+    summary="Describe all shards and nodes as JSON, from the reports of all reachable nodes; works without a leader",
+)  # fmt: skip
+def overview(context: SessionContext, argv: list[bytes]) -> Any:
+    return _reply_later(context, partial(gather_view, context.node), msgspec.json.encode)
+
+
+@command(
+    "REDRAFT REPORT", 2, _FLAGS, group="server", since="7.0.0", acl="admin dangerous",
+    summary="Internal: return this node's contribution to the cluster view",
+)  # fmt: skip
+def report(context: SessionContext, argv: list[bytes]) -> Any:
+    return msgspec.json.encode(node_report(context.node))
+
+
+def _reply_later(
+    context: SessionContext, start: Callable[[Callable[[T], None]], None], reply: Callable[[T], Any]
+) -> Any:
+    """Call `start` with a callback for its result, and block the session unless the result is there at once."""
+    session, registry, blocked = context.session, context.node.registry, Blocked("members")
+    results: list[T] = []
+
+    def on_result(result: T) -> None:
+        results.append(result)
+        if session.blocked is blocked:
+            registry.unblock(session, reply(result))
+
+    start(on_result)
+    if results:
+        return reply(results[0])
+    registry.block(session, blocked)
+    return NO_REPLY
+
+
+@command(
     "REDRAFT MEMBERS", 2, _FLAGS, group="server", since="7.0.0", acl="admin dangerous",
     summary="List the cluster's members as seen by the leader", traits="for_leader",
 )  # fmt: skip
 def members(context: SessionContext, argv: list[bytes]) -> Any:
-    return _statuses(context.node)
+    node = context.node
+    if len(node.shards) == 1 and not node.config.table.copies:  # this leader knows everything
+        return _member_rows(member_statuses(node))
+    return _reply_later(
+        context, partial(gather_view, node), lambda view: _member_rows(each.member for each in view.nodes)
+    )
 
 
 @command(
@@ -198,25 +259,13 @@ def members(context: SessionContext, argv: list[bytes]) -> Any:
     summary="List the cluster's members as seen by this node; works without a leader",
 )  # fmt: skip
 def view(context: SessionContext, argv: list[bytes]) -> Any:
-    return _statuses(context.node)
+    return _member_rows(member_statuses(context.node))
 
 
-def _statuses(node: Node) -> list[Map]:
+def _member_rows(statuses: Iterable[MemberStatus]) -> list[Map]:
     return [
-        Map(
-            [
-                (b"id", member.id),
-                (b"address", member.address.encode()),
-                (b"role", member.role.encode()),
-                (b"match-index", member.match_index),
-                (b"lag", member.lag),
-                (b"state", member.state.encode()),
-                (b"reachable", int(member.reachable)),
-                (b"snapshot", member.snapshot.encode()),
-                (b"forgetful", int(member.amnesiac)),
-            ]
-        )
-        for member in member_statuses(node)
+        Map([(name.encode(), value.encode() if isinstance(value, str) else value) for name, value in row.items()])
+        for row in map(MemberStatus.as_row, statuses)
     ]
 
 
@@ -304,7 +353,3 @@ def status(context: SessionContext, argv: list[bytes]) -> Any:
             (b"oldest-undecided-ms", oldest_undecided_ms(node)),
         ]
     )
-
-
-def _visible_keys(keyspace: Keyspace) -> int:
-    return sum(keyspace.count_visible(each, is_exact=False) for each in keyspace.databases.values())

@@ -10,7 +10,7 @@ from redraft.cluster.plan import plan
 from redraft.commands import parse
 from redraft.commands.table import command
 from redraft.errors import CommandError
-from redraft.ids import GroupId, NodeId
+from redraft.ids import GroupId, NodeId, Term
 from redraft.levels import REPLICAS
 from redraft.node.node import SessionContext
 from redraft.resp.reply import OK, Map
@@ -73,5 +73,6 @@ def rebalance(context: SessionContext, argv: list[bytes]) -> Any:
     tips=("request_policy:all_shards", "response_policy:all_succeeded"), traits="for_leader",
 )  # fmt: skip
 def balance_leaders(context: SessionContext, argv: list[bytes]) -> Any:
+    context.shard_ctx.leadership.pinned_term = Term(0)
     context.node.leader_balancer.transfer_leadership(context.shard_ctx)
     return OK

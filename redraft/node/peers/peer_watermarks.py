@@ -293,7 +293,9 @@ class PeerWatermarks:
 
     def known(self, node: NodeId, group: GroupId) -> RecordedWatermark:
         """A peer's recorded watermark in a group."""
-        return self._known(node, group, dict(all_groups(self._node))[group])
+        raft = self._raft(group)
+        assert raft is not None
+        return self._known(node, group, raft)
 
     def with_full_disks(self) -> list[NodeId]:
         """The other nodes that report a full disk."""

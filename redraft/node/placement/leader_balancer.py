@@ -9,7 +9,7 @@ When a leader fails, the preferred leader among the remaining nodes campaigns fi
 alone would leave some needing a second election.
 
 Leadership is not balanced in a single-shard cluster, nor for a shard with a pending migration, where a leader change at
-either end would restart the copy.
+either end would restart the copy, nor for one whose leader an operator chose (`leader_transfer`).
 
 Invariant: a node leads for `MIN_TENURE_NS` before transferring, so an unstable preferred leader causes at most one
 transfer in that time.
@@ -71,7 +71,7 @@ class LeaderBalancer:
             group, raft = shard_ctx.shard.group, shard_ctx.shard.raft
             if raft.leader is None and raft.leader_id != NO_NODE:
                 raft.successor = self.preferred_leaders(raft.leader_id).get(group, NO_NODE)
-            if not shard_ctx.is_effective_leader():
+            if not shard_ctx.is_effective_leader() or shard_ctx.leadership.is_pinned():
                 self._since_ns.pop(group, None)
             elif now_ns - self._since_ns.setdefault(group, now_ns) >= MIN_TENURE_NS and group not in moving:
                 self._since_ns[group] = now_ns

@@ -36,7 +36,8 @@ from redraft.resp.reply import OK
 log = logging.getLogger("redraft.cluster")
 
 LEADERS_ARE_BALANCED = (
-    "ERR with several shards, leaders are balanced automatically; a graceful shutdown transfers a node's leaderships"
+    "ERR with several shards, leaders are balanced automatically; to choose one shard's leader, use "
+    "redraft transfer-leader NODE --shard SHARD (REDRAFT TRANSFER-SHARD)"
 )
 CHANGE_TIMEOUT_MS = 10_000
 """How long a command waits for its change to take effect."""

@@ -45,6 +45,7 @@ from redraft.node.transport.outbox import Outbox
 from redraft.raft.errors import RaftError
 from redraft.raft.member import RaftNode
 from redraft.raft.progress import ProgressState
+from redraft.raft.status import Role
 from redraft.values.thresholds import FIRST_FIELDS, Thresholds
 
 log = logging.getLogger("redraft.node")
@@ -108,8 +109,10 @@ class Leadership:
         self.refreshed: Event[[]] = Event()
         """Called after every leadership check, whether or not the leader has changed."""
         self.changes = LeaderHistory()
-        self._has_started_transfer = False
-        """Whether this node has started a leadership transfer since it became the leader."""
+        self.taking_over: Event[[]] = Event()
+        """Called when this node campaigns because leadership is being transferred to it."""
+        self.pinned_term = Term(0)
+        """The term for which an operator chose this node as the leader."""
         self._must_recheck_settings = False
         """Whether the settings were compared before earlier terms were applied, and must be compared again."""
         self._transferee = NO_NODE
@@ -190,7 +193,6 @@ class Leadership:
         Batched commands are proposed first, because Raft accepts none during a transfer. Later commands are held for
         the new leader.
         """
-        self._has_started_transfer = self._has_started_transfer or raft is self._shard.raft
         self.transferring.emit()
         if raft is self._shard.raft and self._delays_transfer():
             if self._transferee == NO_NODE:
@@ -203,6 +205,10 @@ class Leadership:
     def _delays_transfer(self) -> bool:
         """Whether a transfer would lose the replies of batched scripts or of a cross-shard transaction."""
         return self._shard.has_pending_speculation() or self._shard.is_locked
+
+    def is_pinned(self) -> bool:
+        """Whether this node leads by an operator's choice (`node.placement.leader_transfer`)."""
+        return self._shard.raft.leader is not None and self._shard.raft.term == self.pinned_term
 
     def is_transferring(self) -> bool:
         """Whether a leadership transfer is in progress, so that new commands are left to the next leader."""
@@ -257,14 +263,21 @@ class Leadership:
         leader_id, new_term = self._leader_and_term
         if before != NO_NODE:
             self.changes.on_ended(
-                node.steady_ms, before, here=before == node.id, transferred=self._has_started_transfer,
+                node.steady_ms, before, here=before == node.id,
                 silent_ms=self._state.leader_silent_ms() if self._shard.is_held else 0,  # non-members get no heartbeats
                 timeout_ms=node.settings.election_timeout,
             )  # fmt: skip
-            self._has_started_transfer = False
+        raft = self._shard.raft
+        is_transfer = raft.transfer_term == new_term
+        if is_transfer and new_term != term and raft.role in (Role.CANDIDATE, Role.LEADER):
+            self.taking_over.emit()
         if leader_id != NO_NODE:
-            reason = self.changes.on_begun(self._state.state_ms, node.steady_ms, leader_id, new_term)
+            reason = self.changes.on_begun(
+                self._state.state_ms, node.steady_ms, leader_id, new_term, is_transfer=is_transfer
+            )
             log.info("shard %d: node %d leads (term %d): %s", self._shard.group, leader_id, new_term, reason)
+        elif before != NO_NODE and is_transfer and new_term != term:
+            log.info("shard %d: node %d is transferring leadership (term %d)", self._shard.group, before, new_term)
         elif before != NO_NODE:
             log.info("shard %d: node %d is no longer the leader (term %d)", self._shard.group, before, new_term)
         if before == node.id:

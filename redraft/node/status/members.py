@@ -2,38 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from typing import NamedTuple
-
+from redraft.cluster.reports import MemberStatus
 from redraft.ids import NodeId
 from redraft.node.node import Node
-
-
-class MemberStatus(NamedTuple):
-    """The status of a member as seen by this node."""
-
-    id: NodeId
-    address: str
-    role: str
-    """leader, voter or learner; joining or leaving during a membership change."""
-    match_index: int | None
-    """The member's last durable index as known to the leader; a lower bound on other nodes."""
-    lag: int | None
-    """How many entries the member is behind, in the group where it lags most; None if this node cannot tell."""
-    state: str
-    """The replication state: probe, replicate or snapshot; empty if unknown."""
-    reachable: bool
-    """Whether the member is reachable from this node."""
-    snapshot: str
-    """Snapshot progress in bytes, as SENT/TOTAL, over all shards that this node is sending; empty if none."""
-    amnesiac: bool
-    """Whether the member has lost acknowledged state, which excludes it from quorums until it catches up."""
+from redraft.shard.shard import Shard
 
 
 def member_statuses(local: Node) -> list[MemberStatus]:
     """The status of each member, in the order of their ids."""
     group, raft = local.members.status_group()
     leader = raft.leader
+    shard_lags = _shard_lags(local)
     found = []
     for node in sorted({*raft.conf.members(), *local.config.table.nodes}):
         if node in raft.conf.learners and local.members.is_removed(node):
@@ -46,9 +25,9 @@ def member_statuses(local: Node) -> list[MemberStatus]:
             match = progress.match
         else:
             match = local.state_loss.peer_watermarks.known(node, group).position.index or None
-        lags = [] if match is None or leader is None else [raft.last_index - match]
-        if len(local.shards) > 1 and node != local.id:
-            lags += _shard_lags(local, node)
+        lags = [shard_lags[node]] if node in shard_lags else []
+        if match is not None and leader is not None and (match or not lags):
+            lags.append(raft.last_index - match)
         found.append(
             MemberStatus(
                 node,
@@ -65,20 +44,32 @@ def member_statuses(local: Node) -> list[MemberStatus]:
     return found
 
 
-def _shard_lags(local: Node, peer: NodeId) -> Iterator[int]:
-    """Yield a peer's lag in each shard for which this node can tell.
+def peer_positions(local: Node, shard: Shard) -> dict[NodeId, int]:
+    """Return the last index of each of a shard's other replicas, where this node can tell.
 
-    A follower knows only the peer's durability watermark. It is sent once per Raft tick and would overstate the lag of
-    a live peer, so it counts only while the peer is unreachable.
+    A follower knows only a peer's durability watermark. It is sent once per Raft tick and would overstate the lag of a
+    live peer, so it counts only while the peer is unreachable. A leader uses it for peers that have not replied yet.
     """
-    is_reachable = local.members.is_reachable(peer)
+    raft, known = shard.raft, local.state_loss.peer_watermarks.known
+    if raft.leader is not None:
+        followers = raft.leader.followers
+        return {peer: each.match or known(peer, shard.group).position.index for peer, each in followers.items()}
+    return {
+        peer: index
+        for peer in (raft.conf.members() if shard.is_held else ())
+        if not local.members.is_reachable(peer) and (index := known(peer, shard.group).position.index)
+    }
+
+
+def _shard_lags(local: Node) -> dict[NodeId, int]:
+    """Return each peer's highest lag over the shards for which this node can tell."""
+    lags: dict[NodeId, int] = {}
     for shard_ctx in local.listed_shards():
-        shard, raft = shard_ctx.shard, shard_ctx.shard.raft
-        watermark = local.state_loss.peer_watermarks.known(peer, shard.group).position.index
-        if raft.leader is not None and peer in raft.leader.followers:
-            yield raft.last_index - (raft.leader.followers[peer].match or watermark)
-        elif watermark and not is_reachable and shard.is_held and raft.conf.has(peer):
-            yield raft.commit_index - watermark
+        raft = shard_ctx.shard.raft
+        end = raft.commit_index if raft.leader is None else raft.last_index
+        for peer, position in peer_positions(local, shard_ctx.shard).items():
+            lags[peer] = max(end - position, lags.get(peer, 0))
+    return lags
 
 
 def _snapshot_progress(local: Node, peer: NodeId) -> str:

@@ -209,8 +209,8 @@ def scrape(node: Node) -> Iterator[Family | None]:
     while piece := list(islice(shards, SHARDS_PER_CHUNK)):
         for shard_ctx in piece:
             names.append((str(shard_ctx.shard.group),))
-            rows.append(shard_values(shard_ctx, slots[shard_ctx.shard_index]))
-            lags += follower_lags(shard_ctx)
+            rows.append(shard_values(node, shard_ctx, slots[shard_ctx.shard_index]))
+            lags += follower_lags(node, shard_ctx)
         yield None
     yield Family(FOLLOWER_LAG, lags)
     for metric, column in zip(SHARD_METRICS, zip(*rows, strict=True), strict=True):

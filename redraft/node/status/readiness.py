@@ -1,4 +1,4 @@
-"""Readiness (`/readyz`) and the cluster problems visible from one node.
+"""Readiness (`/readyz`), which a node decides from its own state.
 
 Followers count as ready, since they forward commands or serve reads locally. A node is not ready while it is loading,
 shutting down, without a leader or lagging far behind.
@@ -6,17 +6,25 @@ shutting down, without a leader or lagging far behind.
 
 from __future__ import annotations
 
-from redraft.cluster.descriptions import format_slots
-from redraft.ids import NO_NODE, group_name
+from redraft.cluster.view import name_shards
+from redraft.cluster.view_assembly import MAX_LAG_ENTRIES, is_quorum
+from redraft.ids import NO_NODE, GroupId
 from redraft.node.node import Node
 from redraft.node.shards.context import ShardContext
 from redraft.node.status.members import member_statuses
-from redraft.slots import ranges_of
+from redraft.raft.messages import ConfState
 
-MAX_LAG_ENTRIES = 1000
-"""Lag above which a follower is not ready. Under load, at about one entry per millisecond, this is one second."""
 FREE_PERCENT = 10
 """A disk with less free space than this is reported as nearly full."""
+
+# Each problem as said of one shard and of several.
+_LEADERLESS = ("has no leader that this node can reach", "have no leader that this node can reach")
+_CORRUPT = (
+    "has a corrupt replica and is waiting for a snapshot",
+    "have corrupt replicas and are waiting for snapshots",
+)
+_INSTALLING = ("is installing a snapshot", "are installing snapshots")
+_LAGGING = ("is behind by {lag} entries", "are behind by up to {lag} entries")
 
 
 def why_not_ready(node: Node) -> str:
@@ -29,17 +37,38 @@ def why_not_ready(node: Node) -> str:
         return "the node is waiting for the other initial members"
     if node.state_loss.is_amnesiac(node.id):
         return "the node lost acknowledged Raft state and is catching up"
-    leaderless = [each.shard.group for each in node.listed_shards() if each.redirect.reachable_leader() == NO_NODE]
-    if len(leaderless) > 1:
-        return f"shards {format_slots(ranges_of(leaderless))} have no leader that this node can reach"
-    return next(
-        (
-            f"{group_name(shard_ctx.shard.group)} {why}"
-            for shard_ctx in node.listed_shards()
-            if (why := _shard_problem(shard_ctx))
-        ),
-        "",
+    affected: dict[tuple[str, str], list[GroupId]] = {}
+    for shard_ctx in node.listed_shards():
+        if problem := _shard_problem(node, shard_ctx):
+            affected.setdefault(problem, []).append(shard_ctx.shard.group)
+    lag = max(map(local_lag, node.listed_shards())) if _LAGGING in affected else 0
+    return "; ".join(
+        f"{name_shards(groups)} {(plural if len(groups) > 1 else singular).format(lag=lag)}"
+        for (singular, plural), groups in affected.items()
     )
+
+
+def reaches_leader(node: Node, shard_ctx: ShardContext) -> bool:
+    """Whether this node reaches a shard's leader.
+
+    A node without a replica is told of new leaders, but not when one hangs or steps down for lack of a quorum. So it
+    also requires that it reaches a quorum itself; while replicas move, of the new ones or of all.
+    """
+    leader, shard = shard_ctx.redirect.reachable_leader(), shard_ctx.shard
+    record = node.config.table.shards.get(shard.group)
+    if leader == NO_NODE or record is None or shard.raft.conf.has(node.id):
+        return leader != NO_NODE
+    holders = (*record.replicas, *record.leaving)
+    reachable = [*filter(node.members.is_reachable, holders)]
+    return node.members.is_reachable(leader) and any(
+        is_quorum(ConfState(voters=voters), reachable) for voters in (record.replicas, holders)
+    )
+
+
+def local_lag(shard_ctx: ShardContext) -> int:
+    """Return the committed entries that the local replica has not applied; 0 if there is no replica."""
+    raft = shard_ctx.shard.raft
+    return shard_ctx.reads.lag_entries() if raft.conf.has(raft.id) else 0
 
 
 def troubles(node: Node) -> list[str]:
@@ -66,12 +95,11 @@ def troubles(node: Node) -> list[str]:
     return found
 
 
-def _shard_problem(shard_ctx: ShardContext) -> str:
-    if shard_ctx.redirect.reachable_leader() == NO_NODE:
-        return "has no leader that this node can reach"
+def _shard_problem(node: Node, shard_ctx: ShardContext) -> tuple[str, str] | None:
+    if not reaches_leader(node, shard_ctx):
+        return _LEADERLESS
     if shard_ctx.shard.raft.is_halted:
-        return "has a corrupt replica and is waiting for a snapshot"
+        return _CORRUPT
     if shard_ctx.prepared_snapshot is not None:
-        return "is installing a snapshot"
-    lag = shard_ctx.reads.lag_entries()
-    return f"is behind by {lag} entries" if lag > MAX_LAG_ENTRIES and shard_ctx.shard.is_held else ""
+        return _INSTALLING
+    return _LAGGING if local_lag(shard_ctx) > MAX_LAG_ENTRIES and shard_ctx.shard.is_held else None

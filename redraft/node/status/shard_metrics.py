@@ -5,8 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from redraft.common.metric import COUNTER, GAUGE, Metric
-from redraft.ids import NO_NODE
+from redraft.node.node import Node
 from redraft.node.shards.context import ShardContext
+from redraft.node.status.members import peer_positions
+from redraft.node.status.readiness import local_lag, reaches_leader
 
 
 def _metric(name: str, text: str, kind: str = GAUGE) -> Metric:
@@ -17,6 +19,8 @@ SHARD_METRICS = (
     _metric("is_held", "1 if this node has a replica of the shard, 0 if it only forwards."),
     _metric("is_leader", "1 if this node leads the shard."),
     _metric("has_leader", "1 if this node can reach the shard's leader."),
+    _metric("replicas", "Nodes that hold the shard."),
+    _metric("replicas_reachable", "Nodes that hold the shard and are reachable from this node."),
     _metric("term", "Current Raft term; increases with each election."),
     _metric("leader_changes_total", "Leader changes seen by this node.", COUNTER),
     _metric("commit_index", "Index of the last log entry known to be committed."),
@@ -39,10 +43,11 @@ FOLLOWER_LAG = Metric(
 )  # fmt: skip
 
 
-def shard_values(shard_ctx: ShardContext, slots: int) -> tuple[float, ...]:
+def shard_values(node: Node, shard_ctx: ShardContext, slots: int) -> tuple[float, ...]:
     """Return one shard's values for `SHARD_METRICS`. `slots` is its slot count."""
     shard = shard_ctx.shard
     raft, keyspace = shard.raft, shard.keyspace
+    replicas = node.members.of_shard(shard)
     keys = volatile = size_bytes = expired = 0
     for database in keyspace.databases.values():
         expired += database.expired
@@ -53,12 +58,14 @@ def shard_values(shard_ctx: ShardContext, slots: int) -> tuple[float, ...]:
     return (
         shard.is_held,
         raft.leader is not None,
-        shard_ctx.redirect.reachable_leader() != NO_NODE,
+        reaches_leader(node, shard_ctx),
+        len(replicas),
+        sum(map(node.members.is_reachable, replicas)),
         raft.term,
         shard_ctx.leadership.changes.count,
         raft.commit_index,
         shard.applied.index,
-        shard_ctx.reads.lag_entries(),
+        local_lag(shard_ctx),
         0 if raft.leader is None else raft.leader.uncommitted_bytes,
         shard.logged_bytes_since_flush,
         len(shard_ctx.sending_snapshots),
@@ -71,13 +78,13 @@ def shard_values(shard_ctx: ShardContext, slots: int) -> tuple[float, ...]:
     )
 
 
-def follower_lags(shard_ctx: ShardContext) -> Sequence[tuple[tuple[str, ...], float]]:
+def follower_lags(node: Node, shard_ctx: ShardContext) -> Sequence[tuple[tuple[str, ...], float]]:
     """Return each follower's lag in entries; empty unless this node is the leader."""
     raft = shard_ctx.shard.raft
     if raft.leader is None:
         return ()
     shard = str(shard_ctx.shard.group)
     return [
-        ((shard, str(node)), max(0, raft.last_index - progress.match))
-        for node, progress in sorted(raft.leader.followers.items())
+        ((shard, str(peer)), max(0, raft.last_index - position))
+        for peer, position in sorted(peer_positions(node, shard_ctx.shard).items())
     ]

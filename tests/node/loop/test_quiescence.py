@@ -301,7 +301,7 @@ def test_time_spent_quiesced_does_not_count_as_leader_silence(fleet: Fleet) -> N
     fleet.cuts.add((NodeId(2), NodeId(1)))
     fleet.pass_time(RAFT_TICK_MS)
     change = fleet[1].node.shards[1].leadership.changes.recent[-1]
-    assert (change.leader, change.reason) == (3, "node 2 stepped down or lost its quorum")
+    assert (change.leader, change.reason) == (3, "node 2 transferred leadership")
 
 
 def test_a_quiesced_shard_evicts_keys_for_other_shards() -> None:

@@ -702,7 +702,7 @@ def test_a_non_member_does_not_report_the_leader_as_silent(fleet: Fleet) -> None
     run(fleet, 1000)
     for node in (1, 2):
         change = fleet[node].node.shards[0].leadership.changes.recent[-1]
-        assert (change.leader, change.reason) == (new, f"node {old} stepped down or lost its quorum")
+        assert (change.leader, change.reason) == (new, f"node {old} transferred leadership")
 
 
 def test_shards_also_quiesce_on_non_members(fleet: Fleet) -> None:

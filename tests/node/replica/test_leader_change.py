@@ -35,7 +35,7 @@ def test_nodes_record_the_reason_for_each_leader_change(fleet: Fleet) -> None:
     fleet[1].node.shards[0].leadership.transfer_leadership(fleet[1].node.shards[0].shard.raft, fleet[2].node.id)
     fleet.pass_time(150)
     assert reasons(fleet, 1) == [(2, "node 1 transferred leadership"), (1, "no previous leader known")]
-    assert reasons(fleet, 3)[0] == (2, "node 1 stepped down or lost its quorum")
+    assert reasons(fleet, 3)[0] == (2, "node 1 transferred leadership")
     fleet.cut(2)
     fleet.pass_time(3000)
     leader = fleet.leader()

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from redraft.cluster.view_assembly import MAX_LAG_ENTRIES
 from redraft.ids import Index
 from redraft.node.base.state import ShutdownRequest
-from redraft.node.status.readiness import MAX_LAG_ENTRIES, why_not_ready
+from redraft.node.status.readiness import why_not_ready
 from support.fleet import Fleet
 from support.world import World
 

@@ -1,0 +1,113 @@
+"""The cluster view: the state of all shards and nodes, as `view_assembly` derives it from the nodes' reports.
+
+REDRAFT OVERVIEW returns it as JSON. A value that no reporting node knows is None.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from enum import Enum
+
+import msgspec
+
+from redraft.cluster.descriptions import format_slots
+from redraft.cluster.reports import MemberStatus, NodeUsage
+from redraft.ids import GroupId, NodeId
+from redraft.slots import SlotRanges, ranges_of
+
+
+class ReplicaState(Enum):
+    """Whether a replica protects its shard's data, or why it does not."""
+
+    OK = "ok"
+    DOWN = "down"
+    CORRUPT = "corrupt"
+    RECOVERING = "recovering"
+    """It lost acknowledged state, and counts towards no quorum until it has caught up."""
+    SNAPSHOT = "snapshot"
+    DISCONNECTED = "disconnected"
+    """Its node is up, but the shard's leader cannot reach it."""
+    LAGGING = "lagging"
+
+
+class ReplicaSummary(msgspec.Struct, frozen=True, rename="kebab"):
+    """One member of a shard's Raft group."""
+
+    node: NodeId
+    is_voter: bool
+    state: ReplicaState
+    lag: int | None
+    """The committed entries that it has yet to receive or apply."""
+
+
+class ShardSummary(msgspec.Struct, frozen=True, rename="kebab"):
+    """One shard."""
+
+    id: GroupId
+    slots: SlotRanges
+    leader: NodeId | None
+    """None if the shard is unavailable."""
+    has_quorum: bool
+    """Whether the nodes of a majority of its voters are up."""
+    is_under_replicated: bool
+    """Whether fewer than `wanted_replicas` voters are healthy. An unavailable shard usually is."""
+    wanted_replicas: int
+    replicas: list[ReplicaSummary]
+    term: int
+    commit_index: int | None
+    applied_index: int | None
+    keys: int | None
+    size_bytes: int | None
+    """The size of one replica's keys and values."""
+    commands_per_second: float | None
+    """The commands executed for clients on all replicas, averaged over the last few seconds."""
+    is_pinned: bool
+    """Whether an operator chose the leader, so that the balancer leaves it alone."""
+
+    @property
+    def slot_count(self) -> int:
+        """The number of slots that the shard owns."""
+        return sum(last - first + 1 for first, last in self.slots)
+
+
+class NodeSummary(msgspec.Struct, frozen=True, rename="kebab"):
+    """One node."""
+
+    member: MemberStatus
+    """Its id, address and role. The lag and snapshot progress cover all shards."""
+    is_up: bool
+    """Whether it reported, or a reporting node reaches it."""
+    shards_held: int
+    shards_led: int
+    usage: NodeUsage | None
+    """None if it did not report."""
+
+
+class ClusterView(msgspec.Struct, frozen=True, rename="kebab"):
+    """The whole cluster, as far as one node can reach it."""
+
+    origin: NodeId
+    """The node that gathered the view. The slot map is this node's."""
+    serves: bool
+    """Whether every shard that owns slots is available."""
+    unavailable: list[GroupId]
+    under_replicated: list[GroupId]
+    restorable_until_ms: int | None
+    """The latest restorable Unix time; None if no reporting node archives the log."""
+    problems: list[str]
+    """What needs an operator's attention, most serious first."""
+    nodes: list[NodeSummary]
+    shards: list[ShardSummary]
+
+
+decode_view = msgspec.json.Decoder(ClusterView).decode
+"""Parses the reply of REDRAFT OVERVIEW."""
+
+
+def name_shards(groups: Collection[int]) -> str:
+    """Name some shards, with runs of ids as ranges.
+
+    >>> name_shards([2]), name_shards([1, 2, 3, 7])
+    ('shard 2', 'shards 1-3,7')
+    """
+    return f"shard{'s' if len(groups) > 1 else ''} {format_slots(ranges_of(groups))}"

@@ -1,0 +1,215 @@
+"""Combines node reports into the cluster view, for both the nodes and the command line.
+
+Reports are not simultaneous and some may be missing. A node's word about itself overrides what others believe: a node
+without a replica, in particular, can name a leader that has long since stepped down.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Iterator, Mapping, Set
+
+from msgspec import structs
+
+from redraft.cluster.reports import MemberStatus, NodeReport, ReplicaReport, ShardReport
+from redraft.cluster.view import ClusterView, NodeSummary, ReplicaState, ReplicaSummary, ShardSummary, name_shards
+from redraft.ids import NO_NODE, GroupId, NodeId
+from redraft.raft.messages import ConfState
+from redraft.raft.quorum import VoteResult, vote_result
+
+MAX_LAG_ENTRIES = 1000
+"""Lag above which a replica is not healthy. Under load, at about one entry per millisecond, this is one second."""
+DESPITE_QUORUM = "although a majority is reachable: an election is in progress, or the nodes cannot reach each other"
+
+
+def assemble_view(origin: NodeId, reports: Mapping[NodeId, NodeReport], presumed_up: Collection[NodeId]) -> ClusterView:
+    """Build the view from reports that include `origin`'s. The nodes `presumed_up` run even if they did not report."""
+    up = {*reports, *presumed_up}
+    reachable = {node: report.reachable() for node, report in reports.items()}
+    voters = sum(member.role in ("leader", "voter") for member in member_list(origin, reports))
+    replication_factor = min(reports[origin].replication_factor, voters)
+    shards = [
+        _ShardEvidence(group, own, reports, reachable, up).summary(replication_factor)
+        for group, own in reports[origin].shards.items()
+    ]
+    nodes = _summarize_nodes(origin, reports, up, shards)
+    under_replicated = [shard.id for shard in shards if shard.is_under_replicated]
+    problems = [*describe_unavailable(shards), *_node_problems(nodes, reports)]
+    if at_risk := [shard.id for shard in shards if shard.is_under_replicated and shard.leader]:
+        problems.append(f"too few healthy replicas of {name_shards(at_risk)}")
+    return ClusterView(
+        origin=origin,
+        serves=all(shard.leader for shard in shards if shard.slots),
+        unavailable=[shard.id for shard in shards if not shard.leader],
+        under_replicated=under_replicated,
+        restorable_until_ms=max(report.restorable_until_ms for report in reports.values()) or None,
+        problems=problems,
+        nodes=nodes,
+        shards=shards,
+    )
+
+
+def is_quorum(conf: ConfState, nodes: Collection[NodeId]) -> bool:
+    """Whether `nodes` include a quorum of a Raft group."""
+    return vote_result(conf, dict.fromkeys(nodes, True)) is VoteResult.WON
+
+
+def describe_unavailable(shards: list[ShardSummary]) -> Iterator[str]:
+    """Name all unavailable shards, in one sentence for each cause."""
+    causes: dict[str, list[GroupId]] = {}
+    for shard in sorted((each for each in shards if not each.leader), key=lambda each: each.has_quorum):
+        states = {replica.state for replica in shard.replicas if replica.is_voter} - {ReplicaState.DOWN}
+        if not shard.has_quorum:
+            cause = ": no majority of its nodes answers"
+        elif states == {ReplicaState.CORRUPT}:
+            cause = ": every reachable replica is corrupt"
+        elif ReplicaState.RECOVERING in states:
+            cause = ": a replica lost Raft state, and cannot vote until it has heard from the others"
+        else:
+            cause = f", {DESPITE_QUORUM}"
+        causes.setdefault(cause, []).append(shard.id)
+    return (f"no node leads {name_shards(groups)}{cause}" for cause, groups in causes.items())
+
+
+class _ShardEvidence:
+    """What the reports say about one shard."""
+
+    def __init__(
+        self,
+        group: GroupId,
+        own: ShardReport,
+        reports: Mapping[NodeId, NodeReport],
+        reachable: Mapping[NodeId, Set[NodeId]],
+        up: Set[NodeId],
+    ) -> None:
+        self._group = group
+        self._own = own
+        self._reachable = reachable
+        self._up = up
+        self._reports = {node: report.shards[group] for node, report in reports.items() if group in report.shards}
+        self._replicas = {node: each.replica for node, each in self._reports.items() if each.replica is not None}
+        claims = {(each.term, each.leader) for node, each in self._reports.items() if self._is_credible(node, each)}
+        self._leader = max(claims, default=(0, NO_NODE))[1]
+        self._newest = self._replicas.get(self._leader) or max(
+            self._replicas.values(), key=lambda each: (each.commit_index, each.applied_index), default=None
+        )
+
+    def _is_credible(self, reporter: NodeId, report: ShardReport) -> bool:
+        """Whether the leader that a report names can serve the shard."""
+        replica = report.replica
+        if report.leader == reporter:
+            return replica is not None and not replica.is_halted and is_quorum(replica.conf, self._reachable[reporter])
+        if report.leader in self._reports or report.leader not in self._up:
+            return False
+        return is_quorum(self._conf_of(replica), self._up)
+
+    def _conf_of(self, replica: ReplicaReport | None) -> ConfState:
+        return ConfState(voters=self._own.placement) if replica is None else replica.conf
+
+    def summary(self, replication_factor: int) -> ShardSummary:
+        newest, conf = self._newest, self._conf_of(self._newest)
+        replicas = []
+        for node in conf.members():
+            lag = self._lag(node)
+            replicas.append(ReplicaSummary(node, conf.is_voter(node), self._state(node, lag), lag))
+        # A placement also lists a node that is still joining, which takes nothing away from the other replicas.
+        wanted = max(replication_factor, min(len(conf.voters), len(self._own.placement)))
+        loads = [each.commands_per_second for each in self._replicas.values() if each.commands_per_second is not None]
+        return ShardSummary(
+            id=self._group,
+            slots=self._own.slots,
+            leader=self._leader or None,
+            has_quorum=bool(self._leader) or is_quorum(conf, self._up),
+            is_under_replicated=sum(each.is_voter and each.state is ReplicaState.OK for each in replicas) < wanted,
+            wanted_replicas=wanted,
+            replicas=replicas,
+            term=max(each.term for each in self._reports.values()),
+            commit_index=None if newest is None else newest.commit_index,
+            applied_index=None if newest is None else newest.applied_index,
+            keys=None if newest is None else newest.keys,
+            size_bytes=None if newest is None else newest.size_bytes,
+            commands_per_second=round(sum(loads), 1) if loads else None,
+            is_pinned=bool(self._leader) and newest is not None and newest.is_pinned,
+        )
+
+    def _lag(self, node: NodeId) -> int | None:
+        """The larger of the entries that a replica lacks and those that it has yet to apply. Comparing its applied
+        index with the leader's commit index instead would count the time between their reports as lag."""
+        if self._newest is None:
+            return None
+        own = self._replicas.get(node)
+        if own is not None:
+            leader = self._replicas.get(self._leader)
+            position = max(own.commit_index, 0 if leader is None else leader.positions.get(node, 0))
+            return max(self._newest.commit_index - position, own.commit_index - own.applied_index)
+        known = [each.positions[node] for each in self._replicas.values() if node in each.positions]
+        return max(0, self._newest.commit_index - max(known)) if known else None
+
+    def _state(self, node: NodeId, lag: int | None) -> ReplicaState:
+        if node not in self._up:
+            return ReplicaState.DOWN
+        if node in self._replicas and self._replicas[node].is_halted:
+            return ReplicaState.CORRUPT
+        for replica in self._replicas.values():
+            if node in replica.amnesiacs:
+                return ReplicaState.RECOVERING
+            if node in replica.snapshots:
+                return ReplicaState.SNAPSHOT
+        if node not in self._reachable.get(self._leader, self._up):
+            return ReplicaState.DISCONNECTED
+        return ReplicaState.LAGGING if (lag or 0) > MAX_LAG_ENTRIES else ReplicaState.OK
+
+
+def member_list(origin: NodeId, reports: Mapping[NodeId, NodeReport]) -> list[MemberStatus]:
+    """The members as their leader sees them, or else as `origin` does. Of two leaders, the one that reaches fewer
+    members is the stale one."""
+    leaders = [report for report in reports.values() if report.leads_members()]
+    return max(leaders, key=lambda report: len(report.reachable()), default=reports[origin]).members
+
+
+def _summarize_nodes(
+    origin: NodeId, reports: Mapping[NodeId, NodeReport], up: Set[NodeId], shards: list[ShardSummary]
+) -> list[NodeSummary]:
+    led = Counter(shard.leader for shard in shards)
+    replicas: dict[NodeId, list[ReplicaSummary]] = {}
+    for replica in (each for shard in shards for each in shard.replicas):
+        replicas.setdefault(replica.node, []).append(replica)
+    summaries = []
+    for member in member_list(origin, reports):
+        held, report = replicas.get(member.id, []), reports.get(member.id)
+        opinions = [each for reporter in reports.values() for each in reporter.members if each.id == member.id]
+        lags = [each.lag for each in held if each.lag is not None]
+        lags = lags or [each.lag for each in opinions if each.lag is not None]  # older versions report no positions
+        snapshots = [map(int, each.snapshot.split("/")) for each in opinions if each.snapshot]
+        combined = structs.replace(
+            member,
+            lag=max(lags, default=None),
+            snapshot="/".join(str(sum(column)) for column in zip(*snapshots, strict=True)),
+            amnesiac=member.amnesiac or any(each.state is ReplicaState.RECOVERING for each in held),
+        )
+        usage = None if report is None else report.usage
+        summaries.append(NodeSummary(combined, member.id in up, len(held), led[member.id], usage))
+    return summaries
+
+
+def _node_problems(nodes: list[NodeSummary], reports: Mapping[NodeId, NodeReport]) -> Iterator[str]:
+    for node in nodes:
+        member = node.member
+        name = f"node {member.id} at {member.address}"
+        if not node.is_up:
+            yield f"{name} is unreachable"
+        elif cut_off := [str(each.id) for each in reports.values() if member.id not in each.reachable()]:
+            yield f"{name} is up, but unreachable from node {', '.join(cut_off)}"
+        elif problem := replication_problem(member):
+            yield f"{name} {problem}"
+        if member.id in reports:
+            yield from (f"{name}: {problem}" for problem in reports[member.id].problems)
+
+
+def replication_problem(member: MemberStatus) -> str:
+    """Describe why a running member is not up to date, as a predicate; empty if it is."""
+    if member.amnesiac:
+        return "has lost Raft state (it is catching up)"
+    if member.snapshot:
+        return f"is behind: it is being sent a snapshot ({member.snapshot} bytes)"
+    return f"is behind by {member.lag} entries" if (member.lag or 0) > MAX_LAG_ENTRIES else ""
