@@ -12,6 +12,7 @@ from typing import NamedTuple
 from redraft.acl.requirements import Requirements, sort_lookup_option
 from redraft.acl.selector import EVERYTHING, Selector
 from redraft.commands.command import Command
+from redraft.commands.errors import printable
 from redraft.commands.table import TABLE, CommandTable
 
 
@@ -114,7 +115,9 @@ class Permissions:
         if found is None and compiled.needs.wrapped_at:
             call = argv[compiled.needs.wrapped_at :]
             wrapped = table.maybe_called(call)
-            if wrapped is not None and wrapped.name != name and wrapped.accepts(len(call)):  # or else it is rejected
+            if wrapped is None:  # the leader may know it, under other renames
+                return Violation(Reason.COMMAND, 0, printable(call[0].lower(), 128).encode("latin-1"))
+            if wrapped.name != name and wrapped.accepts(len(call)):  # or else the handler rejects it
                 return self.check(wrapped, call, table)
         return found
 
@@ -134,6 +137,10 @@ class Permissions:
             if not (prefixes and argvs[position][1].startswith(prefixes)) and self.check(command, argvs[position]):
                 return False
         return True
+
+    def allows_command(self, command: Command) -> bool:
+        """Whether any selector allows a command, whatever its keys and channels."""
+        return any(each.first_args(command) is None for each in self.selectors)
 
     def allows_channel(self, name: bytes, *, is_pattern: bool = False) -> bool:
         """Whether any selector allows a channel, or a PSUBSCRIBE pattern."""

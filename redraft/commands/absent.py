@@ -6,15 +6,9 @@ that docs/compatibility.md gives the same reasons.
 
 from __future__ import annotations
 
-USERS = "only the `default` user exists"
 CLUSTER = "join a Raft cluster instead"
 
 NOT_YET: dict[str, str] = {
-    "acl|deluser": USERS,
-    "acl|dryrun": USERS,
-    "acl|load": USERS,
-    "acl|save": USERS,
-    "acl|setuser": USERS,
     "failover": "use CLUSTER FAILOVER or REDRAFT TRANSFER",
     "pfselftest": "it tests Redis internals",
 }

@@ -292,9 +292,8 @@ IGNORED_OPTIONS = (
         *_newer(Words(), {"rdma-bind": ""}),
     ),
     _group(
-        "Modules are never loaded, CONFIG SET never changes dir, and ACL LOG keeps 128 entries.",
+        "Modules are never loaded, and CONFIG SET never changes dir.",
         _row("loadmodule", Words(1000), "", fixed=True, hidden=True),
-        _row("acllog-max-len", _LONG, "128"),
         _row("enable-protected-configs", Enum(("no", "yes", "local")), "no", fixed=True),
         _row("enable-module-command", Enum(("no", "yes", "local")), "no", fixed=True),
     ),

@@ -422,6 +422,7 @@ _EFFECTIVE = (
          alias="commandlog-execution-slower-than"),
     _row(MONITORING, "slowlog-max-len", _COUNT, "128",
          "Maximum number of slow log entries.", alias="commandlog-slow-execution-max-len"),
+    _row(MONITORING, "acllog-max-len", _COUNT, "128", "Maximum number of ACL LOG entries."),
     _row(MONITORING, "latency-monitor-threshold", _COUNT, "0",
          "Minimum duration of an event recorded by LATENCY, in milliseconds; 0 disables the monitor."),
     _row(MONITORING, "latency-tracking", _YES_NO, "yes",

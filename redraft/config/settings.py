@@ -150,6 +150,7 @@ class Settings:
     set_max_intset_entries: int
     slowlog_log_slower_than: int
     slowlog_max_len: int
+    acllog_max_len: int
     stream_node_max_bytes: int
     stream_node_max_entries: int
     tcp_backlog: int

@@ -351,7 +351,9 @@ class Node(NodeServices[ShardContext]):
     def open_session(self, address: str, local_address: str, *, unix: bool = False) -> Session:
         """Create the session for a new client connection."""
         self.statistics.connections_received += 1
-        return self.registry.open(address, local_address, unix=unix)
+        session = self.registry.open(address, local_address, unix=unix)
+        self.access.log_out(session)
+        return session
 
     # Ticks.
 

@@ -85,6 +85,7 @@ class Executor:
         "read_context",
         "slots",
         "slow_ns",
+        "unbatched_run",
         "uses",
         "write_context",
     )
@@ -107,6 +108,8 @@ class Executor:
         """Tracks key accesses for eviction; None if eviction is off."""
         self.event_emitter: EventEmitter | None = None
         """Emits keyspace events; None while they are disabled."""
+        self.unbatched_run: tuple[Recipients, list[Reply]] | None = None
+        """The owners and the replies so far of the run in progress, from which a read-only script learns its caller."""
         self.slow_ns = 1 << 62
         self.counts_calls = True
         """Whether to update command statistics. False while applying entries that have no local client."""
@@ -325,6 +328,8 @@ class Executor:
         if command.counts_lookups and self.counts_calls:
             self.lookups.count_keys(command, argvs, context.db, context.now_ms)
         refusals: list[str] = []
+        if command.is_unbatched:
+            self.unbatched_run = recipients, replies
         for argv in argvs:
             try:
                 reply = handler(context, argv)
@@ -347,6 +352,7 @@ class Executor:
             started = ended
             if cache.is_urgent:
                 cache.trim()
+        self.unbatched_run = None
         if command.growth is not None and command.denies_oom and command.growth.basis is not Basis.RELOCATION:
             self.peak_bytes = max(self.peak_bytes, self.keyspace.memory_bytes())
             self.has_grown = True

@@ -50,7 +50,7 @@ from redraft.resp.budget import TOO_LARGE_AFTER_WRITE, reply_bytes
 from redraft.resp.encoder import ENCODED_OK, encode
 from redraft.resp.reply import OK
 from redraft.shard import entry
-from redraft.shard.batch import ABORTED, Batch, EffectReplay, Run, Transaction, TransactionStep
+from redraft.shard.batch import ABORTED, Batch, EffectReplay, Recipients, Run, Transaction, TransactionStep
 from redraft.shard.effects import WRITE, Effect, Part, logged, parts_of
 from redraft.shard.executor import RUN_NS, Executor, recipient_at
 from redraft.shard.mixed import Mixed
@@ -118,6 +118,7 @@ class _SpeculativeRun(msgspec.Struct):
     """The blocked commands, which are served between scripts."""
     started_ns: int
     """The most recent known start time of a call."""
+    recipients: Recipients
     position: int = 0
     """Index of the current call in the run."""
     replies: list[Reply] = []
@@ -344,7 +345,7 @@ class Speculator:
         """Execute a run of scripts and return each script's effects and reply."""
         _, argvs, database, recipients = batch.items[item]
         first_ns = self._monotonic_ns()
-        run = self._run = _SpeculativeRun(database, self.keyspace.waiters.by_key, first_ns)
+        run = self._run = _SpeculativeRun(database, self.keyspace.waiters.by_key, first_ns, recipients)
         replies, budget = run.replies, self._context.replies
         self.current_owner = lambda: recipient_at(recipients, run.position)
         is_in_bulk = len(argvs) > 1 and command.run is not None and self._apply_executor.slow_ns >= RUN_NS
@@ -434,6 +435,10 @@ class Speculator:
         self.database = run.database
         self._effects = []
         run.effects.append(self._effects)
+
+    def run_position(self) -> tuple[Recipients, int]:
+        """The owners of the current run of scripts, and the index of the current call in it."""
+        return self._run.recipients, self._run.position
 
     def report(self, action: Callable[[], None]) -> None:
         """Run `action` when the batch has been speculated, unless the current script leaves the shard."""

@@ -1,12 +1,15 @@
 """The admission point: every client command passes it before it is executed, queued, batched or forwarded.
 
-There are two kinds of checks:
+There are three kinds of checks:
 
 * State checks (authentication, MULTI, subscriber mode, loading) are written out in `admit`. While `Session.fast_path`
   and `NodeState.fast_path` hold, none of them can fail, so `admit_run` tests those flags once for a whole run. The
   exception is the quota, which the shard's leader tests again as it batches each write.
-* Request checks (`Node.request_checks`) see every call with its arguments, on every path. They run on the client's node
-  with the client's own session. Internal sessions skip them, because they carry calls that were already admitted.
+* The permissions of a restricted user (`access_control`) are tested for whole runs and pipelines at once.
+* Request checks (`Node.request_checks`) see every call with its arguments, on every path.
+
+The last two run on the client's node with the client's own session. Internal sessions skip them, because they carry
+calls that were already admitted.
 
 `admit_run` and `admit_prefix` never reject: the calls that they do not admit go through `admit` one by one, which
 raises the error.
@@ -16,10 +19,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
+from redraft.acl.requirements import READS_ALL_KEYS
 from redraft.commands import errors
 from redraft.commands.command import Command, Kind
 from redraft.commands.traits import EXECUTES_QUEUE, FROM_NODES, NOT_QUEUED, WHILE_SUBSCRIBED
 from redraft.errors import CommandError
+from redraft.node.admission.access_control import AccessControl
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.session import Session
 from redraft.node.replica.memory_quota import MemoryQuota
@@ -32,7 +37,14 @@ RequestCheck = Callable[[Session, Command, list[bytes]], None]
 class Admission:
     """Classifies commands and decides which ones a node rejects."""
 
-    def __init__(self, node: NodeState[ShardState], memory_quota: MemoryQuota, checks: Sequence[RequestCheck]) -> None:
+    def __init__(
+        self,
+        node: NodeState[ShardState],
+        memory_quota: MemoryQuota,
+        access: AccessControl,
+        checks: Sequence[RequestCheck],
+    ) -> None:
+        self.access = access
         self._node = node
         self._known_calls = node.table.calls
         self._memory_quota = memory_quota
@@ -50,6 +62,10 @@ class Admission:
             command = self._node.table.lookup_run(commands)
         else:
             return None
+        if session.permissions is not None and not (
+            command is None or session.is_internal or session.permissions.allows_run(command, commands)
+        ):
+            return None
         if self._checks and command is not None:
             try:
                 for argv in commands:
@@ -64,6 +80,10 @@ class Admission:
             return None
         is_watching = session.watched or session.watch_dirty or session.watches_remotely or session.sub_watchers
         mixed = classify(self._node.table, commands, max_apply_ns, transactions=not is_watching)
+        if session.permissions is not None and not (
+            session.is_internal or session.permissions.allows_calls(mixed.commands, commands)
+        ):
+            return None
         if self._checks:
             try:
                 for command, argv in zip(mixed.commands, commands, strict=False):
@@ -77,11 +97,13 @@ class Admission:
         if not (self._node.fast_path and session.is_only_queuing()) or self._checks or self._memory_quota.may_be_full():
             return None
         command = self._known_calls.get((argv[0], len(argv))) or self._node.table.lookup_run([argv])
-        return command if command is not None and command.role is not None else None
+        if command is None or command.role is None:
+            return None
+        return command if session.permissions is None or session.permissions.check(command, argv) is None else None
 
     def admit_mixed(self, session: Session, commands: list[list[bytes]]) -> bool:
         """Like `admit_run`, for calls of different data commands. Returns whether they may be batched."""
-        if self._checks:
+        if self._checks or session.permissions is not None:
             return all(self.admit_run(session, [argv]) for argv in commands)
         return session.fast_path and self._node.fast_path
 
@@ -103,6 +125,8 @@ class Admission:
             raise CommandError(errors.NOT_ENABLED.format(name=name.upper(), option=command.enabled_by))
         if session.multi is not None and "no_multi" in flags:
             raise CommandError(errors.NOT_IN_MULTI)
+        if session.permissions is not None and not session.is_internal:
+            self.access.check(session, command, argv)
         if self._checks:
             self._check_request(session, command, argv)
         queued = [each for each, _ in session.multi or ()] if EXECUTES_QUEUE in command.traits else []
@@ -116,6 +140,8 @@ class Admission:
             raise CommandError(errors.LOADING)
         if session.monitor and command.kind is not Kind.SESSION:
             raise CommandError(errors.MONITORS)
+        if command.blocking or command.name in READS_ALL_KEYS:
+            session.waiting_call = command, argv
 
     def admit_queue(self, commands: Sequence[Command]) -> None:
         """Raise CommandError if any of these commands needs space and the quota is exhausted."""

@@ -8,6 +8,7 @@ from typing import NamedTuple
 from redraft.commands import errors, parse
 from redraft.config.settings import Settings
 from redraft.errors import CommandError
+from redraft.node.base.user_directory import UserDirectory
 from redraft.node.clients.session import Session
 
 _NEEDS_AUTH = (
@@ -69,12 +70,12 @@ def checked_name(name: bytes) -> bytes:
     return name
 
 
-def protocol_after(settings: Settings, argv: list[bytes], protocol: int) -> int:
+def protocol_after(users: UserDirectory, argv: list[bytes], protocol: int) -> int:
     """The protocol that an authenticated session speaks after a HELLO."""
     try:
         asked = parse_hello(argv, protocol)
-        if asked.credentials is not None:
-            check_credentials(settings, *asked.credentials)
+        if asked.credentials is not None and users.authenticate(*asked.credentials) is None:
+            return protocol
         if asked.name is not None:
             checked_name(asked.name)
     except CommandError:

@@ -83,11 +83,9 @@ class SessionRegistry:
         limits = Limits(
             max_bulk_bytes=settings.proto_max_bulk_len,
             query_buffer_limit=settings.client_query_buffer_limit,
-            authenticated=not settings.requirepass,
         )
         steady_ms = self._clock.monotonic_ns() // 1_000_000
         session = Session(next(self._client_ids), address, local_address, RequestParser(limits), steady_ms, unix=unix)
-        session.set_authenticated(not settings.requirepass)
         self.clients[session.id] = session
         return session
 
@@ -137,11 +135,6 @@ class SessionRegistry:
         """Apply a new `client-query-buffer-limit` to all clients."""
         for session in self.clients.values():
             session.parser.query_buffer_limit = self._settings.client_query_buffer_limit
-
-    def authenticate_all(self) -> None:
-        """Mark all clients as authenticated, because no password is required any more."""
-        for session in self.clients.values():
-            session.set_authenticated(True)
 
     def answer_proxies(self) -> None:
         """Remove proxy sessions from `outgoing` and send their responses. A proxy session may resume in a tick that

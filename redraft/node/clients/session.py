@@ -20,6 +20,8 @@ from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from redraft.acl.permissions import Permissions
+from redraft.acl.user import DEFAULT_USER
 from redraft.commands.command import Command
 from redraft.errors import CommandError
 from redraft.ids import NodeId
@@ -34,7 +36,6 @@ if TYPE_CHECKING:
     from redraft.node.transport.link_state import Hello, Link
 
 
-DEFAULT_USER = b"default"
 UNBOUNDED_WAITS = ("members", "pause", "peer")
 """The reasons for blocking that may last long and cannot be ended early."""
 NO_REPLY: Any = object()
@@ -159,6 +160,7 @@ class Session:
         "out",
         "parent",
         "parser",
+        "permissions",
         "prefetched",
         "protocol",
         "reads_stale",
@@ -175,6 +177,7 @@ class Session:
         "user",
         "wait_began_ms",
         "wait_token",
+        "waiting_call",
         "watch_dirty",
         "watch_suspect",
         "watched",
@@ -211,6 +214,10 @@ class Session:
         self.library_name = b""
         self.library_version = b""
         self.user = DEFAULT_USER
+        self.permissions: Permissions | None = None
+        """The user's permissions; None if it is unrestricted (`node.admission.access_control`)."""
+        self.waiting_call: tuple[Command, list[bytes]] | None = None
+        """The last admitted call that may wait for data. It is checked again when the permissions change."""
         self.authenticated = True
         self.database = 0
         self.protocol = 2

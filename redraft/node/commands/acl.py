@@ -1,24 +1,20 @@
-"""Read-only ACL subcommands for the single `default` user, and command categories (Redis: acl.c).
-
-The default user has all permissions, and `requirepass` sets its password. Users cannot be created or modified.
-"""
+"""The ACL subcommands that change no user (Redis: acl.c)."""
 
 from __future__ import annotations
 
 from functools import partial
 from typing import Any
 
+from redraft.acl.messages import dry_run_text
+from redraft.acl.permissions import Reason
+from redraft.acl.selector import Selector
 from redraft.commands import errors, parse
 from redraft.commands.command import REDIS_CATEGORIES
-from redraft.commands.table import command, container
-from redraft.config.access_rules import password_digest
+from redraft.commands.table import TABLE, command, container
 from redraft.errors import CommandError
 from redraft.node.commands.command import public_commands
 from redraft.node.node import SessionContext
 from redraft.resp.reply import OK, DoubleText, Map, SetReply
-
-DEFAULT_USER = b"default"
-_COMMANDS, _KEYS, _CHANNELS = b"+@all", b"~*", b"&*"
 
 _user_command = partial(command, flags="noscript loading stale", group="server", since="6.0.0")
 _admin = partial(command, flags="admin noscript loading stale", group="server", since="6.0.0")
@@ -26,15 +22,9 @@ DEFAULT_PASSWORD_BITS = 256
 MAX_PASSWORD_BITS = 4096
 DEFAULT_LOG_ENTRIES = 10
 _LOG_COMPLEXITY = "O(N) with N being the number of entries shown."
-_USERS_COMPLEXITY = "O(N) where N is the number of users: one."
+_USERS_COMPLEXITY = "O(N) where N is the number of users."
 
 container("ACL", -2, group="server", since="6.0.0", summary="Access control commands", help_since="6.0.0")
-
-
-def _passwords(context: SessionContext) -> list[bytes]:
-    """Return the SHA-256 hashes of the default user's passwords, as Redis shows them."""
-    required = context.node.settings.requirepass
-    return [password_digest(required).encode()] if required else []
 
 
 @_user_command("ACL WHOAMI", 2, summary="Return this connection's user name")
@@ -59,13 +49,12 @@ def cat(context: SessionContext, argv: list[bytes]) -> Any:
 
 @_admin("ACL USERS", 2, summary="List the names of users", complexity=_USERS_COMPLEXITY)
 def users(context: SessionContext, argv: list[bytes]) -> Any:
-    return [DEFAULT_USER]
+    return [user.name for user in context.node.users]
 
 
 @_admin("ACL LIST", 2, summary="List users and their rules in ACL file format", complexity=_USERS_COMPLEXITY)
 def list_(context: SessionContext, argv: list[bytes]) -> Any:
-    credentials = [b"#" + password for password in _passwords(context)] or [b"nopass"]
-    return [b" ".join([b"user", DEFAULT_USER, b"on", *credentials, _KEYS, _CHANNELS, _COMMANDS])]
+    return [user.line() for user in context.node.users]
 
 
 @_admin(
@@ -73,19 +62,43 @@ def list_(context: SessionContext, argv: list[bytes]) -> Any:
     history="6.2.0 Reports channel patterns; 7.0.0 Reports selectors, and patterns as rules",
 )  # fmt: skip
 def getuser(context: SessionContext, argv: list[bytes]) -> Any:
-    if argv[2] != DEFAULT_USER:
+    user = context.node.users.get(argv[2])
+    if user is None:
         return None
-    passwords = _passwords(context)
-    return Map(
-        [
-            (b"flags", SetReply([b"on"] if passwords else [b"on", b"nopass"])),
-            (b"passwords", passwords),
-            (b"commands", _COMMANDS),
-            (b"keys", _KEYS),
-            (b"channels", _CHANNELS),
-            (b"selectors", []),
-        ]
-    )
+    root, *further = map(_selector_fields, user.permissions.selectors)
+    login = [(b"flags", SetReply(user.flags())), (b"passwords", list(user.passwords))]
+    return Map([*login, *root, (b"selectors", further)])
+
+
+def _selector_fields(selector: Selector) -> Map:
+    rules = {b"commands": selector.commands, b"keys": selector.key_rules(), b"channels": selector.channel_rules()}
+    return Map([(name, b" ".join(words)) for name, words in rules.items()])
+
+
+def wrapped_secrets(argv: list[bytes]) -> range:
+    """The positions to redact in a command whose fourth argument starts another call: all that call's arguments, if it
+    can contain a password or is unknown."""
+    wrapped = TABLE.maybe_called(argv[3:])
+    return range(4, len(argv) if wrapped is None or wrapped.secrets else 0)
+
+
+@_admin(
+    "ACL DRYRUN", -4, summary="Test whether a user may run a command, without running it", since="7.0.0",
+    syntax="username command [arg...]", secrets=wrapped_secrets,
+)  # fmt: skip
+def dryrun(context: SessionContext, argv: list[bytes]) -> Any:
+    node, call = context.node, argv[3:]
+    user, called = node.users.get(argv[2]), node.table.maybe_called(call)
+    if user is None:
+        raise CommandError(f"ERR User '{errors.printable(argv[2], 128)}' not found")
+    if called is None:
+        raise CommandError(f"ERR Command '{errors.printable(call[0], 128)}' not found")
+    if not called.accepts(len(call)):
+        raise errors.wrong_arity(called.name)
+    violation = user.permissions.check(called, call, node.table)
+    if violation is None or violation.reason is Reason.SORT_OPTION:  # Redis tests those options only when SORT runs
+        return OK
+    return dry_run_text(violation).encode("latin-1")
 
 
 @_user_command(
@@ -106,7 +119,7 @@ def genpass(context: SessionContext, argv: list[bytes]) -> Any:
 
 
 @_admin(
-    "ACL LOG", -2, summary="List failed logins, newest first, or clear the list", complexity=_LOG_COMPLEXITY,
+    "ACL LOG", -2, summary="List failed logins and denied commands, newest first, or clear the list", complexity=_LOG_COMPLEXITY,
     syntax="operation=[count|RESET]",
 )  # fmt: skip
 def log(context: SessionContext, argv: list[bytes]) -> Any:

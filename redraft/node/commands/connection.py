@@ -9,11 +9,9 @@ from redraft.commands import errors, parse
 from redraft.commands.table import command
 from redraft.errors import CommandError
 from redraft.node.admission.redirect import server_mode
-from redraft.node.clients.client_info import describe
-from redraft.node.clients.hello import check_authenticated, check_credentials, checked_name, parse_hello
+from redraft.node.clients.hello import check_authenticated, checked_name, parse_hello
 from redraft.node.clients.session import NO_REPLY, ReplyMode
 from redraft.node.node import SessionContext
-from redraft.node.stats.acl_log import Denial
 from redraft.node.status.replication import server_role
 from redraft.resp.reply import OK, PONG, Map, Status
 
@@ -72,12 +70,12 @@ def quit_(context: SessionContext, argv: list[bytes]) -> Any:
 @command(
     "AUTH", -2, "noscript loading stale fast no_auth allow_busy", group="connection", since="1.0.0", acl="connection",
     summary="Log in with a password", complexity="O(N) where N is the number of passwords defined for the user",
-    syntax="[username]^6.0.0 password", secrets=lambda argv: range(1, len(argv)),
+    syntax="[username]^6.0.0 password", secrets=lambda argv: range(1, len(argv)), traits="after_replies",
 )  # fmt: skip
 def auth(context: SessionContext, argv: list[bytes]) -> Any:
     if len(argv) > 3:
         raise CommandError(errors.SYNTAX)
-    if len(argv) == 2 and not context.node.settings.requirepass:
+    if len(argv) == 2 and context.node.users.default.nopass:
         raise CommandError(_AUTH_WITHOUT_PASSWORD)
     user, password = (b"default", argv[1]) if len(argv) == 2 else (argv[1], argv[2])
     _authenticate(context, argv, user, password)
@@ -86,15 +84,8 @@ def auth(context: SessionContext, argv: list[bytes]) -> Any:
 
 def _authenticate(context: SessionContext, argv: list[bytes], user: bytes, password: bytes) -> None:
     """Authenticate the session, or record the failure in ACL LOG and raise WRONGPASS."""
-    node = context.node
-    try:
-        check_credentials(node.settings, user, password)
-    except CommandError:
-        where, name = "multi" if context.in_transaction else "toplevel", argv[0].decode("latin-1")
-        client_info = describe(context.session, node.steady_ms).rstrip("\n")
-        node.recorder.acl_log.add(Denial("auth", where, name, user, client_info, node.steady_ms))
-        raise
-    context.session.set_authenticated(True)
+    where = "multi" if context.in_transaction else "toplevel"
+    context.node.access.authenticate(context.session, user, password, argv[0], where)
 
 
 def _hello_passwords(argv: list[bytes]) -> Iterator[int]:
@@ -153,5 +144,5 @@ def reset(context: SessionContext, argv: list[bytes]) -> Any:
     session.flags.clear()
     is_answered = session.reply_mode is not ReplyMode.SKIP_NEXT
     session.set_reply_mode(ReplyMode.ON)
-    session.set_authenticated(not node.settings.requirepass)
+    node.access.log_out(session)
     return Status(b"RESET") if is_answered else NO_REPLY

@@ -11,11 +11,14 @@ from __future__ import annotations
 
 from typing import Any
 
+from redraft.acl.user import DEFAULT_USER
 from redraft.commands.command import Command, Kind
 from redraft.commands.table import TABLE, command
 from redraft.errors import CommandError
 from redraft.keyspace import idempotency
 from redraft.levels import IDEMPOTENT_WRITES
+from redraft.node.clients.session import Session
+from redraft.node.commands.acl import wrapped_secrets
 from redraft.node.commands.scripting import scripts_of
 from redraft.resp.encoder import encode
 from redraft.shard.script_context import ScriptContext
@@ -38,14 +41,15 @@ def find_keys(argv: list[bytes]) -> list[int]:
     "REDRAFT ONCE", -4, "write noscript no_mandatory_keys movablekeys", group="server", since="7.0.0",
     summary="Run a write once per name; a retry returns the original reply", complexity="That of the write.",
     syntax="name command [arg...]", find_keys=find_keys, access="RW access update", traits="speculative",
-    level=IDEMPOTENT_WRITES,
+    level=IDEMPOTENT_WRITES, secrets=wrapped_secrets,
 )  # fmt: skip
 def once(speculation: ScriptContext, argv: list[bytes]) -> Any:
     name, call = argv[2], argv[PREFIX_ARGS:]
     called = _lookup_write(speculation, call)
     positions = called.key_positions(call)
-    record_key = idempotency.record_key(key_slot(call[positions[0]] if positions else name), name)
     scripts = scripts_of(speculation)
+    slot = key_slot(call[positions[0]] if positions else name)
+    record_key = _user_prefix(scripts.caller()) + idempotency.record_key(slot, name)
     if not positions:
         scripts.confine_record(record_key)
     if not positions or called.may_cross_slots is not None:
@@ -65,6 +69,12 @@ def once(speculation: ScriptContext, argv: list[bytes]) -> Any:
     answer = idempotency.pack(encode(reply, 2), encode(reply, 3))
     speculation.record([b"REDRAFT", b"RECEIPT", record_key, b"%d" % until_ms, answer], record_key)
     return reply
+
+
+def _user_prefix(caller: Session | None) -> bytes:
+    """Separates each user's records, so that nobody gets another's reply. It precedes the hash tag, where no name can
+    imitate it, and is hexadecimal so that it has no tag itself."""
+    return b"" if caller is None or caller.user == DEFAULT_USER else caller.user.hex().encode()
 
 
 def _lookup_write(speculation: ScriptContext, call: list[bytes]) -> Command:

@@ -27,6 +27,7 @@ from redraft.commands import errors
 from redraft.commands.command import Command, Kind
 from redraft.commands.traits import EXECUTES_QUEUE, NOT_QUEUED, STATELESS
 from redraft.errors import CommandError
+from redraft.node.admission.access_control import AccessDeniedError
 from redraft.node.admission.checks import Admission
 from redraft.node.admission.session_commands import SessionCommands
 from redraft.node.base.events import Event
@@ -454,6 +455,8 @@ class Dispatcher:
     def refuse(self, session: Session, argv: list[bytes], error: CommandError) -> CommandError:
         """Reject a command and return the error reply. Inside MULTI this marks the transaction as failed. A rejected
         EXEC discards the transaction and returns EXECABORT, even outside MULTI, as in Redis."""
+        if isinstance(error, AccessDeniedError):
+            error.record()
         command = self._node.table.maybe_called(argv)
         if command is not None and not command.accepts(len(argv)) and not command.internal:
             self._node.table.reject(command)

@@ -106,9 +106,7 @@ class Transactions:
         """Forward a transaction's data commands to the leader."""
         for command, argv in queued:
             self._dispatcher.feed_monitors(session, command, argv)
-        split = TransactionPlan(
-            queued, session.database, self._state.databases(), session.protocol, self._node.settings
-        )
+        split = TransactionPlan(queued, session.database, self._state.databases(), session.protocol, self._node.users)
         if any(command.group == "scripting" for command, _ in queued):
             split.commands = [*map(self._scripts.for_forwarding, split.commands)]
         request = ForwardedRequest(session, split.commands)

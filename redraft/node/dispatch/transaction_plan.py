@@ -24,7 +24,7 @@ from redraft.node.clients.hello import protocol_after
 from redraft.resp.elements import array, elements, is_array
 
 if TYPE_CHECKING:
-    from redraft.config.settings import Settings
+    from redraft.node.base.user_directory import UserDirectory
 
 PLACEHOLDER = b"UNWATCH"
 """Sent when a transaction has no data commands, so that the leader only checks the watched keys."""
@@ -41,7 +41,7 @@ class TransactionPlan:
 
     __slots__ = ("_reply_positions", "commands", "forwarded_publishes", "local", "protocol", "queued")
 
-    def __init__(self, queued: Queued, database: int, databases: int, protocol: int, settings: Settings) -> None:
+    def __init__(self, queued: Queued, database: int, databases: int, protocol: int, users: UserDirectory) -> None:
         """`database` and `protocol` are the session's current values; `databases` is the number of databases."""
         self.queued = queued
         self.commands: list[list[bytes]] = []
@@ -59,7 +59,7 @@ class TransactionPlan:
                 if SELECTS in command.traits:
                     database = database_after(argv, databases, database)
                 elif SETS_PROTOCOL in command.traits:
-                    protocol = protocol_after(settings, argv, protocol)
+                    protocol = protocol_after(users, argv, protocol)
                 elif position < last_script and PUBLISHES in command.traits:
                     self.forwarded_publishes.add(position)
                     self.commands.append(argv)

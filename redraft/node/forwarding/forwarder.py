@@ -28,6 +28,7 @@ from collections import deque
 from collections.abc import Iterable
 from typing import Any
 
+from redraft.acl.user import DEFAULT_USER
 from redraft.commands import errors
 from redraft.commands.blocking_pops import with_remaining_timeout
 from redraft.commands.command import Command
@@ -48,6 +49,7 @@ from redraft.node.dispatch.forward_request import NO_TARGET, ForwardedRequest
 from redraft.node.dispatch.resolver import Resolver
 from redraft.node.dispatch.transaction import Transactions
 from redraft.node.dispatch.transaction_plan import REQUEUED_EXEC, TransactionPlan
+from redraft.node.forwarding.forwarded_rights import with_rights
 from redraft.node.forwarding.read_index import ReadIndexReads
 from redraft.node.forwarding.write_batcher import WriteBatcher
 from redraft.node.replica.blocking import FOLLOW_MS, TOKEN_BITS, BlockedCall, Blocking
@@ -365,7 +367,9 @@ class Forwarder:
                 session.forwarded_shards += (self._state.shard_index,)
         if request.begins_watch:
             session.watches_remotely = True
-        packed = request.packed or pack_all(request.commands)
+        packed, permissions = request.packed or pack_all(request.commands), b""
+        if session.permissions is not None or session.user != DEFAULT_USER:
+            packed, permissions = with_rights(self._node.table, request, packed)
         group = self._shard.group
         self._peers.send_request(
             leader,
@@ -375,6 +379,7 @@ class Forwarder:
                 request.split is not None,
                 session.written.get(group, 0), request.token, term if request.token or request.watches else 0,
                 group, request.began_ms, epoch, request.is_internal, self._redirect.applies_to(session),
+                session.user, permissions,
             ),
         )  # fmt: skip
 

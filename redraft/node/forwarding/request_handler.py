@@ -28,6 +28,7 @@ from redraft.node.clients.session import ReplyMode, Session
 from redraft.node.dispatch.dispatcher import Dispatcher
 from redraft.node.dispatch.transaction import Transactions
 from redraft.node.dispatch.transaction_plan import REQUEUED_EXEC
+from redraft.node.forwarding.forwarded_rights import adopt_rights
 from redraft.node.forwarding.forwarder import Forwarder
 from redraft.node.replica.blocking import Blocking, end_early
 from redraft.node.replica.leadership import Leadership
@@ -117,6 +118,8 @@ class RequestHandler:
         proxy.arrival = next(self._registry.sequence)
         proxy.map_version = self._slot_map.version
         proxy.database = request.database
+        if request.permissions or proxy.permissions is not None or request.user != proxy.user:
+            adopt_rights(self._admission.access, proxy, request)
         proxy.redirect = "moved" if request.is_cluster_aware else "proxy"
         if proxy.protocol != request.protocol:
             proxy.set_protocol(request.protocol)

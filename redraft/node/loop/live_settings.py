@@ -38,8 +38,6 @@ def _apply_password(node: NodeServices[ShardContext]) -> None:
         log.warning(
             "requirepass changed and there is no cluster-secret; set it on all nodes, or peers cannot reconnect"
         )
-    if not node.settings.requirepass:
-        node.registry.authenticate_all()
 
 
 def _apply_secret(node: NodeServices[ShardContext]) -> None:

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from redraft.acl.user import DEFAULT_USER
 from redraft.error_codes import TOO_LARGE_TO_FORWARD
 from redraft.errors import CommandError
 from redraft.ids import GroupId, NodeId
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.internal_sessions import new_internal_session
 from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.session import DEFAULT_USER, Origin, Session, SessionKind
+from redraft.node.clients.session import Origin, Session, SessionKind
 from redraft.node.peers.inbound import MAX_FRAME_BYTES
 from redraft.node.transport.outbox import Answer, Outbox, Request, refusal
 from redraft.resp.encoder import encode
@@ -52,7 +53,7 @@ class ProxySessions:
     def open(self, sender: NodeId, number: int) -> Session:
         proxy = self.sessions.get((sender, number))
         if proxy is None:
-            origin = Origin(sender, number, DEFAULT_USER)  # requests name no user, since there is only one
+            origin = Origin(sender, number, DEFAULT_USER)  # until a request names another user
             proxy = new_internal_session(self._registry, SessionKind.PROXY, origin, self._node.steady_ms, NO_LIMITS)
             proxy.shard_index = self._state.shard_index
             self.sessions[sender, number] = proxy

@@ -90,7 +90,7 @@ class ShardLocator:
         if command.is_unbatched:
             if self._cross_shard.expects_other_shards(session, command, argv):
                 return None
-            self._script_cache.record_source(command, argv)
+            self._script_cache.record_source(session, command, argv)
         return shard_indexes[first]
 
     def leading_shards(self, commands: list[list[bytes]]) -> list[int]:

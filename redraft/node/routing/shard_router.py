@@ -200,7 +200,7 @@ class ShardRouter:
                     if session.is_blocked():
                         break
                 if command is not None and command.group == "scripting":
-                    self._script_cache.record_source(command, argv)
+                    self._script_cache.record_source(session, command, argv)
                 found = 0 if command is None else self._shard_index(session, command, argv)
             if position == begin:
                 shard_index = found

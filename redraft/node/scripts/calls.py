@@ -39,8 +39,8 @@ class ScriptEnvironment(Protocol):
     def find(self, argv: list[bytes]) -> Command:
         """Look up a command and check that a script may call it. Raises CommandError."""
 
-    def look_up(self, argv: list[bytes]) -> Command:
-        """Look up a command without checking whether a script may call it. Raises CommandError."""
+    def may_call(self, argv: list[bytes]) -> bool:
+        """Whether the script's user may make a call. Raises CommandError for an invalid one."""
 
     def answer(self, command: Command, argv: list[bytes]) -> Any:
         """Execute a command of the session or the node. Returns its reply."""
@@ -106,12 +106,8 @@ class Call:
         return self._scripts.answer(command, argv)
 
     def may_call(self, argv: list[bytes]) -> bool:
-        """Implement `redis.acl_check_cmd`: the only user may call every command."""
-        try:
-            self._scripts.look_up(argv)
-        except CommandError as error:
-            raise CommandError("ERR Invalid command passed to redis.acl_check_cmd()") from error
-        return True
+        """`redis.acl_check_cmd`."""
+        return self._scripts.may_call(argv)
 
     def set_repl(self, flags: int) -> None:
         """Everything that a script writes is replicated; otherwise the replicas would diverge."""

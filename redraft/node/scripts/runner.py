@@ -22,12 +22,15 @@ from itertools import chain, groupby, islice
 from operator import itemgetter
 from typing import Any
 
+from redraft.acl.messages import script_denial_text
+from redraft.acl.permissions import Permissions
 from redraft.commands import errors, parse
 from redraft.commands.command import Command
 from redraft.commands.context import Context
 from redraft.commands.traits import BLOCKS_BY_OPTION, CARRIES_SCRIPT, NAMES_SCRIPT, PICKS
 from redraft.errors import CommandError
 from redraft.keyspace.library import MAX_SCRIPT_BYTES
+from redraft.node.admission.access_control import AccessControl
 from redraft.node.admission.redirect import Redirect
 from redraft.node.admission.session_commands import CallContext, SessionCommands
 from redraft.node.base.state import NodeState, ShardState
@@ -35,11 +38,12 @@ from redraft.node.clients.internal_sessions import new_internal_session
 from redraft.node.clients.pubsub import Channels, kind_of
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.scheduler import TIME_SLICE_NS, Scheduler
-from redraft.node.clients.session import Origin, Segment, SessionKind
+from redraft.node.clients.session import Origin, Segment, Session, SessionKind
 from redraft.node.replica.memory_quota import MemoryQuota
 from redraft.node.replica.shard_clock import ShardClock
 from redraft.node.replica.watches import Watches
 from redraft.node.scripts.busy_script import BusyScript
+from redraft.node.scripts.caller import count_with_permissions, permissions_of, running_caller
 from redraft.node.scripts.calls import (
     NOT_ALLOWED,
     Call,
@@ -108,7 +112,12 @@ class Scripts:
         watches: Watches,
         busy: BusyScript,
         handover: Handover,
+        access: AccessControl,
     ) -> None:
+        self._access = access
+        self._permissions: Permissions | None = None
+        """The permissions of the running script; None if it is unrestricted."""
+        self._stale_caller: Session | None = None
         self.handover = handover
         self._node = node
         self._shard = state.shard
@@ -270,6 +279,8 @@ class Scripts:
             raise CommandError(self.refusal)
 
     def _begin_writing(self, speculation: ScriptContext, argv: list[bytes], flags: frozenset[str] | None) -> Call:
+        if self._access.has_restricted:
+            self._permissions = permissions_of(self.caller())
         kind = MonitoredWritingCall if self._recorder.monitors else WritingCall
         call = kind(self, speculation, flags or NO_FLAGS, [argv])
         return call if self.check_keys is None else self._with_slot_check(call, flags, [argv])
@@ -301,12 +312,15 @@ class Scripts:
         function: str | None,
         flags: frozenset[str] | None,
     ) -> list[Any] | None:
+        if self._access.has_restricted:
+            self._permissions = permissions_of(self.caller())
+            argvs = argvs[: count_with_permissions(*speculation.run_position(), self._permissions)]
         if self._recorder.monitors or not self.can_skip_quota_check() or len(calls := _series_prefix(argvs)) < 2:
             return None
         words, blind = list(chain.from_iterable(map(_ARGUMENTS, calls))), None
         if flags:
             self._admit(flags)
-        elif self.blind is not None and self.check_keys is None and not speculation.keyspace.waiters:
+        elif self.blind is not None and not (self.check_keys or self._permissions or speculation.keyspace.waiters):
             blind = self.blind.name.encode()  # nothing can reject these SETs or run between them
         key_count, monotonic_ns = _SMALL_KEY_COUNTS[argvs[0][2]], self._node.clock.monotonic_ns
         series = Series(len(calls), key_count, words, monotonic_ns, RUN_NS, speculation.on_last_call, blind)
@@ -345,6 +359,8 @@ class Scripts:
     def _run_read_only(
         self, context: Context, argv: list[bytes], flags: frozenset[str] | None, run: Callable[[Call], Any]
     ) -> Any:
+        if self._access.has_restricted:
+            self._permissions = permissions_of(self.caller())
         database = context.database
         self.busy.begin(argv)
         try:
@@ -370,12 +386,14 @@ class Scripts:
         """Run a script for which `allows_stale` holds, at a node without a leader. Raises CommandError."""
         flags, run = self._look_up_locally(command, argv)
         self._admit(flags)
-        self._seen_scripts.record_source(command, argv)
+        self._seen_scripts.record_source(context.session, command, argv)
         kind = MonitoredStaleCall if self._recorder.monitors else StaleCall
+        self._stale_caller, self._permissions = context.session, context.session.permissions
         self.busy.begin(argv)
         try:
             return run(kind(self, context.session.database, self._shard.keyspace.limit))
         finally:
+            self._stale_caller = None
             self.busy.end()
 
     def _look_up_locally(self, command: Command, argv: list[bytes]) -> tuple[frozenset[str], Callable[[Call], Any]]:
@@ -392,12 +410,36 @@ class Scripts:
 
     def find(self, argv: list[bytes]) -> Command:
         """Look up a command and check that a script may call it. Raises CommandError."""
-        call = argv[0], len(argv)
-        command = self._callable.get(call)
+        command = self._callable.get((argv[0], len(argv))) or self._validate(argv)
+        if self._permissions is not None and (violation := self._permissions.check(command, argv)):
+            if caller := self.caller():
+                self._report(partial(self._access.denials.record, caller, violation, "lua"))
+            raise CommandError(script_denial_text(violation))
         if self.check_keys is not None:
-            self.confine(command or self.look_up(argv), argv)
-        if command is not None:
-            return command
+            self.confine(command, argv)
+        return command
+
+    def may_call(self, argv: list[bytes]) -> bool:
+        """Whether the script's user may make a call. Raises CommandError for an invalid one."""
+        try:
+            command = self.look_up(argv)
+        except CommandError as error:
+            raise CommandError("ERR Invalid command passed to redis.acl_check_cmd()") from error
+        if self._permissions is None:
+            return True
+        if not command.accepts(len(argv)):
+            return self._permissions.allows_command(command)
+        return self._permissions.check(command, argv, self._node.table) is None
+
+    def caller(self) -> Session | None:
+        """The session for which a script or REDRAFT ONCE is running; None if nobody gets the reply."""
+        return self._stale_caller or running_caller(self._shard)
+
+    def _report(self, action: Callable[[], None]) -> None:
+        """Run a side effect of the script, unless the script will be run again."""
+        self.handover.report(action)
+
+    def _validate(self, argv: list[bytes]) -> Command:
         command = self.look_up(argv)
         if not command.accepts(len(argv)):
             raise CommandError(WRONG_ARITY)
@@ -410,7 +452,7 @@ class Scripts:
         elif "|" not in command.name:
             if len(self._callable) >= MAX_COMPILED:
                 self._callable.clear()
-            self._callable[call] = command
+            self._callable[argv[0], len(argv)] = command
         return command
 
     def confine(self, command: Command, argv: list[bytes]) -> None:
@@ -453,7 +495,7 @@ class Scripts:
 
     def feed_monitors(self, database: int, argv: list[bytes]) -> None:
         """Feed a command called by a script to MONITOR clients."""
-        self.handover.report(partial(self._recorder.feed_monitors_of_script, database, argv))
+        self._report(partial(self._recorder.feed_monitors_of_script, database, self.look_up(argv).redacted(argv)))
 
     def log(self, level: int, text: bytes) -> None:
         """`redis.log`."""

@@ -20,7 +20,9 @@ from redraft.commands.traits import CARRIES_SCRIPT, NAMES_SCRIPT
 from redraft.ids import GroupId, Term
 from redraft.keyspace.library import ScriptCache, sha1
 from redraft.levels import TRANSACTIONS
+from redraft.node.admission.access_control import RewrittenCall
 from redraft.node.base.state import NodeState, ShardState
+from redraft.node.clients.session import Session
 from redraft.shard.shard import Shard
 
 MAX_SEEN_SCRIPTS = 10_000
@@ -42,11 +44,14 @@ class ReceivedScripts:
         self._may_have_missed_flush = False
         node.slots_changed.subscribe(self._on_slots_changed)
 
-    def record_source(self, command: Command, argv: list[bytes]) -> None:
-        """Cache the script source in a client's command, if there is one."""
+    def record_source(self, session: Session, command: Command, argv: list[bytes]) -> None:
+        """Cache the script source in a client's command, if there is one. The call is not admitted yet, and a client
+        that may not run it must not supply a script for EVALSHA."""
         if CARRIES_SCRIPT in command.traits and len(argv) > 1:
             self._clear_if_flushed()
-            if argv[1] != self._newest:
+            if argv[1] == self._newest or not (session.authenticated and command.accepts(len(argv))):
+                return
+            if session.permissions is None or session.permissions.check(command, argv) is None:
                 self.put(sha1(argv[1]), argv[1])
 
     def put(self, sha: str, source: bytes) -> None:
@@ -85,7 +90,8 @@ class ReceivedScripts:
         if source is None:
             return argv
         self._sent_in_term[shard.group, sha] = shard.raft.term
-        return [b"EVAL_RO" if command.kind is Kind.DATA_READ else b"EVAL", source, *argv[2:]]
+        name = b"EVAL_RO" if command.kind is Kind.DATA_READ else b"EVAL"
+        return RewrittenCall([name, source, *argv[2:]], command, argv)
 
     def _clear_if_flushed(self) -> None:
         counts = [each.shard.executor.keyspace.library.flushes for each in self._node.shards]

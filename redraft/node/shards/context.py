@@ -113,7 +113,7 @@ class ShardContext(ShardState):
         node.value_cache.add(shard.keyspace, storage.read, partial(node.flush_pacer.request, shard), storage.read_all)
 
         # Local execution.
-        self.admission = Admission(node, self.memory_quota, node.request_checks)
+        self.admission = Admission(node, self.memory_quota, node.access, node.request_checks)
         self.redirect = Redirect(node, self, node.members, node.peers)
         self.session_commands = SessionCommands(
             node, node.recorder, node.incremental, node.statistics, new_context(self)
@@ -134,6 +134,7 @@ class ShardContext(ShardState):
             self.watches,
             node.busy,
             self.handover,
+            node.access,
         )
         self.resolver = Resolver(
             node,

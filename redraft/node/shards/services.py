@@ -12,7 +12,9 @@ from redraft.common.clock import Clock
 from redraft.config.settings import Settings
 from redraft.ids import GroupId
 from redraft.keyspace.cache.value_cache import ValueCache
+from redraft.node.admission.access_control import AccessControl
 from redraft.node.admission.checks import RequestCheck
+from redraft.node.admission.denials import Denials
 from redraft.node.base.events import Event
 from redraft.node.base.integrity import Integrity
 from redraft.node.base.jobs import Jobs
@@ -108,6 +110,8 @@ class NodeServices(NodeState[S_co]):
         self.busy = factories.busy(self, self.liveness)
         self.script_cache = ReceivedScripts(self)
         self.spanning_scripts = SpanningScripts()
+        denials = Denials(self, self.registry, self.queries, self.recorder.acl_log)
+        self.access = AccessControl(self, self.registry, denials)
         self.unpaused: Event[[]] = Event()
         """CLIENT PAUSE ended."""
 

@@ -1,15 +1,17 @@
 """ACL LOG: denied access attempts (Redis: acl.c).
 
-There is only one user, so all entries are authentication failures. Similar failures within `GROUP_MS` share an entry.
+Similar denials within `GROUP_MS` share an entry.
 """
 
 from __future__ import annotations
 
 from collections import deque
 from dataclasses import dataclass
+from itertools import islice
 
 GROUP_MS = 60_000
-MAX_ENTRIES = 128
+GROUP_ENTRIES = 10
+"""Only this many of the newest entries are searched for a similar one."""
 
 
 @dataclass
@@ -32,11 +34,11 @@ class AclLog:
     """A node's ACL LOG, newest entry first."""
 
     def __init__(self) -> None:
-        self.entries: deque[Denial] = deque(maxlen=MAX_ENTRIES)
+        self.entries: deque[Denial] = deque()
 
-    def add(self, denial: Denial) -> None:
+    def add(self, denial: Denial, max_entries: int) -> None:
         """Record a denial, merging it with a recent similar one."""
-        for entry in self.entries:
+        for entry in islice(self.entries, GROUP_ENTRIES):
             is_similar = (entry.reason, entry.context, entry.name, entry.user) == (
                 denial.reason, denial.context, denial.name, denial.user
             )  # fmt: skip
@@ -45,3 +47,5 @@ class AclLog:
                 self.entries.remove(entry)
                 break
         self.entries.appendleft(denial)
+        while len(self.entries) > max_entries:
+            self.entries.pop()

@@ -11,6 +11,7 @@ from typing import NoReturn, Protocol
 
 from redraft.commands.command import Command, Reply
 from redraft.commands.table import CommandTable
+from redraft.node.clients.session import Session
 
 
 class RunAborted(BaseException):
@@ -21,6 +22,8 @@ class ShardCalls(Protocol):
     """One speculative run. Shards are identified by index."""
 
     table: CommandTable
+    session: Session | None
+    """The session whose command is running."""
     time_ms: int
     """The transaction's timestamp."""
     seed: int

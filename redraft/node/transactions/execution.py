@@ -74,6 +74,7 @@ class Execution:
         self._passes_reply = False
         """Whether the next call's reply goes to the client unread, so that it may be omitted for its size."""
         self.table = table
+        self.session: Session | None = None
         self._slot_map = slot_map
         self._run_script = run_script
         self._grants = grants
@@ -123,6 +124,7 @@ class Execution:
 
     def run_step(self, session: Session, command: Command, argv: list[bytes], database: int) -> tuple[Reply, int]:
         """Execute a client's command. Returns its reply, within the limit, and its duration on all nodes in ns."""
+        self.session = session
         self._remote_ns, started_ns = 0, self._monotonic_ns()
         self._passes_reply = not is_script(command) and len(shards_of(self._slot_map, command, argv)) == 1
         try:

@@ -13,6 +13,7 @@ from typing import Any
 from redraft.commands.command import Command, Reply
 from redraft.commands.context import Context
 from redraft.errors import CommandError
+from redraft.node.clients.session import Session
 from redraft.node.scripts.calls import Call
 from redraft.node.scripts.runner import Scripts
 from redraft.node.shards.context import ShardContext
@@ -35,6 +36,7 @@ class CoordinatorRunner(Scripts):
         super().__init__(
             node, first, node.registry, node.channels, first.clocks, node.recorder, first.redirect, first.memory_quota,
             node.script_cache, first.session_commands, node.scheduler, first.watches, node.busy, first.handover,
+            node.access,
         )  # fmt: skip
         self._available_shards = available_shards
         self._context: CrossShardContext
@@ -102,8 +104,11 @@ class CoordinatorRunner(Scripts):
     def next_us(self, state_ms: int) -> int:
         return self._time_us
 
-    def feed_monitors(self, database: int, argv: list[bytes]) -> None:
-        self._context.calls.defer(partial(super().feed_monitors, database, argv))
+    def caller(self) -> Session | None:
+        return self._context.calls.session
+
+    def _report(self, action: Callable[[], None]) -> None:
+        self._context.calls.defer(action)
 
     def log(self, level: int, text: bytes) -> None:
         self._context.calls.defer(partial(super().log, level, text))

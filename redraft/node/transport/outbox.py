@@ -54,6 +54,9 @@ class Request(msgspec.Struct, frozen=True, array_like=True):
     """Whether the command is an internal one, sent by the node itself and not by a client."""
     is_cluster_aware: bool = False
     """Whether the client expects Redis Cluster's rules, under which a script cannot leave its shard."""
+    user: bytes = b"default"
+    permissions: bytes = b""
+    """The user's ACL rules, for the commands that its scripts call; empty if it is unrestricted."""
 
 
 class Answer(msgspec.Struct, frozen=True, array_like=True):

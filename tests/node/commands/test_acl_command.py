@@ -54,7 +54,7 @@ def test_acl_categories_match_command_info(client: Client) -> None:
     [
         ("ACL CAT Nothing", "ERR Unknown category 'Nothing'"),
         ("ACL CAT read write", "ERR unknown subcommand or wrong number of arguments for 'CAT'. Try ACL HELP."),
-        ("ACL SETUSER me on", "ERR unknown subcommand 'SETUSER': not offered yet: only the `default` user exists"),
+        ("ACL DRYRUN me GET k", "ERR User 'me' not found"),
         ("ACL", "ERR wrong number of arguments for 'acl' command"),
         ("ACL GETUSER", "ERR wrong number of arguments for 'acl|getuser' command"),
     ],

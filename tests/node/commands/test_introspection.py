@@ -89,7 +89,7 @@ def test_memory_subcommands_reply(client: Client) -> None:
     [
         ("PFSELFTEST", "ERR unknown command 'PFSELFTEST': not offered yet: it tests Redis internals"),
         ("REPLICAOF no one", "ERR unknown command 'REPLICAOF': not offered: join a Raft cluster instead"),
-        ("acl setuser x", "ERR unknown subcommand 'setuser': not offered yet: only the `default` user exists"),
+        ("acl nosuch x", "ERR unknown subcommand 'nosuch'. Try ACL HELP."),
         ("NOSUCH x", "ERR unknown command 'NOSUCH', with args beginning with: 'x' "),
     ],
 )

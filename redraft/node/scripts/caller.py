@@ -1,0 +1,39 @@
+"""Identifies the session for which a shard is running a script."""
+
+from __future__ import annotations
+
+from redraft.acl.permissions import Permissions
+from redraft.acl.selector import Selector
+from redraft.node.clients.session import Segment, Session
+from redraft.shard.batch import Recipients
+from redraft.shard.executor import recipient_at
+from redraft.shard.shard import Shard
+
+NO_PERMISSIONS = Permissions(Selector())
+
+
+def _session_of(owner: object) -> Session | None:
+    return owner.session if type(owner) is Segment else owner if isinstance(owner, Session) else None
+
+
+def running_caller(shard: Shard) -> Session | None:
+    """The session whose script is being speculated or executed as a read; None if nobody gets the reply."""
+    owner = shard.speculator.current_owner()
+    if owner is None and (run := shard.executor.unbatched_run) is not None:
+        owner = recipient_at(run[0], len(run[1]))
+    return _session_of(owner)
+
+
+def permissions_of(caller: Session | None) -> Permissions | None:
+    """The permissions of a script; None if it is unrestricted. Without a known caller it may call nothing."""
+    return NO_PERMISSIONS if caller is None else caller.permissions
+
+
+def count_with_permissions(recipients: Recipients, start: int, permissions: Permissions | None) -> int:
+    """The number of consecutive calls of a run, from position `start`, whose callers have these permissions."""
+    end = 0
+    for owner, count in recipients:
+        if end + count > start and permissions_of(_session_of(owner)) is not permissions:
+            break
+        end += count
+    return end - start
