@@ -119,6 +119,7 @@ class Keyspace:
         "limit",
         "migrations",
         "observers",
+        "on_empty_flush",
         "ownership",
         "thresholds",
         "undo_log",
@@ -160,6 +161,8 @@ class Keyspace:
         self.waiters = Waiters()
         self.observers: list[Observer] = []
         """The observers called before each change (see `observe`)."""
+        self.on_empty_flush: Callable[[int], None] | None = None
+        """Called when an empty database is flushed, which is no change for `observers`."""
         self.undo_log: UndoLog | None = None
         """The undo log of the running speculation. While it is set, observers are not called but may unregister."""
         self._on_change: Callable[[Database, bytes, bool], None] | None = None
@@ -266,6 +269,8 @@ class Keyspace:
         deletions, because generations must depend only on the log."""
         old = self.databases.get(number)
         if old is None or not old.size:
+            if self.on_empty_flush is not None and self.undo_log is None:
+                self.on_empty_flush(number)
             return
         self._notify_replaced(number)
         if self.ownership is not None:

@@ -40,7 +40,6 @@ def begin_to_serve(node: Node, persist: Callable[[list[Persist]], None]) -> None
     node.on_mode_changed()
     node.refresh_routing()
     for shard_ctx in node.shards:
-        shard_ctx.notifications.apply_settings()
         shard_ctx.leadership.refresh()
     settle()
     if all(raft.is_alone for raft in rafts.values()):

@@ -205,6 +205,10 @@ class Node(NodeServices[ShardContext]):
         )
         self.inbound.opened.subscribe(self.clock_offsets.forget, self.quiescence.on_link_opened)
         self.inbound.lost.subscribe(self.peer_input.on_peer_lost, self.fencing.on_lost, self.eviction_peers.forget)
+        self.link_opened.subscribe(self.peer_sync.on_link_opened)
+        self.link_lost.subscribe(self.peer_sync.on_link_lost)
+        self.inbound.opened.subscribe(self.peer_sync.on_inbound_opened)
+        self.proposals.applied.subscribe(self.peer_sync.on_metadata_changed)
         self.inbound.frame_received.subscribe(self.peer_input.receive_frame)
         self.inbound.bytes_received.subscribe(self.quiescence.on_bytes)
         self.scheduler.chunk_ready.subscribe(self.input.parse)
@@ -254,7 +258,6 @@ class Node(NodeServices[ShardContext]):
         shard_ctx = self.add_shard(group, *self._open_shard(group, _first_conf(self.config, group)), timing)
         log.info("shard %d created", group)
         self.raft_timing.refresh()
-        shard_ctx.notifications.apply_settings()
         self.state_loss.begin_group(group, shard_ctx.shard.raft)
         self.peer_input.apply_leader_hint(shard_ctx)
         if shard_ctx.shard.raft.is_alone:
@@ -269,6 +272,8 @@ class Node(NodeServices[ShardContext]):
             len(self.config.table.shards) > 1 or has_lost_slots
         ):  # the metadata may be stale
             self._enable_routing()
+        self.event_feed.refresh()
+        self.key_feed.refresh()
         if self.slot_map.refresh() and self.shard_router is not None:
             self.shard_router.reroute_waiting()
 
@@ -553,6 +558,8 @@ class Node(NodeServices[ShardContext]):
             self.value_cache.tick()
             self.prefetcher.tick()
             self.shard_load.tick()
+            self.event_feed.tick()
+            self.key_feed.tick()
             for shard_ctx in self.ticked:
                 shard_ctx.on_raft_tick()
             self.eviction.tick()

@@ -20,14 +20,17 @@ from redraft.slots import key_slot
 
 log = logging.getLogger("redraft.shard")
 
+Listener = Callable[[list[Event]], None]
+
 
 class EventEmitter:
     """Observes one keyspace and emits the events of each command."""
 
-    def __init__(self, keyspace: Keyspace, listener: Callable[[list[Event]], None], *, emits_misses: bool) -> None:
-        """`listener` receives each command's events. `emits_misses` enables keymiss events."""
+    def __init__(self, keyspace: Keyspace, listener: Listener, on_misses: Listener | None = None) -> None:
+        """`listener` receives the events of each logged command. `on_misses` enables keymiss events, and receives those
+        of reads, which only this replica executes."""
         self._listener = listener
-        self._emits_misses = emits_misses
+        self._on_misses = on_misses
         self._call: Call | None = None
         """The command that is being executed."""
         self._now_ms = 0
@@ -51,7 +54,7 @@ class EventEmitter:
         return found if found is not command.handler else None
 
     def _wrap(self, command: Command) -> Handler:
-        sees = self._emits_misses and NO_KEYMISS not in command.traits
+        sees = self._on_misses is not None and NO_KEYMISS not in command.traits
         handler, finds = command.handler, maybe_finder(command) if sees else None
         assert handler is not None
         if command.kind is Kind.DATA_READ:
@@ -70,7 +73,7 @@ class EventEmitter:
             finally:
                 self._call = context.call = None
                 if call.events:
-                    self._publish(call.events)
+                    self._publish(call.events, self._listener if context.writes else self._on_misses)
             return reply
 
         return execute
@@ -78,19 +81,19 @@ class EventEmitter:
     def _reading(self, handler: Handler, finds: Finder) -> Handler:
         def execute(context: Context, argv: list[bytes]) -> Any:
             reply = handler(context, argv)
-            if missed := _missed(context, finds(argv)):
-                self._listener(missed)
+            if self._on_misses is not None and (missed := _missed(context, finds(argv))):
+                self._on_misses(missed)
             return reply
 
         return execute
 
-    def _publish(self, events: list[Event]) -> None:
+    def _publish(self, events: list[Event], listener: Listener | None) -> None:
         """Report events, except for keys that another shard owns: only this shard's copy of those changes."""
         ownership = self._keyspace.ownership
         if ownership is not None and (elsewhere := ownership.elsewhere):
             events = [event for event in events if key_slot(event.key) not in elsewhere]
-        if events:
-            self._listener(events)
+        if events and listener is not None:
+            listener(events)
 
     def on_write(self, database: Database, key: bytes, told: bool) -> None:
         """Record that the current command is about to change a key."""

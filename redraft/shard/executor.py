@@ -28,7 +28,6 @@ from random import Random
 from redraft.commands import errors
 from redraft.commands.command import Basis, Command, Kind, Reply
 from redraft.commands.context import STILL_WAITING, Context
-from redraft.commands.events import Event
 from redraft.commands.reservations import Action, QueueScan, value_of_type
 from redraft.commands.table import CommandTable
 from redraft.commands.traits import NAMES_WAITER
@@ -42,7 +41,8 @@ from redraft.resp.reply import OK, QUEUED
 from redraft.shard.batch import Batch, Recipients, Transaction
 from redraft.shard.entry import EntryHeader, LoggedRun
 from redraft.shard.error_counts import ErrorCounts
-from redraft.shard.event_emitter import EventEmitter
+from redraft.shard.event_emitter import EventEmitter, Listener
+from redraft.shard.key_recorder import KeyRecorder
 from redraft.shard.lookups import Lookups
 from redraft.shard.mixed import BEGIN, EXEC, MULTI, READ, UNLIMITED_NS, WRITE, Mixed
 from redraft.shard.read_clock import ReadClock
@@ -77,6 +77,7 @@ class Executor:
         "event_emitter",
         "followed",
         "has_grown",
+        "key_recorder",
         "keyspace",
         "lookups",
         "on_slow",
@@ -110,6 +111,8 @@ class Executor:
         """Emits keyspace events; None while they are disabled."""
         self.unbatched_run: tuple[Recipients, list[Reply]] | None = None
         """The owners and the replies so far of the run in progress, from which a read-only script learns its caller."""
+        self.key_recorder: KeyRecorder | None = None
+        """Records changed keys; None unless a node needs them."""
         self.slow_ns = 1 << 62
         self.counts_calls = True
         """Whether to update command statistics. False while applying entries that have no local client."""
@@ -144,12 +147,20 @@ class Executor:
         self.read_context.keyspace = keyspace
         if self.event_emitter is not None:
             self.event_emitter.follow(keyspace)
+        if self.key_recorder is not None:
+            self.key_recorder.follow(keyspace)
 
-    def set_event_listener(self, listener: Callable[[list[Event]], None] | None, *, misses: bool) -> None:
-        """Send keyspace events to `listener`, or disable them with None. `misses` enables keymiss events."""
+    def record_keys(self, *, enabled: bool) -> None:
+        """Start or stop recording changed keys in `key_recorder`."""
+        if self.key_recorder is not None:
+            self.key_recorder.leave()
+        self.key_recorder = KeyRecorder(self.keyspace) if enabled else None
+
+    def set_event_listener(self, listener: Listener | None, *, on_misses: Listener | None = None) -> None:
+        """Send keyspace events to `listener`, or disable them with None. For `on_misses` see `EventEmitter`."""
         if self.event_emitter is not None:
             self.event_emitter.leave()
-        self.event_emitter = None if listener is None else EventEmitter(self.keyspace, listener, emits_misses=misses)
+        self.event_emitter = None if listener is None else EventEmitter(self.keyspace, listener, on_misses)
 
     def limit_replies(self, budget: ReplyBudget) -> None:
         """Charge all replies to `budget` from now on."""

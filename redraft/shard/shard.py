@@ -22,7 +22,7 @@ from collections.abc import Callable
 from collections.abc import Set as AbstractSet
 from itertools import chain
 from random import Random
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Protocol
 
 import msgspec
 from msgspec import structs
@@ -102,6 +102,16 @@ class Outcome(NamedTuple):
     """Whether the batch is certain never to execute, so it can be retried on another leader."""
 
 
+class LogObserver(Protocol):
+    """Follows a replica's progress through its log."""
+
+    def on_applied(self, shard: Shard) -> None:
+        """Called after each applied entry, before its replies are delivered."""
+
+    def on_discontinuity(self, shard: Shard) -> None:
+        """Called after the state was replaced, or an entry was left partly applied."""
+
+
 class Shard:
     """One replica of one shard.
 
@@ -155,6 +165,7 @@ class Shard:
         """An entry, and a function to call between applying it and the next."""
         self.after_entry: Callable[[Shard], None] = lambda _: None
         """Called after each applied entry. It may call `RaftNode.pause_apply`."""
+        self.log_observers: tuple[LogObserver, ...] = ()
         self.flushing_bytes = 0
         """The log bytes that the running flush covers."""
 
@@ -437,6 +448,8 @@ class Shard:
             self._apply(ready, outcomes)
         except _EntryAbortedError:
             self.executor.abort_entry()
+            for observer in self.log_observers:
+                observer.on_discontinuity(self)
         self._is_applying = False
         return outcomes
 
@@ -471,6 +484,8 @@ class Shard:
                 conf = self.raft.apply_change(committed)
                 table_version = int(decode_change(committed.data).context or table_version)
             self.applied = AppliedPoint(committed.index, committed.term, time_ms, conf, table_version)
+            for observer in self.log_observers:
+                observer.on_applied(self)
             if self.breakpoint is not None and self.breakpoint[0] == committed.index:
                 self.breakpoint[1]()
             self.after_entry(self)
@@ -596,6 +611,8 @@ class Shard:
         if self.raft.is_halted:
             self.raft.resume_at(applied.index)
             self.speculator.is_halted = False
+        for observer in self.log_observers:
+            observer.on_discontinuity(self)
 
     def clear(self) -> None:
         """Discard all state after this replica was removed from the group."""

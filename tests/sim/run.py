@@ -27,6 +27,7 @@ from sim.huge_values import HugeValues
 from sim.idle_periods import IdlePeriods
 from sim.image_chaos import ColdRecordChaos, ImageChaos
 from sim.invariants import InvariantError
+from sim.keyspace_events import KeyspaceEventWorkload
 from sim.lagging import LaggingReplicas
 from sim.lockstep import LockstepPeriods
 from sim.log_chaos import LogChaos, LostEntriesChaos
@@ -233,6 +234,7 @@ class Run:
             if with_pubsub or parameter("pubsub", Random(f"{seed}/talk").random() < PUBSUB_SHARE)
             else None
         )
+        self.keyspace_events = KeyspaceEventWorkload(self.clients)
         self.recurring: list[RecurringEvents] = [
             ImageChaos(self.clients, self.chaos),
             LogChaos(self.clients, self.chaos),
@@ -292,6 +294,8 @@ class Run:
             stream.start()
         if self.pubsub is not None:
             self.pubsub.start()
+            if not self.beyond_disks:  # otherwise applied entries can be lost
+                self.keyspace_events.start()
         if self.idle_periods is not None:
             self.idle_periods.start()
         if self.lockstep is not None:

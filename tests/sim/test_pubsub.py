@@ -8,9 +8,10 @@ from sim.events import SECOND
 from sim.run import Run
 
 
-@pytest.mark.parametrize("seed", [1, 2])
-def test_messages_arrive_at_most_once_and_in_order_under_faults(seed: int) -> None:
-    run = Run(seed, with_pubsub=True)
+@pytest.mark.parametrize(("seed", "shards", "copies"), [(1, 1, 0), (2, 4, 2)])
+def test_messages_arrive_at_most_once_and_in_order_under_faults(seed: int, shards: int, copies: int) -> None:
+    run = Run(seed, with_pubsub=True, shards=shards, copies=copies)
     run.go(10 * SECOND)
     assert run.pubsub is not None
     assert any(listener.heard_ns for listener in run.pubsub.listeners)
+    assert run.keyspace_events.verified

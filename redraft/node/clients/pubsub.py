@@ -16,17 +16,23 @@ Invariant (`check`): `Session.subscriptions` is None or non-empty, and mirrors t
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
+from functools import partial
 from typing import TYPE_CHECKING
 
 from redraft.commands.command import Command
 from redraft.commands.traits import TO_SHARD_CHANNEL
 from redraft.common.glob import Matcher, matcher
+from redraft.node.base.events import Event
 from redraft.node.base.state import NodeState, ShardState
+from redraft.node.clients.peer_counts import PeerCounts, Scope
 from redraft.node.clients.pubsub_order import MessageOrder
+from redraft.node.clients.pubsub_scope import PubSubScope
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.subscriptions import KINDS, NAMED, PATTERN, SHARD, ChannelKind, Subscriptions
 from redraft.node.transport.outbox import Outbox, Published
+from redraft.node.transport.peer_sync import PeerSync
+from redraft.node.transport.queries import PeerQueries
 from redraft.resp.budget import ReplyBudget
 from redraft.resp.encoder import encode
 from redraft.resp.reply import Push
@@ -46,8 +52,16 @@ class Channels:
     """A node's Pub/Sub channels and their subscribers."""
 
     def __init__(
-        self, node: NodeState[ShardState], registry: SessionRegistry, peers: Outbox, replies: ReplyBudget
+        self,
+        node: NodeState[ShardState],
+        registry: SessionRegistry,
+        peers: Outbox,
+        replies: ReplyBudget,
+        queries: PeerQueries,
+        sync: PeerSync,
+        scope: PubSubScope,
     ) -> None:
+        self.scope = scope
         self._registry = registry
         self._peers = peers
         self._replies = replies
@@ -56,21 +70,34 @@ class Channels:
         self._matchers: dict[bytes, Matcher] = {}
         """The compiled matcher of each subscribed pattern."""
         self.order = MessageOrder(node, registry, peers, self._on_deliverable)
+        self._remote = {
+            kind: PeerCounts(kind.subscribed.decode(), queries, sync, partial(self._counts, kind, names))
+            for kind, names in self._subscribers.items()
+        }
+        """The number of subscribers at the peers, by kind."""
+        self._remote_matchers: dict[bytes, Matcher] = {}
+        self._remote[PATTERN].added.subscribe(lambda name: self._remote_matchers.setdefault(name, matcher(name)))
+        self._remote[PATTERN].removed.subscribe(self._remote_matchers.pop)
+        self.subscription_changed: Event[[Session, ChannelKind, bytes, int]] = Event()
+        """A session gained (1) or lost (-1) a subscription."""
 
     # Subscribing.
 
-    def subscribe(self, session: Session, kind: ChannelKind, names: Iterable[bytes]) -> list[Push]:
+    def subscribe(self, session: Session, kind: ChannelKind, names: list[bytes]) -> list[Push]:
         """Subscribe a session to channels. Returns the confirmation for each."""
         subscriptions = session.subscriptions or Subscriptions()
         session.set_subscriptions(subscriptions)
         subscribers = self._subscribers[kind]
         confirmations = []
         for name in names:
+            if name not in subscriptions.by_kind[kind]:
+                self.subscription_changed.emit(session, kind, name, 1)
             subscriptions.by_kind[kind][name] = None
             subscribers.setdefault(name, {})[session] = None
             if kind is PATTERN and name not in self._matchers:
                 self._matchers[name] = matcher(name)
             confirmations.append(Push([kind.subscribed, name, subscriptions.reported_count(kind)]))
+        self._report(kind, names)
         return confirmations
 
     def unsubscribe(self, session: Session, kind: ChannelKind, names: list[bytes]) -> list[Push]:
@@ -79,11 +106,13 @@ class Channels:
         subscriptions = session.subscriptions or Subscriptions()
         held = subscriptions.by_kind[kind]
         confirmations = []
-        for name in names or list(held):
+        names = names or list(held)
+        for name in names:
             if name in held:
                 del held[name]
                 self._remove(session, kind, name)
             confirmations.append(Push([kind.unsubscribed, name, subscriptions.reported_count(kind)]))
+        self._report(kind, names)
         if not subscriptions:
             session.set_subscriptions(None)
         return confirmations or [Push([kind.unsubscribed, None, subscriptions.reported_count(kind)])]
@@ -94,6 +123,7 @@ class Channels:
             for kind, names in session.subscriptions.by_kind.items():
                 for name in names:
                     self._remove(session, kind, name)
+                self._report(kind, names)
             session.set_subscriptions(None)
 
     def _remove(self, session: Session, kind: ChannelKind, name: bytes) -> None:
@@ -103,27 +133,41 @@ class Channels:
             del subscribers[name]
             if kind is PATTERN:
                 del self._matchers[name]
+        self.subscription_changed.emit(session, kind, name, -1)
+
+    def _report(self, kind: ChannelKind, names: Iterable[bytes]) -> None:
+        if self._peers.has_links():
+            self._remote[kind].report(self._counts(kind, names))
+
+    def _counts(self, kind: ChannelKind, names: Iterable[bytes]) -> dict[bytes, int]:
+        return {name: len(self._subscribers[kind].get(name, ())) for name in names}
 
     # Publishing.
 
-    def publish(self, kind: ChannelKind, channel: bytes, message: bytes, *, is_proxied: bool) -> int:
-        """Deliver a message to the subscribers at every node. Returns how many subscriptions at this node got it."""
+    def publish(self, kind: ChannelKind, channel: bytes, message: bytes, session: Session) -> int:
+        """Deliver a message to the subscribers at every node. Returns the count of `count_receivers`."""
+        is_proxied = session.id <= 0  # a script or proxy session
         published = self.order.stamp(channel, message, sharded=kind is SHARD, is_proxied=is_proxied)
         self._peers.publish(published)
         if self.order.hold_own(published):
-            return self.count_receivers(kind, channel)
-        return self.publish_locally(kind, channel, message)
+            return self.count_receivers(kind, channel, session)
+        count = self.publish_locally(kind, channel, message)
+        if self._remote_matchers or channel in self._remote[kind].totals:
+            count += self._count_remote_receivers(kind, channel, session)
+        return count
 
     def _on_deliverable(self, published: Published) -> None:
         self.publish_locally(SHARD if published.sharded else NAMED, published.channel, published.message)
 
-    def publish_locally(self, kind: ChannelKind, channel: bytes, message: bytes) -> int:
+    def publish_locally(
+        self, kind: ChannelKind, channel: bytes, message: bytes, excluded: Collection[Session] = ()
+    ) -> int:
         """Deliver a message to local subscribers, and return the number of matching subscriptions. O(subscribers), plus
         O(patterns) for a named channel."""
         count = 0
         subscribers = self._subscribers[kind].get(channel)
         if subscribers is not None:
-            self._deliver(subscribers, Push([kind.message, channel, message]))
+            self._deliver(subscribers, Push([kind.message, channel, message]), excluded)
             count = len(subscribers)
         if kind is NAMED:
             for pattern, matches in self._matchers.items():
@@ -131,7 +175,7 @@ class Channels:
                     subscribers = self._subscribers[PATTERN][pattern]
                     # Each pattern needs its own copy of the message.
                     if self._replies.admits(next(iter(subscribers)), len(channel) + len(message)):
-                        self._deliver(subscribers, Push([PATTERN.message, pattern, channel, message]))
+                        self._deliver(subscribers, Push([PATTERN.message, pattern, channel, message]), excluded)
                     else:
                         self._disconnect(subscribers)
                     count += len(subscribers)
@@ -146,7 +190,9 @@ class Channels:
                 )
                 self._registry.disconnect(session)
 
-    def _deliver(self, subscribers: dict[Session, None], message: Push) -> None:
+    def _deliver(self, subscribers: dict[Session, None], message: Push, excluded: Collection[Session]) -> None:
+        if excluded:
+            subscribers = {session: None for session in subscribers if session not in excluded}
         encoded: dict[int, bytes] = {}
         for session in subscribers:
             data = encoded.get(session.protocol)
@@ -160,18 +206,28 @@ class Channels:
 
     # Introspection.
 
-    def names(self, kind: ChannelKind) -> list[bytes]:
-        """The channels of a kind that have local subscribers."""
-        return list(self._subscribers[kind])
+    def names(self, kind: ChannelKind, scope: Scope = ()) -> list[bytes]:
+        """The channels of a kind that have subscribers here or at the peers in `scope`."""
+        return list(dict.fromkeys([*self._subscribers[kind], *self._remote[kind].names(scope)]))
 
-    def subscribers(self, kind: ChannelKind, name: bytes) -> int:
-        """The number of local subscribers of a channel."""
-        return len(self._subscribers[kind].get(name, ()))
+    def subscribers(self, kind: ChannelKind, name: bytes, scope: Scope = ()) -> int:
+        """The number of a channel's subscribers here and at the peers in `scope`."""
+        return len(self._subscribers[kind].get(name, ())) + self._remote[kind].count(name, scope)
 
-    def count_receivers(self, kind: ChannelKind, channel: bytes) -> int:
-        """How many subscriptions of this node a message would reach."""
+    def count_receivers(self, kind: ChannelKind, channel: bytes, session: Session | None = None) -> int:
+        """How many subscriptions a message would reach, within the scope of a session or else of a script."""
         patterns = [name for name, matches in self._matchers.items() if kind is NAMED and matches(channel)]
-        return self.subscribers(kind, channel) + sum(self.subscribers(PATTERN, name) for name in patterns)
+        local = self.subscribers(kind, channel) + sum(self.subscribers(PATTERN, name) for name in patterns)
+        return local + self._count_remote_receivers(kind, channel, session)
+
+    def _count_remote_receivers(self, kind: ChannelKind, channel: bytes, session: Session | None) -> int:
+        scope = self.scope.of_publish(session)
+        count = self._remote[kind].count(channel, scope)
+        if kind is NAMED:
+            for pattern, matches in self._remote_matchers.items():
+                if matches(channel):
+                    count += self._remote[PATTERN].count(pattern, scope)
+        return count
 
     def count(self, kind: ChannelKind) -> int:
         """The number of channels of a kind that have local subscribers."""
@@ -180,6 +236,8 @@ class Channels:
     def check(self) -> None:
         """Assert the invariant."""
         self.order.check()
+        for counts in self._remote.values():
+            counts.check()
         assert self._matchers.keys() == self._subscribers[PATTERN].keys()
         for kind, channels in self._subscribers.items():
             for name, subscribers in channels.items():

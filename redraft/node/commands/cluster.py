@@ -177,6 +177,7 @@ def info(context: SessionContext, argv: list[bytes]) -> Any:
 )  # fmt: skip
 def slots(context: SessionContext, argv: list[bytes]) -> Any:
     """Omit unreachable replicas, as Redis does, so that clients stop sending reads to them."""
+    context.node.cluster_clients.on_topology_request(context.session)
     node = context.node
 
     def describe_node(member: NodeId) -> list[Any]:
@@ -194,6 +195,7 @@ def slots(context: SessionContext, argv: list[bytes]) -> Any:
     tips=("nondeterministic_output",), traits="awaits_leader",
 )  # fmt: skip
 def shards(context: SessionContext, argv: list[bytes]) -> Any:
+    context.node.cluster_clients.on_topology_request(context.session)
     node = context.node
     return [
         Map(
@@ -244,6 +246,7 @@ def _line(node: Node, member: NodeId) -> str:
 
 @_user_command("CLUSTER NODES", 2, since="3.0.0", summary="List the cluster's nodes", tips=("nondeterministic_output",))
 def nodes(context: SessionContext, argv: list[bytes]) -> Any:
+    context.node.cluster_clients.on_topology_request(context.session)
     lines = [_line(context.node, member) + "\n" for member in sorted(_all_members(context.node))]
     return Verbatim("txt", "".join(lines).encode())
 

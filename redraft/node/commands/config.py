@@ -79,7 +79,10 @@ def _execute(context: SessionContext, request: ConfigRequest) -> Any:
         settings.set_many(request.pairs)
     else:
         settings.rewrite()
-    return _succeeded(node, request)
+    reply = _succeeded(node, request)
+    if node.notifications.depends_on_peers() and not context.in_transaction:
+        return node.peer_barrier.reply(session, reply)  # the event classes may have changed
+    return reply
 
 
 def _succeeded(node: Node, request: ConfigRequest) -> Any:

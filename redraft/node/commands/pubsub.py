@@ -9,6 +9,7 @@ from typing import Any
 from redraft.commands import errors
 from redraft.commands.table import command, container
 from redraft.common.glob import matcher
+from redraft.node.clients.peer_counts import Scope
 from redraft.node.clients.session import ReplyMode
 from redraft.node.clients.subscriptions import NAMED, PATTERN, SHARD, ChannelKind
 from redraft.node.node import SessionContext
@@ -23,12 +24,13 @@ _publish_command = partial(
 _introspection_command = partial(command, flags="pubsub loading stale", group="pubsub")
 
 
-def _confirm(context: SessionContext, confirmations: list[Push]) -> Pushes:
-    """Return subscription confirmations. They are delivered even if CLIENT REPLY has turned replies off."""
+def _confirm(context: SessionContext, confirmations: list[Push]) -> Any:
+    """Return subscription confirmations, once the peers know of the change. They are delivered even if CLIENT REPLY
+    has turned replies off."""
     pushes = Pushes(confirmations)
     if context.session.reply_mode is not ReplyMode.ON and not context.in_transaction:
         context.session.answer(pushes)
-    return pushes
+    return pushes if context.in_transaction else context.node.peer_barrier.reply(context.session, pushes)
 
 
 def _subscribe(kind: ChannelKind) -> Callable[[SessionContext, list[bytes]], Any]:
@@ -47,8 +49,7 @@ def _unsubscribe(kind: ChannelKind) -> Callable[[SessionContext, list[bytes]], A
 
 def _publish(kind: ChannelKind) -> Callable[[SessionContext, list[bytes]], Any]:
     def publish(context: SessionContext, argv: list[bytes]) -> Any:
-        is_proxied = context.session.id <= 0  # a script or proxy session
-        return context.node.channels.publish(kind, argv[1], argv[2], is_proxied=is_proxied)
+        return context.node.channels.publish(kind, argv[1], argv[2], context.session)
 
     return publish
 
@@ -91,7 +92,7 @@ _publish_command(
 )(_publish(SHARD))  # fmt: skip
 
 container(
-    "PUBSUB", -2, group="pubsub", since="2.8.0", summary="Inspect this node's subscriptions", help_since="6.2.0",
+    "PUBSUB", -2, group="pubsub", since="2.8.0", summary="Inspect the subscriptions", help_since="6.2.0",
     usages={
         "CHANNELS": "[<pattern>]", "NUMPAT": "", "NUMSUB": "[<channel> ...]", "SHARDCHANNELS": "[<pattern>]",
         "SHARDNUMSUB": "[<shardchannel> ...]", "HELP": "",
@@ -99,11 +100,15 @@ container(
 )  # fmt: skip
 
 
+def _scope(context: SessionContext) -> Scope:
+    return context.node.channels.scope.of_introspection(context.session)
+
+
 def _names(kind: ChannelKind) -> Callable[[SessionContext, list[bytes]], Any]:
     def names(context: SessionContext, argv: list[bytes]) -> Any:
         if len(argv) > 3:
             raise errors.wrong_subcommand(argv)
-        found = context.node.channels.names(kind)
+        found = context.node.channels.names(kind, _scope(context))
         return list(filter(matcher(argv[2]), found)) if len(argv) == 3 else found
 
     return names
@@ -111,8 +116,8 @@ def _names(kind: ChannelKind) -> Callable[[SessionContext, list[bytes]], Any]:
 
 def _numbers(kind: ChannelKind) -> Callable[[SessionContext, list[bytes]], Any]:
     def numbers(context: SessionContext, argv: list[bytes]) -> Any:
-        channels = context.node.channels
-        return [each for name in argv[2:] for each in (name, channels.subscribers(kind, name))]
+        channels, scope = context.node.channels, _scope(context)
+        return [each for name in argv[2:] for each in (name, channels.subscribers(kind, name, scope))]
 
     return numbers
 
@@ -137,4 +142,4 @@ _introspection_command(
 
 @_introspection_command("PUBSUB NUMPAT", 2, since="2.8.0", summary="Count the subscribed patterns")
 def numpat(context: SessionContext, argv: list[bytes]) -> Any:
-    return context.node.channels.count(PATTERN)
+    return len(context.node.channels.names(PATTERN, _scope(context)))

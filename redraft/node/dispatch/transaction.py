@@ -125,7 +125,7 @@ class Transactions:
             if command.needs_leader:
                 self._recorder.remote_slowlog.on_transaction_step(session, command, argv)
             elif position in split.forwarded_publishes:
-                replies.append(self._channels.count_receivers(kind_of(command), argv[1]))
+                replies.append(self._channels.count_receivers(kind_of(command), argv[1], session))
             else:
                 replies.append(self.step_reply(session, command, argv))
         return replies

@@ -38,7 +38,6 @@ from redraft.node.replica.idle_flush import IdleFlush
 from redraft.node.replica.key_accesses import KeyAccesses
 from redraft.node.replica.leadership import Leadership
 from redraft.node.replica.memory_quota import MemoryQuota
-from redraft.node.replica.notifications import Notifications
 from redraft.node.replica.prepared_keys import PreparedKeys
 from redraft.node.replica.proxy_sessions import ProxySessions
 from redraft.node.replica.replica_repair import ReplicaRepair
@@ -108,7 +107,6 @@ class ShardContext(ShardState):
         self.key_accesses = KeyAccesses(node, shard, node.peers)
         candidates = EvictionCandidates(node, shard, self.key_accesses, node.duplicates)
         self.evictor = Evictor(node, self, candidates, node.peers, self.watches)
-        self.notifications = Notifications(node, self, node.channels)
 
         node.value_cache.add(shard.keyspace, storage.read, partial(node.flush_pacer.request, shard), storage.read_all)
 
@@ -317,6 +315,9 @@ class ShardContext(ShardState):
         node.liveness.add(self.shard.group, self.shard.raft)
         node.recorder.configure_shard(self)
         node.evictors.append(self.evictor)
+        node.event_feed.source.attach(self)
+        node.key_feed.source.attach(self)
+        self.leadership.won.subscribe(partial(node.notifications.on_elected, self))
         node.unpaused.subscribe(self._expire_overdue_keys)
         self.shard.executor.on_slow = node.recorder.on_slow
         for name in Thresholds.__struct_fields__:

@@ -20,14 +20,20 @@ from redraft.node.base.integrity import Integrity
 from redraft.node.base.jobs import Jobs
 from redraft.node.base.slot_map import SlotMap, shard_index_of
 from redraft.node.base.state import NodeState, S_co
+from redraft.node.clients.cluster_clients import ClusterClients
 from redraft.node.clients.incremental import IncrementalRunner
 from redraft.node.clients.level_wait import LevelWait
 from redraft.node.clients.memory_limits import MemoryLimits
 from redraft.node.clients.pause import Pause
+from redraft.node.clients.peer_barrier import PeerBarrier
 from redraft.node.clients.pubsub import Channels
+from redraft.node.clients.pubsub_scope import PubSubScope
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.scheduler import Scheduler
 from redraft.node.clients.siblings import Siblings
+from redraft.node.feed.capture import EventCapture, KeyCapture
+from redraft.node.feed.notifications import Notifications
+from redraft.node.feed.shard_feed import ShardFeed
 from redraft.node.forwarding.forwarder import Forwarder
 from redraft.node.forwarding.read_index import ReadIndexReads
 from redraft.node.peers.amnesia import StateLossDetector
@@ -57,6 +63,7 @@ from redraft.node.stats.counters import NodeStatistics
 from redraft.node.stats.recorder import StatsRecorder
 from redraft.node.transport.liveness import Liveness
 from redraft.node.transport.outbox import Outbox
+from redraft.node.transport.peer_sync import PeerSync
 from redraft.node.transport.queries import PeerQueries
 from redraft.shard.shard import Shard
 
@@ -104,7 +111,16 @@ class NodeServices(NodeState[S_co]):
         self.pause = Pause(self.registry, clock, self._on_pause_changed)
         self.level_wait = LevelWait(config, self.registry, clock)
         self.limits = MemoryLimits(settings, self.registry)
-        self.channels = Channels(self, self.registry, self.peers, self.limits.replies)
+        self.peer_sync = PeerSync(self.peers, self.queries)
+        self.peer_barrier = PeerBarrier(self.registry, self.peers, self.queries)
+        self.cluster_clients = ClusterClients(clock, self.registry, self.queries, self.peer_sync)
+        scope = PubSubScope(settings, self.siblings, self.cluster_clients)
+        self.channels = Channels(
+            self, self.registry, self.peers, self.limits.replies, self.queries, self.peer_sync, scope
+        )
+        self.event_feed = ShardFeed(self, self.queries, self.peer_sync, EventCapture())
+        self.key_feed = ShardFeed(self, self.queries, self.peer_sync, KeyCapture())
+        self.notifications = Notifications(self, self.channels, self.event_feed)
         self.statistics = NodeStatistics()
         self.recorder = StatsRecorder(self, self.registry, self.peers, self.statistics, self.on_mode_changed)
         self.busy = factories.busy(self, self.liveness)

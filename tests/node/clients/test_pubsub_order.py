@@ -43,7 +43,7 @@ def delay(fleet: Fleet, sender: int, to: int) -> list:
 def test_a_transaction_on_a_follower_publishes_in_order(fleet: Fleet, listeners: list[Client]) -> None:
     say(fleet, fleet[2].connect(), "PSUBSCRIBE *")
     replies = say(fleet, fleet[2].connect(), "MULTI", "SET z 1", "PUBLISH c 3", f"{BY_SCRIPT} 4", "PUBLISH c 5", "EXEC")
-    assert replies[-1] == [b"OK", 2, 1, 2]
+    assert replies[-1] == [b"OK", 4, 4, 4]
     assert heard(listeners) == [b"345"] * 3
 
 
@@ -61,7 +61,7 @@ def test_a_message_does_not_overtake_one_that_its_own_node_holds(fleet: Fleet, l
     client = fleet[2].connect()
     client.ask(f"{BY_SCRIPT} 2", "PUBLISH c 3")
     fleet.frames = late + delay(fleet, 3, 2) + fleet.frames
-    assert client.replies() == [1, 1]
+    assert client.replies() == [3, 3]
     fleet.settle()
     assert heard(listeners) == [b"123"] * 3
 
@@ -95,7 +95,7 @@ def test_a_node_that_was_restarted_does_not_wait_for_an_old_message(fleet: Fleet
     assert heard([listener]) == [b"new"]
 
 
-@pytest.mark.parametrize(("key", "reply", "message"), [("other", [1, 1], b"x"), ("w", None, b"")])
+@pytest.mark.parametrize(("key", "reply", "message"), [("other", [3, 1], b"x"), ("w", None, b"")])
 def test_a_transaction_publishing_after_a_script_aborts_only_if_a_watched_key_changes(
     fleet: Fleet, listeners: list[Client], key: str, reply: object, message: bytes
 ) -> None:

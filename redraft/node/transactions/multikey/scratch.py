@@ -59,7 +59,7 @@ class ScratchContext(Context):
             raise CommandError(errors.OUT_OF_MEMORY)
         for database in self.keyspace.databases.values():
             database.dirty.clear()
-        emitter = EventEmitter(self.keyspace, self.events.extend, emits_misses=False)
+        emitter = EventEmitter(self.keyspace, self.events.extend)
         handler = emitter.maybe_handler(command) or command.handler
         assert handler is not None
         try:

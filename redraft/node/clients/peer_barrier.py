@@ -1,0 +1,62 @@
+"""Delays a reply until the peers have handled the messages that its command sent them.
+
+The client can then rely on the command's effect at any node. Links are ordered, so one empty query per peer suffices. A
+peer that misses the timeout is skipped until it answers again, so a hung node does not slow down every command.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from types import NoneType
+from typing import Any
+
+from redraft.ids import NodeId
+from redraft.node.clients.registry import SessionRegistry
+from redraft.node.clients.session import NO_REPLY, Blocked, Segment, Session
+from redraft.node.transport.outbox import Outbox
+from redraft.node.transport.queries import PeerQueries, QueryKind
+from redraft.shard.batch import Batch
+
+BARRIER = QueryKind("barrier", NoneType, NoneType)
+PROBE_TIMEOUT_MS = 60_000
+"""The longest time for which an unresponsive peer is skipped."""
+
+
+class PeerBarrier:
+    """Holds clients for one round trip to all peers."""
+
+    def __init__(self, registry: SessionRegistry, peers: Outbox, queries: PeerQueries) -> None:
+        self._registry = registry
+        self._peers = peers
+        self._queries = queries
+        self._unresponsive: set[NodeId] = set()
+        queries.serve(BARRIER, lambda _sender, _question: None)
+
+    def reply(self, session: Session, reply: Any) -> Any:
+        """Return what a handler outside a transaction must return to send `reply` after the round trip."""
+        awaited = [
+            peer
+            for peer in self._peers.linked_to()
+            if self._queries.can_reach(peer) and peer not in self._unresponsive and peer not in self._peers.busy
+        ]
+        if not awaited or session.is_internal:
+            return reply
+        # The reply, and any messages that arrive meanwhile, queue behind a segment that is not ready.
+        gate = Segment(session, Batch())
+        session.segments.append(gate)
+        session.reply(reply)
+        self._registry.block(session, Blocked("leader"))
+        self._queries.ask(BARRIER, None, awaited, partial(self._release, gate, awaited))
+        return NO_REPLY
+
+    def _release(self, gate: Segment, awaited: list[NodeId], answers: dict[NodeId, None]) -> None:
+        gate.batch = None
+        gate.session.drain()
+        self._registry.unblock(gate.session, NO_REPLY)
+        for peer in awaited:
+            if peer not in answers and peer not in self._unresponsive:
+                self._probe(peer)
+
+    def _probe(self, peer: NodeId) -> None:
+        self._unresponsive.add(peer)
+        self._queries.ask(BARRIER, None, [peer], lambda _: self._unresponsive.remove(peer), timeout_ms=PROBE_TIMEOUT_MS)
