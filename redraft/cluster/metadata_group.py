@@ -76,6 +76,8 @@ class MetadataGroup:
         self.tables = [ClusterMetadata()]
         """All metadata versions, starting with the empty one."""
         self.users = UserTable()
+        self.applied_term = 0
+        """The term of the last applied entry."""
         self.added_at: dict[GroupId, Index] = {}
         """The index of the entry that created each shard."""
         self._applied: set[tuple[NodeId, int]] = set()
@@ -115,6 +117,7 @@ class MetadataGroup:
             elif entry.kind is EntryKind.CHANGE:
                 self.raft.apply_change(entry)
         if ready.committed:
+            self.applied_term = ready.committed[-1].term
             self.raft.applied_to(ready.committed[-1].index)
         return decided
 

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 
 import msgspec
 
-Rules = tuple[bytes, ...]
+Rules = bytes
 """The ACL rules that build a user from scratch. Passwords appear only as hashes."""
 CONFLICT = "the users were changed concurrently"
 

@@ -1,7 +1,7 @@
-"""Redis ACL rules in the configuration (`user` lines and `aclfile`): each is enforced or refused, never ignored.
+"""Reads `user` lines and `aclfile`, and recognizes the lines that only spell out `requirepass`.
 
-A node has one user, `default`, with every permission and at most one password. Rules that describe exactly that are
-reduced to `requirepass`. The password is needed in clear text, because nodes and the archiver authenticate with it.
+Such a line gives the default user every permission and at most one password. It sets `requirepass`, so it is local to
+the node and can authenticate peers. All other lines declare users (`acl.files`).
 """
 
 from __future__ import annotations
@@ -11,18 +11,19 @@ import os
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 
-from redraft.config.file import Line, parse_text, read_text
+from redraft.config.file import Line, option_of, parse_text, quote, read_text, split_line
 
 USER = "user"
 DEFAULT_USER = "default"
-_KEYS, _CHANNELS, _COMMANDS, _DATABASES = _ALL = ("~*", "&*", "+@all", "alldbs")
+ALL_DATABASES = "alldbs"
+"""A rule of Valkey that holds for every user here."""
+_KEYS, _CHANNELS, _COMMANDS, _DATABASES = _ALL = ("~*", "&*", "+@all", ALL_DATABASES)
 _GRANTS = {
     "allkeys": _KEYS, "%rw~*": _KEYS, "%wr~*": _KEYS, "allchannels": _CHANNELS, "allcommands": _COMMANDS,
     **{rule: rule for rule in _ALL},
 }  # fmt: skip
 _REVOCATIONS = {"resetkeys": _KEYS, "resetchannels": _CHANNELS, "nocommands": _COMMANDS, "resetdbs": _DATABASES}
 _NEUTRAL = ("sanitize-payload", "skip-sanitize-payload", "clearselectors")
-_SUPPORTED = "the supported form is: user default on >PASSWORD ~* &* +@all"
 
 
 @dataclass
@@ -34,8 +35,7 @@ class _User:
     nopass: bool = False
     passwords: dict[str, bytes] = field(default_factory=dict)
     """Clear text by SHA-256 digest; empty where only the digest is known."""
-    unsupported_rule: int = 0
-    """The position of the first rule that is not understood, from 1. Its text may be a mistyped password."""
+    has_other_rules: bool = False
 
 
 def password_digest(password: bytes) -> str:
@@ -43,12 +43,14 @@ def password_digest(password: bytes) -> str:
     return hashlib.sha256(password).hexdigest()
 
 
-def read_acl_file(name: str, data_dir: str) -> list[Line]:
-    """The `user` lines of an ACL file, which has no quoting. A relative name is looked up in the data directory, as in
-    Redis, and then in the working directory. Raises UserError."""
+def find_acl_file(name: str, data_dir: str) -> str:
+    """Look up a relative name in the data directory, as Redis does, and then in the working directory."""
     path = os.path.join(data_dir, name)
-    if not os.path.exists(path):
-        path = os.path.abspath(name)
+    return os.path.abspath(path if os.path.exists(path) else name)
+
+
+def read_acl_file(path: str) -> list[Line]:
+    """The `user` lines of an ACL file, which has no quoting. Raises UserError."""
     lines = list(parse_text(read_text(path, "aclfile"), path, quoting=False))
     for line in lines:
         if line.name != USER:
@@ -56,29 +58,59 @@ def read_acl_file(name: str, data_dir: str) -> list[Line]:
     return lines
 
 
-def required_password(lines: Iterable[Line], requirepass: bytes, *, all_channels: bool) -> bytes:
-    """The password that `user` lines and `requirepass` together require of clients.
-
-    `all_channels` says whether users start with access to all channels (`acl-pubsub-default`). Raises UserError for
-    rules that cannot be enforced.
-    """
+def extract_requirepass(lines: Iterable[Line], requirepass: bytes, *, all_channels: bool) -> tuple[bytes, list[Line]]:
+    """Return the resulting `requirepass`, and the lines that declare users. `all_channels` is `acl-pubsub-default`.
+    Raises UserError."""
+    declarations = []
     for line in lines:
         if not line.words:
             raise line.error("wrong number of arguments")
-        name, *rules = line.words
-        user = _evaluate(rules, all_channels)
-        if name == DEFAULT_USER:
-            _check_unrestricted(user, line)
-            requirepass = _password(user, requirepass, line)
-        elif user.is_enabled or user.unsupported_rule or (user.passwords and "off" not in map(str.lower, rules)):
-            raise line.error(f"users other than default cannot be enforced; {_SUPPORTED}")
-    return requirepass
+        user = _evaluate(line.words[1:], all_channels)
+        password = _as_requirepass(user, requirepass) if line.words[0] == DEFAULT_USER else None
+        if password is None:
+            declarations.append(line)
+        elif requirepass and password != requirepass:
+            raise line.error("this password conflicts with requirepass or an earlier user line; keep only one of them")
+        else:
+            requirepass = password
+    return requirepass, declarations
+
+
+def is_disabled_user(line: Line) -> bool:
+    """Whether a line declares a named user who clearly cannot log in."""
+    name, *rules = line.words
+    user = _evaluate(rules, all_channels=False)
+    is_off = not user.is_enabled and (not user.passwords or "off" in map(str.lower, rules))
+    return name != DEFAULT_USER and is_off and not user.has_other_rules
+
+
+def replace_user_lines(lines: Sequence[str], users: Sequence[bytes]) -> list[str]:
+    """Replace the `user` lines of a configuration by `users`, which are in the format of ACL LIST. A line for the
+    default user stays unless it is replaced, because it may set `requirepass`."""
+    words = [os.fsdecode(user).split(" ") for user in users]
+    unwritten = {each[1]: " ".join(map(quote, each)) for each in words}
+    keeps_default = DEFAULT_USER not in unwritten
+    result = []
+    for raw in lines:
+        name = user_of(raw)
+        if name in unwritten:
+            result.append(unwritten.pop(name))
+        elif not name or (name == DEFAULT_USER and keeps_default):
+            result.append(raw)
+    if unwritten:
+        result = [*(result[:-1] if result[-1:] == [""] else result), *unwritten.values(), ""]
+    return result
+
+
+def user_of(raw: str) -> str:
+    """The user that a raw configuration line declares, or an empty string."""
+    return " ".join((split_line(raw) or [])[1:]).partition(" ")[0] if option_of(raw) == USER else ""
 
 
 def _evaluate(rules: Sequence[str], all_channels: bool) -> _User:
     initial = {_DATABASES, _CHANNELS} if all_channels else {_DATABASES}
     user = _User(set(initial))
-    for position, rule in enumerate(rules, 1):
+    for rule in rules:
         keyword, prefix, password = rule.lower(), rule[:1], os.fsencode(rule[1:])
         if keyword == "reset":
             user = _User(set(initial))
@@ -99,27 +131,14 @@ def _evaluate(rules: Sequence[str], all_channels: bool) -> _User:
         elif keyword in _REVOCATIONS or prefix == "-":
             user.permissions.discard(_REVOCATIONS.get(keyword, _COMMANDS))
         elif keyword not in _NEUTRAL and prefix not in ("+", "~", "%", "&"):  # A partial grant takes nothing away.
-            user.unsupported_rule = user.unsupported_rule or position
+            user.has_other_rules = True
     return user
 
 
-def _check_unrestricted(user: _User, line: Line) -> None:
-    if user.unsupported_rule:
-        raise line.error(f"rule {user.unsupported_rule} cannot be enforced; {_SUPPORTED}")
-    if not user.is_enabled:
-        raise line.error(f"the default user cannot be disabled; {_SUPPORTED}")
-    if missing := [rule for rule in _ALL if rule not in user.permissions]:
-        raise line.error(f"permissions narrower than {' '.join(missing)} cannot be enforced; {_SUPPORTED}")
-
-
-def _password(user: _User, requirepass: bytes, line: Line) -> bytes:
-    if user.nopass:
-        return requirepass  # The stricter setting wins.
-    if len(user.passwords) != 1:
-        raise line.error(f"exactly one password, or nopass, is required; {_SUPPORTED}")
-    [(digest, password)] = user.passwords.items()
-    if requirepass and password_digest(requirepass) != digest:
-        raise line.error("this password conflicts with requirepass or an earlier user line; keep only one of them")
-    if not requirepass and not password:
-        raise line.error("a password hash alone cannot be enforced; also set requirepass to that password")
-    return requirepass or password
+def _as_requirepass(user: _User, requirepass: bytes) -> bytes | None:
+    """The value of `requirepass` that is equivalent to a user, if there is one."""
+    if user.has_other_rules or not user.is_enabled or user.permissions != {*_ALL}:
+        return None
+    if user.nopass or (requirepass and [*user.passwords] == [password_digest(requirepass)]):
+        return requirepass
+    return (next(iter(user.passwords.values())) or None) if len(user.passwords) == 1 else None

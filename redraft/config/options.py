@@ -162,8 +162,12 @@ _EFFECTIVE = (
          "peers and must be the same on all nodes: after CONFIG SET, peers cannot reconnect until they have the new "
          "value too."),
     _row(CLIENTS, "aclfile", _TEXT, "",
-         "File of Redis ACL rules, read at startup. There, and in user lines of the configuration, \"user default on "
-         ">PASSWORD ~* &* +@all\" sets requirepass; a node refuses to start with rules that it cannot enforce.",
+         "File of ACL users, for ACL LOAD and ACL SAVE. At startup, the users in this file and in user lines are added "
+         "to the cluster, unless it already has or had users of those names.",
+         mutable=False),
+    _row(CLIENTS, "acl-recovery-password", Secret(), "",
+         "Password of an extra user named recovery, with all rights on this node only. It lets a locked-out operator "
+         "repair the users.",
          mutable=False),
     _row(CLIENTS, "acl-pubsub-default", Enum(("allchannels", "resetchannels")), "resetchannels",
          "Whether ACL rules grant all channels without &* (allchannels) or none (resetchannels)."),

@@ -24,7 +24,15 @@ from contextlib import suppress
 from typing import Any
 
 from redraft.common.glob import matcher
-from redraft.config.access_rules import DEFAULT_USER, USER, read_acl_file, required_password
+from redraft.config.access_rules import (
+    DEFAULT_USER,
+    USER,
+    extract_requirepass,
+    find_acl_file,
+    read_acl_file,
+    replace_user_lines,
+    user_of,
+)
 from redraft.config.file import (
     Line,
     line_end,
@@ -32,7 +40,6 @@ from redraft.config.file import (
     parse_text,
     quote,
     read_text,
-    split_line,
     split_lines,
     write_atomically,
 )
@@ -61,6 +68,7 @@ class Settings:
     """
 
     acl_pubsub_default: str
+    acl_recovery_password: bytes
     aclfile: str
     active_expire: bool
     announce_address: str
@@ -181,6 +189,10 @@ class Settings:
         """Apply `values`, keyed by attribute name, over the defaults. Each is a string, number or boolean."""
         self.config_file = ""
         """Absolute path of the configuration file, or empty if there is none."""
+        self.acl_path = ""
+        """Absolute path of `aclfile`, or empty if there is none."""
+        self.user_lines: list[Line] = []
+        """The `user` lines of the configuration and of `aclfile`, except those that only set `requirepass`."""
         self._on_change: dict[str, list[Callable[[], None]]] = {}
         for option in OPTIONS:
             setattr(self, option.attribute, option.default_value)
@@ -206,6 +218,16 @@ class Settings:
     def output_limit_normal(self) -> OutputLimit:
         """client-output-buffer-limit of ordinary clients."""
         return self.client_output_buffer_limit.normal
+
+    @property
+    def grants_all_channels(self) -> bool:
+        """Whether new users start with access to all channels."""
+        return self.acl_pubsub_default == "allchannels"
+
+    @property
+    def peer_key(self) -> bytes:
+        """The secret that authenticates peers; empty if there is none."""
+        return self.cluster_secret or self.requirepass
 
     def value(self, option: Option) -> Any:
         """Return the current value of an option."""
@@ -243,7 +265,9 @@ class Settings:
     def text(self) -> str:
         """Format all effective options as a configuration file."""
         shown = [option for option in OPTIONS if not option.ignored_reason and not option.hidden]
-        return "".join(f"{line}\n" for option in shown for line in self._lines(option))
+        lines = [line for option in shown for line in self._lines(option)]
+        lines += [" ".join([USER, *map(quote, line.words)]) for line in self.user_lines]
+        return "".join(f"{line}\n" for line in lines)
 
     def get(self, patterns: Iterable[bytes]) -> list[tuple[str, str]]:
         """CONFIG GET: return the names and aliases that match a pattern, with their values, in declaration order.
@@ -319,26 +343,32 @@ class Settings:
                     raise CommandError(_FAILED % (option.name, error)) from None
                 called.append(callback)
 
-    def rewrite(self, path: str | None = None) -> None:
-        """CONFIG REWRITE: save the current values to the configuration file or `path`. Raises CommandError."""
+    def rewrite(self, path: str | None = None, users: Sequence[bytes] | None = None) -> None:
+        """CONFIG REWRITE: save the current values to the configuration file or `path`. `users` are the ACL LIST lines
+        of the users that the cluster defines; None if it never had any. Raises CommandError."""
         path = self.config_file if path is None else path
         if not path:
             raise CommandError(_NO_FILE)
         try:
             old = read_text(path) if os.path.exists(path) else ""
-            write_atomically(path, self.rewritten(old, path))
+            write_atomically(path, self.rewritten(old, path, users))
         except OSError as error:
             raise CommandError(_NOT_WRITTEN % error.strerror) from error
         except UserError as error:
             raise CommandError(_NOT_WRITTEN % error) from error
 
-    def rewritten(self, old: str, path: str) -> str:
+    def rewritten(self, old: str, path: str, users: Sequence[bytes] | None = None) -> str:
         """Return the configuration text `old`, minimally edited to yield the current values. Raises UserError."""
+        if users is not None and not self.aclfile:
+            old = line_end(old).join(replace_user_lines(split_lines(old), users))
+        declares_default = self._parse(old, path)._declares_default() or any(
+            user_of(os.fsdecode(user)) == DEFAULT_USER for user in users or ()
+        )
         stale = {option for option in self._differing(old, path) if option.kind.lines(self.value(option))}
         lines: list[str] = []
         for raw in split_lines(old):
             name = option_of(raw)
-            if name == USER and (split_line(raw) or [])[1:2] == [DEFAULT_USER]:
+            if user_of(raw) == DEFAULT_USER and not declares_default:
                 name = "requirepass"  # The line holds nothing else, and must not keep an old password.
             option = BY_NAME.get(name)
             if option is None or option not in stale:
@@ -356,6 +386,8 @@ class Settings:
             text += self.overrides(missing)
             if overruled := self._differing(text, path):
                 raise UserError(f"{overruled[0].name} is set by the aclfile or an included file; change it there")
+        if self._parse(text, path)._declares_default() and not declares_default:
+            raise UserError("the aclfile or an included file has the hash of the old requirepass; change it there")
         return text.replace("\n", line_end(old))
 
     def check(self) -> None:
@@ -398,17 +430,27 @@ class Settings:
             seen.add(option)
             setattr(self, option.attribute, value)
         if self.aclfile:
-            users += read_acl_file(self.aclfile, acl_dir or self.dir)
-        all_channels = self.acl_pubsub_default == "allchannels"
-        self.requirepass = required_password(users, self.requirepass, all_channels=all_channels)
+            self.acl_path = find_acl_file(self.aclfile, acl_dir or self.dir)
+            users += read_acl_file(self.acl_path)
+        self.requirepass, self.user_lines = extract_requirepass(
+            users, self.requirepass, all_channels=self.grants_all_channels
+        )
+
+    def _declares_default(self) -> bool:
+        return any(line.words[0] == DEFAULT_USER for line in self.user_lines)
+
+    def _parse(self, text: str, path: str) -> Settings:
+        parsed = Settings()
+        parsed._apply(parse_text(text, path), self.dir)
+        return parsed
 
     def _lines(self, option: Option) -> list[str]:
         return [" ".join([option.name, *map(quote, words)]) for words in option.kind.lines(self.value(option))]
 
     def _differing(self, text: str, path: str) -> list[Option]:
         """Return the options whose value in `text` differs from the current one."""
-        parsed = Settings()
-        parsed._apply(parse_text(text, path), self.dir)
+        parsed = self._parse(text, path)
+        parsed.acl_recovery_password = self.acl_recovery_password  # Never persisted: it is meant for one run.
         parsed.bootstrap = self.bootstrap  # Never persisted: that would defeat `require-bootstrap`.
         return [option for option in OPTIONS if parsed.value(option) != self.value(option)]
 

@@ -35,6 +35,7 @@ def begin_to_serve(node: Node, persist: Callable[[list[Persist]], None]) -> None
         if raft.is_alone and not node.bootstrap.in_progress and group not in node.state_loss.held_back:
             raft.campaign()
     settle()
+    node.user_service.start()
     node.loading = False
     serve_reports(node)
     node.on_mode_changed()

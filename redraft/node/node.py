@@ -72,6 +72,8 @@ from redraft.node.shards.services import Factories, NodeServices
 from redraft.node.stats.shard_load import ShardLoad
 from redraft.node.transactions.service import TransactionService
 from redraft.node.transport.clock_messages import ClockReport
+from redraft.node.users.service import UserService
+from redraft.node.users.startup_gate import StartupGate
 from redraft.raft.config import RaftConfig
 from redraft.raft.log import LogStorage
 from redraft.raft.member import RaftNode
@@ -188,6 +190,8 @@ class Node(NodeServices[ShardContext]):
         self.input = ClientInput(self, self.registry, self.inbound, self.limits, self.scheduler, self.shards[0])
         self.busy_input = BusyInput(self, self.busy, self.registry, self.shards[0])
         self.receive = self.input.receive
+        self.user_service = UserService(self)
+        self.startup_gate = StartupGate(self, self.registry, self.receive)
         if len(self.shards) > 1:
             self._enable_routing()
         self._subscribe()

@@ -5,6 +5,7 @@ from __future__ import annotations
 from redraft.commands.all import TABLE
 from redraft.node.commands import (
     acl,
+    acl_changes,
     changes,
     client,
     cluster,
@@ -33,6 +34,7 @@ from redraft.node.commands import (
 )
 
 COMMAND_MODULES = (
+    acl_changes,
     acl, changes, client, membership, cluster, cluster_migration, cluster_slots, config, connection, sync, debug,
     functions, info, command, memory, migrate, moves, slowlog_latency, once, peers, pubsub, replicas, scripting,
     server, transactions, wait,

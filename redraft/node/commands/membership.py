@@ -51,6 +51,7 @@ def join(context: SessionContext, argv: list[bytes]) -> Any:
         split_address(address)
     except ValueError as error:
         raise CommandError(f"ERR {error}") from None
+    node.user_service.guard.check_peer()
     if not hmac.compare_digest(argv[4], join_proof(node.cluster.secret, address, incarnation)):
         raise CommandError("ERR the joining node has the wrong cluster secret")
     level = FIRST

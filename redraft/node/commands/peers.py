@@ -1,4 +1,4 @@
-"""REDRAFT PEER and PROOF: the accepting end of the peer handshake (see `node/transport/handshake.py`)."""
+"""The accepting ends of the peer handshake and of the login with the peer key (see `node/transport/`)."""
 
 from __future__ import annotations
 
@@ -24,6 +24,7 @@ def peer(context: SessionContext, argv: list[bytes]) -> Any:
         raise CommandError(f"{REFUSED}it is loading")
     if node.settings.tls_cluster and not context.session.encrypted:
         raise CommandError(f"{REFUSED}it requires TLS (tls-cluster)")
+    node.user_service.guard.check_peer(REFUSED)
     nonce = node.random.randbytes(NONCE_BYTES)
     if argv[3].decode("latin-1") != node.cluster.id:
         node.fencing.on_foreign_node(context.session, argv[3])
@@ -41,6 +42,7 @@ def peer(context: SessionContext, argv: list[bytes]) -> Any:
 def proof(context: SessionContext, argv: list[bytes]) -> Any:
     node, session = context.node, context.session
     hello, session.hello = session.hello, None
+    node.user_service.guard.check_peer(REFUSED)
     incarnation = argv[2].decode("latin-1")
     if hello is None or not verify_proof(node.cluster, b"dials", incarnation, hello, hello.introduction, argv[3]):
         node.log_throttle.warning(log, session.host, "rejected peer at %s: wrong cluster secret", session.address)

@@ -15,7 +15,6 @@ from __future__ import annotations
 
 import hashlib
 import hmac
-from collections.abc import Iterable
 
 from redraft.node.base.credentials import stretched
 
@@ -27,6 +26,6 @@ def login_proof(key: bytes, nonce: bytes) -> bytes:
     return hmac.new(stretched(key, "login"), nonce, hashlib.sha256).hexdigest().encode()
 
 
-def is_valid_login(keys: Iterable[bytes], nonce: bytes, proof: bytes) -> bool:
-    """Whether `proof` matches one of the keys. An empty key or nonce never matches."""
-    return any(key and nonce and hmac.compare_digest(login_proof(key, nonce), proof) for key in keys)
+def is_valid_login(key: bytes, nonce: bytes, proof: bytes) -> bool:
+    """Verify a proof. An empty key or nonce never matches."""
+    return bool(key and nonce) and hmac.compare_digest(login_proof(key, nonce), proof)

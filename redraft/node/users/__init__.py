@@ -1,0 +1,1 @@
+"""Replicated ACL users: which ones are in effect on a node, and how they are changed."""

@@ -1,0 +1,109 @@
+"""Holds back clients after a start, until the node has learned of the user changes that it missed.
+
+A node that finds no leader in time continues with the users on its disk, so that operators can inspect it. A joining
+node has none, so it rejects clients until it has heard from the leader. Peers and sidecars pass, unauthenticated: they
+prove their key next.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+
+from redraft.errors import CommandError
+from redraft.ids import NO_NODE
+from redraft.levels import USERS
+from redraft.node.base.state import NodeState, ShardState
+from redraft.node.clients.registry import SessionRegistry
+from redraft.node.clients.session import NO_REPLY, Blocked, Session
+
+HOLD_NS = 1_500_000_000
+POLL_NS = 20_000_000
+MAX_HELD_BYTES = 16 << 20
+USERS_UNKNOWN = "LOADING this node has not received the cluster's users yet"
+_FROM_NODE = re.compile(rb"\*\d\r\n\$7\r\nREDRAFT\r\n\$\d\r\n(PEER|LOGIN)\r\n")
+
+
+class _HeldInput:
+    """A `Link` that buffers a client's bytes. They are parsed later, since the limits depend on authentication."""
+
+    peer = NO_NODE
+
+    def __init__(self, on_data: Callable[[], None], on_close: Callable[[], object]) -> None:
+        self.data = bytearray()
+        self._on_data = on_data
+        self._on_close = on_close
+
+    def receive(self, data: bytes) -> None:
+        self.data += data
+        self._on_data()
+
+    def close(self) -> None:
+        self._on_close()
+
+
+class StartupGate:
+    """The connections that wait for the users."""
+
+    def __init__(
+        self, node: NodeState[ShardState], registry: SessionRegistry, receive: Callable[[Session, bytes], None]
+    ) -> None:
+        """`receive` processes a client's bytes."""
+        self._node = node
+        self._registry = registry
+        self._receive = receive
+        self._held: dict[Session, _HeldInput] = {}
+        self._deadline_ns = 0
+        self.is_closed = False
+
+    def close(self) -> None:
+        """Start holding new clients, unless no other node can have restricted the default user."""
+        node = self._node
+        if node.settings.peer_key and not node.config.raft.is_alone and node.config.table.can_raise_level_to(USERS):
+            self.is_closed, self._deadline_ns = True, node.clock.monotonic_ns() + HOLD_NS
+            self._poll()
+
+    def hold(self, session: Session) -> None:
+        """Hold a new connection if the gate is closed."""
+        if self.is_closed and not session.is_over_limit:
+            held = _HeldInput(lambda: self._on_data(session), lambda: self._held.pop(session, None))
+            session.link = self._held[session] = held
+            self._registry.block(session, Blocked("leader"))
+
+    def _on_data(self, session: Session) -> None:
+        data = self._held[session].data
+        if _FROM_NODE.match(data):
+            self._release(session, is_authenticated=False)
+        elif len(data) > MAX_HELD_BYTES:
+            self._reject(session)
+
+    def _poll(self) -> None:
+        node, now_ns = self._node, self._node.clock.monotonic_ns()
+        raft, is_late = node.config.raft, now_ns >= self._deadline_ns
+        is_joining = node.id not in raft.first_conf.voters and node.id not in node.config.table.nodes
+        is_current = bool(raft.leader_id) and node.config.applied_term == raft.term
+        if is_current or (is_late and not is_joining):
+            self.is_closed = False
+            while self._held:
+                self._release(next(iter(self._held)), is_authenticated=not node.users.requires_auth)
+            return
+        if is_late:
+            self._deadline_ns = now_ns + HOLD_NS
+            for session in [session for session, held in self._held.items() if held.data]:
+                self._reject(session)
+        self._registry.timers.at(now_ns + POLL_NS, self._poll)
+
+    def _take(self, session: Session) -> bytes:
+        session.link = None
+        self._registry.unblock(session, NO_REPLY)
+        return bytes(self._held.pop(session).data)
+
+    def _release(self, session: Session, *, is_authenticated: bool) -> None:
+        session.set_authenticated(is_authenticated)
+        if data := self._take(session):
+            self._receive(session, data)
+
+    def _reject(self, session: Session) -> None:
+        self._take(session)
+        session.answer(CommandError(USERS_UNKNOWN))
+        session.close_when_answered()
