@@ -36,6 +36,7 @@ from redraft.node.admission.session_commands import CallContext
 from redraft.node.base.events import Event
 from redraft.node.base.shared_config import SharedConfig
 from redraft.node.base.slot_map import shard_index_of
+from redraft.node.clients.gather import Gatherer, NodeOperation, P, R
 from redraft.node.clients.incremental import Steps
 from redraft.node.clients.migrate_request import KeyMigrator, NoKeyMigrator
 from redraft.node.clients.session import Session
@@ -187,7 +188,10 @@ class Node(NodeServices[ShardContext]):
         for group in sorted(stored):
             self.add_shard(group, logs[group], stored[group], timing)
         table.allow(config.table.level)
-        self.input = ClientInput(self, self.registry, self.inbound, self.limits, self.scheduler, self.shards[0])
+        self.gatherer = Gatherer(self, self.registry, self.queries)
+        self.input = ClientInput(
+            self, self.registry, self.inbound, self.limits, self.scheduler, self.statistics, self.shards[0]
+        )
         self.busy_input = BusyInput(self, self.busy, self.registry, self.shards[0])
         self.receive = self.input.receive
         self.user_service = UserService(self)
@@ -215,6 +219,8 @@ class Node(NodeServices[ShardContext]):
         self.proposals.applied.subscribe(self.peer_sync.on_metadata_changed)
         self.inbound.frame_received.subscribe(self.peer_input.receive_frame)
         self.inbound.bytes_received.subscribe(self.quiescence.on_bytes)
+        self.inbound.accepted.subscribe(self.statistics.record_peer_connection)
+        self.link_lost.subscribe(self.sibling_monitors.drop_subscriber)
         self.scheduler.chunk_ready.subscribe(self.input.parse)
         self.registry.resumed.subscribe(self.input.resume)
         self.registry.unwatching.subscribe(self.unwatch)
@@ -647,6 +653,19 @@ class SessionContext(CallContext):
     def answer(self, steps: Steps) -> Any:
         """Run `steps` and return the reply, or NO_REPLY if they continue in later ticks."""
         return self.node.incremental.answer(self.session, steps, whole=self.in_transaction)
+
+    def gather(
+        self,
+        operation: NodeOperation[R, P],
+        request: R,
+        merge: Callable[[list[P]], Any],
+        nodes: list[NodeId] | None = None,
+    ) -> Any:
+        """Run an operation here and on `nodes`, by default the other processes of the caller's server, and return the
+        merged reply or a placeholder for it (`clients.gather`). An internal session gets only this node's part."""
+        node, session = self.node, self.session
+        others = [] if session.is_internal else node.siblings.of(session) if nodes is None else nodes
+        return node.gatherer.gather(session, operation, request, merge, others, may_block=not self.in_transaction)
 
 
 def _first_conf(config: MetadataGroup, group: GroupId) -> ConfState:

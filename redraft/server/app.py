@@ -349,7 +349,7 @@ class App:
                 signal.signal(each, partial(_abort_scripts, node, notify))
             async for number in signals:
                 log.info("%s received, shutting down", signal.Signals(number).name)
-                node.shutdown_requested = ShutdownRequest(flush=True)
+                node.shutdown_requested = ShutdownRequest(self._control is None or self._control.flushes_on_signal)
                 reactor.wake()
                 return
 

@@ -26,6 +26,7 @@ from redraft.keyspace.undo_log import KeyspaceUndoLog
 from redraft.keyspace.waiters import DbKey
 from redraft.resp.reply import NIL_ARRAY
 from redraft.shard import entry
+from redraft.shard.duplicate_counts import DuplicateCounts
 from redraft.shard.mixed import Mixed
 
 NEVER_MS = 1 << 63
@@ -139,6 +140,7 @@ class Batch:
         "data",
         "database",
         "defers_counts",
+        "duplicate_counts",
         "expected_bytes",
         "expiring",
         "fragments",
@@ -190,7 +192,8 @@ class Batch:
         self.is_exclusive = False
         """Whether the batch belongs to the holder of the shard's lock, which collects its `replies`."""
         self.defers_counts = False
-        """Whether this node is the batch's coordinator and counts its commands itself (`deferred_counts`)."""
+        """Whether this node or a sibling process coordinates the batch and counts its commands (`deferred_counts`)."""
+        self.duplicate_counts: DuplicateCounts | None = None
         self.replies: list[list[Reply]] | None = None
         self.is_abandoned = False
         """Whether this only stands for an entry in flight, which is applied from the log (`abandon_in_flight`)."""

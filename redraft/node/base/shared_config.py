@@ -1,4 +1,4 @@
-"""The boundary through which CONFIG commands reach all processes of `redraft server --processes`."""
+"""The boundary through which CONFIG and SHUTDOWN reach all processes of `redraft server --processes`."""
 
 from __future__ import annotations
 
@@ -29,6 +29,9 @@ class SharedConfig(Protocol):
 
     def submit(self, request: ConfigRequest, on_result: OnResult) -> None:
         """Start a request; `on_result` is called later, on the node's thread. Raises CommandError."""
+
+    def stop_all(self, *, flush: bool) -> bool:
+        """Ask the parent to stop all processes. Returns False if it has exited."""
 
     def execute(self, request: ConfigRequest) -> None:
         """Block the node until a request is done. Raises CommandError."""

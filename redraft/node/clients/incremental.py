@@ -15,6 +15,7 @@ from __future__ import annotations
 import logging
 from collections import deque
 from collections.abc import Callable, Generator
+from functools import partial
 from typing import Any
 
 from redraft.common.clock import Clock
@@ -35,9 +36,10 @@ Steps = Generator[None, None, Any]
 class _Work:
     """An unfinished incremental command."""
 
-    __slots__ = ("on_end", "session", "steps", "took_ns")
+    __slots__ = ("on_end", "respond", "session", "steps", "took_ns")
 
-    def __init__(self, session: Session, steps: Steps) -> None:
+    def __init__(self, session: Session | None, steps: Steps, respond: Callable[[Any], None]) -> None:
+        self.respond = respond
         self.session = session
         self.steps = steps
         self.took_ns = 0
@@ -59,10 +61,17 @@ class IncrementalRunner:
         session and returns NO_REPLY. Raises CommandError."""
         reply = self._run_slice(steps, whole=whole)
         if reply is NO_REPLY:
-            work = _Work(session, steps)
+            work = _Work(session, steps, partial(self._registry.unblock, session))
             self.unfinished.append(work)
             self._registry.block(session, Blocked("work", on_cancel=lambda: self.unfinished.remove(work)))
         return reply
+
+    def start(self, steps: Steps, respond: Callable[[Any], None]) -> None:
+        """Like `answer`, without a session: `respond` gets the reply, now or in a later tick."""
+        if (reply := self._run_slice(steps)) is NO_REPLY:
+            self.unfinished.append(_Work(None, steps, respond))
+        else:
+            respond(reply)
 
     def measure(self, session: Session, took_ns: int, on_end: Callable[[int], None]) -> None:
         """If the session has just started an incremental command, call `on_end` with its total duration when it
@@ -91,7 +100,7 @@ class IncrementalRunner:
             return
         if work.on_end is not None:
             work.on_end(work.took_ns)
-        self._registry.unblock(work.session, reply)
+        work.respond(reply)
 
     def _run_slice(self, steps: Steps, *, whole: bool = False) -> Any:
         """Run one time slice. Returns the reply, or NO_REPLY if the command is unfinished."""
@@ -106,4 +115,4 @@ class IncrementalRunner:
 
     def check(self) -> None:
         """Assert the invariant."""
-        assert all(work.session.blocked is not None for work in self.unfinished)
+        assert all(work.session is None or work.session.blocked is not None for work in self.unfinished)

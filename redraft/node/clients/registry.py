@@ -6,8 +6,8 @@ immediately, because the dispatcher may be on the call stack.
 
 Only the registry modifies `Session.blocked` (`tests/test_owners.py`).
 
-Invariants (`check`): a session with ready replies is in `outgoing` or `fanout`; a blocked session's timer stays set
-while it is blocked.
+Invariants (`check`): a session with ready replies is in `outgoing` or `fanout`, unless they are withheld; a blocked
+session's timer stays set while it is blocked.
 """
 
 from __future__ import annotations
@@ -54,6 +54,8 @@ class SessionRegistry:
         """An ordered set of the sessions that have output to send or must be closed."""
         self.fanout: dict[Session, None] = {}
         """An ordered set of the sessions with Pub/Sub messages, moved to `outgoing` over the next ticks."""
+        self.withheld: dict[Session, int] = {}
+        """The sessions whose output must not be sent yet, with the number of placeholders in it (`pending_reply`)."""
         self.timers = Timers()
         self.session_closed: Event[[Session]] = Event()
         """Callbacks for each closed session, including proxy sessions."""
@@ -149,7 +151,20 @@ class SessionRegistry:
         taken, self.outgoing = self.outgoing, {}
         for sub_session in self.sub_sessions.values():  # their replies are consumed internally
             taken.pop(sub_session, None)
+        if self.withheld:
+            return {session: None for session in taken if session not in self.withheld}
         return taken
+
+    def withhold_output(self, session: Session) -> None:
+        """Send nothing to a client until the matching call of `release_output`."""
+        self.withheld[session] = self.withheld.get(session, 0) + 1
+
+    def release_output(self, session: Session) -> None:
+        """Undo one call of `withhold_output`."""
+        if remaining := self.withheld.pop(session) - 1:
+            self.withheld[session] = remaining
+        elif not session.closed:
+            self.outgoing[session] = None
 
     def send_within_tick(self, send: Callable[[], None]) -> None:
         """Use `send` to write ready client replies during a long script. All sessions stay in `outgoing`: they may
@@ -281,5 +296,5 @@ class SessionRegistry:
         """Assert the invariants."""
         for session in self.clients.values():
             session.check()
-            assert not session.out or session in self.outgoing or session in self.fanout
+            assert not session.out or session in self.outgoing or session in self.fanout or session in self.withheld
         self.timers.check()

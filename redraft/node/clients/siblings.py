@@ -7,6 +7,7 @@ cannot choose its process, so it sees them all as one server.
 from __future__ import annotations
 
 from redraft import levels
+from redraft.cluster.table import ClusterMetadata
 from redraft.ids import NodeId
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.client_ids import is_issued_by
@@ -18,6 +19,9 @@ class Siblings:
 
     def __init__(self, node: NodeState[ShardState]) -> None:
         self._node = node
+        self._table: ClusterMetadata | None = None
+        self._nodes: list[NodeId] = []
+        """The siblings according to `_table`."""
 
     def is_shared(self, session: Session) -> bool:
         """Whether a client connected to all processes' common endpoint: the shared port or the Unix socket."""
@@ -35,7 +39,10 @@ class Siblings:
         addresses, table = node.settings.shared_port_nodes, node.config.table
         if not addresses or table.level < levels.PEER_QUERIES:
             return []
-        return sorted(each for each, record in table.nodes.items() if record.address in addresses and each != node.id)
+        if table is not self._table:
+            listed = {each for each, record in table.nodes.items() if record.address in addresses}
+            self._table, self._nodes = table, sorted(listed - {node.id})
+        return self._nodes
 
     def of(self, session: Session) -> list[NodeId]:
         """The other nodes that a client sees as part of this server."""

@@ -4,12 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from types import NoneType
 from typing import Any
+
+import msgspec
 
 from redraft.commands import errors, parse
 from redraft.commands.table import command, container
 from redraft.errors import CommandError
+from redraft.ids import NodeId
 from redraft.node.clients.client_info import describe
+from redraft.node.clients.gather import CHANGE, INSPECTION, acknowledge, async_node_operation, node_operation
 from redraft.node.clients.hello import checked_name
 from redraft.node.clients.incremental import Steps
 from redraft.node.clients.session import NO_REPLY, ReplyMode, Session
@@ -30,23 +35,53 @@ container(
 )  # fmt: skip
 
 
-def _list_reply(context: SessionContext, sessions: list[Session], argv: list[bytes]) -> Any:
-    return context.answer(_describe_steps(context.session, context.node.steady_ms, sessions, argv))
+class _Filter(msgspec.Struct):
+    """Selects the clients that meet all conditions."""
+
+    ids: list[int] | None = None
+    attributes: list[tuple[bytes, bytes]] = []
+    """Keys of `_ATTRIBUTES`, with the required values."""
+    caller: int = 0
+    skips_caller: bool = False
+
+    def select(self, node: Node) -> list[Session]:
+        clients = node.registry.clients
+        return [
+            session
+            for session in filter(None, map(clients.get, clients if self.ids is None else self.ids))
+            if session.link is None
+            and not (self.skips_caller and session.id == self.caller)
+            and all(_ATTRIBUTES[name](session) == value for name, value in self.attributes)
+        ]
 
 
-def _describe_steps(caller: Session, now_ms: int, sessions: list[Session], argv: list[bytes]) -> Steps:
-    own = describe(caller, now_ms, argv)
+_ATTRIBUTES: dict[bytes, Callable[[Session], bytes]] = {
+    b"type": lambda session: b"normal" if session.subscriptions is None else b"pubsub",  # peers are not clients
+    b"addr": lambda session: session.address.encode(),
+    b"laddr": lambda session: session.local_address.encode(),
+    b"user": lambda session: session.user,
+}
+
+
+def _nodes_with(context: SessionContext, ids: list[int] | None) -> list[NodeId]:
+    """The nodes on which to look for clients: those that issued the ids, or else the caller's server."""
+    siblings = context.node.siblings
+    return siblings.of(context.session) if ids is None else sorted({*filter(None, map(siblings.owner_of, ids))})
+
+
+def _describe_steps(node: Node, wanted: _Filter, caller_line: str) -> Steps:
     lines = []
-    for session in sessions:
+    for session in wanted.select(node):
         if not session.closed:
-            lines.append(own if session is caller else describe(session, now_ms))
+            lines.append(caller_line if session.id == wanted.caller else describe(session, node.steady_ms))
         yield
     return Verbatim("txt", "".join(lines).encode("latin-1"))
 
 
-def _clients_by_id(node: Node) -> list[Session]:
-    clients = (session for session in node.registry.clients.values() if session.link is None)
-    return sorted(clients, key=lambda session: session.id)
+@async_node_operation("client-list", tuple[_Filter, str], bytes, INSPECTION._replace(timeout_ms=3000))
+def _list_clients(node: Node, request: tuple[_Filter, str], respond: Callable[[bytes], None]) -> None:
+    steps = _describe_steps(node, *request)
+    node.incremental.start(steps, lambda reply: respond(reply.text if isinstance(reply, Verbatim) else b""))
 
 
 @_user_command("CLIENT ID", 2, since="5.0.0", summary="Return the connection's id")
@@ -81,7 +116,7 @@ def client_setinfo(context: SessionContext, argv: list[bytes]) -> Any:
 
 @_user_command("CLIENT INFO", 2, since="6.2.0", summary="Describe this connection", tips=("nondeterministic_output",))
 def client_info(context: SessionContext, argv: list[bytes]) -> Any:
-    return _list_reply(context, [context.session], argv)
+    return Verbatim("txt", describe(context.session, context.node.steady_ms, argv).encode("latin-1"))
 
 
 @_admin(
@@ -91,28 +126,23 @@ def client_info(context: SessionContext, argv: list[bytes]) -> Any:
     "`ssub`",
 )  # fmt: skip
 def client_list(context: SessionContext, argv: list[bytes]) -> Any:
-    node = context.node
-    sessions = _clients_by_id(node)
+    node, wanted = context.node, _Filter(caller=context.session.id)
     if len(argv) == 4 and argv[2].lower() == b"type":
-        wanted = _client_type(argv[3])
-        sessions = [session for session in sessions if _type_of(session) == wanted]
+        wanted.attributes.append((b"type", _client_type(argv[3])))
     elif len(argv) > 3 and argv[2].lower() == b"id":
-        ids = [parse.integer(word, "ERR Invalid client ID") for word in argv[3:]]
-        sessions = [node.registry.clients[number] for number in ids if number in node.registry.clients]
+        wanted.ids = [parse.integer(word, "ERR Invalid client ID") for word in argv[3:]]
     elif len(argv) != 2:
         raise CommandError(errors.SYNTAX)
-    return _list_reply(context, sessions, argv)
+    caller_line, nodes = describe(context.session, node.steady_ms, argv), _nodes_with(context, wanted.ids)
+    if nodes in ([], [node.id]):
+        return context.answer(_describe_steps(node, wanted, caller_line))
+    return context.gather(_list_clients, (wanted, caller_line), lambda parts: Verbatim("txt", b"".join(parts)), nodes)
 
 
 def _client_type(word: bytes) -> bytes:
     if word.lower() not in CLIENT_TYPES:
         raise CommandError(f"ERR Unknown client type '{errors.printable(word)}'")
     return word.lower()
-
-
-def _type_of(session: Session) -> bytes:
-    """Return the client type. Peers are not listed as clients, so it is never `master` or `replica`."""
-    return b"normal" if session.subscriptions is None else b"pubsub"
 
 
 @_admin(
@@ -122,56 +152,46 @@ def _type_of(session: Session) -> bytes:
     "ip:port]^6.2.0|[SKIPME yes/no])...)",
 )  # fmt: skip
 def client_kill(context: SessionContext, argv: list[bytes]) -> Any:
+    wanted = _Filter(caller=context.session.id)
     if len(argv) == 3:
-        victims = [s for s in _clients_by_id(context.node) if s.address.encode() == argv[2]]
-        if not victims:
-            raise CommandError("ERR No such client")
-        _kill(context, victims)
-        return OK
+        wanted.attributes.append((b"addr", argv[2]))
+        return context.gather(_kill, wanted, lambda counts: OK if any(counts) else CommandError("ERR No such client"))
     if len(argv) % 2:
         raise CommandError(errors.SYNTAX)
-    filters: list[Callable[[Session], bool]] = []
-    skip_me = True
+    wanted.skips_caller = True
     for word, value in zip(argv[2::2], argv[3::2], strict=True):
         option = word.lower()
         if option == b"id":
             number = parse.integer_in(value, 1, (1 << 63) - 1, "ERR client-id should be greater than 0")
-            filters.append(lambda session, number=number: session.id == number)  # type: ignore[misc]
-        elif option == b"type":
-            wanted = _client_type(value)
-            filters.append(lambda session, wanted=wanted: _type_of(session) == wanted)  # type: ignore[misc]
-        elif option == b"addr":
-            filters.append(lambda session, value=value: session.address.encode() == value)  # type: ignore[misc]
-        elif option == b"laddr":
-            filters.append(lambda session, value=value: session.local_address.encode() == value)  # type: ignore[misc]
-        elif option == b"user":
-            if value != b"default":
-                raise CommandError(f"ERR No such user '{errors.printable(value)}'")
+            wanted.ids = [number] if wanted.ids in (None, [number]) else []
+        elif option == b"user" and context.node.users.get(value) is None:
+            raise CommandError(f"ERR No such user '{errors.printable(value)}'")
+        elif option in _ATTRIBUTES:
+            wanted.attributes.append((option, _client_type(value) if option == b"type" else value))
         elif option == b"skipme" and value.lower() in (b"yes", b"no"):
-            skip_me = value.lower() == b"yes"
+            wanted.skips_caller = value.lower() == b"yes"
         else:
             raise CommandError(errors.SYNTAX)
-    victims = [s for s in _clients_by_id(context.node) if all(matches(s) for matches in filters)]
-    if skip_me:
-        victims = [session for session in victims if session is not context.session]
-    _kill(context, victims)
-    return len(victims)
+    return context.gather(_kill, wanted, sum, _nodes_with(context, wanted.ids))
 
 
-def _kill(context: SessionContext, victims: list[Session]) -> None:
-    """Close the sessions: the caller's own after its reply, the others immediately."""
+@node_operation("client-kill", _Filter, int, CHANGE)
+def _kill(node: Node, wanted: _Filter) -> int:
+    """Close the sessions and count them. The caller's own is closed after its reply, the others immediately."""
+    victims = wanted.select(node)
     for session in victims:
-        if session is context.session:
+        if session.id == wanted.caller:
             session.close_when_answered()
-        elif context.node.transactions.waits.is_popping(session) or any(
-            shard_ctx.forwarder.is_blocked_remotely(session) for shard_ctx in context.node.shards
+        elif node.transactions.waits.is_popping(session) or any(
+            shard_ctx.forwarder.is_blocked_remotely(session) for shard_ctx in node.shards
         ):
             # Finish its blocking command first: the reply may hold a popped element that would otherwise be lost.
-            context.node.registry.end_wait(session)
+            node.registry.end_wait(session)
             session.close_when_answered()
         else:
             session.killed = True
-        context.node.registry.outgoing[session] = None
+        node.registry.outgoing[session] = None
+    return len(victims)
 
 
 @_admin(
@@ -189,14 +209,24 @@ def client_pause(context: SessionContext, argv: list[bytes]) -> Any:
     milliseconds = parse.integer(argv[2], "ERR timeout is not an integer or out of range")
     if milliseconds < 0:
         raise CommandError(errors.TIMEOUT_NEGATIVE)
-    context.node.pause.begin(milliseconds, writes_only=writes_only)
-    return OK
+    return context.gather(pause_clients, (milliseconds, writes_only), acknowledge)
+
+
+@node_operation("client-pause", tuple[int, bool], NoneType, CHANGE)
+def pause_clients(node: Node, request: tuple[int, bool]) -> None:
+    """Pause a node's clients for some milliseconds, or only their writes."""
+    milliseconds, writes_only = request
+    node.pause.begin(milliseconds, writes_only=writes_only)
 
 
 @_admin("CLIENT UNPAUSE", 2, since="6.2.0", summary="Resume paused clients", traits="during_pause")
 def client_unpause(context: SessionContext, argv: list[bytes]) -> Any:
-    context.node.pause.end()
-    return OK
+    return context.gather(_unpause, None, acknowledge)
+
+
+@node_operation("client-unpause", NoneType, NoneType, CHANGE)
+def _unpause(node: Node, request: None) -> None:
+    node.pause.end()
 
 
 @_user_command(
@@ -336,12 +366,22 @@ def client_unblock(context: SessionContext, argv: list[bytes]) -> Any:
         by_error = argv[3].lower() == b"error"
     elif len(argv) == 4:
         raise CommandError("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")
-    node = context.node
-    session = node.registry.clients.get(parse.integer(argv[2]))
-    if session is None or node.transactions.waits.is_popping(session):
-        return 0
-    if not context.in_transaction and any(
+    node, number = context.node, parse.integer(argv[2])
+    session = None if context.in_transaction else _interruptible(node, number)
+    if session is not None and any(
         shard_ctx.blocking.unblock_and_reply(session, context.session, by_error=by_error) for shard_ctx in node.shards
     ):
         return NO_REPLY
-    return int(end_early(node.registry, session, by_error=by_error))
+    return context.gather(_unblock, (number, by_error), sum, _nodes_with(context, [number]))
+
+
+def _interruptible(node: Node, number: int) -> Session | None:
+    session = node.registry.clients.get(number)
+    return None if session is None or node.transactions.waits.is_popping(session) else session
+
+
+@node_operation("client-unblock", tuple[int, bool], bool, CHANGE)
+def _unblock(node: Node, request: tuple[int, bool]) -> bool:
+    number, by_error = request
+    session = _interruptible(node, number)
+    return session is not None and end_early(node.registry, session, by_error=by_error)

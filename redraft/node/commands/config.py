@@ -6,6 +6,7 @@ import logging
 import os
 from collections.abc import Iterator
 from functools import partial
+from types import NoneType
 from typing import Any
 
 from redraft.commands import errors
@@ -14,6 +15,7 @@ from redraft.config.options import BY_NAME
 from redraft.config.scalar_types import Secret
 from redraft.errors import CommandError
 from redraft.node.base.shared_config import ConfigRequest, RewriteConfig, SetConfig
+from redraft.node.clients.gather import CHANGE, acknowledge, node_operation
 from redraft.node.clients.session import NO_REPLY, Blocked
 from redraft.node.node import Node, SessionContext
 from redraft.resp.reply import OK, Map
@@ -54,10 +56,14 @@ def set_(context: SessionContext, argv: list[bytes]) -> Any:
 
 @_sub("CONFIG RESETSTAT", 2, since="2.0.0", summary="Reset the INFO counters")
 def resetstat(context: SessionContext, argv: list[bytes]) -> Any:
-    context.node.recorder.reset_statistics()
-    cache = context.node.value_cache
+    return context.gather(_reset_statistics, None, acknowledge)
+
+
+@node_operation("reset-statistics", NoneType, NoneType, CHANGE)
+def _reset_statistics(node: Node, request: None) -> None:
+    node.recorder.reset_statistics()
+    cache = node.value_cache
     cache.lookups = cache.misses = cache.unloads = 0
-    return OK
 
 
 @_sub("CONFIG REWRITE", 2, since="2.8.0", summary="Save the current settings to the configuration file")

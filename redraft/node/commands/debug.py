@@ -11,6 +11,7 @@ import logging
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
+from types import NoneType
 from typing import Any
 
 from redraft.commands import errors, objects, parse
@@ -20,7 +21,9 @@ from redraft.config import scalar_types
 from redraft.errors import CommandError
 from redraft.keyspace.database import Database
 from redraft.node.base.slot_map import FROZEN
+from redraft.node.clients.gather import CHANGE, DISK_WORK, acknowledge, async_node_operation, node_operation
 from redraft.node.clients.session import NO_REPLY, Blocked, Session
+from redraft.node.commands.client import pause_clients
 from redraft.node.node import Node, SessionContext
 from redraft.node.shards.context import ShardContext
 from redraft.resp.reply import (
@@ -103,7 +106,7 @@ def _sleep_ns(argv: list[bytes]) -> int:
 
 
 def _start_sleep(node: Node, session: Session, took_ns: int, on_wake: Callable[[], None]) -> None:
-    node.pause.begin(took_ns // 1_000_000, writes_only=False)
+    node.queries.tell(pause_clients.kind, (took_ns // 1_000_000, False), [node.id, *node.siblings.of(session)])
     node.registry.block(session, Blocked("sleep", deadline_ns=node.clock.monotonic_ns() + took_ns, on_timeout=on_wake))
 
 
@@ -163,32 +166,36 @@ def loadaof(context: SessionContext, argv: list[bytes]) -> Any:
 
 
 def _reload(context: SessionContext) -> Any:
-    node, session = context.node, context.session
+    return context.gather(_reload_replicas, None, acknowledge)
+
+
+@async_node_operation("debug-reload", NoneType, NoneType, DISK_WORK)
+def _reload_replicas(node: Node, request: None, respond: Callable[[None], None]) -> None:
     pending = list(filter(_has_replica, node.shards))
-    if not pending:
-        return OK
 
     def flush_next() -> None:
+        if not pending:
+            respond(None)
+            return
         pending[-1].activate()
         pending[-1].flusher.request(on_flushed)
 
     def on_flushed() -> None:
         if not _has_replica(pending[-1]) or pending[-1].ready_loop.reload_keyspace():
             pending.pop()
-        if pending:
-            flush_next()
-        else:
-            node.registry.unblock(session, OK)
+        flush_next()
 
-    node.registry.block(session, Blocked("reload"))
     flush_next()
-    return NO_REPLY
 
 
 @_sub("DEBUG SET-ACTIVE-EXPIRE", 3, summary="Enable (1) or disable (0) active expiry")
 def set_active_expire(context: SessionContext, argv: list[bytes]) -> Any:
-    context.node.settings.set_many([(b"active-expire", b"yes" if parse.integer(argv[2]) else b"no")])
-    return OK
+    return context.gather(_set_active_expire, bool(parse.integer(argv[2])), acknowledge)
+
+
+@node_operation("debug-active-expire", bool, NoneType, CHANGE)
+def _set_active_expire(node: Node, is_enabled: bool) -> None:
+    node.settings.set_many([(b"active-expire", b"yes" if is_enabled else b"no")])
 
 
 @_sub("DEBUG DIGEST", 2, summary="Return a checksum of all keys and values")

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import Any
+from types import NoneType
+from typing import Any, cast
 
 from redraft.commands import errors
 from redraft.commands.context import Context
@@ -12,8 +13,9 @@ from redraft.commands.table import command, container
 from redraft.common.glob import matcher
 from redraft.errors import CommandError
 from redraft.levels import SCRIPTS
+from redraft.node.clients.gather import INSPECTION, node_operation
 from redraft.node.commands.scripting import KEYS, SCRIPT_FLAGS, check_flush_mode, kill_script, runner_of, scripts_of
-from redraft.node.node import SessionContext
+from redraft.node.node import Node, SessionContext
 from redraft.node.status import totals
 from redraft.rdb import functions as payloads
 from redraft.rdb.errors import PayloadError
@@ -168,11 +170,32 @@ def function_dump(context: SessionContext, argv: list[bytes]) -> Any:
 )  # fmt: skip
 def function_stats(context: SessionContext, argv: list[bytes]) -> Any:
     node = context.node
-    running = node.busy.running()
     libraries = totals.function_libraries(node)
     functions = sum(len(each.functions) for each in libraries)
     counts = Map([(b"libraries_count", len(libraries)), (b"functions_count", functions)])
-    return Map([(b"running_script", running), (b"engines", Map([(b"LUA", counts)]))])
+
+    def reply(parts: list[_Running]) -> Map:
+        found = next(filter(None, parts), None)
+        if isinstance(found, str):
+            raise CommandError(found)
+        return Map([(b"running_script", found and Map(found)), (b"engines", Map([(b"LUA", counts)]))])
+
+    siblings = [] if node.busy.is_running else node.siblings.of(context.session)
+    return context.gather(_running_function, None, reply, [each for each in siblings if each in node.peers.busy])
+
+
+_Running = list[tuple[bytes, Any]] | str
+"""The description of a node's running function, which is empty if there is none, or an error."""
+
+
+@node_operation("function-stats", NoneType, cast(type[_Running], _Running), INSPECTION._replace(while_busy=True))
+def _running_function(node: Node, request: None) -> _Running:
+    try:
+        running = node.busy.running() or Map()
+    except CommandError as error:
+        return error.text
+    # A renamed command's name is a subclass of bytes, which cannot be sent.
+    return [(name, list(map(bytes, value)) if isinstance(value, list) else value) for name, value in running]
 
 
 @_function(

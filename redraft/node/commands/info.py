@@ -2,33 +2,39 @@
 
 Each section is a function that returns its fields in Redis's order, followed by redraft's own. Fields for features that
 redraft lacks (forks, replication buffers) are reported as 0.
+
+At the shared port of `--processes`, the sections in `_COMBINED` cover all processes.
 """
 
 from __future__ import annotations
 
 import platform
 import sys
-from collections.abc import Callable
+from collections import Counter
+from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Any
+
+import msgspec
 
 from redraft import __version__
 from redraft.commands.table import command
-from redraft.keyspace.database import Database
 from redraft.node.admission.redirect import host_and_port, server_mode
 from redraft.node.clients.client_info import SESSION_BYTES
+from redraft.node.clients.gather import node_operation
 from redraft.node.clients.session import Session
 from redraft.node.clients.subscriptions import NAMED, PATTERN, SHARD
 from redraft.node.commands.connection import REDIS_VERSION
 from redraft.node.node import Node, SessionContext
-from redraft.node.shards.context import ShardContext
-from redraft.node.stats.command_stats import commandstats, latencystats
+from redraft.node.stats.command_stats import CommandCounts, command_counts, commandstats, latencystats, merge_counts
 from redraft.node.stats.counters import TICK_BUCKETS
 from redraft.node.status import info_sections, replication, totals, value_cache
+from redraft.node.status.info_merge import Lines, ReplicaKeys, database_totals, expired_keys, merge_fields, replica_keys
+from redraft.node.status.memory_fields import DERIVED, derive_fields
 from redraft.node.status.transactions import transactions_section
 from redraft.resp.reply import Verbatim
 from redraft.shard.lookups import Lookups
 
-Lines = dict[str, Any]
 NON_DEFAULT_SECTIONS = ("commandstats", "latencystats")
 """Sections that only `INFO all` and `INFO everything` show."""
 
@@ -46,23 +52,20 @@ def info(context: SessionContext, argv: list[bytes]) -> Any:
         wanted = set(SECTIONS)
     elif "default" in asked:
         wanted |= {name for name in SECTIONS if name not in NON_DEFAULT_SECTIONS}
+    node, combined = context.node, sorted(wanted & _COMBINED.keys())
+    if not (combined and node.siblings.of(context.session)):
+        return _format(node, wanted, [])
+    return context.gather(_process_report, combined, partial(_format, node, wanted))
+
+
+def _format(node: Node, wanted: set[str], reports: list[_ProcessReport]) -> Verbatim:
     parts = []
     for name, (title, section) in SECTIONS.items():
         if name in wanted:
-            lines = "".join(f"{field}:{value}\r\n" for field, value in section(context.node).items())
+            fields = _COMBINED[name](node, reports) if reports and name in _COMBINED else section(node)
+            lines = "".join(f"{field}:{value}\r\n" for field, value in fields.items())
             parts.append(f"# {title}\r\n{lines}")
     return Verbatim("txt", "\r\n".join(parts).encode())
-
-
-def human(size: float) -> str:
-    """Format a byte count as Redis does (util.c, bytesToHuman)."""
-    if size < 1024:
-        return f"{int(size)}B"
-    for unit in "KMGT":
-        size /= 1024
-        if size < 1024 or unit == "T":
-            break
-    return f"{size:.2f}{unit}"
 
 
 def _script_memory(node: Node) -> dict[str, object]:
@@ -76,17 +79,17 @@ def _script_memory(node: Node) -> dict[str, object]:
     return {
         "used_memory_lua": lua,
         "used_memory_vm_eval": lua,
-        "used_memory_lua_human": human(lua),
+        "used_memory_lua_human": DERIVED,
         "used_memory_scripts_eval": script_bytes,
         "number_of_cached_scripts": len(scripts),
         "number_of_functions": sum(len(each.functions) for each in libraries),
         "number_of_libraries": len(libraries),
         "used_memory_vm_functions": 0,
         "used_memory_vm_total": lua,
-        "used_memory_vm_total_human": human(lua),
+        "used_memory_vm_total_human": DERIVED,
         "used_memory_functions": function_bytes,
         "used_memory_scripts": script_bytes + function_bytes,
-        "used_memory_scripts_human": human(script_bytes + function_bytes),
+        "used_memory_scripts_human": DERIVED,
     }
 
 
@@ -143,7 +146,7 @@ def _clients(node: Node) -> Lines:
             client.blocked is not None and client.blocked.deadline_ns is not None for client in clients
         ),
         "watching_clients": sum(bool(session.watched) for session in node.registry.clients.values()),
-        "monitors": len(node.recorder.monitors),
+        "monitors": sum(not each.is_internal for each in node.recorder.monitors.values()),
     }
 
 
@@ -176,34 +179,34 @@ def memory(node: Node) -> Lines:
     resident = used - cold.size_bytes
     allocated = min(node.process.startup_rss_bytes + client_bytes + resident, rss)
     system, limit = node.process.system_bytes, node.settings.maxmemory
-    return {
+    fields = {
         "used_memory": used,
-        "used_memory_human": human(used),
+        "used_memory_human": DERIVED,
         "used_memory_rss": rss,
-        "used_memory_rss_human": human(rss),
+        "used_memory_rss_human": DERIVED,
         "used_memory_peak": peak,
-        "used_memory_peak_human": human(peak),
-        "used_memory_peak_perc": f"{100 * used / (peak or 1):.2f}%",
+        "used_memory_peak_human": DERIVED,
+        "used_memory_peak_perc": DERIVED,
         "used_memory_overhead": used - key_bytes + index_bytes,
         "used_memory_startup": 0,
         "used_memory_dataset": key_bytes - index_bytes,
-        "used_memory_dataset_perc": f"{100 * (key_bytes - index_bytes) / (used or 1):.2f}%",
+        "used_memory_dataset_perc": DERIVED,
         "allocator_allocated": allocated,
         "allocator_active": rss,
         "allocator_resident": rss,
         "total_system_memory": system,
-        "total_system_memory_human": human(system),
+        "total_system_memory_human": DERIVED,
         **_script_memory(node),
         "maxmemory": limit,
-        "maxmemory_human": human(limit),
+        "maxmemory_human": DERIVED,
         "maxmemory_policy": node.settings.maxmemory_policy,
-        "allocator_frag_ratio": f"{rss / (allocated or 1):.2f}",
+        "allocator_frag_ratio": DERIVED,
         "allocator_frag_bytes": rss - allocated,
         "allocator_rss_ratio": "1.00",
         "allocator_rss_bytes": 0,
         "rss_overhead_ratio": "1.00",
         "rss_overhead_bytes": 0,
-        "mem_fragmentation_ratio": f"{rss / (resident or 1):.2f}",
+        "mem_fragmentation_ratio": DERIVED,
         "mem_fragmentation_bytes": rss - resident,
         "mem_not_counted_for_evict": used - key_bytes + node.duplicates.total_bytes(),
         **_zeros("mem_replication_backlog mem_total_replication_buffers mem_clients_slaves"),
@@ -222,6 +225,7 @@ def memory(node: Node) -> Lines:
         "write_stall_milliseconds": node.statistics.write_stall_ms,
         "out_of_memory": int(node.is_memory_full),
     }
+    return derive_fields(fields)
 
 
 def _persistence(node: Node) -> Lines:
@@ -355,36 +359,23 @@ def _cpu(node: Node) -> Lines:
     return {f"used_cpu_{name}": f"{seconds:.6f}" for name, seconds in node.process.cpu_seconds().items()}
 
 
-def _errorstats(node: Node) -> Lines:
-    return {f"errorstat_{code}": f"count={count}" for code, count in sorted(node.recorder.errors().items())}
+def _errorstats(errors: Mapping[str, int]) -> Lines:
+    return {f"errorstat_{code}": f"count={count}" for code, count in sorted(errors.items())}
 
 
-def _latencystats(node: Node) -> Lines:
+def _latencystats(node: Node, counts: list[CommandCounts]) -> Lines:
     settings = node.settings
     if not settings.latency_tracking:
         return {}
-    return latencystats(node.table, [f"{percent:.6g}" for percent in settings.latency_tracking_info_percentiles])
+    return latencystats(counts, [f"{percent:.6g}" for percent in settings.latency_tracking_info_percentiles])
 
 
-def _keyspace(node: Node) -> Lines:
-    lines: Lines = {}
-    databases: dict[int, list[tuple[ShardContext, Database]]] = {}
-    for shard_ctx in node.shards:
-        for number, database in shard_ctx.shard.keyspace.databases.items():
-            databases.setdefault(number, []).append((shard_ctx, database))
-    for number, parts in sorted(databases.items()):
-        if keys := sum(each.shard.keyspace.count_visible(database, is_exact=False) for each, database in parts):
-            expires = sum(len(database.deadlines) for _, database in parts)
-            ttls_ms = [
-                _mean_ttl_ms(database, each.clocks.now_ms()) * len(database.deadlines) for each, database in parts
-            ]
-            lines[f"db{number}"] = f"keys={keys},expires={expires},avg_ttl={sum(ttls_ms) // (expires or 1)}"
-    return lines
-
-
-def _mean_ttl_ms(database: Database, now_ms: int) -> int:
-    """Estimate the mean TTL of the keys that have one."""
-    return max(0, database.expiry_index.mean_ms() - now_ms)
+def _keyspace(replicas: list[ReplicaKeys]) -> Lines:
+    return {
+        f"db{number}": f"keys={keys},expires={expires},avg_ttl={ttl_ms // (expires or 1)}"
+        for number, (keys, expires, ttl_ms) in sorted(database_totals(replicas).items())
+        if keys
+    }
 
 
 SECTIONS: dict[str, tuple[str, Callable[[Node], Lines]]] = {
@@ -396,13 +387,76 @@ SECTIONS: dict[str, tuple[str, Callable[[Node], Lines]]] = {
     "replication": ("Replication", _replication),
     "cpu": ("CPU", _cpu),
     "modules": ("Modules", lambda node: {}),
-    "commandstats": ("Commandstats", lambda node: commandstats(node.table)),
-    "errorstats": ("Errorstats", _errorstats),
-    "latencystats": ("Latencystats", _latencystats),
+    "commandstats": ("Commandstats", lambda node: commandstats(command_counts(node.table))),
+    "errorstats": ("Errorstats", lambda node: _errorstats(node.recorder.errors())),
+    "latencystats": ("Latencystats", lambda node: _latencystats(node, command_counts(node.table))),
     "cluster": ("Cluster", lambda node: {"cluster_enabled": int(node.is_sharded() or server_mode(node) == "cluster")}),
-    "keyspace": ("Keyspace", _keyspace),
+    "keyspace": ("Keyspace", lambda node: _keyspace(replica_keys(node))),
     "raft": ("Raft", info_sections.raft),
     "shards": ("Shards", info_sections.shards),
     "storage": ("Storage", info_sections.storage),
     "transactions": ("Transactions", transactions_section),
+}
+
+
+class _ProcessReport(msgspec.Struct, frozen=True, array_like=True):
+    """One process's contribution to INFO at the shared port, without what a sibling counts as well."""
+
+    sections: dict[str, Lines]
+    commands: list[CommandCounts]
+    errors: dict[str, int]
+    replicas: list[ReplicaKeys]
+
+
+@node_operation("info", list[str], _ProcessReport)
+def _process_report(node: Node, wanted: list[str]) -> _ProcessReport:
+    duplicates = node.recorder.duplicates
+    errors = Counter(node.recorder.errors()) - Counter(duplicates.errors)
+    sections = {name: SECTIONS[name][1](node) for name in wanted if name in _FIELDWISE}
+    if "stats" in sections:
+        sections["stats"] |= _distinct_stats(node) | {"total_error_replies": errors.total()}
+    return _ProcessReport(
+        sections,
+        command_counts(node.table, duplicates) if {"commandstats", "latencystats"} & {*wanted} else [],
+        dict(errors),
+        replica_keys(node) if {"keyspace", "stats"} & {*wanted} else [],
+    )
+
+
+def _distinct_stats(node: Node) -> Lines:
+    """Replace the fields of `stats` whose sum would include traffic between nodes, or a channel several times."""
+    counts = node.statistics
+    return {
+        "total_connections_received": max(0, counts.connections_received - counts.peer_connections),
+        "total_commands_processed": node.recorder.commands_processed() - node.recorder.duplicate_commands(),
+        "instantaneous_ops_per_sec": max(0, counts.operations.per_second - counts.duplicate_operations.per_second),
+        "total_net_input_bytes": max(0, counts.input_bytes - counts.peer_input_bytes),
+        "instantaneous_input_kbps": f"{max(0, counts.input.per_second - counts.peer_input.per_second) / 1024:.2f}",
+        "pubsub_channels": node.channels.names(NAMED),
+        "pubsub_patterns": node.channels.names(PATTERN),
+        "pubsubshard_channels": node.channels.names(SHARD),
+    }
+
+
+def _combine_fields(name: str, node: Node, reports: list[_ProcessReport]) -> Lines:
+    return merge_fields([report.sections[name] for report in reports])
+
+
+def _combine_stats(node: Node, reports: list[_ProcessReport]) -> Lines:
+    return _combine_fields("stats", node, reports) | {
+        "expired_keys": expired_keys(each for report in reports for each in report.replicas),
+        "processes": len(node.siblings.nodes()) + 1,
+        "processes_responding": len(reports),
+    }
+
+
+_FIELDWISE = ("clients", "memory", "persistence", "stats", "cpu", "transactions")
+_COMBINED: dict[str, Callable[[Node, list[_ProcessReport]], Lines]] = {
+    **{name: partial(_combine_fields, name) for name in _FIELDWISE},
+    "memory": lambda node, reports: derive_fields(_combine_fields("memory", node, reports)),
+    "stats": _combine_stats,
+    "commandstats": lambda node, reports: commandstats(merge_counts(each.commands for each in reports)),
+    "errorstats": lambda node, reports: _errorstats(sum((Counter(each.errors) for each in reports), Counter())),
+    "latencystats": lambda node, reports: _latencystats(node, merge_counts(each.commands for each in reports)),
+    "keyspace": lambda node, reports: _keyspace([each for report in reports for each in report.replicas]),
 }

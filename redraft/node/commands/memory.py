@@ -3,16 +3,21 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Callable
 from functools import partial
+from types import NoneType
 from typing import Any
+
+import msgspec
 
 from redraft.commands.table import command
 from redraft.keyspace.sizes import DEADLINE_BYTES, DICT_ENTRY_BYTES, INDEX_ENTRY_BYTES
-from redraft.node.clients.session import NO_REPLY, Blocked
-from redraft.node.commands.info import human
+from redraft.node.clients.gather import CHANGE, acknowledge, async_node_operation, node_operation
 from redraft.node.commands.info import memory as memory_section
-from redraft.node.node import SessionContext
+from redraft.node.node import Node, SessionContext
 from redraft.node.status import totals, value_cache
+from redraft.node.status.info_merge import Lines, ReplicaKeys, database_totals, merge_fields, replica_keys
+from redraft.node.status.memory_fields import derive_fields, human
 from redraft.resp.reply import OK, Map, Verbatim
 
 MIN_DIAGNOSIS_BYTES = 5 * 1024 * 1024
@@ -29,7 +34,15 @@ _memory = partial(command, group="server", since="4.0.0", traits="in_place repor
     tips=("nondeterministic_output", "request_policy:all_shards", "response_policy:special"),
 )  # fmt: skip
 def doctor(context: SessionContext, argv: list[bytes]) -> Any:
-    node = context.node
+    def reply(parts: list[tuple[int, str]]) -> Any:
+        findings = [f"Node {node}: {text}" if len(parts) > 1 else text for node, text in sorted(parts) if text]
+        return Verbatim("txt", ("\n".join(findings) or "No memory problems found on this node.").encode())
+
+    return context.gather(_diagnose, None, reply)
+
+
+@node_operation("memory-doctor", NoneType, tuple[int, str])
+def _diagnose(node: Node, request: None) -> tuple[int, str]:
     rss = node.process.rss_bytes()
     peak, limit = max(node.process.peak_rss_bytes, rss), node.settings.maxmemory
     sessions = [session for session in node.registry.clients.values() if session.link is None]
@@ -48,7 +61,7 @@ def doctor(context: SessionContext, argv: list[bytes]) -> Any:
         findings.append(f"Only {hit_rate:.0%} of lookups found their value in memory; see value-cache-size.")
     if sessions and held / len(sessions) > HIGH_CLIENT_BYTES:
         findings.append(f"Buffers of {len(sessions)} clients use {human(held)}; see CLIENT LIST.")
-    return Verbatim("txt", (" ".join(findings) or "No memory problems found on this node.").encode())
+    return node.id, " ".join(findings)
 
 
 @_memory(
@@ -56,15 +69,26 @@ def doctor(context: SessionContext, argv: list[bytes]) -> Any:
     tips=("nondeterministic_output", "request_policy:all_shards", "response_policy:special"),
 )  # fmt: skip
 def stats(context: SessionContext, argv: list[bytes]) -> Any:
-    node = context.node
-    fields = memory_section(node)
+    return context.gather(_usage, None, _format_usage)
+
+
+class _Usage(msgspec.Struct, frozen=True, array_like=True):
+    """One node's part of MEMORY STATS."""
+
+    fields: Lines
+    replicas: list[ReplicaKeys]
+
+
+@node_operation("memory-stats", NoneType, _Usage)
+def _usage(node: Node, request: None) -> _Usage:
+    return _Usage(memory_section(node), replica_keys(node))
+
+
+def _format_usage(parts: list[_Usage]) -> Map:
+    fields = derive_fields(merge_fields([part.fields for part in parts]))
     used, startup, dataset = fields["used_memory"], fields["used_memory_startup"], fields["used_memory_dataset"]
-    sizes: dict[int, tuple[int, int]] = {}
-    for shard_ctx in node.shards:
-        for number, database in shard_ctx.shard.keyspace.databases.items():
-            held, volatile = sizes.get(number, (0, 0))
-            sizes[number] = held + len(database), volatile + len(database.deadlines)
-    keys = sum(held for held, _ in sizes.values())
+    sizes = database_totals(each for part in parts for each in part.replicas)
+    keys = sum(held for held, _, _ in sizes.values())
     found: dict[str, Any] = {
         "peak.allocated": fields["used_memory_peak"],
         "total.allocated": used,
@@ -77,7 +101,7 @@ def stats(context: SessionContext, argv: list[bytes]) -> Any:
         "lua.caches": fields["used_memory_scripts_eval"],
         "functions.caches": fields["used_memory_functions"],
     }
-    for number, (held, volatile) in sorted(sizes.items()):
+    for number, (held, volatile, _) in sorted(sizes.items()):
         if not held:
             continue
         found[f"db.{number}"] = Map(
@@ -114,13 +138,15 @@ def stats(context: SessionContext, argv: list[bytes]) -> Any:
     tips=("request_policy:all_shards", "response_policy:all_succeeded"),
 )  # fmt: skip
 def purge(context: SessionContext, argv: list[bytes]) -> Any:
-    node, session = context.node, context.session
-    if context.in_transaction:
-        node.process.release_memory()
+    if context.session.is_internal:  # a script needs the reply at once
+        context.node.process.release_memory()
         return OK
-    node.registry.block(session, Blocked("purge"))
-    node.jobs.add(node.process.release_memory, lambda: node.registry.unblock(session, OK))
-    return NO_REPLY
+    return context.gather(_release_memory, None, acknowledge)
+
+
+@async_node_operation("memory-purge", NoneType, NoneType, CHANGE)
+def _release_memory(node: Node, request: None, respond: Callable[[None], None]) -> None:
+    node.jobs.add(node.process.release_memory, partial(respond, None))
 
 
 @_memory(
@@ -128,5 +154,13 @@ def purge(context: SessionContext, argv: list[bytes]) -> Any:
     tips=("nondeterministic_output", "request_policy:all_shards", "response_policy:special"),
 )  # fmt: skip
 def malloc_stats(context: SessionContext, argv: list[bytes]) -> Any:
-    blocks, rss = sys.getallocatedblocks(), context.node.process.rss_bytes()
-    return Verbatim("txt", f"Python holds {blocks} blocks of 512 bytes or less; {rss} bytes are resident.".encode())
+    def reply(parts: list[tuple[int, int]]) -> Any:
+        blocks, rss = map(sum, zip(*parts, strict=True))
+        return Verbatim("txt", f"Python holds {blocks} blocks of 512 bytes or less; {rss} bytes are resident.".encode())
+
+    return context.gather(_allocations, None, reply)
+
+
+@node_operation("memory-allocations", NoneType, tuple[int, int])
+def _allocations(node: Node, request: None) -> tuple[int, int]:
+    return sys.getallocatedblocks(), node.process.rss_bytes()

@@ -5,6 +5,9 @@ A save flushes the memtable to the image. Writes are durable without it; it only
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from functools import partial
+from types import NoneType
 from typing import Any
 
 from redraft import __version__
@@ -13,11 +16,12 @@ from redraft.commands.table import command, container
 from redraft.errors import CommandError
 from redraft.node.admission.redirect import host_and_port
 from redraft.node.base.state import ShutdownRequest
+from redraft.node.clients.gather import CHANGE, DISK_WORK, acknowledge, async_node_operation, node_operation
 from redraft.node.clients.session import NO_REPLY, Blocked
 from redraft.node.commands.connection import REDIS_VERSION
-from redraft.node.node import SessionContext
+from redraft.node.node import Node, SessionContext
 from redraft.node.status import replication, totals
-from redraft.resp.reply import OK, Status, Verbatim
+from redraft.resp.reply import Status, Verbatim
 
 _SAVE_IN_PROGRESS = "ERR Background save already in progress"
 
@@ -38,10 +42,20 @@ def time(context: SessionContext, argv: list[bytes]) -> Any:
     traits="after_replies",
 )  # fmt: skip
 def save(context: SessionContext, argv: list[bytes]) -> Any:
-    node, session = context.node, context.session
-    node.registry.block(session, Blocked("save"))
-    node.flush(lambda: node.registry.unblock(session, OK))
-    return NO_REPLY
+    return context.gather(_flush, None, acknowledge)
+
+
+@async_node_operation("save", NoneType, NoneType, DISK_WORK)
+def _flush(node: Node, request: None, respond: Callable[[None], None]) -> None:
+    node.flush(partial(respond, None))
+
+
+@node_operation("background-save", NoneType, bool, CHANGE)
+def _start_flush(node: Node, request: None) -> bool:
+    """Start or schedule a flush, and return whether one was in progress."""
+    was_busy = totals.flushes(node).in_progress
+    node.flush()
+    return was_busy
 
 
 @command(
@@ -52,11 +66,13 @@ def bgsave(context: SessionContext, argv: list[bytes]) -> Any:
     scheduled = len(argv) == 2 and argv[1].lower() == b"schedule"
     if len(argv) > 1 and not scheduled:
         raise CommandError(errors.SYNTAX)
-    busy = totals.flushes(context.node).in_progress
-    if busy and not scheduled:
+    if not scheduled and totals.flushes(context.node).in_progress:
         raise CommandError(_SAVE_IN_PROGRESS)
-    context.node.flush()
-    return Status(b"Background saving scheduled" if busy else b"Background saving started")
+
+    def reply(were_busy: list[bool]) -> Status:
+        return Status(b"Background saving scheduled" if scheduled and any(were_busy) else b"Background saving started")
+
+    return context.gather(_start_flush, None, reply)
 
 
 @command(
@@ -64,8 +80,7 @@ def bgsave(context: SessionContext, argv: list[bytes]) -> Any:
     summary="Flush the memtable in the background so that the log can be compacted", complexity="O(1)",
 )  # fmt: skip
 def bgrewriteaof(context: SessionContext, argv: list[bytes]) -> Any:
-    context.node.flush()
-    return Status(b"Background append only file rewriting started")
+    return context.gather(_start_flush, None, lambda _: Status(b"Background append only file rewriting started"))
 
 
 @command(
@@ -73,7 +88,12 @@ def bgrewriteaof(context: SessionContext, argv: list[bytes]) -> Any:
     summary="Return the Unix time of the last save", tips=("nondeterministic_output",),
 )  # fmt: skip
 def lastsave(context: SessionContext, argv: list[bytes]) -> Any:
-    return totals.flushes(context.node).last_save_s
+    return context.gather(_last_save_s, None, min)
+
+
+@node_operation("last-save", NoneType, int)
+def _last_save_s(node: Node, request: None) -> int:
+    return totals.flushes(node).last_save_s
 
 
 @command(
@@ -90,7 +110,13 @@ def shutdown(context: SessionContext, argv: list[bytes]) -> Any:
         raise CommandError(errors.SYNTAX)
     if b"abort" in words:
         raise CommandError("ERR No shutdown in progress.")
-    context.node.shutdown_requested = ShutdownRequest(b"nosave" not in words)
+    node, flush = context.node, b"nosave" not in words
+    shared = node.shared_config if node.siblings.is_shared(context.session) else None
+    if shared is not None and shared.stop_all(flush=flush):
+        node.registry.block(context.session, Blocked("peer"))
+        node.busy.stop()
+    else:
+        node.shutdown_requested = ShutdownRequest(flush)
     return NO_REPLY
 
 
@@ -125,7 +151,12 @@ def monitor(context: SessionContext, argv: list[bytes]) -> Any:
     if session.monitor:
         return NO_REPLY
     context.node.recorder.add_monitor(session)
-    return OK
+    return context.gather(_await_subscription, None, acknowledge)
+
+
+@node_operation("monitor-barrier", NoneType, NoneType)
+def _await_subscription(node: Node, request: None) -> None:
+    """Messages are ordered, so a sibling that answers has seen the subscription (`stats.sibling_monitors`)."""
 
 
 _RAFT = r"""

@@ -2,16 +2,22 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
+from types import NoneType
 from typing import Any
 
 from redraft.commands import errors, parse
 from redraft.commands.table import command, container
 from redraft.errors import CommandError
-from redraft.node.node import SessionContext
-from redraft.node.stats.command_stats import called, histogram
+from redraft.node.clients.client_ids import ID_LIMIT
+from redraft.node.clients.gather import CHANGE, acknowledge, node_operation
+from redraft.node.node import Node, SessionContext
+from redraft.node.stats.command_stats import CommandCounts, command_counts, histogram, merge_counts
+from redraft.node.stats.latency import Event, Report, merge_reports
 from redraft.node.stats.latency_graph import graph
-from redraft.resp.reply import OK, Map, Verbatim
+from redraft.node.stats.slowlog import SlowEntry
+from redraft.resp.reply import Map, Verbatim
 
 SLOWLOG_DEFAULT_COUNT = 10
 _BAD_COUNT = "ERR count should be greater than or equal to -1"
@@ -25,6 +31,32 @@ _latency = partial(
 container("SLOWLOG", -2, group="server", since="2.2.12", summary="Inspect the slow log", help_since="6.2.0")
 
 
+@node_operation("slowlog-entries", int, list[SlowEntry])
+def _shared_entries(node: Node, count: int) -> list[SlowEntry]:
+    """Return the newest entries with ids that are unique among the processes and increase with time."""
+    processes, rank = len(node.settings.shared_port_nodes), sum(each < node.id for each in node.siblings.nodes())
+    entries = node.recorder.slowlog.distinct_entries(count)
+    return [each._replace(id=(each.sequence * processes + rank) % ID_LIMIT) for each in entries]
+
+
+def _gather_entries(context: SessionContext, count: int, reply: Callable[[list[SlowEntry]], Any]) -> Any:
+    def merge(parts: list[list[SlowEntry]]) -> Any:
+        return reply(sorted((each for part in parts for each in part), reverse=True)[:count])
+
+    return context.gather(_shared_entries, count, merge)
+
+
+def _format_entries(entries: list[SlowEntry]) -> Any:
+    return [
+        [each.id, each.time_s, each.duration_us, each.argv, each.client_address, each.client_name] for each in entries
+    ]
+
+
+@node_operation("slowlog-reset", NoneType, NoneType, CHANGE)
+def _reset_slowlog(node: Node, request: None) -> None:
+    node.recorder.slowlog.clear()
+
+
 @_slowlog(
     "SLOWLOG GET", -2, since="2.2.12", summary="Show the newest slow log entries (default 10, -1 for all)",
     tips=("request_policy:all_nodes", "nondeterministic_output"), syntax="[count]",
@@ -34,10 +66,11 @@ def slowlog_get(context: SessionContext, argv: list[bytes]) -> Any:
     if len(argv) > 3:
         raise errors.wrong_subcommand(argv)
     count = SLOWLOG_DEFAULT_COUNT if len(argv) == 2 else parse.integer_in(argv[2], -1, (1 << 31) - 1, _BAD_COUNT)
-    return [
-        [entry.id, entry.time_s, entry.duration_us, entry.argv, entry.client_address, entry.client_name]
-        for entry in context.node.recorder.slowlog.entries(None if count == -1 else count)
-    ]
+    node = context.node
+    if node.siblings.of(context.session):
+        limit = node.settings.slowlog_max_len
+        return _gather_entries(context, limit if count == -1 else min(count, limit), _format_entries)
+    return _format_entries(node.recorder.slowlog.entries(None if count == -1 else count))
 
 
 @_slowlog(
@@ -45,6 +78,8 @@ def slowlog_get(context: SessionContext, argv: list[bytes]) -> Any:
     tips=("request_policy:all_nodes", "response_policy:agg_sum", "nondeterministic_output"),
 )  # fmt: skip
 def slowlog_len(context: SessionContext, argv: list[bytes]) -> Any:
+    if context.node.siblings.of(context.session):
+        return _gather_entries(context, context.node.settings.slowlog_max_len, len)
     return len(context.node.recorder.slowlog)
 
 
@@ -53,34 +88,56 @@ def slowlog_len(context: SessionContext, argv: list[bytes]) -> Any:
     tips=("request_policy:all_nodes", "response_policy:all_succeeded"),
 )  # fmt: skip
 def slowlog_reset(context: SessionContext, argv: list[bytes]) -> Any:
-    context.node.recorder.slowlog.clear()
-    return OK
+    return context.gather(_reset_slowlog, None, acknowledge)
 
 
 container("LATENCY", -2, group="server", since="2.8.13", summary="Inspect latency spikes", help_since="2.8.13")
 
 
+@node_operation("latency-events", NoneType, Report)
+def _latency_report(node: Node, request: None) -> Report:
+    return node.recorder.latency.report()
+
+
+def _gather_events(context: SessionContext, reply: Callable[[dict[str, Event]], Any]) -> Any:
+    return context.gather(_latency_report, None, lambda reports: reply(merge_reports(reports)))
+
+
+@node_operation("latency-histograms", list[bytes], list[CommandCounts])
+def _command_counts(node: Node, names: list[bytes]) -> list[CommandCounts]:
+    named = filter(None, map(node.table.find, names))
+    return list({each.name: each for each in command_counts(named if names else node.table)}.values())
+
+
+@node_operation("latency-reset", list[str], list[str], CHANGE)
+def _reset_latency(node: Node, names: list[str]) -> list[str]:
+    return node.recorder.latency.reset(names)
+
+
 @_latency("LATENCY LATEST", 2, since="2.8.13", summary="Show the newest and the worst sample of every event")
 def latency_latest(context: SessionContext, argv: list[bytes]) -> Any:
-    return [
-        [name.encode(), event.samples[-1].time_s, event.samples[-1].latency_ms, event.worst_ms]
-        for name, event in sorted(context.node.recorder.latency.events.items())
-    ]
+    def reply(events: dict[str, Event]) -> Any:
+        return [[name.encode(), *event.samples[-1], event.worst_ms] for name, event in events.items()]
+
+    return _gather_events(context, reply)
 
 
 @_latency("LATENCY HISTORY", 3, since="2.8.13", summary="Show the samples of an event", syntax="event")
 def latency_history(context: SessionContext, argv: list[bytes]) -> Any:
-    event = context.node.recorder.latency.events.get(argv[2].decode("latin-1"))
-    return [] if event is None else [[sample.time_s, sample.latency_ms] for sample in event.samples]
+    name = argv[2].decode("latin-1")
+    return _gather_events(context, lambda events: [list(sample) for sample in events.get(name, Event()).samples])
 
 
 @_latency("LATENCY GRAPH", 3, since="2.8.13", summary="Draw the samples of an event", syntax="event")
 def latency_graph(context: SessionContext, argv: list[bytes]) -> Any:
     name = argv[2].decode("latin-1")
-    event = context.node.recorder.latency.events.get(name)
-    if event is None:
-        raise CommandError(f"ERR No samples available for event '{name}'")
-    return Verbatim("txt", graph(name, event, context.node.now_ms // 1000).encode("latin-1"))
+
+    def reply(events: dict[str, Event]) -> Any:
+        if name not in events:
+            raise CommandError(f"ERR No samples available for event '{name}'")
+        return Verbatim("txt", graph(name, events[name], context.node.now_ms // 1000).encode("latin-1"))
+
+    return _gather_events(context, reply)
 
 
 @command(
@@ -89,14 +146,14 @@ def latency_graph(context: SessionContext, argv: list[bytes]) -> Any:
     tips=("nondeterministic_output", "request_policy:all_nodes", "response_policy:special"), syntax="[command...]",
 )  # fmt: skip
 def latency_histogram(context: SessionContext, argv: list[bytes]) -> Any:
-    table = context.node.table
-    named = [declared for name in argv[2:] if (declared := table.find(name)) is not None]
-    return Map(
-        [
-            (each.name.encode(), Map([(b"calls", each.calls), (b"histogram_usec", Map(histogram(each)))]))
-            for each in called(named if len(argv) > 2 else table)
-        ]
-    )
+    def reply(parts: list[list[CommandCounts]]) -> Any:
+        return Map(
+            (each.name.encode(), Map([(b"calls", each.executions), (b"histogram_usec", Map(histogram(each)))]))
+            for each in merge_counts(parts)
+            if each.executions
+        )
+
+    return context.gather(_command_counts, argv[2:], reply)
 
 
 @command(
@@ -105,13 +162,16 @@ def latency_histogram(context: SessionContext, argv: list[bytes]) -> Any:
     tips=("request_policy:all_nodes", "response_policy:all_succeeded"), syntax="[event...]", traits="in_place",
 )  # fmt: skip
 def latency_reset(context: SessionContext, argv: list[bytes]) -> Any:
-    return context.node.recorder.latency.reset([name.decode("latin-1") for name in argv[2:]])
+    names = [name.decode("latin-1") for name in argv[2:]]
+    return context.gather(_reset_latency, names, lambda deleted: len(set().union(*deleted)))
 
 
 @_latency("LATENCY DOCTOR", 2, since="2.8.13", summary="Diagnose latency spikes")
 def latency_doctor(context: SessionContext, argv: list[bytes]) -> Any:
-    threshold = context.node.settings.latency_monitor_threshold
-    events = context.node.recorder.latency.events
+    return _gather_events(context, partial(_diagnose, context.node.settings.latency_monitor_threshold))
+
+
+def _diagnose(threshold: int, events: dict[str, Event]) -> Any:
     if not threshold:
         text = "Latency monitoring is off. To enable it: CONFIG SET latency-monitor-threshold 100 (milliseconds).\n"
     elif not events:

@@ -22,6 +22,7 @@ from redraft.commands.table import CommandTable
 from redraft.commands.traits import UNWATCHES
 from redraft.errors import CommandError
 from redraft.ids import FIRST_SHARD_GROUP, NodeId
+from redraft.node.clients.gather import Gatherer
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.peers.inbound import IncomingLink
 from redraft.node.replica.proxy_sessions import NO_LIMITS
@@ -43,7 +44,9 @@ class BusyResponder:
         registry: SessionRegistry,
         table: CommandTable,
         clock_word: Callable[[], ClockReport],
+        gatherer: Gatherer,
     ) -> None:
+        self._gatherer = gatherer
         self._busy = busy
         self._peers = peers
         self._registry = registry
@@ -69,8 +72,14 @@ class BusyResponder:
         ):
             self._peers.send_read_index(peer, ReadIndex(number, refused=True, group=group))
         deferred = [rest for request in frame.requests if (rest := self.answer(peer, request)) is not None]
+        queries = [each for each in frame.queries if not self._gatherer.serve_while_busy(peer, each)]
         return structs.replace(
-            frame, requests=deferred, read_index_requests=[], read_index_groups=[], read_index_epochs=[]
+            frame,
+            requests=deferred,
+            queries=queries,
+            read_index_requests=[],
+            read_index_groups=[],
+            read_index_epochs=[],
         )
 
     def answer(self, peer: NodeId, request: Request) -> Request | None:

@@ -508,7 +508,7 @@ class Forwarder:
             return
         if not request.is_internal:
             called = request.called or list(map(self._node.table.lookup_forwarded, request.commands))
-            self._recorder.record_forwarded(called, data)
+            self._recorder.record_forwarded(called, data, 0, request.to)
         self._finish(request, data)
 
     def _finish_transaction(self, request: ForwardedRequest, split: TransactionPlan, data: bytes) -> None:
@@ -520,7 +520,7 @@ class Forwarder:
         replies = self._exec.run_local_commands(session, split) if split.local else []
         data = split.merge_replies(data, [encode(reply, session.protocol) for reply in replies])
         sent = [command if command.needs_leader else None for command, _ in split.queued]
-        self._recorder.record_forwarded(sent, data, data.index(b"\r\n") + 2)
+        self._recorder.record_forwarded(sent, data, data.index(b"\r\n") + 2, request.to)
         self._finish(request, data)
 
     def _finish(self, request: ForwardedRequest, data: bytes) -> None:

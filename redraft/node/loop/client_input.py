@@ -17,6 +17,7 @@ from redraft.node.clients.scheduler import Scheduler
 from redraft.node.clients.session import Session
 from redraft.node.peers.inbound import InboundLinks
 from redraft.node.shards.context import ShardContext
+from redraft.node.stats.counters import NodeStatistics
 
 BATCHING_CLIENTS_PER_SHARD = 4
 """With at least this many clients per shard, it is cheaper to execute their reads together."""
@@ -32,6 +33,7 @@ class ClientInput:
         inbound: InboundLinks,
         limits: MemoryLimits,
         scheduler: Scheduler,
+        statistics: NodeStatistics,
         first: ShardContext,
     ) -> None:
         self._node = node
@@ -39,6 +41,7 @@ class ClientInput:
         self._inbound = inbound
         self._limits = limits
         self._scheduler = scheduler
+        self._statistics = statistics
         self._first = first
         self.route: Callable[[Session, list[list[bytes]], bytes | None, ReadPermit | None], None] = (
             first.dispatcher.route
@@ -53,6 +56,7 @@ class ClientInput:
         """Process bytes received from a client."""
         session.last_active_ms = self._node.steady_ms
         if session.link is not None:
+            self._statistics.peer_input_bytes += len(data)
             self._inbound.receive(session, session.link, data)
             return
         self._first.idle_ticks = 0

@@ -171,10 +171,13 @@ class InboundLinks:
         """A complete frame arrived."""
         self.bytes_received: Event[[NodeId]] = Event()
         """Part of a frame arrived."""
+        self.accepted: Event[[]] = Event()
+        """A connection became a peer link or a keepalive connection."""
 
     def accept(self, session: Session, link: IncomingLink) -> None:
         """Register an authenticated peer link, closing any earlier one from that peer."""
         self.cut([link.peer])
+        self.accepted.emit()
         self.opened.emit(link.peer)
         session.link = self._links[link.peer] = link
         self._sessions[link.peer] = session
@@ -182,6 +185,7 @@ class InboundLinks:
 
     def accept_keepalive(self, session: Session, link: KeepaliveLink) -> None:
         """Register a peer's keepalive connection, closing any earlier one."""
+        self.accepted.emit()
         earlier = self._keepalives.get(link.peer)
         if earlier is not None:
             earlier.killed = True

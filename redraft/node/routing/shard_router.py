@@ -502,6 +502,7 @@ class ShardRouter:
                 is_once = NOT_TWICE in found.command.traits
                 shard_indexes = partial(self._local_shards.shard_indexes, found.command) if is_once else None
                 again = None if found.command.has_keys else Repeat(argv, shard_indexes)
+                shard_ctx.dispatcher.feed_monitors(session, found.command, argv)
                 self._scatter_gather.begin(session, found.command, *divided, again=again)
                 return True
             text = errors.CROSS_SLOT if found.command.has_keys or EXECUTES_QUEUE in found.command.traits else NOT_ATOMIC
@@ -528,7 +529,9 @@ class ShardRouter:
             return False
         if session.multi is not None:
             self._cross_shard.submit_queue(session)
+            self._node.shards[0].dispatcher.feed_monitors(session, command, argv)
         elif WATCHES in command.traits:
+            self._node.shards[0].dispatcher.feed_monitors(session, command, argv)
             spanning_watches.watch(self._scatter_gather, self._slot_map, session, command, argv)
         else:
             self._cross_shard.submit_command(session, command, argv)

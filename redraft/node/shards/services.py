@@ -61,6 +61,7 @@ from redraft.node.scripts.script_cache import ReceivedScripts
 from redraft.node.scripts.spanning import SpanningScripts
 from redraft.node.stats.counters import NodeStatistics
 from redraft.node.stats.recorder import StatsRecorder
+from redraft.node.stats.sibling_monitors import SiblingMonitors
 from redraft.node.transport.liveness import Liveness
 from redraft.node.transport.outbox import Outbox
 from redraft.node.transport.peer_sync import PeerSync
@@ -122,7 +123,10 @@ class NodeServices(NodeState[S_co]):
         self.key_feed = ShardFeed(self, self.queries, self.peer_sync, KeyCapture())
         self.notifications = Notifications(self, self.channels, self.event_feed)
         self.statistics = NodeStatistics()
-        self.recorder = StatsRecorder(self, self.registry, self.peers, self.statistics, self.on_mode_changed)
+        self.recorder = StatsRecorder(
+            self, self.registry, self.peers, self.statistics, self.siblings, self.on_mode_changed
+        )
+        self.sibling_monitors = SiblingMonitors(self, self.registry, self.recorder, self.siblings, self.queries)
         self.busy = factories.busy(self, self.liveness)
         self.script_cache = ReceivedScripts(self)
         self.spanning_scripts = SpanningScripts()

@@ -9,7 +9,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Any
 
+import msgspec
+
 from redraft.commands.command import LATENCY_BUCKETS, Command
+from redraft.shard.duplicate_counts import DuplicateCounts
 
 FIRST_BITS = 10
 """Redis counts all calls of less than 2**10 ns as calls of one microsecond."""
@@ -28,29 +31,79 @@ def called(commands: Iterable[Command]) -> Iterator[Command]:
     return (each for each in public(commands) if each.calls)
 
 
-def commandstats(commands: Iterable[Command]) -> dict[str, Any]:
+class CommandCounts(msgspec.Struct, frozen=True, array_like=True):
+    """A command's statistics on one or more nodes."""
+
+    name: str
+    calls: int
+    executions: int
+    """The calls that were executed there, to which the durations refer."""
+    nanoseconds: int
+    rejected_calls: int
+    failed_calls: int
+    latency_buckets: list[int]
+
+    def __add__(self, other: CommandCounts) -> CommandCounts:
+        return CommandCounts(
+            self.name,
+            self.calls + other.calls,
+            self.executions + other.executions,
+            self.nanoseconds + other.nanoseconds,
+            self.rejected_calls + other.rejected_calls,
+            self.failed_calls + other.failed_calls,
+            [sum(pair) for pair in zip(self.latency_buckets, other.latency_buckets, strict=True)],
+        )
+
+
+def command_counts(commands: Iterable[Command], duplicates: DuplicateCounts | None = None) -> list[CommandCounts]:
+    """The statistics of the commands and sub-commands that were used, less `duplicates`."""
+    duplicates = duplicates or DuplicateCounts()
+    return [
+        CommandCounts(
+            each.name,
+            each.calls + each.forwarded_calls - duplicates.calls[each],
+            each.calls,
+            each.nanoseconds,
+            each.rejected_calls,
+            each.failed_calls - duplicates.failed_calls[each],
+            each.latency_buckets.copy(),
+        )
+        for each in public(commands)
+        if each.calls or each.forwarded_calls or each.rejected_calls or each in duplicates.calls
+    ]
+
+
+def merge_counts(of_nodes: Iterable[list[CommandCounts]]) -> list[CommandCounts]:
+    """Add the statistics of several nodes."""
+    total: dict[str, CommandCounts] = {}
+    for counts in of_nodes:
+        for each in counts:
+            total[each.name] = total[each.name] + each if each.name in total else each
+    return list(total.values())
+
+
+def commandstats(counts: Iterable[CommandCounts]) -> dict[str, Any]:
     """The fields of INFO commandstats: call counts and durations."""
     lines: dict[str, Any] = {}
-    for each in public(commands):
-        calls = each.calls + each.forwarded_calls
-        if calls or each.rejected_calls:
-            usec = each.nanoseconds // 1000
-            mean = each.nanoseconds / 1000 / each.calls if each.calls else 0.0
+    for each in counts:
+        if each.calls > 0 or each.rejected_calls:
+            mean = each.nanoseconds / 1000 / each.executions if each.executions else 0.0
             lines[f"cmdstat_{each.name}"] = (
-                f"calls={calls},usec={usec},usec_per_call={mean:.2f},"
+                f"calls={each.calls},usec={each.nanoseconds // 1000},usec_per_call={mean:.2f},"
                 f"rejected_calls={each.rejected_calls},failed_calls={each.failed_calls}"
             )
     return lines
 
 
-def latencystats(commands: Iterable[Command], percentiles: Iterable[str]) -> dict[str, Any]:
+def latencystats(counts: Iterable[CommandCounts], percentiles: Iterable[str]) -> dict[str, Any]:
     """The fields of INFO latencystats: latency percentiles in microseconds."""
     wanted = [(text, float(text)) for text in percentiles]
     return {
         f"latency_percentiles_usec_{each.name}": ",".join(
             f"p{text}={percentile_ns(each.latency_buckets, percent) / 1000:.3f}" for text, percent in wanted
         )
-        for each in called(commands)
+        for each in counts
+        if each.executions
     }
 
 
@@ -69,7 +122,7 @@ def percentile_ns(took: list[int], percent: float) -> float:
     return longest
 
 
-def histogram(command: Command) -> list[tuple[int, int]]:
+def histogram(command: CommandCounts) -> list[tuple[int, int]]:
     """The cumulative histogram as (microseconds, calls), omitting empty buckets."""
     steps: list[tuple[int, int]] = []
     calls = 0

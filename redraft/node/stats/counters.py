@@ -42,6 +42,9 @@ class NodeStatistics:
         """Reset the counters."""
         self.operations, self.input, self.output = Rate(), Rate(), Rate()
         """The rates of commands, of bytes read and of bytes written."""
+        self.duplicate_operations, self.peer_input = Rate(), Rate()
+        self.peer_connections = self.peer_input_bytes = 0
+        """The part of the connections and bytes received that came from other nodes."""
         self.connections_received = 0
         self.connections_rejected = 0
         self.input_bytes = 0
@@ -65,8 +68,14 @@ class NodeStatistics:
             self.tick_max_us = microseconds
         self.tick_histogram[min(microseconds.bit_length(), TICK_BUCKETS - 1)] += 1
 
-    def sample(self, steady_ms: int, operations: int) -> None:
-        """Sample the rates, given the number of commands so far; called once a second."""
+    def record_peer_connection(self) -> None:
+        """Record that a connection has turned out to be another node's."""
+        self.peer_connections += 1
+
+    def sample(self, steady_ms: int, operations: int, duplicates: int = 0) -> None:
+        """Sample the rates once a second, given the commands so far and how many a sibling process counts as well."""
+        self.duplicate_operations.sample(steady_ms, duplicates)
+        self.peer_input.sample(steady_ms, self.peer_input_bytes)
         self.operations.sample(steady_ms, operations)
         self.input.sample(steady_ms, self.input_bytes)
         self.output.sample(steady_ms, self.output_bytes)

@@ -7,6 +7,7 @@ execution), `fsync` (one fsync of the log) and `tick` (a whole tick).
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -29,6 +30,10 @@ class Event:
     worst_ms: int = 0
 
 
+Report = dict[str, tuple[int, list[Sample]]]
+"""The worst latency and the samples of each event."""
+
+
 class LatencyMonitor:
     """A node's latency samples, by event."""
 
@@ -46,9 +51,24 @@ class LatencyMonitor:
         else:
             samples.append(Sample(time_s, latency_ms))
 
-    def reset(self, names: list[str]) -> int:
-        """Delete the named events, or all if none is named. Returns the number deleted."""
-        found = [name for name in names if name in self.events] if names else list(self.events)
+    def reset(self, names: list[str]) -> list[str]:
+        """Delete the named events, or all if none is named. Returns those deleted."""
+        found = [name for name in self.events if name in names or not names]
         for name in found:
             del self.events[name]
-        return len(found)
+        return found
+
+    def report(self) -> Report:
+        """The events in a form that can be sent to another node."""
+        return {name: (event.worst_ms, list(event.samples)) for name, event in self.events.items()}
+
+
+def merge_reports(reports: Sequence[Report]) -> dict[str, Event]:
+    """The events of several nodes, as if one node had recorded them."""
+    merged = LatencyMonitor()
+    for name in sorted(set().union(*reports)):
+        found = [report[name] for report in reports if name in report]
+        for sample in sorted(sample for _, samples in found for sample in samples):
+            merged.add(name, sample.time_s * 1000, sample.latency_ms)
+        merged.events[name].worst_ms = max(worst_ms for worst_ms, _ in found)
+    return merged.events

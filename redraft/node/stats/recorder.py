@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from operator import itemgetter
 
 from redraft.commands.command import LATENCY_BUCKETS, Command
+from redraft.ids import NO_NODE, NodeId
 from redraft.node.base.events import Event
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.migrate_request import MIGRATE_CLIENT_ADDRESS
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import Origin, Session, SessionKind
+from redraft.node.clients.siblings import Siblings
 from redraft.node.stats.acl_log import AclLog
 from redraft.node.stats.command_stats import public
 from redraft.node.stats.counters import NodeStatistics
@@ -20,6 +22,8 @@ from redraft.node.stats.slowlog import SlowLog, shortened
 from redraft.node.transport.outbox import Outbox
 from redraft.node.transport.slowlog_messages import NOT_LOGGED
 from redraft.resp.elements import is_array, replies
+from redraft.resp.reply import Status
+from redraft.shard.duplicate_counts import DuplicateCounts
 from redraft.shard.slot_figures import SlotStats
 
 NEVER_NS = 1 << 62
@@ -36,18 +40,24 @@ class StatsRecorder:
         registry: SessionRegistry,
         peers: Outbox,
         statistics: NodeStatistics,
+        siblings: Siblings,
         on_monitors_changed: Callable[[], None],
     ) -> None:
         self._node = node
         self._registry = registry
         self._statistics = statistics
-        self._on_monitors_changed = on_monitors_changed
-        self.slowlog: SlowLog = SlowLog()
+        self._siblings = siblings
+        self.monitors_changed: Event[[]] = Event()
+        self.monitors_changed.subscribe(on_monitors_changed)
+        self.monitored: Event[[Status]] = Event()
+        """A MONITOR line that no sibling process produces as well."""
+        self.duplicates = DuplicateCounts()
+        self.slowlog: SlowLog = SlowLog(node.clock.monotonic_ns if node.settings.shared_port else None)
         self.remote_slowlog = RemoteSlowlog(node, registry, peers, self.slowlog, self.refresh_slow_threshold)
         self.acl_log = AclLog()
         self.latency = LatencyMonitor()
         self.monitors: dict[int, Session] = {}
-        """The sessions that called MONITOR, by id."""
+        """The sessions that called MONITOR, and the proxy sessions of `sibling_monitors`, by id."""
         self.slow_ns = NEVER_NS
         """Commands that take at least this long are reported to SLOWLOG and LATENCY."""
         self.was_reset: Event[[]] = Event()
@@ -57,17 +67,17 @@ class StatsRecorder:
         """Put a session into MONITOR mode."""
         session.set_monitor(True)
         self.monitors[session.id] = session
-        self._on_monitors_changed()
+        self.monitors_changed.emit()
 
     def remove_monitor(self, session: Session) -> None:
         """Take a session out of MONITOR mode, if it is in it."""
         if self.monitors.pop(session.id, None) is not None:
             session.set_monitor(False)
-            self._on_monitors_changed()
+            self.monitors_changed.emit()
 
     def feed_monitors(self, session: Session, argv: list[bytes]) -> None:
         """Show a command to the monitoring sessions."""
-        if session.address != MIGRATE_CLIENT_ADDRESS:
+        if session.address != MIGRATE_CLIENT_ADDRESS and session.parent is None:  # not each shard's sub-request
             self._show(session.database, session, argv)
 
     def feed_monitors_of_script(self, database: int, argv: list[bytes]) -> None:
@@ -76,7 +86,19 @@ class StatsRecorder:
 
     def _show(self, database: int, session: Session | None, argv: list[bytes]) -> None:
         line = self._statistics.monitor_line(self._node.clock.now_us(), database, session, argv)
-        for monitor in self.monitors.values():
+        monitors = [each for each in self.monitors.values() if not each.is_internal]
+        if session is not None and self._is_sibling(session.origin):
+            monitors = [each for each in monitors if not self._siblings.is_shared(each)]
+        else:
+            self.monitored.emit(line)
+        self.send_line(monitors, line)
+
+    def _is_sibling(self, origin: Origin | None) -> bool:
+        return origin is not None and origin.node in self._siblings.nodes()
+
+    def send_line(self, monitors: Iterable[Session], line: Status) -> None:
+        """Send a MONITOR line to some clients."""
+        for monitor in monitors:
             monitor.answer(line)
             self._registry.outgoing[monitor] = None
 
@@ -118,7 +140,14 @@ class StatsRecorder:
         words, took_us, number = shortened(command.redacted(argv)), took_ns // 1000, NOT_LOGGED
         if 0 <= settings.slowlog_log_slower_than <= took_us:
             client = session and self.remote_slowlog.originating_client(session, words)
-            number = self.slowlog.add(self._node.now_ms, took_us, words, client, settings.slowlog_max_len)
+            number = self.slowlog.add(
+                self._node.now_ms,
+                took_us,
+                words,
+                client,
+                settings.slowlog_max_len,
+                is_duplicate=self._is_sibling(origin),
+            )
         if origin is not None and origin.node != self._node.id:
             self.remote_slowlog.on_executed(origin, words, took_us, number)
 
@@ -166,25 +195,43 @@ class StatsRecorder:
         if threshold_ms and took_ns >= threshold_ms * 1_000_000:
             self.latency.add(event, self._node.now_ms, took_ns // 1_000_000)
 
-    def record_forwarded(self, commands: Sequence[Command | None], answer: bytes, at: int = 0) -> None:
-        """Count forwarded commands and their errors; None marks a command that was not forwarded. The replies start at
-        offset `at` of `answer`. Raises ValueError for malformed replies."""
+    def duplicates_with(self, peer: NodeId) -> DuplicateCounts | None:
+        """Where to record the calls that both this node and a peer count; None unless the peer is a sibling."""
+        return self.duplicates if self._node.settings.shared_port and peer in self._siblings.nodes() else None
+
+    def record_forwarded(
+        self, commands: Sequence[Command | None], answer: bytes, at: int = 0, to: NodeId = NO_NODE
+    ) -> None:
+        """Count commands that were forwarded to the node `to`, and their errors; None marks a command that was not
+        forwarded. The replies start at offset `at` of `answer`. Raises ValueError for malformed replies."""
         for command in commands:
             if command is not None:
                 command.forwarded_calls += 1
-        self._count_errors(commands, answer, at)
+        if (duplicates := self.duplicates_with(to)) is not None:
+            duplicates.calls.update(filter(None, commands))
+        self._count_errors(commands, answer, at, duplicates)
 
-    def _count_errors(self, commands: Sequence[Command | None], answer: bytes, at: int) -> None:
+    def _count_errors(
+        self, commands: Sequence[Command | None], answer: bytes, at: int, duplicates: DuplicateCounts | None = None
+    ) -> None:
         if not answer.startswith(b"-", at) and b"\r\n-" not in answer:
             return
         for command, reply in zip(commands, replies(answer, at), strict=False):
             if command is not None and reply.startswith(b"-"):
                 command.failed_calls += 1
-                self._statistics.errors.count(reply[1:-2].decode("latin-1"))
+                text = reply[1:-2].decode("latin-1")
+                self._statistics.errors.count(text)
+                if duplicates is not None:
+                    duplicates.failed_calls[command] += 1
+                    duplicates.errors.count(text)
 
     def commands_processed(self) -> int:
         """Commands executed since the start or the last CONFIG RESETSTAT."""
         return sum(each.calls + each.forwarded_calls for each in public(self._node.table))
+
+    def duplicate_commands(self) -> int:
+        """How many of `commands_processed` a sibling process has counted as well."""
+        return sum(calls for command, calls in self.duplicates.calls.items() if not command.internal)
 
     def errors(self) -> dict[str, int]:
         """Error reply counts by error prefix."""
@@ -197,6 +244,7 @@ class StatsRecorder:
     def reset_statistics(self) -> None:
         """Reset the statistics, as CONFIG RESETSTAT asks."""
         self._statistics.reset()
+        self.duplicates.reset()
         self.reset_slot_stats()
         for shard_ctx in self._node.shards:
             shard_ctx.shard.executor.errors.clear()

@@ -7,6 +7,7 @@ so retaining one argument of a large command would pin an arena long after its k
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable
 from itertools import islice
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -31,6 +32,10 @@ class SlowEntry(NamedTuple):
     argv: list[bytes]
     client_address: bytes
     client_name: bytes
+    sequence: int
+    """With a shared port, a unique monotonic time in microseconds, which orders the entries of all processes."""
+    is_duplicate: bool
+    """Whether a sibling process forwarded the command, and so has an entry too."""
 
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -40,7 +45,9 @@ _decode = msgspec.msgpack.Decoder(SlowEntry).decode
 class SlowLog:
     """A bounded log of slow commands."""
 
-    def __init__(self) -> None:
+    def __init__(self, monotonic_ns: Callable[[], int] | None = None) -> None:
+        self._monotonic_ns = monotonic_ns
+        self._sequence = 0
         self._entries: deque[bytes] = deque()
         """Encoded entries, length-prefixed and padded to `MIN_BYTES`."""
         self._next_id = 0
@@ -52,11 +59,27 @@ class SlowLog:
         """The newest entries, newest first."""
         return [_unpacked(stored) for stored in islice(self._entries, count)]
 
-    def add(self, now_ms: int, duration_us: int, words: list[bytes], session: Session | None, limit: int) -> int:
+    def distinct_entries(self, count: int) -> list[SlowEntry]:
+        """Like `entries`, without those that a sibling process has too."""
+        return list(islice((each for each in map(_unpacked, self._entries) if not each.is_duplicate), count))
+
+    def add(
+        self,
+        now_ms: int,
+        duration_us: int,
+        words: list[bytes],
+        session: Session | None,
+        limit: int,
+        *,
+        is_duplicate: bool = False,
+    ) -> int:
         """Record a command whose arguments were truncated by `shortened`. Returns the entry's id."""
         number = self._next_id
         self._next_id += 1
-        self._entries.appendleft(_packed(SlowEntry(number, now_ms // 1000, duration_us, words, *client_of(session))))
+        if self._monotonic_ns is not None:
+            self._sequence = max(self._sequence + 1, self._monotonic_ns() // 1000)
+        entry = SlowEntry(number, now_ms // 1000, duration_us, words, *client_of(session), self._sequence, is_duplicate)
+        self._entries.appendleft(_packed(entry))
         self.trim(limit)
         return number
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from redraft.node.node import Node
+from redraft.node.status import memory_fields
 
 
 class ColdValues(NamedTuple):
@@ -30,8 +31,7 @@ def hits(node: Node) -> int:
 
 def hit_rate(node: Node) -> float:
     """The fraction of lookups that needed no disk read; 1 before the first miss."""
-    misses = node.value_cache.misses
-    return hits(node) / (hits(node) + misses) if misses else 1.0
+    return memory_fields.hit_rate(hits(node), node.value_cache.misses)
 
 
 def info_fields(node: Node, cold: ColdValues) -> dict[str, int | str]:
@@ -44,6 +44,6 @@ def info_fields(node: Node, cold: ColdValues) -> dict[str, int | str]:
         "value_cache_cold_values": cold.values,
         "value_cache_hits": hits(node),
         "value_cache_misses": cache.misses,
-        "value_cache_hit_rate": f"{hit_rate(node):.4f}",
+        "value_cache_hit_rate": memory_fields.DERIVED,
         "value_cache_unloads": cache.unloads,
     }

@@ -330,7 +330,8 @@ class Participant:
 
     def _batch(self, sections: list[Section], coordinator: NodeId) -> Batch:
         batch = build_batch(self._node.table, sections, coordinator)
-        batch.defers_counts = coordinator == self._node.id
+        batch.duplicate_counts = self._node.recorder.duplicates_with(coordinator)
+        batch.defers_counts = coordinator == self._node.id or batch.duplicate_counts is not None
         return batch
 
     def _entry(

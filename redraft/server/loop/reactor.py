@@ -106,7 +106,9 @@ class Reactor:
         self.links = PeerSockets(node, self._epoll, self.wake)
         self.writer = Writer(node, self._epoll, self.close, self.wake)
         node.busy.poll_sockets = self._serve_while_busy
-        self._busy_responder = BusyResponder(node.busy, node.peers, node.registry, node.table, node.clock_word)
+        self._busy_responder = BusyResponder(
+            node.busy, node.peers, node.registry, node.table, node.clock_word, node.gatherer
+        )
         self._intercepted: set[Session] = set()
         """Peer sessions that were read during a script, and may have deferred frames."""
         self._paused: set[Connection] = set()

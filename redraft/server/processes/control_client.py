@@ -21,6 +21,7 @@ from redraft.server.processes.control_messages import (
     Result,
     Revert,
     Sources,
+    Stop,
     encode,
     failure,
 )
@@ -40,6 +41,8 @@ class ControlClient:
         self._pending: deque[OnResult] = deque()
         self._undo: list[tuple[bytes, bytes]] = []
         self._is_connected = True
+        self.flushes_on_signal = True
+        """False once a client has stopped the server with SHUTDOWN NOSAVE."""
 
     @classmethod
     def register(cls, settings: Settings) -> ControlClient | None:
@@ -53,7 +56,7 @@ class ControlClient:
         client.execute(Register())
         return client
 
-    def submit(self, request: ConfigRequest | Register, on_result: OnResult) -> None:
+    def submit(self, request: ConfigRequest | Register | Stop, on_result: OnResult) -> None:
         """Start a request; `on_result` is called later. Raises CommandError."""
         if isinstance(request, SetConfig):
             # Values that cannot change may differ between processes, so they are checked here and not distributed.
@@ -64,6 +67,12 @@ class ControlClient:
             raise CommandError(_PARENT_GONE)
         self._pending.append(on_result)
         self._send(request)
+
+    def stop_all(self, *, flush: bool) -> bool:
+        """Ask the parent to stop all processes. Returns False if it has exited."""
+        if self._is_connected:
+            self.submit(Stop(flush), lambda _: None)
+        return self._is_connected
 
     def execute(self, request: ConfigRequest | Register) -> None:
         """Block until a request is done. The parent's requests are served meanwhile, so that two children which block
@@ -115,6 +124,8 @@ class ControlClient:
                     previous = settings.pairs(settings.parse_changes(pairs))
                     settings.set_many(pairs)
                     self._undo = previous
+                case Stop(flush):
+                    self.flushes_on_signal = flush
                 case Revert():
                     settings.set_many(self._undo)
                 case Sources(config_file, aclfile):

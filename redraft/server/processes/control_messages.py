@@ -32,6 +32,12 @@ class Ping(msgspec.Struct, frozen=True, tag=True):
     """To a child: a liveness check of its event loop."""
 
 
+class Stop(msgspec.Struct, frozen=True, tag=True):
+    """From a child: SHUTDOWN at the shared port. To a child: how to treat the SIGTERM that follows."""
+
+    flush: bool
+
+
 class Result(msgspec.Struct, frozen=True, tag=True):
     """The answer to a request."""
 
@@ -39,7 +45,7 @@ class Result(msgspec.Struct, frozen=True, tag=True):
     """The error reply for the client; empty on success."""
 
 
-Message = SetConfig | RewriteConfig | Register | Sources | Revert | Ping | Result
+Message = SetConfig | RewriteConfig | Register | Sources | Revert | Ping | Stop | Result
 _decoder = msgspec.json.Decoder(Message)
 
 

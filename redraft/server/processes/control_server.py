@@ -27,12 +27,15 @@ from redraft.server.processes.control_messages import (
     Result,
     Revert,
     Sources,
+    Stop,
     encode,
     failure,
 )
 
 TIMEOUT_SECONDS = 10.0
 """How long a child may take to apply a change."""
+STOP_NOTICE_SECONDS = 1.0
+"""How long a stalled child delays SHUTDOWN."""
 
 
 class _Call:
@@ -103,6 +106,8 @@ class ControlServer:
         self._changed: dict[Option, None] = {}
         self._registered: list[_Channel] = []
         self._lock = trio.Lock()
+        self.stop_requested = trio.Event()
+        """Set by SHUTDOWN at the shared port."""
 
     def overrides(self) -> str:
         """The changes since the start, as lines to append to the configuration of a restarted child."""
@@ -127,6 +132,10 @@ class ControlServer:
                                 on_registered()
                             case SetConfig():
                                 await self._set(channel, request)
+                            case Stop():
+                                with trio.move_on_after(STOP_NOTICE_SECONDS):
+                                    await _broadcast(self._registered, request)
+                                self.stop_requested.set()
                             case RewriteConfig():
                                 await trio.to_thread.run_sync(self.settings.rewrite)
                     except CommandError as error:

@@ -102,6 +102,8 @@ class LocalCluster:
                     if self._control is not None and sd_notify.SOCKET_VARIABLE in os.environ:
                         nursery.start_soon(self._notify_systemd, self._control)
                     nursery.start_soon(self._watch_signals, signals, nursery)
+                    if self._control is not None:
+                        nursery.start_soon(self._watch_shutdown, self._control, nursery)
                     nursery.start_soon(self._announce)
                     async with trio.open_nursery() as running:
                         for child in self._children:
@@ -223,6 +225,12 @@ class LocalCluster:
                     process.kill()
                 continue
             self._print("", f"{signal.Signals(number).name} received, stopping all nodes; repeat to kill them")
+            self._begin_stop(nursery)
+
+    async def _watch_shutdown(self, control: ControlServer, nursery: trio.Nursery) -> None:
+        await control.stop_requested.wait()
+        if not self._stopping.is_set():
+            self._print("", "SHUTDOWN received, stopping all nodes")
             self._begin_stop(nursery)
 
     async def _stop(self) -> None:

@@ -28,7 +28,9 @@ class Blocked:
         know_each_other(fleet)
         self._fleet, self._world = fleet, fleet[busy]
         node = self._world.node
-        self._responder = BusyResponder(node.busy, node.peers, node.registry, node.table, node.clock_word)
+        self._responder = BusyResponder(
+            node.busy, node.peers, node.registry, node.table, node.clock_word, node.gatherer
+        )
         self._links = {peer: frame_link(node, peer) for peer in fleet.worlds if peer != busy}
 
     def run(self, call: tuple[Any, ...], meanwhile: Callable[[], list[str]]) -> tuple[str, list[str]]:

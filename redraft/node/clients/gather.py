@@ -1,0 +1,180 @@
+"""Commands that inspect or control several nodes, usually the processes behind a shared port.
+
+Such a command declares what one node does as a `node_operation`. Its handler validates the arguments and calls
+`SessionContext.gather` with a function that merges the nodes' parts into the reply. A single node is the case of one
+part, so each command has one implementation.
+
+A node that is down is skipped: its connections and statistics are gone. A node that is connected but does not answer in
+time is skipped by an inspection, and makes a change fail, since the caller must not rely on that change.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from functools import partial
+from itertools import count
+from typing import Any, Generic, NamedTuple, TypeVar
+
+from redraft.errors import CommandError
+from redraft.ids import NodeId
+from redraft.node.base.state import NodeState, ShardState
+from redraft.node.clients.pending_reply import PendingReply
+from redraft.node.clients.registry import SessionRegistry
+from redraft.node.clients.session import NO_REPLY, Blocked, Session
+from redraft.node.transport.queries import PeerQueries, QueryKind
+from redraft.node.transport.query_messages import Query, QueryMessage
+from redraft.resp.reply import OK
+
+R = TypeVar("R")
+P = TypeVar("P")
+
+Start = Callable[[Any, R, Callable[[P], None]], None]
+"""Takes the node, the request, and the callback for the node's part."""
+
+
+class Policy(NamedTuple):
+    """How to treat a node that is slow to answer."""
+
+    timeout_ms: int
+    needs_all: bool = False
+    while_busy: bool = False
+    """Whether the operation is safe in the middle of a long script."""
+
+
+INSPECTION = Policy(1000)
+CHANGE = Policy(10_000, needs_all=True)
+DISK_WORK = Policy(3_600_000, needs_all=True)
+
+
+@dataclass(frozen=True)
+class NodeOperation(Generic[R, P]):
+    """One node's share of a command. It must not raise CommandError."""
+
+    kind: QueryKind[R, P]
+    policy: Policy
+    start: Start[R, P]
+
+
+_OPERATIONS: dict[str, NodeOperation[Any, Any]] = {}
+
+
+def async_node_operation(
+    name: str, request: type[R], part: type[P], policy: Policy = INSPECTION
+) -> Callable[[Start[R, P]], NodeOperation[R, P]]:
+    """Declare `(node, request, respond)` as an operation that may finish in a later tick."""
+
+    def declare(start: Start[R, P]) -> NodeOperation[R, P]:
+        assert name not in _OPERATIONS
+        operation = _OPERATIONS[name] = NodeOperation(QueryKind(name, request, part), policy, start)
+        return operation
+
+    return declare
+
+
+def node_operation(
+    name: str, request: type[R], part: type[P], policy: Policy = INSPECTION
+) -> Callable[[Callable[[Any, R], P]], NodeOperation[R, P]]:
+    """Declare `(node, request) -> part` as an operation. `name` and the two msgspec types are its wire format."""
+    declare = async_node_operation(name, request, part, policy)
+    return lambda run: declare(lambda node, asked, respond: respond(run(node, asked)))
+
+
+def acknowledge(parts: Sequence[object]) -> Any:
+    """The merge function of an operation without a result."""
+    return OK
+
+
+class _Gathering(Generic[P]):
+    """The parts of one call."""
+
+    def __init__(self, merge: Callable[[list[P]], Any]) -> None:
+        self._merge = merge
+        self._local: list[P] = []
+        self._remote: list[P] | None = None
+        self._silent: list[NodeId] = []
+        self.on_complete: Callable[[], None] | None = None
+
+    def add_local(self, part: P) -> None:
+        self._local.append(part)
+        self._notify()
+
+    def add_remote(self, parts: list[P], silent: list[NodeId]) -> None:
+        self._remote, self._silent = parts, silent
+        self._notify()
+
+    def is_complete(self) -> bool:
+        return bool(self._local) and self._remote is not None
+
+    def _notify(self) -> None:
+        if self.on_complete is not None and self.is_complete():
+            on_complete, self.on_complete = self.on_complete, None  # break the reference cycle
+            on_complete()
+
+    def reply(self) -> Any:
+        if self._silent:
+            return CommandError(f"ERR node {self._silent[0]} is not responding; it may execute the command later")
+        try:
+            return self._merge(self._local + (self._remote or []))
+        except CommandError as error:
+            return error.with_traceback(None)
+
+
+class Gatherer:
+    """Runs node operations for this node's clients and for its peers."""
+
+    def __init__(self, node: NodeState[ShardState], registry: SessionRegistry, queries: PeerQueries) -> None:
+        self._node = node
+        self._registry = registry
+        self._queries = queries
+        self._serials = count()
+        for operation in _OPERATIONS.values():
+            queries.serve_later(operation.kind, partial(self._serve, operation))
+
+    def _serve(self, operation: NodeOperation[R, P], sender: NodeId, request: R, respond: Callable[[P], None]) -> None:
+        operation.start(self._node, request, respond)
+
+    def serve_while_busy(self, sender: NodeId, message: QueryMessage) -> bool:
+        """Answer a query from within a long script, if its policy allows that. Returns whether it did."""
+        operation = _OPERATIONS.get(message.kind) if isinstance(message, Query) else None
+        if operation is None or not operation.policy.while_busy:
+            return False
+        self._queries.receive(sender, message)
+        return True
+
+    def gather(
+        self,
+        session: Session,
+        operation: NodeOperation[R, P],
+        request: R,
+        merge: Callable[[list[P]], Any],
+        nodes: Sequence[NodeId],
+        *,
+        may_block: bool,
+    ) -> Any:
+        """Run an operation on this node and on `nodes`. Returns the reply or a placeholder for it. `merge` gets this
+        node's part first, and may raise CommandError."""
+        queries, registry, policy = self._queries, self._registry, operation.policy
+        peers = [each for each in nodes if each != self._node.id and queries.can_reach(each)]
+        gathering = _Gathering(merge)
+
+        def on_answers(answers: dict[NodeId, P]) -> None:
+            silent = [each for each in peers if policy.needs_all and each not in answers and queries.can_reach(each)]
+            gathering.add_remote(list(answers.values()), silent)
+
+        operation.start(self._node, request, gathering.add_local)
+        queries.ask(operation.kind, request, peers, on_answers, timeout_ms=policy.timeout_ms)
+        if gathering.is_complete():
+            return gathering.reply()
+        token = f"{self._node.process.secret_bytes(16).hex()}-{next(self._serials)}"
+        pending = PendingReply(registry, session, token.encode())
+
+        def finish() -> None:
+            pending.resolve(gathering.reply())
+            if may_block:
+                registry.unblock(session, NO_REPLY)
+
+        gathering.on_complete = finish
+        if may_block:
+            registry.block(session, Blocked("leader"))
+        return pending.placeholder
