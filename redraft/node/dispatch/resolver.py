@@ -147,7 +147,7 @@ class Resolver:
             return Resolved(Destination.LEADER, command)
         if not command.needs_leader:
             is_behind = REPORTS_DATA in command.traits and session.multi is None and self._lacks_writes_of(session)
-            return Resolved(Destination.BEHIND if is_behind else Destination.HERE, command)
+            return Resolved(Destination.BEHIND if is_behind and self._shard.is_held else Destination.HERE, command)
         if (error := self.maybe_moved(session, command, argv)) is not None:
             return Resolved(Destination.MOVED, command, error)
         if session.multi is not None:

@@ -33,7 +33,7 @@ class Server:
         class Process(ShardedWorld):
             shards, copies = 3, replicas
 
-        addresses = tuple(f"10.0.0.{node}:7000" for node in (1, 2, 3))
+        addresses = " ".join(f"10.0.0.{node}:7000" for node in (1, 2, 3))
         self.fleet = Fleet(world=Process, shared_port=SHARED_PORT, shared_port_nodes=addresses, **settings)
         self.fleet[1].node.config.raft.campaign()
         for node, world in self.fleet.worlds.items():
