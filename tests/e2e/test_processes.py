@@ -56,6 +56,21 @@ def test_status_commands_describe_all_shards_at_a_node_without_the_first(start: 
     assert [(row["shards-held"], row["shards-led"], row["applied-index"] > 0) for row in nodes] == [(1, 1, True)] * 2
 
 
+def test_the_shared_port_inspects_and_stops_all_processes(start: Boot) -> None:
+    port = free_port(3)
+    server = start("data", "--port", port, "--processes", 2, "--replicas", 1)
+    server.wait_printed("ready; try")
+    direct, shared = [Connection(port + number) for number in (1, 2)], client(port)
+    ids = {each("CLIENT", "ID") for each in direct}
+    assert [each("MSET", "a", 1, "b", 2) for each in direct] == [b"OK"] * 2
+    listed, info = shared.pipeline().client_list().info("all").execute()  # type: ignore[union-attr]
+    assert len(ids & {int(each["id"]) for each in listed}) == 2
+    assert (info["cmdstat_mset"]["calls"], info["db0"]["keys"], info["processes_responding"]) == (2, 2, 2)
+    with pytest.raises(EOFError):
+        Connection(port)("SHUTDOWN", "NOSAVE")
+    assert server.process.wait(PATIENCE_SECONDS) == 0
+
+
 def test_processes_share_a_keyspace_and_a_port_and_are_restarted_on_failure(start: Boot) -> None:
     port = free_port(COUNT + 1)
     server = start("data", "--port", port, "--processes", COUNT, "--replicas", 1)

@@ -77,6 +77,8 @@ class SessionCommands:
             command.failed_calls += 1
             self._statistics.errors.count(reply.text)
         took = node.clock.monotonic_ns() - started
+        if session.origin is not None:
+            self._recorder.record_proxied(session.origin, command, in_transaction=in_transaction)
         command.calls += 1
         command.nanoseconds += took
         command.latency_buckets[took.bit_length()] += 1

@@ -132,7 +132,11 @@ class Gatherer:
             queries.serve_later(operation.kind, partial(self._serve, operation))
 
     def _serve(self, operation: NodeOperation[R, P], sender: NodeId, request: R, respond: Callable[[P], None]) -> None:
-        operation.start(self._node, request, respond)
+        def send(part: P) -> None:
+            respond(part)
+            self._registry.timers.at(0, lambda: None)  # request a tick, since this one may have sent its frames
+
+        operation.start(self._node, request, send)
 
     def serve_while_busy(self, sender: NodeId, message: QueryMessage) -> bool:
         """Answer a query from within a long script, if its policy allows that. Returns whether it did."""

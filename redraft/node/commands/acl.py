@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from copy import copy
 from functools import partial
+from types import NoneType
 from typing import Any
 
 from redraft.acl.messages import dry_run_text
@@ -12,8 +14,10 @@ from redraft.commands import errors, parse
 from redraft.commands.command import REDIS_CATEGORIES
 from redraft.commands.table import TABLE, command, container
 from redraft.errors import CommandError
+from redraft.node.clients.gather import CHANGE, acknowledge, node_operation
 from redraft.node.commands.command import public_commands
-from redraft.node.node import SessionContext
+from redraft.node.node import Node, SessionContext
+from redraft.node.stats.acl_log import AclLog, Denial
 from redraft.resp.reply import OK, DoubleText, Map, SetReply
 
 _user_command = partial(command, flags="noscript loading stale", group="server", since="6.0.0")
@@ -125,14 +129,31 @@ def genpass(context: SessionContext, argv: list[bytes]) -> Any:
 def log(context: SessionContext, argv: list[bytes]) -> Any:
     if len(argv) > 3:
         raise errors.wrong_subcommand(argv)
-    node = context.node
-    entries = node.recorder.acl_log.entries
     count = DEFAULT_LOG_ENTRIES
     if len(argv) == 3:
         if argv[2].lower() == b"reset":
-            entries.clear()
-            return OK
+            return context.gather(_clear_log, None, acknowledge)
         count = max(0, parse.integer(argv[2]))
+    return context.gather(_log_entries, None, partial(_format_log, context.node, count))
+
+
+@node_operation("acl-log-reset", NoneType, NoneType, CHANGE)
+def _clear_log(node: Node, request: None) -> None:
+    node.recorder.acl_log.entries.clear()
+
+
+@node_operation("acl-log", NoneType, list[Denial])
+def _log_entries(node: Node, request: None) -> list[Denial]:
+    return list(map(copy, node.recorder.acl_log.entries))
+
+
+def _format_log(node: Node, count: int, parts: list[list[Denial]]) -> Any:
+    entries = parts[0]
+    if len(parts) > 1:  # the processes of a machine share the monotonic clock
+        merged = AclLog()
+        for entry in sorted((each for part in parts for each in reversed(part)), key=lambda each: each.time_ms):
+            merged.add(entry, node.settings.acllog_max_len)
+        entries = list(merged.entries)
     return [
         Map(
             [
@@ -145,5 +166,5 @@ def log(context: SessionContext, argv: list[bytes]) -> Any:
                 (b"client-info", entry.client.encode("latin-1")),
             ]
         )
-        for entry in list(entries)[:count]
+        for entry in entries[:count]
     ]

@@ -25,7 +25,7 @@ from operator import itemgetter
 
 from redraft.commands import errors
 from redraft.commands.command import Command, Kind
-from redraft.commands.traits import EXECUTES_QUEUE, NOT_QUEUED, STATELESS
+from redraft.commands.traits import EXECUTES_QUEUE, NOT_QUEUED, SELECTS, STATELESS
 from redraft.errors import CommandError
 from redraft.node.admission.access_control import AccessDeniedError
 from redraft.node.admission.checks import Admission
@@ -41,6 +41,7 @@ from redraft.node.clients.session import Session, SessionKind
 from redraft.node.dispatch.mixed_dispatch import MixedDispatch
 from redraft.node.dispatch.read_batcher import ReadBatcher
 from redraft.node.dispatch.resolver import Destination, Resolved, Resolver
+from redraft.node.dispatch.transaction_plan import REQUEUED_EXEC, Queued, database_after
 from redraft.node.replica.access import ShardAccess
 from redraft.node.replica.blocking import Blocking
 from redraft.node.replica.memory_quota import MemoryQuota
@@ -444,13 +445,24 @@ class Dispatcher:
         )  # fmt: skip
         session.kill()
 
-    def feed_monitors(self, session: Session, command: Command, argv: list[bytes]) -> None:
+    def feed_forwarded(self, session: Session, calls: Queued) -> None:
+        """Feed calls to MONITOR clients before they are forwarded. They are not shown again if they come back."""
+        if not self._recorder.monitors:
+            return
+        database = session.database
+        for command, argv in calls:
+            if SELECTS in command.traits:
+                database = database_after(argv, self._state.databases(), database)
+            self.feed_monitors(session, command, argv, database)
+        self._recorder.mark_shown(session, [REQUEUED_EXEC, *(argv for _, argv in calls)])
+
+    def feed_monitors(self, session: Session, command: Command, argv: list[bytes], database: int | None = None) -> None:
         """Feed an executed or batched command to MONITOR clients. Scripts are included despite `skip_monitor`, which
         Redis sets only because it reports them earlier than other commands."""
-        if not self._recorder.monitors or "admin" in command.flags:
+        if not self._recorder.monitors or "admin" in command.flags or self._recorder.was_shown(session, argv):
             return
         if "skip_monitor" not in command.flags or command.group == "scripting":
-            self._recorder.feed_monitors(session, command.redacted(argv))
+            self._recorder.feed_monitors(session, command.redacted(argv), database)
 
     def refuse(self, session: Session, argv: list[bytes], error: CommandError) -> CommandError:
         """Reject a command and return the error reply. Inside MULTI this marks the transaction as failed. A rejected

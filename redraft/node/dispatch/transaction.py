@@ -104,8 +104,7 @@ class Transactions:
 
     def _forward(self, session: Session, queued: Queued) -> None:
         """Forward a transaction's data commands to the leader."""
-        for command, argv in queued:
-            self._dispatcher.feed_monitors(session, command, argv)
+        self._dispatcher.feed_forwarded(session, queued)
         split = TransactionPlan(queued, session.database, self._state.databases(), session.protocol, self._node.users)
         if any(command.group == "scripting" for command, _ in queued):
             split.commands = [*map(self._scripts.for_forwarding, split.commands)]

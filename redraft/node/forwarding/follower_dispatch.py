@@ -199,6 +199,5 @@ class FollowerDispatch:
             self._reads.enqueue(gathered.session, gathered.commands)
         else:
             gathered.called = list(map(self._node.table.lookup_forwarded, gathered.commands))
-            for command, argv in zip(gathered.called, gathered.commands, strict=True):
-                self._dispatcher.feed_monitors(gathered.session, command, argv)
+            self._dispatcher.feed_forwarded(gathered.session, [*zip(gathered.called, gathered.commands, strict=True)])
             self._forwarder.forward(gathered)

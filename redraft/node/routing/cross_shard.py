@@ -205,7 +205,7 @@ class CrossShardRequests:
 
     def _step(self, session: Session, command: Command, argv: list[bytes], database: int) -> Step:
         shard_ctx = self._node.shards[session.shard_index]
-        shard_ctx.dispatcher.feed_monitors(session, command, argv)
+        shard_ctx.dispatcher.feed_monitors(session, command, argv, database)
         if command.kind is Kind.SESSION and READS_LIBRARY not in command.traits:
             return Step(command, argv, database, partial(shard_ctx.exec.step_reply, session, command, argv))
         return Step(command, [bytes(argv[0]), *argv[1:]], database)  # a renamed command's name is a subclass

@@ -43,7 +43,7 @@ class AclLog:
                 denial.reason, denial.context, denial.name, denial.user
             )  # fmt: skip
             if is_similar and denial.time_ms - entry.time_ms < GROUP_MS:
-                denial.count = entry.count + 1
+                denial.count += entry.count
                 self.entries.remove(entry)
                 break
         self.entries.appendleft(denial)

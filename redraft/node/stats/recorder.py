@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable, Sequence
 from operator import itemgetter
 
 from redraft.commands.command import LATENCY_BUCKETS, Command
+from redraft.commands.traits import EXECUTES_QUEUE
 from redraft.ids import NO_NODE, NodeId
 from redraft.node.base.events import Event
 from redraft.node.base.state import NodeState, ShardState
@@ -51,6 +52,7 @@ class StatsRecorder:
         self.monitors_changed.subscribe(on_monitors_changed)
         self.monitored: Event[[Status]] = Event()
         """A MONITOR line that no sibling process produces as well."""
+        self._shown: dict[Session, dict[int, list[bytes]]] = {}
         self.duplicates = DuplicateCounts()
         self.slowlog: SlowLog = SlowLog(node.clock.monotonic_ns if node.settings.shared_port else None)
         self.remote_slowlog = RemoteSlowlog(node, registry, peers, self.slowlog, self.refresh_slow_threshold)
@@ -71,14 +73,25 @@ class StatsRecorder:
 
     def remove_monitor(self, session: Session) -> None:
         """Take a session out of MONITOR mode, if it is in it."""
+        self._shown.pop(session, None)
         if self.monitors.pop(session.id, None) is not None:
+            if not self.monitors:
+                self._shown.clear()
             session.set_monitor(False)
             self.monitors_changed.emit()
 
-    def feed_monitors(self, session: Session, argv: list[bytes]) -> None:
+    def mark_shown(self, session: Session, argvs: Iterable[list[bytes]]) -> None:
+        """Remember the calls that a client is forwarding, because they may be dispatched again."""
+        self._shown[session] = {id(argv): argv for argv in argvs}
+
+    def was_shown(self, session: Session, argv: list[bytes]) -> bool:
+        """Whether the monitors saw this very call when it was forwarded."""
+        return id(argv) in self._shown.get(session, ())
+
+    def feed_monitors(self, session: Session, argv: list[bytes], database: int | None = None) -> None:
         """Show a command to the monitoring sessions."""
         if session.address != MIGRATE_CLIENT_ADDRESS and session.parent is None:  # not each shard's sub-request
-            self._show(session.database, session, argv)
+            self._show(session.database if database is None else database, session, argv)
 
     def feed_monitors_of_script(self, database: int, argv: list[bytes]) -> None:
         """Show the monitors a command that a script has called."""
@@ -228,6 +241,12 @@ class StatsRecorder:
     def commands_processed(self) -> int:
         """Commands executed since the start or the last CONFIG RESETSTAT."""
         return sum(each.calls + each.forwarded_calls for each in public(self._node.table))
+
+    def record_proxied(self, origin: Origin, command: Command, *, in_transaction: bool) -> None:
+        """Note a session command of an internal session. Those of a forwarded transaction also ran at its origin."""
+        is_repeated = (in_transaction and not command.needs_leader) or EXECUTES_QUEUE in command.traits
+        if is_repeated and self._is_sibling(origin):
+            self.duplicates.calls[command] += 1
 
     def duplicate_commands(self) -> int:
         """How many of `commands_processed` a sibling process has counted as well."""

@@ -18,10 +18,11 @@ SHARED_PORT = 6400
 WORKLOAD = (
     ["SET b 1"], ["SET c 1"], ["SET a 1"], ["GET a"], ["GET b", "GET b"], ["GET {c}none"], ["LPUSH a x"],
     ["MSET a 1 b 2 c 3"], ["MGET a b c"], ["INCR a", "INCR b", "LPOP c"], ["GET a", "GET b", "GET c"],
-    ["MULTI", "INCR a", "HLEN a", "EXEC"], ["MULTI", "INCR a", "INCR b", "EXEC"], ["WATCH a b"], ["MULTI", "GET c", "EXEC"],
-    ["MULTI", "SELECT 1", "DEL a", "SELECT 0", "EXEC"], ["WATCH a"], ["UNWATCH"],
-    ["EVAL return(redis.call('get',KEYS[1])) 1 a"], ["EVAL redis.call('incr',KEYS[1]);redis.call('incr',KEYS[2]) 2 a b"],
-    ["COPY a b REPLACE"], ["RPUSH {a}list x"], ["BLPOP {a}list 0"], ["DBSIZE"], ["SCAN 0"], ["SCRIPT EXISTS x"], ["PING"], ["GET"],
+    ["MULTI", "INCR a", "HLEN a", "EXEC"], ["MULTI", "INCR a", "INCR b", "EXEC"], ["WATCH a b"],
+    ["MULTI", "GET c", "EXEC"], ["MULTI", "SELECT 1", "DEL a", "SELECT 0", "EXEC"], ["WATCH a"], ["UNWATCH"],
+    ["EVAL return(redis.call('get',KEYS[1])) 1 a"], ["EVAL return(redis.call('mget','a','b')) 2 a b"],
+    ["COPY a b REPLACE"], ["RPUSH {a}list x"], ["BLPOP {a}list 0"], ["DBSIZE"], ["SCAN 0"],
+    ["SCRIPT EXISTS x"], ["PING"], ["GET"],
 )  # fmt: skip
 """Pipelines for every route. The keys b, c and a are in the shards that nodes 1, 2 and 3 lead."""
 
@@ -103,7 +104,9 @@ def test_clients_are_listed_and_killed_in_all_processes(server: Server) -> None:
 def test_a_long_client_list_is_built_over_several_ticks(server: Server) -> None:
     clients = [server.connect(node) for node in (1, *[2] * 20)]
     server.fleet[2].clock.look_ns = 500_000
-    assert ids(*server.say(clients[0], "CLIENT LIST")) == [each.id for each in clients]
+    clients[0].ask("CLIENT LIST")
+    server.fleet.pass_time(2 * RAFT_TICK_MS)
+    assert ids(*clients[0].replies()) == [each.id for each in clients]
 
 
 def test_a_client_id_reaches_its_node_in_any_cluster() -> None:
@@ -176,14 +179,9 @@ def test_monitor_and_counters_agree_with_a_single_node(replicas: int) -> None:
             for lines in WORKLOAD:
                 for step in (["CONFIG RESETSTAT"], lines):
                     assert len(server.say(client, *step)) == len(expected.pipeline(*step))
-                same(counters(server.info(client, "all")), counters(fields(expected("INFO all"))), (node, lines))
+                assert counters(server.info(client, "all")) == counters(fields(expected("INFO all"))), (node, lines)
                 shown = [[line.partition(b" ")[2] for line in each.replies()] for each in (monitor, expected_monitor)]
-                same(shown[0], shown[1], (node, lines))
-
-
-def same(a, b, c):
-    if a != b:
-        print(c, *((a.items() - b.items(), b.items() - a.items()) if isinstance(a, dict) else (a, b)))
+                assert shown[0] == shown[1], (node, lines)
 
 
 def test_monitoring_covers_a_restarted_process_and_ends_with_the_monitor(server: Server) -> None:
@@ -286,3 +284,21 @@ def test_a_stalled_process_is_skipped_by_inspections_and_fails_changes(server: S
     server.fleet.settle()
     assert client.replies() == [ReplyError("ERR node 3 is not responding; it may execute the command later")]
     assert not server.fleet[1].node.registry.withheld
+
+
+def test_a_command_that_waits_for_a_lease_is_monitored_once() -> None:
+    server = Server(3)
+    monitor, client = server.connect(2), server.connect(1)
+    server.say(monitor, "MONITOR")
+    for lines in (["INCR b", "INCR b"], ["GET b"], ["MULTI", "INCR b", "EXEC"]):
+        for world in server.fleet.worlds.values():
+            world.clock.ns += 2_000_000_000
+        assert len(server.say(client, *lines)) == len(monitor.replies()) == len(lines)
+
+
+def test_the_acl_log_groups_the_denials_of_all_processes(server: Server) -> None:
+    for node, user in ((1, "app"), (2, "app"), (2, "app"), (3, "other")):
+        server.fleet.pass_time(RAFT_TICK_MS)
+        server.say(server.connect(node), f"AUTH {user} wrong")
+    entries, *rest = server.say(server.connect(1), "ACL LOG", "ACL LOG RESET", "ACL LOG")
+    assert ([(each[9], each[1]) for each in entries], rest) == ([(b"other", 1), (b"app", 3)], [b"OK", []])

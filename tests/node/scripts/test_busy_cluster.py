@@ -108,6 +108,17 @@ def test_script_kill_reaches_the_shard_of_the_script(command: str, answer: str, 
     assert str(say(fleet, client, "SCRIPT KILL")[0]) == NOT_BUSY
 
 
+def test_function_stats_at_a_shared_port_shows_the_function_of_a_sibling(fleet: Fleet) -> None:
+    fleet[2].settings.shared_port, fleet[2].settings.shared_port_nodes = 6379, ("10.0.0.1:7000", "10.0.0.2:7000")
+    blocked, client = Blocked(fleet, 1), fleet[2].connect()
+    code = f"#!lua name=l\nredis.register_function('f', function() {LOOP} end)"
+    fleet[1].connect().send(hiredis.pack_command(("FUNCTION", "LOAD", code)))
+    fleet.settle()
+    _, (stats,) = blocked.run(("FCALL", "f", 0), lambda: blocked.say(client, "FUNCTION STATS"))
+    assert "[b'name', b'f', b'command', [b'FCALL', b'f', b'0']" in stats
+    assert blocked.run(("EVAL", LOOP, 0), lambda: blocked.say(client, "FUNCTION STATS"))[1] == [BUSY]
+
+
 def test_only_function_kill_ends_a_function(fleet: Fleet) -> None:
     blocked, client = Blocked(fleet, 1), fleet[2].connect()
     code = f"#!lua name=l\nredis.register_function('f', function() {LOOP} end)"
