@@ -69,6 +69,7 @@ PROFILES: dict[str, dict[str, Any]] = {
     "lock-crashes": {"commit_steps": ("Granted",), "commit_faults": ("crash",)},
     "deposed-holders": {"commit_steps": ("Submit READ",), "commit_faults": ("freeze",)},
     "eviction": {"evicts": True, "shard_counts": (2, 3, 4)},
+    "pubsub": {"pubsub": True},
     "upgrade": {"upgrade": True},
     "relaxed-pipelines": {"relaxed_pipelines": True},
     "one-node": {"nodes": 1},

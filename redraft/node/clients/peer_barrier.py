@@ -6,10 +6,12 @@ peer that misses the timeout is skipped until it answers again, so a hung node d
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 from types import NoneType
 from typing import Any
 
+from redraft.common.clock import Clock
 from redraft.ids import NodeId
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import NO_REPLY, Blocked, Segment, Session
@@ -18,6 +20,7 @@ from redraft.node.transport.queries import PeerQueries, QueryKind
 from redraft.shard.batch import Batch
 
 BARRIER = QueryKind("barrier", NoneType, NoneType)
+POLL_NS = 20_000_000
 PROBE_TIMEOUT_MS = 60_000
 """The longest time for which an unresponsive peer is skipped."""
 
@@ -25,34 +28,44 @@ PROBE_TIMEOUT_MS = 60_000
 class PeerBarrier:
     """Holds clients for one round trip to all peers."""
 
-    def __init__(self, registry: SessionRegistry, peers: Outbox, queries: PeerQueries) -> None:
+    def __init__(self, registry: SessionRegistry, peers: Outbox, queries: PeerQueries, clock: Clock) -> None:
+        self._clock = clock
         self._registry = registry
         self._peers = peers
         self._queries = queries
         self._unresponsive: set[NodeId] = set()
         queries.serve(BARRIER, lambda _sender, _question: None)
 
-    def reply(self, session: Session, reply: Any) -> Any:
-        """Return what a handler outside a transaction must return to send `reply` after the round trip."""
+    def reply(self, session: Session, reply: Any, is_pending: Callable[[], bool] = lambda: False) -> Any:
+        """Return what a handler outside a transaction must return to send `reply` after the round trip. The reply
+        also waits while `is_pending`, which must have its own time limit."""
         awaited = [
             peer
             for peer in self._peers.linked_to()
             if self._queries.can_reach(peer) and peer not in self._unresponsive and peer not in self._peers.busy
         ]
-        if not awaited or session.is_internal:
+        if not (awaited or is_pending()) or session.is_internal:
             return reply
         # The reply, and any messages that arrive meanwhile, queue behind a segment that is not ready.
         gate = Segment(session, Batch())
         session.segments.append(gate)
         session.reply(reply)
         self._registry.block(session, Blocked("leader"))
-        self._queries.ask(BARRIER, None, awaited, partial(self._release, gate, awaited))
+        self._queries.ask(BARRIER, None, awaited, partial(self._on_answers, gate, is_pending, awaited))
         return NO_REPLY
 
-    def _release(self, gate: Segment, awaited: list[NodeId], answers: dict[NodeId, None]) -> None:
+    def _release(self, gate: Segment, is_pending: Callable[[], bool]) -> None:
+        if is_pending():
+            self._registry.timers.at(self._clock.monotonic_ns() + POLL_NS, partial(self._release, gate, is_pending))
+            return
         gate.batch = None
         gate.session.drain()
         self._registry.unblock(gate.session, NO_REPLY)
+
+    def _on_answers(
+        self, gate: Segment, is_pending: Callable[[], bool], awaited: list[NodeId], answers: dict[NodeId, None]
+    ) -> None:
+        self._release(gate, is_pending)
         for peer in awaited:
             if peer not in answers and peer not in self._unresponsive:
                 self._probe(peer)

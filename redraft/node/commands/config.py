@@ -87,7 +87,7 @@ def _execute(context: SessionContext, request: ConfigRequest) -> Any:
         settings.rewrite()
     reply = _succeeded(node, request)
     if node.notifications.depends_on_peers() and not context.in_transaction:
-        return node.peer_barrier.reply(session, reply)  # the event classes may have changed
+        return node.peer_barrier.reply(session, reply, node.event_feed.is_starting)  # event classes may have changed
     return reply
 
 

@@ -30,7 +30,9 @@ def _confirm(context: SessionContext, confirmations: list[Push]) -> Any:
     pushes = Pushes(confirmations)
     if context.session.reply_mode is not ReplyMode.ON and not context.in_transaction:
         context.session.answer(pushes)
-    return pushes if context.in_transaction else context.node.peer_barrier.reply(context.session, pushes)
+    if context.in_transaction:
+        return pushes
+    return context.node.peer_barrier.reply(context.session, pushes, context.node.event_feed.is_starting)
 
 
 def _subscribe(kind: ChannelKind) -> Callable[[SessionContext, list[bytes]], Any]:

@@ -43,7 +43,7 @@ class EventCapture:
 class KeyCapture:
     """Reports changed keys and flushed databases after each entry."""
 
-    name = "keys"
+    name = "changed-keys"
 
     def configure(self, executor: Executor, kinds: str, on_logged: Listener, on_unlogged: Listener) -> None:
         """See `Capture`."""

@@ -10,6 +10,7 @@ from itertools import count
 
 from redraft.commands.events import Event as Change
 from redraft.ids import NO_NODE, NodeId
+from redraft.levels import SHARD_FEED
 from redraft.node.base.events import Event
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.feed.capture import Capture
@@ -17,6 +18,9 @@ from redraft.node.feed.messages import Follow, Interest, Update
 from redraft.node.feed.source import FeedSource
 from redraft.node.transport.peer_sync import PeerSync
 from redraft.node.transport.queries import PeerQueries
+
+START_TIMEOUT_MS = 3000
+"""How long a new feed is expected to wait for elections and links."""
 
 
 @dataclass(slots=True)
@@ -41,6 +45,7 @@ class ShardFeed:
         """What the peers were asked for."""
         self._cursors: dict[int, _Cursor] = {}
         """Empty while the feed is stopped."""
+        self._started_ms = 0
         self._streams = count(node.started_us + 1)  # an update for an earlier process must not match
         self.changed: Event[[int, int, list[Change]]] = Event()
         """The shard, a log index and changes of that entry. They may include kinds that were not requested."""
@@ -66,7 +71,18 @@ class ShardFeed:
             self._announce(Interest())
             self.source.set_interest(self._node.id, Interest(kinds))
         elif kinds != self._interest.kinds:
+            if not self._cursors:
+                self._started_ms = self._node.steady_ms
             self._refresh(kinds)
+
+    def is_starting(self) -> bool:
+        """Whether the feed was started recently and still awaits the first update of some shard."""
+        node, table = self._node, self._node.config.table
+        if not self._cursors or node.steady_ms - self._started_ms >= START_TIMEOUT_MS:
+            return False
+        return (table.level >= SHARD_FEED or table.can_raise_level_to(SHARD_FEED)) and any(
+            cursor.position is None for shard, cursor in self._cursors.items() if shard not in node.retired
+        )
 
     def is_established(self, shard_index: int) -> bool:
         """Whether a shard's changes are being delivered."""

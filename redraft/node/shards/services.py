@@ -113,7 +113,7 @@ class NodeServices(NodeState[S_co]):
         self.level_wait = LevelWait(config, self.registry, clock)
         self.limits = MemoryLimits(settings, self.registry)
         self.peer_sync = PeerSync(self.peers, self.queries)
-        self.peer_barrier = PeerBarrier(self.registry, self.peers, self.queries)
+        self.peer_barrier = PeerBarrier(self.registry, self.peers, self.queries, clock)
         self.cluster_clients = ClusterClients(clock, self.registry, self.queries, self.peer_sync)
         scope = PubSubScope(settings, self.siblings, self.cluster_clients)
         self.channels = Channels(

@@ -70,7 +70,7 @@ def test_script_messages_are_delivered_once_its_writes_are_visible(fleet: Fleet)
     assert listener.replies() == []
     fleet.settle()
     assert listener.replies() == [[b"message", b"news", b"changed"]]
-    assert client.replies() == [0]
+    assert client.replies() == [1]
 
 
 def test_time_is_frozen_within_a_script_and_advances_between_scripts(client: Client) -> None:
