@@ -18,7 +18,8 @@ def next_placement(
 
     Replicas on `gone` nodes are rebuilt elsewhere if a node is available; otherwise they stay, since their nodes may
     return. `silent` nodes receive no replicas. If a leaving node's replica was assigned to a node that is now silent,
-    it is reassigned to the leaving node's successor.
+    it is reassigned to the leaving node's successor; or, if the leaving node is silent too and has none, to any other
+    node. Nodes are removed one at a time, so the removal of two lost nodes would otherwise stall.
     """
     eligible = {node: record.zone for node, record in table.nodes.items() if not record.leaving and node not in gone}
     for leaving, successor in table.leaving().items():
@@ -27,6 +28,11 @@ def next_placement(
             can = successor in eligible and successor not in {*shard.replicas, *shard.leaving, *shard.left, *silent}
             if can and lost and leaving in shard.leaving:
                 return Place(group, tuple(sorted({*shard.replicas, successor} - {lost[0]})))
+            if lost and not successor and leaving in silent and leaving in shard.leaving:
+                planner = table.planner({node: zone for node, zone in eligible.items() if node not in silent})
+                planner.fill(group)
+                if (replicas := _with_gone(table, group, planner.replicas(group), silent)) != shard.replicas:
+                    return Place(group, replicas)
     planner = table.planner(eligible, silent)
     for group, shard in table.shards.items():
         planner.fill(group)

@@ -75,6 +75,8 @@ class NodeUsage(msgspec.Struct, frozen=True, rename="kebab"):
     connections: int
     rss_bytes: int
     disk_free_percent: int
+    shared_port: int = 0
+    """The port that it shares with the other processes of `--processes`; 0 if it runs alone."""
 
 
 class NodeReport(msgspec.Struct, frozen=True, rename="kebab"):

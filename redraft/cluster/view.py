@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 from enum import Enum
+from typing import Any
 
 import msgspec
 
@@ -25,6 +26,8 @@ class ReplicaState(Enum):
     RECOVERING = "recovering"
     """It lost acknowledged state, and counts towards no quorum until it has caught up."""
     SNAPSHOT = "snapshot"
+    EMPTY = "empty"
+    """Its node has not received the shard yet."""
     DISCONNECTED = "disconnected"
     """Its node is up, but the shard's leader cannot reach it."""
     LAGGING = "lagging"
@@ -48,7 +51,7 @@ class ShardSummary(msgspec.Struct, frozen=True, rename="kebab"):
     leader: NodeId | None
     """None if the shard is unavailable."""
     has_quorum: bool
-    """Whether the nodes of a majority of its voters are up."""
+    """Whether a majority of its voters are up and hold the shard."""
     is_under_replicated: bool
     """Whether fewer than `wanted_replicas` voters are healthy. An unavailable shard usually is."""
     wanted_replicas: int
@@ -68,6 +71,25 @@ class ShardSummary(msgspec.Struct, frozen=True, rename="kebab"):
     def slot_count(self) -> int:
         """The number of slots that the shard owns."""
         return sum(last - first + 1 for first, last in self.slots)
+
+    def as_row(self) -> dict[str, Any]:
+        """Return the fields of REDRAFT SHARDS and those that need the whole view. `lags` parallels `replicas`."""
+        return {
+            "id": self.id,
+            "slots": format_slots(self.slots),
+            "leader-id": self.leader,
+            "term": self.term,
+            "commit-index": self.commit_index,
+            "applied-index": self.applied_index,
+            "keys": self.keys,
+            "replicas": [each.node for each in self.replicas],
+            "learners": [each.node for each in self.replicas if not each.is_voter],
+            "lags": [each.lag for each in self.replicas],
+            "size-bytes": self.size_bytes,
+            "commands-per-second": self.commands_per_second,
+            "pinned": int(self.is_pinned),
+            "state": "unavailable" if not self.leader else "under-replicated" if self.is_under_replicated else "ok",
+        }
 
 
 class NodeSummary(msgspec.Struct, frozen=True, rename="kebab"):

@@ -88,6 +88,7 @@ class _ShardEvidence:
         self._up = up
         self._reports = {node: report.shards[group] for node, report in reports.items() if group in report.shards}
         self._replicas = {node: each.replica for node, each in self._reports.items() if each.replica is not None}
+        self._empty = self._reports.keys() - self._replicas.keys()
         claims = {(each.term, each.leader) for node, each in self._reports.items() if self._is_credible(node, each)}
         self._leader = max(claims, default=(0, NO_NODE))[1]
         self._newest = self._replicas.get(self._leader) or max(
@@ -119,7 +120,7 @@ class _ShardEvidence:
             id=self._group,
             slots=self._own.slots,
             leader=self._leader or None,
-            has_quorum=bool(self._leader) or is_quorum(conf, self._up),
+            has_quorum=bool(self._leader) or is_quorum(conf, self._up - self._empty),
             is_under_replicated=sum(each.is_voter and each.state is ReplicaState.OK for each in replicas) < wanted,
             wanted_replicas=wanted,
             replicas=replicas,
@@ -155,6 +156,8 @@ class _ShardEvidence:
                 return ReplicaState.RECOVERING
             if node in replica.snapshots:
                 return ReplicaState.SNAPSHOT
+        if node in self._empty:
+            return ReplicaState.EMPTY
         if node not in self._reachable.get(self._leader, self._up):
             return ReplicaState.DISCONNECTED
         return ReplicaState.LAGGING if (lag or 0) > MAX_LAG_ENTRIES else ReplicaState.OK

@@ -8,12 +8,13 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, PlainTextResponse, Response
 
 from redraft import __version__
+from redraft.cluster.view import decode_view
+from redraft.http.members import member_rows
 from redraft.http.problems import Problem, checked
-from redraft.http.view import NodeView, as_text, ask
-from redraft.resp.client import ErrorReply
+from redraft.http.view import NodeView, as_text
 
-_LOCAL_SUBCOMMANDS = (b"STATUS", b"VIEW", b"SHARDS")
-"""The subcommands of REDRAFT that a node answers without asking other nodes."""
+_SUBCOMMANDS = (b"STATUS", b"SHARDS", b"OVERVIEW")
+"""The subcommands of REDRAFT behind `/status`. None of them needs a leader."""
 
 
 class Health:
@@ -37,11 +38,15 @@ class Health:
         return JSONResponse({"version": __version__, "python": platform.python_version()})
 
     async def status(self, request: Request) -> Response:
-        """Return REDRAFT STATUS, MEMBERS and SHARDS as JSON. Without a leader, members come from the local view."""
+        """Return this node's status, the members and the shards as JSON. A shard's `applied-index` is this node's."""
         reason = self._node.why_not_ready()
-        own, view, shards = map(checked, await self._node.ask(*((b"REDRAFT", each) for each in _LOCAL_SUBCOMMANDS)))
-        members = None if reason else await ask(self._node, b"REDRAFT", b"MEMBERS")
-        if members is None or isinstance(members, ErrorReply):  # the leader may have just failed
-            members = view
+        own, local, overview = map(checked, await self._node.ask(*((b"REDRAFT", each) for each in _SUBCOMMANDS)))
+        view = decode_view(overview)
+        members = await member_rows(self._node, view)
+        applied = {row["id"]: row["applied-index"] for row in as_text(local)}
+        shards = [
+            shard.as_row() | {"commit-index": shard.commit_index or 0, "applied-index": applied.get(shard.id)}
+            for shard in view.shards
+        ]
         found = {"ready": not reason, "reason": reason or None, "node": own, "members": members, "shards": shards}
         return JSONResponse(as_text(found))

@@ -6,7 +6,7 @@ from typing import Any
 
 from redraft.cluster.view import ClusterView, decode_view
 from support.fleet import RAFT_TICK_MS, Fleet, say
-from support.shards import FourShardWorld, know_each_other
+from support.shards import FourShardWorld, know_each_other, run_with_jobs
 
 KEYS = {1: "b", 2: "c", 3: "d", 4: "a"}
 """A key of each shard."""
@@ -39,7 +39,7 @@ def ask(fleet: Fleet, node: int, line: str) -> Any:
     for _ in range(200):
         if replies:
             return replies[0]
-        fleet.pass_time(RAFT_TICK_MS)
+        run_with_jobs(fleet, RAFT_TICK_MS)
         replies = client.replies()
     raise AssertionError(f"no reply to {line}")
 

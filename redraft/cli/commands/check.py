@@ -22,6 +22,8 @@ from redraft.cli.common.client import (
     tls_of,
 )
 from redraft.cli.common.parser import Parser
+from redraft.cli.common.survey import read_overview
+from redraft.cluster.view_assembly import describe_unavailable
 from redraft.errors import UserError
 from redraft.resp.client import ErrorReply
 from redraft.shard.entry import pack
@@ -53,6 +55,11 @@ def run(words: list[str]) -> int:
     if options.clients < 1:
         parser.error("--clients must be at least 1")
     connector = Connector(options.node_address, credentials_of(options), tls_of(parser, options))
+    with connector() as node:
+        view = read_overview(node)
+    if view is not None and any(shard.slots and not shard.has_quorum for shard in view.shards):
+        # The random keys could miss these shards.
+        raise UserError(f"redraft: {'; '.join(describe_unavailable(view.shards))}; see redraft status")
     one = _writes(connector, 1, min(1.0, options.seconds / 3))
     many = _writes(connector, options.clients, options.seconds)
     alone_ms, p50_ms = statistics.median(one), statistics.median(many)

@@ -54,7 +54,6 @@ from redraft.cli.common.client import (
 )
 from redraft.cli.common.health_check import (
     NO_LEADER,
-    NO_MAJORITY,
     STATUSES,
     HealthReport,
     check_cluster,
@@ -63,7 +62,7 @@ from redraft.cli.common.health_check import (
     shard_rows,
 )
 from redraft.cli.common.parser import Parser
-from redraft.cli.common.tables import format_table
+from redraft.cli.common.tables import format_cell, format_table, size
 from redraft.cli.common.versions import (
     is_unsupported,
     read_table,
@@ -71,6 +70,8 @@ from redraft.cli.common.versions import (
     upgrade_needed,
     warn_of_eviction,
 )
+from redraft.cluster.advice import advise
+from redraft.cluster.view import name_shards
 from redraft.error_codes import NO_QUORUM
 from redraft.errors import UserError
 
@@ -82,8 +83,8 @@ STATUS_HEADER_FIELDS = (
 COMMANDS = {
     "health": "Print the cluster's health in one line. Exit status: 0 healthy, 1 degraded, 2 no leader.",
     "members": "List the nodes with their addresses, roles and replication lag.",
-    "status": "Show the leader, and each node's term, indexes, lag and snapshot progress.",
-    "shards": "List the shards with their slots, leaders, log indexes and key counts.",
+    "status": "Show each node's term, indexes and lag, the shards at risk, and what to do about lost nodes.",
+    "shards": "List the shards with their slots, leaders, replica lag, size, load and availability.",
     "promote": "Promote a learner to voter.",
     "remove": "Remove a node from the cluster, whether or not it is running.",
     "leave": "Remove the queried node from the cluster.",
@@ -97,8 +98,8 @@ COMMANDS = {
     "moves": "List active and recently finished slot migrations.",
     "cancel": "Cancel slot migrations that have not transferred ownership yet.",
     "rebalance": "Balance replicas across nodes and keys across shards. The plan is printed first.",
-    "balance-leaders": "Transfer each shard to its preferred leader now.",
-    "transfer-leader": "Transfer leadership to a node.",
+    "balance-leaders": "Transfer each shard to its preferred leader now, undoing transfer-leader.",
+    "transfer-leader": "Make a node the leader of a shard.",
 }
 EXAMPLES = {
     "health": "health -a db1:6379,db2:6379",
@@ -115,7 +116,7 @@ EXAMPLES = {
     "merge": "merge 1 2",
     "cancel": "cancel 7 8",
     "rebalance": "rebalance --dry-run",
-    "transfer-leader": "transfer-leader 2",
+    "transfer-leader": "transfer-leader 2 --shard 5",
 }
 """Help examples. Other subcommands use their bare name."""
 
@@ -129,6 +130,8 @@ def build_parser(name: str) -> Parser:
         parser.add_argument("--here", action="store_true", help="check only the queried node")
     elif name in ("promote", "remove", "transfer-leader"):
         parser.add_argument("node", type=int, help="the node's id")
+        if name == "transfer-leader":
+            parser.add_argument("--shard", type=int, help="the shard's id; required if there are several")
     elif name == "leave":
         parser.add_argument(
             "--if-scaled-down", metavar="STATEFULSET",
@@ -207,8 +210,10 @@ def run(name: str, words: list[str]) -> int:
         raise _explained(error) from error
     if options.json:
         print(json.dumps(answer))
-    elif name in ("members", "shards"):
+    elif name == "members":
         _print_table(answer)
+    elif name == "shards":
+        _print_table([*map(_readable_shard, answer)])
     elif name == "moves" and not answer:
         print("no slots have moved")
     elif name == "moves" or (name == "move" and options.no_wait and answer):
@@ -272,19 +277,32 @@ def _query(name: str, node: NodeClient, options: argparse.Namespace, tls: Tls | 
             print("redraft: no leader; showing the queried node's view", file=sys.stderr)
         return found
     if name == "status":
-        seen = _check_cluster(node, tls)
-        here = {key: seen.here[key] for key in STATUS_HEADER_FIELDS}
-        if seen.shard_count > 1:  # agree with the node table, whichever node is queried
-            here["leader-id"] = seen.leader() or 0
-        forgotten = seen.here.get("forgotten", "")
-        here |= {key: seen.here.get(key, 0) for key in ("moves", "last-move-pause-us")}
-        return here | {"forgotten": forgotten, "nodes": seen.nodes, "health": seen.state, "wrong": seen.problems}
+        return _status(_check_cluster(node, tls))
     if name == "shards":
         require_sharding(node, name)
         return shard_rows(node, _peer_connector(node, tls))
     if name == "table":
         return read_table(node, options.version)
     return list(differences(read_table(node, options.old), read_table(node, options.new)))
+
+
+def _status(seen: HealthReport) -> dict[str, Any]:
+    view = seen.view
+    assert view is not None
+    here = {key: seen.here[key] for key in STATUS_HEADER_FIELDS}
+    if len(view.shards) > 1:  # agree with the node table, whichever node is queried
+        here["leader-id"] = seen.leader() or 0
+    here |= {key: seen.here.get(key, 0) for key in ("moves", "last-move-pause-us")}
+    return here | {
+        "forgotten": seen.here.get("forgotten", ""),
+        "nodes": seen.nodes,
+        "health": seen.state,
+        "wrong": seen.problems,
+        "shard-count": len(view.shards),
+        "unavailable": view.unavailable,
+        "under-replicated": view.under_replicated,
+        "advice": advise(view),
+    }
 
 
 def _change(name: str, node: FailoverClient, again: Connector, options: argparse.Namespace) -> Any:
@@ -315,6 +333,9 @@ def _change(name: str, node: FailoverClient, again: Connector, options: argparse
     if name == "balance-leaders":
         balance_leaders(node)
         return {"balanced": "leaders"}
+    if name == "transfer-leader" and options.shard is not None:
+        node("REDRAFT", "TRANSFER-SHARD", str(options.shard), str(options.node))
+        return {"leader-id": options.node, "shard": options.shard}
     if name == "transfer-leader":
         transfer_leader(node, options.node)
         return {"leader-id": options.node}
@@ -384,11 +405,27 @@ def _print_status(answer: dict[str, Any]) -> None:
         pause = f"{answer['last-move-pause-us'] / 1000:.1f} ms"
         print(f"slot migrations: {answer['moves']} in progress; the last one paused commands for {pause}")
     _print_table(answer["nodes"])
+    if answer["shard-count"] > 1:
+        counts = [
+            f"{len(answer[key])} {key}" + (f" ({name_shards(answer[key])})" if answer[key] else "")
+            for key in ("unavailable", "under-replicated")
+        ]
+        print(f"shards: {answer['shard-count']} in all, {', '.join(counts)}")
     print(answer["health"] + (":" if answer["wrong"] else ""))
     for sentence in answer["wrong"]:
         print(f"  {sentence}")
-    if any(NO_MAJORITY in sentence for sentence in answer["wrong"]):
-        print("if a majority is permanently lost, run redraft recover on the directories of all surviving nodes")
+    if answer["advice"]:
+        print("what to do:", *answer["advice"], sep="\n  ")
+
+
+def _readable_shard(row: dict[str, Any]) -> dict[str, Any]:
+    size_bytes = row["size-bytes"]
+    cells = row | {
+        "lags": [*map(format_cell, row["lags"])],
+        "size-bytes": None if size_bytes is None else size(size_bytes),
+    }
+    headers = {"size-bytes": "size", "commands-per-second": "commands/s"}
+    return {headers.get(key, key): value for key, value in cells.items()}
 
 
 def _print_table(rows: list[dict[str, Any]]) -> None:

@@ -1,30 +1,37 @@
 """`redraft recover --dir DIR`: force a new single-node cluster after a permanent loss of quorum.
 
-`--dir DIR --dir DIR --to NEW` merges the data of several surviving nodes. Exit status: 0 success; 1 the directory is
+`--dir DIR... --to NEW` merges the data of all surviving nodes instead. Exit status: 0 success; 1 the directory is
 unusable; 2 usage error or not confirmed; 3 a node is running in the directory.
 """
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from contextlib import ExitStack
+from functools import reduce
 from pathlib import Path
 
 from redraft.cli.common.argument_types import local_directory
-from redraft.cli.common.offline import confirm, members, refuse_parent_directory
+from redraft.cli.common.offline import child_nodes, confirm, members, refuse_parent_directory
 from redraft.cli.common.parser import Parser
+from redraft.cluster.advice import RECOVER, after_recovery
+from redraft.cluster.table import ClusterMetadata
 from redraft.errors import DirectoryInUseError, UserError
-from redraft.ids import GroupId
+from redraft.ids import METADATA_GROUP, GroupId, Index
+from redraft.raft.messages import EntryKind
 from redraft.server.recovery import merge_survivors
 from redraft.server.recovery.force_new_cluster import (
     Survivor,
     complete_recovery,
+    entries_after,
     missing_shards,
     read_survivor,
     recover,
     resolve_transactions,
 )
-from redraft.server.recovery.restore import require_empty
+from redraft.server.recovery.restore import require_empty, table_after
 from redraft.server.store.shard_storage import open_shard, shard_groups
+from redraft.slots import SlotRanges
 from redraft.storage.directory import DataDirectory, read_identity
 from redraft.storage.log_store import LogStore
 
@@ -48,17 +55,17 @@ def build_parser() -> Parser:
         examples=("redraft recover --dir n1", "redraft recover --dir n1 --dir n2 --to together"),
     )
     parser.add_argument(
-        "--dir", required=True, action="append", type=local_directory,
+        "--dir", required=True, action="extend", nargs="+", type=local_directory,
         help=(
-            "the node's data directory; repeat for every surviving node to use the most complete replica of each "
-            "shard"
+            "the data directory of every surviving node or multi-process server; the most complete replica of each "
+            "shard is used"
         ),
     )  # fmt: skip
     parser.add_argument(
         "--to",
         type=local_directory,
         metavar="NEW-DIR",
-        help="with several --dir: the data directory to create",
+        help="the data directory to create; without it, a single node's is recovered in place",
     )
     parser.add_argument("--yes", action="store_true", help="skip the confirmation prompt")
     return parser
@@ -69,12 +76,14 @@ def run(arguments: list[str]) -> int:
     parser = build_parser()
     options = parser.parse_args(arguments)
     paths = [Path(each) for each in options.dir]
-    if (len(paths) > 1) != bool(options.to):
+    if len(paths) > 1 and not options.to:
         parser.error("several directories need --to; a single one is recovered in place, without --to")
-    if len({path.resolve() for path in paths}) < len(paths):
-        parser.error("a directory is given twice")
     if options.to and any(Path(options.to).resolve().is_relative_to(path.resolve()) for path in paths):
         parser.error("--to must be outside the directories that are recovered")
+    if options.to:
+        paths = [node for path in paths for node in child_nodes(path) or [path]]
+    if len({path.resolve() for path in paths}) < len(paths):
+        parser.error("a directory is given twice")
     for path in paths:
         refuse_parent_directory(path)
         if (identity := read_identity(path)) is None:
@@ -102,11 +111,18 @@ def _merge(paths: list[Path], new: Path, *, yes: bool) -> int:
         print(MERGE_WARNING, end="")
         confirm(CONFIRMATION, yes=yes)
         merge_survivors.merge(chosen, images, new)
+        lost = _slots_of(chosen[METADATA_GROUP].store, {*map(GroupId, range(1, count + 1))} - chosen.keys())
     if not all(image.is_whole for image in images.values()):
         print(_repair_first(new))
-    print(f"start it with: redraft server --dir {new}")
-    print("use the old nodes' options, and add new nodes with --join HOST:PORT")
+    print(*after_recovery(str(new), lost), sep="\n")
     return 0
+
+
+def _slots_of(store: LogStore, shards: Collection[GroupId]) -> dict[int, SlotRanges]:
+    """Return the slots of some shards, according to a node's metadata log."""
+    changes = (each for each in entries_after(store, METADATA_GROUP, Index(0)) if each.kind is EntryKind.NORMAL)
+    table = reduce(table_after, changes, ClusterMetadata())
+    return {group: record.slots for group, record in table.shards.items() if group in shards and record.slots}
 
 
 def _origin(shard: GroupId, log: merge_survivors.SurvivorData | None, image: merge_survivors.ChosenImage | None) -> str:
@@ -140,10 +156,10 @@ def _recover(path: Path, *, yes: bool) -> int:
         damaged = [
             group for group, image in zip(shard_groups(directory.identity), images, strict=True) if not image.is_whole()
         ]
+        elsewhere = missing_shards(directory, store)
         if complete_recovery(directory, store, images):
             print("completed the interrupted recovery")
         else:
-            elsewhere = missing_shards(directory, store)
             survivor = read_survivor(directory, store, images)
             if not survivor.last:
                 raise UserError(f"redraft: the log of {path} is empty: there is nothing to recover")
@@ -157,7 +173,7 @@ def _recover(path: Path, *, yes: bool) -> int:
         print(f"node {directory.identity.node_id} is now the only member of cluster {directory.identity.cluster_id}")
         if damaged:
             print(_repair_first(path))
-        print("start it with its previous options, and add new nodes with --join HOST:PORT")
+        print(*after_recovery(str(path), _slots_of(store, elsewhere)), sep="\n")
     return 0
 
 
@@ -183,7 +199,7 @@ def _warning(survivor: Survivor, path: Path, elsewhere: list[GroupId], damaged: 
     lines += [f"  * Its image of shard {group} is corrupt: a repair may lose keys." for group in damaged]
     lines += [
         "  * If several nodes survive, do not recover one of them alone: each may have data that the others lack. Copy",
-        "    their directories to one machine, and run: redraft recover --dir THIS --dir OTHER --to NEW",
+        f"    their directories to one machine, and run: {RECOVER}",
         "  * The new cluster rejects the other old nodes. If the old cluster is lost, do not restart them: they might",
         "    form a quorum. Delete their directories, and let new nodes join. If the old cluster is still in use",
         "    and this directory is a copy, leave them as they are.",

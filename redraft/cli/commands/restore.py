@@ -33,13 +33,16 @@ from redraft.cli.transfer.live import LiveImport
 from redraft.cli.transfer.loader import EXIT_INCOMPLETE, add_existing
 from redraft.cli.transfer.selection import Selection, add_selection
 from redraft.cli.transfer.temp_server import temporary_server
+from redraft.cluster.advice import after_recovery
 from redraft.common.plural import counted
-from redraft.errors import DirectoryInUseError
+from redraft.errors import CommandError, DirectoryInUseError
 from redraft.ids import GroupId
+from redraft.node.commands.moves import read_slots
 from redraft.raft.messages import Entry
 from redraft.server.recovery.restore import RestoredShard, require_empty, restore
+from redraft.slots import SlotRanges
 
-_INTO_ONLY = ("db", "match", "existing", "user", "password", "tls", "cacert", "cert", "key")
+_INTO_ONLY = ("db", "match", "slots", "existing", "user", "password", "tls", "cacert", "cert", "key")
 
 
 def build_parser() -> Parser:
@@ -76,9 +79,17 @@ def build_parser() -> Parser:
     into = parser.add_argument_group("restoring into a running cluster")
     add_access_options(into)
     add_selection(into)
+    into.add_argument("--slots", type=_slots, default=(), help="only the keys of these slots, such as 0-4095,7000")
     add_existing(into)
     parser.add_argument("--json", action="store_true", help="print the report as JSON")
     return parser
+
+
+def _slots(text: str) -> SlotRanges:
+    try:
+        return read_slots(text.encode(errors="replace"))
+    except CommandError as error:
+        raise argparse.ArgumentTypeError(str(error).removeprefix("ERR ")) from None
 
 
 def run(words: list[str]) -> int:
@@ -95,9 +106,7 @@ def run(words: list[str]) -> int:
         if "://" in options.dir:
             parser.error("--dir takes a directory, not a URL; use --into for a running cluster")
         result, lines = _restore(options, Path(options.dir), dry_run=options.dry_run)
-        lines.append(
-            "dry run: nothing was written" if options.dry_run else f"start it with: redraft server --dir {options.dir}"
-        )
+        lines += ["dry run: nothing was written"] if options.dry_run else after_recovery(options.dir, {})
         print(json.dumps(result) if options.json else "\n".join(lines))
         return 0
     connector = Connector(options.into, credentials_of(options), tls_of(parser, options))
@@ -106,7 +115,7 @@ def run(words: list[str]) -> int:
         result, lines = _restore(options, path / "node")
         line.say("\n".join(lines))
         with temporary_server(path / "node") as connect:
-            selection = Selection(options.db, options.match)
+            selection = Selection(options.db, options.match, slots=options.slots)
             done = LiveImport(connect, connector, selection, line, path).scan(options.existing, dry_run=options.dry_run)
     line.clear()
     done["written-by"] = "all keys" if selection.is_whole else "selected keys"

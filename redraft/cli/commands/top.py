@@ -13,10 +13,10 @@ from typing import Any
 
 from redraft.cli.common.argument_types import duration
 from redraft.cli.common.client import Connector, add_node_options, credentials_of, tls_of
-from redraft.cli.common.health_check import MAX_PARALLEL_QUERIES, STATUSES, HealthReport, check_cluster
+from redraft.cli.common.health_check import STATUSES, HealthReport, check_cluster
 from redraft.cli.common.parser import Parser
+from redraft.cli.common.survey import MAX_PARALLEL_QUERIES
 from redraft.cli.common.tables import format_table, size
-from redraft.cli.common.versions import read_shards
 from redraft.errors import UserError
 
 INTERVAL_SECONDS = 2.0
@@ -58,8 +58,9 @@ def _sample(connector: Connector) -> tuple[HealthReport, list[str]]:
     """Sample the cluster, and return its health and the lines to display. Raises UserError."""
     with connector() as node:
         found = check_cluster(node, connector)
-        shards = read_shards(node) or [{"leader-id": found.here["leader-id"]}]
-    leads = Counter(shard["leader-id"] for shard in shards)
+    assert found.view is not None
+    shards = found.view.shards
+    leads = Counter(shard.leader for shard in shards)
 
     def row(member: dict[str, Any]) -> dict[str, Any]:
         info = _info(connector, member["address"]) if member["answers"] else {}

@@ -21,12 +21,18 @@ from redraft.resp.quoting import quoted
 from redraft.storage.stopped import StoppedDirectory
 
 
-def refuse_parent_directory(path: Path) -> None:
-    """Raise UserError, naming the nodes' directories, if `path` holds nodes, as that of `--processes` does."""
+def child_nodes(path: Path) -> list[Path]:
+    """Return the nodes' directories in `path`, if it holds nodes, as that of `--processes` does."""
     with suppress(OSError):  # Opening the directory reports it.
-        if not any(path.glob("node.json*")) and (nodes := sorted(path.glob("*/node.json"))):
-            names = ", ".join(str(node.parent) for node in nodes)
-            raise UserError(f"redraft: {path} is not a node's directory, but these are: {names}")
+        if not any(path.glob("node.json*")):
+            return [each.parent for each in sorted(path.glob("*/node.json"))]
+    return []
+
+
+def refuse_parent_directory(path: Path) -> None:
+    """Raise UserError, naming the nodes' directories, if `path` holds nodes."""
+    if nodes := child_nodes(path):
+        raise UserError(f"redraft: {path} is not a node's directory, but these are: {', '.join(map(str, nodes))}")
 
 
 def refuse_unfinished(directory: StoppedDirectory) -> None:

@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 
 from redraft.common import glob
 from redraft.errors import UserError
+from redraft.slots import SlotRanges, in_ranges, key_slot
 
 
 class Selection:
@@ -19,9 +20,11 @@ class Selection:
         excluded: Sequence[str] = (),
         *,
         drops_field_ttls: bool = False,
+        slots: SlotRanges = (),
     ) -> None:
         """`databases` maps the source's databases to the target's; if it is empty, all keep their numbers. `patterns`
-        are as in KEYS; if there are none, all keys are selected, except those that match `excluded`.
+        are as in KEYS; if there are none, all keys are selected, except those that match `excluded`. `slots`, if given,
+        restricts the selection further.
 
         Raises UserError if a database has two destinations."""
         self._databases = dict(databases)
@@ -29,6 +32,7 @@ class Selection:
             raise UserError("redraft: --db gives one database two destinations", exit_code=2)
         self.drops_field_ttls = drops_field_ttls
         """Whether the user accepts that hash fields lose their TTLs."""
+        self._slots = in_ranges(slots)
         self._excluded = [glob.matcher(pattern.encode(errors="surrogateescape")) for pattern in excluded]
         self._matchers = [glob.matcher(pattern.encode(errors="surrogateescape")) for pattern in patterns]
 
@@ -43,11 +47,13 @@ class Selection:
     @property
     def matches(self) -> Callable[[bytes], object] | None:
         """A function that is truthy for the selected keys; None if all keys are selected."""
-        if len(self._matchers) < 2 and not self._excluded:
+        if len(self._matchers) < 2 and not (self._excluded or self._slots):
             return self._matchers[0] if self._matchers else None
         return self._selects
 
     def _selects(self, key: bytes) -> bool:
+        if self._slots and key_slot(key) not in self._slots:
+            return False
         is_included = not self._matchers or any(matches(key) for matches in self._matchers)
         return is_included and not any(matches(key) for matches in self._excluded)
 

@@ -56,6 +56,7 @@ def node_report(node: Node) -> NodeReport:
         connections=len(node.registry.clients),
         rss_bytes=process.rss_bytes(),
         disk_free_percent=int(process.disk_free_percent()),
+        shared_port=node.settings.shared_port,
     )
     return NodeReport(
         node.id, member_statuses(node), shards, table.copies, usage, process.archive_until_ms(), [*_problems(node)]

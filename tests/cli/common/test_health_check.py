@@ -20,8 +20,9 @@ class Cluster:
         self.leads = True
         self.says: dict[int, dict[str, Any]] = {
             node: {
-                "cluster-id": "c", "node-id": node, "leader-id": 1, "term": 2, "commit-index": 7, "applied-index": 7,
-                "last-index": 7, "version": "0.1.0", "clock-offset-ms": 3, "forgotten": "", "disk-free-percent": 50,
+                "cluster-id": "c", "node-id": node, "leader-id": 1, "term": 2, "commit-index": 5000,
+                "applied-index": 5000, "last-index": 5000, "version": "0.1.0", "clock-offset-ms": 3, "forgotten": "",
+                "disk-free-percent": 50,
             }
             for node in ADDRESSES
         }  # fmt: skip
@@ -67,7 +68,7 @@ class _Node(NodeClient):
         if words == ("REDRAFT", "STATUS"):
             said = self._cluster.says[self._number]
             return _flat(said if self._cluster.leads else {**said, "leader-id": 0})
-        if self._number in self._cluster.first_release:
+        if self._number in self._cluster.first_release or words[1] in ("REPORT", "OVERVIEW"):
             return self._as_first_release(words[1])
         if words == ("REDRAFT", "SHARDS"):
             leaders = self._cluster.shards.items()
@@ -80,13 +81,14 @@ class _Node(NodeClient):
             return [
                 [
                     b"id", shard, b"leader-id", leader, b"replicas", [*ADDRESSES], b"commit-index", found[shard] or 0,
-                    b"applied-index", found[shard], b"slots", b"",
+                    b"applied-index", found[shard], b"slots", b"", b"term", 2, b"keys", 0,
                 ]
                 for shard, leader in leaders
             ]  # fmt: skip
         assert words == ("REDRAFT", "VIEW")
         knows_leader = self._cluster.leads and self._number not in self._cluster.has_just_started
         hides = {} if knows_leader else {"role": "voter", "lag": None}
+        hides |= {} if self._number == 1 else {"snapshot": ""}  # only the sender reports one
         lags = self._cluster.reported_lags
         return [
             _flat({**member, "lag": lags.get((self._number, node), member["lag"]), **hides})
@@ -125,7 +127,7 @@ def test_figures_that_no_node_reports_are_unknown(cluster: Cluster) -> None:
     access = cluster.node(1), lambda address: cluster.node(by_address[address])
     assert [shard["commit-index"] for shard in shard_rows(*access)] == [5000, None]
     rows = check_cluster(*access).nodes
-    assert [(row["last-index"], row["shards-led"]) for row in rows] == [(7, 1), (7, 0), (None, None)]
+    assert [(row["last-index"], row["shards-led"]) for row in rows] == [(5000, 1), (5000, 0), (None, None)]
 
 
 def test_the_last_shard_after_merges_needs_its_own_leader(cluster: Cluster) -> None:
@@ -144,7 +146,6 @@ def test_a_healthy_cluster_has_no_findings(cluster: Cluster) -> None:
     [
         ({"clock-offset-ms": -1500}, {}, "the clock of node 2 at 10.0.0.2:6379 is 1500 ms behind"),
         ({"disk-free-percent": 9}, {}, "the disk of node 2 at 10.0.0.2:6379 is nearly full: 9 % free"),
-        ({}, {"lag": 1001}, "node 2 at 10.0.0.2:6379 is behind by 1001 entries"),
         ({}, {"snapshot": "5/9"}, "node 2 at 10.0.0.2:6379 is behind: it is being sent a snapshot (5/9 bytes)"),
         ({}, {"forgetful": 1}, "node 2 at 10.0.0.2:6379 has lost Raft state (it is catching up)"),
         ({"forgotten": "all"}, {"lag": 5000}, "node 2 at 10.0.0.2:6379 has lost Raft state (all)"),
@@ -221,9 +222,10 @@ def test_a_newly_started_node_need_not_know_the_leader(cluster: Cluster) -> None
     assert cluster.look() == ("well", [])
 
 
-def test_lag_in_one_of_several_shards_is_reported(cluster: Cluster) -> None:
+@pytest.mark.parametrize("shards", [{2: 1}, {1: 1, 2: 3, 3: 2}])
+def test_lag_in_any_shard_is_reported(cluster: Cluster, shards: dict[int, int]) -> None:
     """A rolling restart that waits for `well` must wait until every replica of every shard has caught up."""
-    cluster.shards = {1: 1, 2: 3, 3: 2}
+    cluster.shards = shards
     cluster.lacks[2, 2] = 1001
     assert cluster.look() == ("degraded", ["node 2 at 10.0.0.2:6379 is behind by 1001 entries"])
 
@@ -240,7 +242,7 @@ def test_one_leaderless_shard_among_several_is_reported(cluster: Cluster) -> Non
     assert problems[0].startswith("no node leads shard 2, although a majority is reachable: an election is in progress")
     cluster.silent[2] = cluster.silent[3]
     state, problems = cluster.look()
-    assert (state, problems[0]) == ("no leader", "no node leads shards 2 3: no majority of its nodes answers")
+    assert (state, problems[0]) == ("no leader", "no node leads shards 2-3: no majority of its nodes answers")
     del cluster.silent[2]
     cluster.shards[3], cluster.held_elsewhere = 1, {2}
     assert cluster.look()[1][0] == "no node leads shard 2: no majority of its nodes answers"
