@@ -10,7 +10,7 @@ import shlex
 
 from redraft.cluster.descriptions import format_slots
 from redraft.cluster.view import ClusterView, ReplicaState, ShardSummary, name_shards
-from redraft.cluster.view_assembly import is_quorum
+from redraft.cluster.view_assembly import is_majority, is_quorum
 from redraft.raft.messages import ConfState
 from redraft.slots import SlotRanges, in_ranges, ranges_of
 
@@ -27,8 +27,7 @@ def advise(view: ClusterView) -> list[str]:
     if not down or not up:
         return []
     restart = f"restart {', '.join(f'node {each.id} at {each.address}' for each in down)}, if possible"
-    voters = tuple(node.member.id for node in view.nodes if node.member.role not in ("learner", "joining"))
-    if is_quorum(ConfState(voters=voters), [each.id for each in up]) and all(map(_can_elect, view.shards)):
+    if is_majority(up + down, [each.id for each in up]) and all(map(_can_elect, view.shards)):
         address = next((each for each in up if each.id == view.origin), up[0]).address
         removals = [
             f"if node {each.id} or its data is permanently lost: redraft remove {each.id} -a {shlex.quote(address)}"

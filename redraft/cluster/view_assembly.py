@@ -54,6 +54,12 @@ def is_quorum(conf: ConfState, nodes: Collection[NodeId]) -> bool:
     return vote_result(conf, dict.fromkeys(nodes, True)) is VoteResult.WON
 
 
+def is_majority(members: list[MemberStatus], nodes: Collection[NodeId]) -> bool:
+    """Whether `nodes` include a majority of the voting members."""
+    voters = tuple(each.id for each in members if each.role not in ("learner", "joining"))
+    return is_quorum(ConfState(voters=voters), nodes)
+
+
 def describe_unavailable(shards: list[ShardSummary]) -> Iterator[str]:
     """Name all unavailable shards, in one sentence for each cause."""
     causes: dict[str, list[GroupId]] = {}

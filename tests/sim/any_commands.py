@@ -53,6 +53,7 @@ others: st.SearchStrategy[Command] = st.one_of(
     words("CLUSTER", "KEYSLOT", key), words("CLUSTER", "COUNTKEYSINSLOT", st.just(b"1")), words("COMMAND"),
     words("MODULE", "LIST"), words("BGREWRITEAOF"), words("WAITAOF", st.just(b"0"), st.just(b"0"), st.just(b"10")),
     words("CLIENT", "LIST"), words("CLIENT", "KILL", "ID", st.just(b"0")), words("CONFIG", "GET", st.just(b"*")),
+    words("REDRAFT", "OVERVIEW"),
     words("REDRAFT", "MEMBERS"), words("REDRAFT", "STATUS"), words("OBJECT", "HELP"), words("MEMORY", "STATS"),
     words("REDRAFT", "REAP", st.sampled_from([b"1", b"100", b"x"])), words("REDRAFT", "UNBLOCK", st.just(b"1")),
     words("REDRAFT", "DATABASES", st.sampled_from([b"1", b"5", b"x"])), words("REDRAFT", "WAITER", st.just(b"1")),

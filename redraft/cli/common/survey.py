@@ -17,7 +17,7 @@ from redraft.cli.common.versions import Row, read_shards, read_view
 from redraft.cluster.records import ALL_SLOTS
 from redraft.cluster.reports import MemberStatus, NodeReport, ReplicaReport, ShardReport
 from redraft.cluster.view import ClusterView, decode_view
-from redraft.cluster.view_assembly import assemble_view, member_list
+from redraft.cluster.view_assembly import assemble_view, is_majority, member_list
 from redraft.errors import UserError
 from redraft.ids import FIRST_SHARD_GROUP, NO_NODE, NodeId
 from redraft.raft.messages import ConfState
@@ -50,8 +50,9 @@ class Survey(NamedTuple):
 
     @property
     def has_leader(self) -> bool:
-        """Whether a node that answered leads the Raft group that includes all nodes."""
-        return any(probe.report is not None and probe.report.leads_members() for probe in self.probes.values())
+        """Whether a node that answered leads the Raft group that includes all nodes, and still reaches a majority."""
+        reports = [probe.report for probe in self.probes.values() if probe.report is not None]
+        return any(each.leads_members() and is_majority(each.members, each.reachable()) for each in reports)
 
 
 def survey(node: NodeClient, connect: Connect) -> Survey:
