@@ -175,7 +175,7 @@ def function_stats(context: SessionContext, argv: list[bytes]) -> Any:
     counts = Map([(b"libraries_count", len(libraries)), (b"functions_count", functions)])
 
     def reply(parts: list[_Running]) -> Map:
-        found = next(filter(None, parts), None)
+        found = next((part for part in parts if part), None)
         if isinstance(found, str):
             raise CommandError(found)
         return Map([(b"running_script", found and Map(found)), (b"engines", Map([(b"LUA", counts)]))])
