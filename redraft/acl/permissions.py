@@ -53,8 +53,10 @@ class _CommandCheck:
 
     def violation(self, argv: list[bytes]) -> Violation | None:
         if (patterns := self.sufficient) is not None:
-            for at in (1,) if self.has_one_key else self.needs.key_positions(argv):
-                if not (argv[at].startswith(patterns.prefixes) or patterns.match(argv[at])):
+            needs, prefixes = self.needs, patterns.prefixes
+            span = needs.key_spans.get(argv[needs.numkeys_at]) if needs.numkeys_at else needs.key_span
+            for key in argv[span] if span else [argv[at] for at in needs.key_positions(argv)]:
+                if not (key.startswith(prefixes) or patterns.match(key)):
                     break
             else:
                 return None

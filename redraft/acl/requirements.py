@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from redraft.commands.command import Command
+from redraft.commands.key_finders import NumkeysFinder
 from redraft.commands.key_uses import uses
 from redraft.commands.options import options
 from redraft.errors import CommandError
@@ -52,6 +53,17 @@ class Requirements:
         self.reads_all_keys = command.name in READS_ALL_KEYS
         self.sorts = command.name in ("sort", "sort_ro")
         self.needs_only_keys = not (self.wrapped_at or self.channels or self.reads_all_keys or self.sorts)
+        self.key_span: slice | None = None
+        """The keys, if their positions are fixed. Slicing is faster than `key_positions`."""
+        self.numkeys_at = 0
+        self.key_spans: dict[bytes, slice] = {}
+        """The keys for small values of the argument at `numkeys_at`."""
+        finder = command.find_keys
+        if self.has_keys and finder is None:
+            self.key_span = slice(command.first_key, command.last_key + 1 or None, command.key_step)
+        elif isinstance(finder, NumkeysFinder) and finder.first is None:
+            self.numkeys_at = at = finder.position
+            self.key_spans = {b"%d" % count: slice(at + 1, at + 1 + count) for count in range(16)}
 
     def key_positions(self, argv: list[bytes]) -> list[int]:
         """The positions of a call's keys. A malformed call has none, since its handler rejects it."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
+from itertools import dropwhile
 
 from redraft.acl.permissions import Permissions
 from redraft.acl.requirements import READ, READ_WRITE, WRITE
@@ -158,9 +159,9 @@ def _add_command_rule(selector: Selector, rule: bytes, table: CommandTable | Non
         _validate_command_rule(rule, table)
     if _SEPARATOR.search(rule):
         raise ValueError(_SYNTAX)
-    kept = [each for each in selector.commands if rule[1:] not in (each[1:], each[1:].partition(b"|")[0])]
-    has_no_effect = len(kept) == 1 and kept[0][0] == rule[0]
-    return replace(selector, commands=tuple(kept) if has_no_effect else (*kept, rule))
+    base, *kept = [each for each in selector.commands if rule[1:] not in (each[1:], each[1:].partition(b"|")[0])]
+    effective = dropwhile(lambda each: each[0] == base[0], [*kept, rule])  # `+get` adds nothing to `+@all`
+    return replace(selector, commands=(base, *effective))
 
 
 def _validate_command_rule(rule: bytes, table: CommandTable) -> None:

@@ -45,7 +45,7 @@ from benchmarks.common import (
 )
 from benchmarks.load import CONNECTIONS, Latency, LoadError, Pool, Request, bulk_load, closed_loop, encode, open_loop
 from benchmarks.mixes_report import Report, Result
-from benchmarks.systems import BASELINE, RELEASES, TOPOLOGIES, System, running
+from benchmarks.systems import BASELINE, RELEASES, RESTRICTED, TOPOLOGIES, System, running
 from benchmarks.workloads import VALUE, WORKLOADS, Traffic, Workload
 from support.releases import find_server
 
@@ -143,6 +143,7 @@ def parse_options(argv: list[str]) -> argparse.Namespace:
     add = parser.add_argument
     add("--only", type=subset_of(WORKLOADS), default=list(WORKLOADS), help=f"any of {', '.join(WORKLOADS)}")
     add("--systems", type=subset_of(installed), default=installed, help=f"any of {', '.join(installed)}")
+    add("--restricted", action="store_true", help="also run each redraft system with a user restricted by ACL rules")
     add("--keys", type=positive(int), default=50_000, help="number of cached strings (default: %(default)s)")
     add("--rounds", type=positive(int), default=3, help="closed-loop rounds (default: %(default)s)")
     add("--seconds", type=positive(float), default=0.3, help="duration of a round (default: %(default)s)")
@@ -153,6 +154,8 @@ def parse_options(argv: list[str]) -> argparse.Namespace:
     add_directory_option(parser)
     options = parser.parse_args(argv)
     options.systems = list(dict.fromkeys([BASELINE, *options.systems]))
+    if options.restricted:
+        options.systems += [name for name, topology in RESTRICTED.items() if topology in options.systems]
     if BASELINE not in installed or shutil.which("redis-benchmark") is None:
         parser.error("redis-server and redis-benchmark must be on PATH (Debian: redis-server, redis-tools)")
     if options.plot and options.plot.suffix not in (".svg", ".png"):

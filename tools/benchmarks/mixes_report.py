@@ -21,6 +21,7 @@ PANELS = {
     "latency.p999_ms": "p99.9 at a fixed rate (ms)",
 }
 MARKERS = {"redis7": "k|", "redis8": "C7x", "valkey9": "C7+", "node": "C0o", "cluster": "C1s", "shards": "C2^"}
+MARKERS |= {"node-acl": "C0.", "cluster-acl": "C1.", "shards-acl": "C2."}
 
 
 class Result(NamedTuple):

@@ -8,6 +8,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from benchmarks.common import cpu_seconds
+from benchmarks.load import bulk_load
+from benchmarks.workloads import RESTRICTED_RULES
 from support.processes import Connection, RedisServer, Server
 from support.real_cluster import RealCluster, eventually
 from support.releases import find_server
@@ -15,6 +17,8 @@ from support.releases import find_server
 BASELINE = "redis7"
 RELEASES = (BASELINE, "redis8", "valkey9")
 TOPOLOGIES = {"node": "1 node", "cluster": "3 nodes", "shards": "8 shards"}
+RESTRICTED = {f"{name}-acl": name for name in TOPOLOGIES}
+"""The systems whose clients are restricted by ACL rules, and the topology of each."""
 
 
 def info(port: int, section: str) -> dict[str, str]:
@@ -47,9 +51,13 @@ class System(NamedTuple):
 
 @contextmanager
 def running(name: str, directory: Path) -> Iterator[System]:
-    """Run one of `RELEASES` or `TOPOLOGIES`, and kill it on exit."""
+    """Run one of `RELEASES`, `TOPOLOGIES` or `RESTRICTED`, and kill it on exit."""
     with ExitStack() as stack:
-        if name in RELEASES:
+        if name in RESTRICTED:
+            system = stack.enter_context(running(RESTRICTED[name], directory))
+            bulk_load(system.port, iter([("ACL", "SETUSER", "default", *RESTRICTED_RULES)]))
+            yield system._replace(label=f"{system.label}, restricted")
+        elif name in RELEASES:
             redis = RedisServer(directory, "--appendonly", "yes", "--appendfsync", "always", program=find_server(name))
             stack.callback(redis.stop)
             product = name.rstrip("0123456789")

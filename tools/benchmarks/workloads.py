@@ -17,6 +17,10 @@ COLLECTIONS = 16
 KEYS_PER_USER = 5
 """Ratio of cached strings to sessions, counters, locks and collection members."""
 
+KEY_PREFIXES = ("key", "session", "counter", "board", "events", "quota", "jobs", "queue", "online", "lock", "window")
+RESTRICTED_RULES = ("resetkeys", *(f"~{prefix}:*" for prefix in KEY_PREFIXES), "+@all", "-@dangerous", "+info")
+"""The ACL rules of an application that runs all workloads."""
+
 LIMIT_SCRIPT = """
 local used = redis.call('INCRBY', KEYS[1], ARGV[1])
 local reset = redis.call('PTTL', KEYS[1])

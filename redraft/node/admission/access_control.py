@@ -122,9 +122,11 @@ class AccessControl:
     # Changes of users.
 
     def _on_users_changed(self, names: frozenset[bytes]) -> None:
-        for session in [each for each in self._registry.clients.values() if each.user in names and each.link is None]:
+        for session in [each for each in self._registry.clients.values() if each.user in names]:
             user = self._users.get(session.user)
             self.assign(session, session.user, (user or new_user(session.user)).permissions)
+            if session.link is not None:
+                continue  # a peer, or a client whose input is held during startup
             if not (session.authenticated or self._users.requires_auth):
                 session.set_authenticated(True)
             if session.multi:
