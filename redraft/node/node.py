@@ -533,6 +533,8 @@ class Node(NodeServices[ShardContext]):
             for shard_ctx in self.visited:
                 if shard_ctx.ready_loop.wants_tick():
                     return True
+            if self.proposals.pending() and self.config.raft.has_ready():
+                return True  # a session that resumed late in the tick has proposed a metadata change
         return self.has_deferred_work()
 
     def raft_tick(self) -> None:

@@ -1,4 +1,4 @@
-"""ACL: the one user and the categories of commands."""
+"""ACL: the default user and the categories of commands."""
 
 from __future__ import annotations
 
