@@ -55,6 +55,9 @@ class FakeCluster(Source):
     def cluster(self) -> str:
         return "cluster"
 
+    def last_user_change(self) -> int:
+        return 0
+
     def config(self) -> bytes:
         return b"%d shards" % len(self.logs)
 

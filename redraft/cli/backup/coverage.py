@@ -53,6 +53,8 @@ class Coverage:
     until_ms: int
     """Every write acknowledged by this time is present. It precedes `from_ms` if the images were copied under load and
     no log was archived: they can then be restored, but not as of one common time."""
+    users_key: str
+    """The longest metadata log, which has the latest changes to the users."""
 
     @property
     def from_ms(self) -> int:
@@ -115,9 +117,12 @@ def _cover(
     copies, config, problems = list(backup.shards), file_key(0, backup.config), list[str]()
     if backup.chain and head is None:
         problems.append(f"{head_key(backup.chain)} is missing or corrupt")
-    if head and head.config and (new := sorted(head.positions.keys() - {copy.shard for copy in copies})):
+    users = config
+    new = sorted(head.positions.keys() - {copy.shard for copy in copies}) if head else []
+    if head and head.config and (new or head.config.size > backup.config.size):
         if is_intact(key := config_key(head.chain, head.config), head.config):
-            copies, config = copies + [ShardCopy(shard, 0, 0, 0, []) for shard in new], key
+            copies += [ShardCopy(shard, 0, 0, 0, []) for shard in new]
+            config, users = key if new else config, key
         else:
             problems.append(f"{key} is missing or corrupt")
     with ThreadPoolExecutor(PARALLEL_SHARDS) as pool:
@@ -133,7 +138,7 @@ def _cover(
         # The first missing entry may be from the same millisecond as the last readable one.
         breaks = [max(backup.complete_ms, log.time_ms - 1) for log in logs.values() if log.problem]
         until_ms = min([_promised_ms(backup, head), *breaks])
-    return Coverage(backup, head, copies, config, logs, damaged, problems, until_ms)
+    return Coverage(backup, head, copies, config, logs, damaged, problems, until_ms, users)
 
 
 def _legacy_until_ms(

@@ -41,6 +41,8 @@ class Follower:
         self.head = head
         """The last head known to be stored."""
         self._config = head.config
+        self._user_index = 0
+        """The last user change known to be in `_config`."""
         self._writers = {shard: self._writer(shard, position) for shard, position in head.positions.items()}
         self._pending: list[Checkpoint] = []
         self._is_verified = False
@@ -82,6 +84,9 @@ class Follower:
             for shard, position in archived:
                 self._source.require(shard, position, checkpoint.indexes)
             self._is_verified = True
+        if (user_index := self._source.last_user_change()) > self._user_index:
+            self._store_metadata()
+            self._user_index, self._active_ms = user_index, 0
         if not self._active_ms or checkpoint.indexes != self.head.checkpoint.indexes:
             self._active_ms = checkpoint.time_ms
         elif self._active_ms + IDLE_MS < checkpoint.time_ms < self.head.checkpoint.time_ms + IDLE_MS:
@@ -109,10 +114,14 @@ class Follower:
         """Follow new shards from their first entry. They need no image: their logs hold the migrated keys."""
         new = sorted(checkpoint.indexes.keys() - self._writers.keys())
         if new or self._config is None:
-            data = self._source.config()
+            self._store_metadata()
+            self._writers |= {shard: self._writer(shard, Position()) for shard in new}
+
+    def _store_metadata(self) -> None:
+        data = self._source.config()
+        if self._config is None or len(data) >= self._config.size:  # a lagging node has only a prefix
             self._store.write(config_key(self.head.chain, config_file(data)), data)
             self._config = config_file(data)
-            self._writers |= {shard: self._writer(shard, Position()) for shard in new}
 
     def _copy(self, shard: int, end: int) -> int:
         writer, entries, size = self._writers[shard], list[Entry](), 0

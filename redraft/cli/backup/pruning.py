@@ -50,11 +50,22 @@ def prune(store: Store, keep: int) -> None:
     logs = list(store.objects.sizes(LOG))
     for key in (
         *_unused_files(store, kept, removed),
+        *_superseded_metadata(store, in_use),
         *_unused_segments(store, logs, kept, ended),
         *_unused_legacy_segments(store, logs, kept),
         *sorted(key for key, chain in chain_files.items() if chain in ended),
     ):
         store.delete(key)
+
+
+def _superseded_metadata(store: Store, chains: set[str]) -> Iterator[str]:
+    """The metadata logs that are shorter than the one that their chain's head names."""
+    sizes = store.objects.sizes(CHAINS)
+    for head in filter(None, map(store.head, sorted(chains))):
+        for key, size in sizes.items():
+            is_log = key.startswith(f"{CHAINS}{head.chain}.config-") and _CHAIN_FILE.fullmatch(key)
+            if is_log and head.config and size < head.config.size:
+                yield key
 
 
 def _identity(backup: Backup) -> object:

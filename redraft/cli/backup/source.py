@@ -15,6 +15,7 @@ from redraft.cli.backup.cut import PinnedCut, Replica, make_cut, pinned
 from redraft.cli.backup.records import Checkpoint, MetadataLog, Position, ShardCopy
 from redraft.cli.common.client import EXIT_UNREACHABLE, Connector, NodeClient, RefusedError, maps, pairs
 from redraft.cli.common.versions import read_all_shards
+from redraft.cluster.metadata_group import user_changes
 from redraft.errors import UserError
 from redraft.levels import TRANSACTIONS
 from redraft.raft.messages import ConfState, Entry
@@ -84,12 +85,14 @@ class Source:
         """For each shard, the term in which its leader last served a linearizable read for us."""
         self._redial_at: dict[int, float] = {}
         self._last_cut: dict[int, int] = {}
+        self._metadata_index = self._user_index = 0
 
     def disconnect(self) -> None:
         """Close all connections. Later calls open new ones."""
         for node in self._nodes.values():
             node.close()
         self._nodes, self._replicas, self._settled_terms, self._last_cut = {}, {}, {}, {}
+        self._metadata_index = self._user_index = 0
 
     def cluster(self) -> str:
         """The cluster's id."""
@@ -198,12 +201,22 @@ class Source:
 
     def config(self) -> bytes:
         """The encoded `MetadataLog`."""
+        return msgspec.msgpack.encode(self._metadata_after(0))
+
+    def last_user_change(self) -> int:
+        """The metadata log index of the last change to the users, or 0. Only new entries are fetched."""
+        entries = self._metadata_after(self._metadata_index).entries
+        self._metadata_index += len(entries)
+        self._user_index = max((index for index, _ in user_changes(entries)), default=self._user_index)
+        return self._user_index
+
+    def _metadata_after(self, index: int) -> MetadataLog:
         found = list[Entry]()
         while True:
-            conf, entries, commit = self._entry()("REDRAFT", "ENTRIES", "0", str(len(found) + 1))
+            conf, entries, commit = self._entry()("REDRAFT", "ENTRIES", "0", str(index + len(found) + 1))
             found += _entries.decode(entries)
-            if len(found) >= commit:
-                return msgspec.msgpack.encode(MetadataLog(msgspec.msgpack.decode(conf, type=ConfState), found))
+            if index + len(found) >= commit:
+                return MetadataLog(msgspec.msgpack.decode(conf, type=ConfState), found)
 
     def read(self, shard: int, after: Position) -> list[Entry]:
         """About a megabyte of the committed entries after a position. Raises GapError."""

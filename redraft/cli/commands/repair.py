@@ -15,7 +15,7 @@ from redraft.cli.common.offline import confirm, opened
 from redraft.cli.common.parser import Parser
 from redraft.common.plural import counted
 from redraft.errors import OLD_COPY, UserError, reason_of
-from redraft.ids import GroupId
+from redraft.ids import METADATA_GROUP, GroupId
 from redraft.keyspace.image_keys import key_of, slot_of
 from redraft.keyspace.keyspace import KeyspaceMeta
 from redraft.resp.quoting import quoted
@@ -160,6 +160,8 @@ def _report(directory: StoppedDirectory, found: RepairResult) -> str:
         for group, (count, last) in found.entries.items()
     ]
     lines += [*found.transactions, "", "Entries after a lost entry are replayed without its effects."]
+    if any(group == METADATA_GROUP for group, _ in found.lost_entries):
+        lines.append("A lost entry of group 0 may have changed a user: check ACL LIST before admitting clients.")
     if len(found.images) > 1:
         lines += [
             "Group 0 is the cluster metadata; group N is shard N.",

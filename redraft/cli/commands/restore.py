@@ -15,11 +15,10 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-import msgspec
-
 from redraft.cli.backup import legacy
+from redraft.cli.backup.metadata import restored_metadata
 from redraft.cli.backup.plan import plan_restore
-from redraft.cli.backup.records import MetadataLog, ShardCopy, time_of
+from redraft.cli.backup.records import ShardCopy, time_of
 from redraft.cli.backup.store import Store, file_key, opened
 from redraft.cli.backup.times import parse_time
 from redraft.cli.common.client import Connector, NodeAddresses, add_access_options, credentials_of, tls_of
@@ -137,7 +136,7 @@ def _restore(options: argparse.Namespace, path: Path, *, dry_run: bool = False) 
                 times[copy.shard] = time_of(entry) or times[copy.shard]
                 yield entry
 
-        config = msgspec.msgpack.decode(store.read(covered.config_key), type=MetadataLog)
+        config = restored_metadata(store, covered, options.at)
         shards = [RestoredShard(GroupId(copy.shard), [*_files(store, copy)], replayed(copy)) for copy in covered.copies]
         lines = [] if backup.chain else [f"backup {backup.name} was {legacy.CAVEAT}: check the times below"]
         transactions: list[str] = []
