@@ -10,7 +10,7 @@ from itertools import dropwhile
 from redraft.acl.permissions import Permissions
 from redraft.acl.requirements import READ, READ_WRITE, WRITE
 from redraft.acl.selector import ALL_COMMANDS, NO_COMMANDS, Selector
-from redraft.acl.user import User, hash_password, new_user
+from redraft.acl.user import NODE_USER_NAME, User, hash_password, new_user
 from redraft.commands import absent
 from redraft.commands.command import REDIS_CATEGORIES
 from redraft.commands.table import CommandTable
@@ -47,6 +47,8 @@ def check_name(name: bytes) -> None:
     """Raise CommandError unless an ACL file can hold this user name."""
     if _SEPARATOR.search(name):
         raise CommandError("ERR Usernames can't contain spaces or null characters")
+    if name == NODE_USER_NAME:
+        raise CommandError("ERR This username is reserved")
     if not name:
         raise CommandError("ERR Usernames can't be empty")
 

@@ -10,6 +10,8 @@ from redraft.acl.permissions import Permissions
 from redraft.acl.selector import EVERYTHING, Selector
 
 DEFAULT_USER = b"default"
+NODE_USER_NAME = b"(node)"
+"""Reserved for a node's own clients."""
 
 
 def hash_password(password: bytes) -> bytes:

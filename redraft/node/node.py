@@ -195,7 +195,7 @@ class Node(NodeServices[ShardContext]):
         self.busy_input = BusyInput(self, self.busy, self.registry, self.shards[0])
         self.receive = self.input.receive
         self.user_service = UserService(self)
-        self.startup_gate = StartupGate(self, self.registry, self.receive)
+        self.startup_gate = StartupGate(self, self.registry, self.access, self.receive)
         if len(self.shards) > 1:
             self._enable_routing()
         self._subscribe()
@@ -507,6 +507,7 @@ class Node(NodeServices[ShardContext]):
             or self.registry.fanout
             or self.eviction.is_behind
             or self.scheduler.preempted
+            or self.user_service.requests.collecting
             or self.incremental.unfinished
             or self.pipeline_batcher.queued
             or self.prefetcher.has_work()

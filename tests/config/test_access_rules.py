@@ -1,4 +1,4 @@
-"""ACL rules in a configuration are enforced or refused."""
+"""ACL rules in a configuration set requirepass, declare users, or are refused."""
 
 from __future__ import annotations
 
@@ -7,8 +7,11 @@ from pathlib import Path
 
 import pytest
 
+from redraft.acl.files import configured_users
+from redraft.cli.commands.check_config import validate
 from redraft.config.settings import Settings
 from redraft.errors import CommandError, UserError
+from redraft.node.commands.all import TABLE
 
 ALL = "~* &* +@all"
 DIGEST = hashlib.sha256(b"hunter2").hexdigest()
@@ -48,27 +51,36 @@ def test_enforceable_rules_set_the_password(
 @pytest.mark.parametrize(
     ("rules", "text", "reason"),
     [
-        (f"default off >hunter2 {ALL}", "", "cannot be disabled"),
-        (f"default on >hunter2 {ALL} -flushall", "", "narrower than +@all"),
-        ("default on >hunter2 %R~* &* +@all", "", "narrower than ~*"),
-        ("default on >hunter2 ~* +@all", "", "narrower than &*"),
         (f"default on >hunter2 {ALL} db=0", "", "rule 6"),
         (f"default on hunter2 {ALL}", "", "rule 2"),
         (f"default on > {ALL}", "", "rule 2"),
-        (f"default on {ALL}", "", "exactly one password"),
-        (f"default on >hunter2 >other {ALL}", "", "exactly one password"),
-        (f"default on #{DIGEST} {ALL}", "", "also set requirepass"),
         (f"default on >hunter2 {ALL}", "requirepass other", "conflicts"),
-        (f"app on >hunter2 {ALL}", "", "other than default"),
-        (f"on >hunter2 {ALL}", "", "other than default"),
+        ("app on +nonsense", "", "Unknown command"),
+        ("app on (>hunter2 +get)", "", "selector"),
+        (f"on >hunter2 {ALL}", "", "name is missing"),
+        ("default off", "await-cluster yes", "needs cluster-secret"),
     ],
 )
-def test_other_rules_are_refused(tmp_path: Path, source: str, rules: str, text: str, reason: str) -> None:
+def test_invalid_rules_are_refused(tmp_path: Path, source: str, rules: str, text: str, reason: str) -> None:
     with pytest.raises(UserError) as refusal:
-        load(tmp_path, source, rules, text)
+        validate(load(tmp_path, source, rules, text))
     assert reason in str(refusal.value)
     assert "hunter2" not in str(refusal.value)
     assert DIGEST not in str(refusal.value)
+
+
+@every_source
+@pytest.mark.parametrize("rules", ["default off &* -@all", f"default on #{DIGEST} {ALL}", "app on ~a &* -@all +get"])
+def test_other_rules_declare_users(tmp_path: Path, source: str, rules: str) -> None:
+    settings = load(tmp_path, source, rules)
+    (tmp_path / "printed").write_text(settings.text())
+    for each in (settings, Settings.from_command_line([str(tmp_path / "printed")])):
+        assert [user.line() for user in configured_users(each, TABLE).values()] == [f"user {rules}".encode()]
+        assert each.requirepass == b""
+
+
+def test_a_disabled_user_may_name_unknown_commands(tmp_path: Path) -> None:
+    assert configured_users(load(tmp_path, "file", "retired off +json.get"), TABLE) == {}
 
 
 def test_an_aclfile_has_no_quoting(tmp_path: Path) -> None:

@@ -49,6 +49,7 @@ from sim.trace import Trace
 from sim.transaction_chaos import TransactionChaos
 from sim.transaction_workload import TransactionWorkload
 from sim.unauthorized_peers import UnauthorizedPeers
+from sim.user_changes import UserChanges
 from sim.value_workload import ValueWorkload
 
 SETTLE_NS = 90 * SECOND
@@ -235,7 +236,9 @@ class Run:
             else None
         )
         self.keyspace_events = KeyspaceEventWorkload(self.clients)
+        self.user_changes = UserChanges(self.clients, self.chaos)
         self.recurring: list[RecurringEvents] = [
+            self.user_changes,
             ImageChaos(self.clients, self.chaos),
             LogChaos(self.clients, self.chaos),
             Scrubs(self.clients, self.chaos),
@@ -341,6 +344,7 @@ class Run:
             for machine in cluster.up():  # migrations stall if memory is full and nothing is evictable
                 SingleRequest(cluster, machine, ("CONFIG", "SET", "maxmemory", 0))
         cluster.settle(SETTLE_NS)
+        self.user_changes.verify(SETTLE_NS)
         cluster.run_until(cluster.expiry_is_done, SETTLE_NS, "a leader keeps expired keys")
         cluster.run_until(cluster.takes_writes, SETTLE_NS, "writes are refused although all disks have free space")
         if chaos.checks_time and chaos.wrong_clocks:

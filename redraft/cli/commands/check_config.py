@@ -6,12 +6,16 @@ import os
 from collections.abc import Iterator
 from pathlib import Path
 
+from redraft.acl.files import configured_users
+from redraft.acl.user import DEFAULT_USER
 from redraft.cli.commands.local import check_directory_mode
 from redraft.cli.commands.processes import check as check_processes
 from redraft.commands.table import CommandTable
 from redraft.config.settings import Settings
 from redraft.errors import UserError
 from redraft.node.commands.all import TABLE
+from redraft.node.users.definitions import is_open
+from redraft.node.users.peer_guard import NEEDS_SECRET
 from redraft.server.net.certificates import Certificates
 from redraft.server.startup.identity import check_may_bootstrap, initial_member_id, parse_initial_members
 from redraft.storage.directory import read_identity
@@ -19,7 +23,7 @@ from redraft.storage.directory import read_identity
 
 def validate(settings: Settings) -> None:
     """The checks that precede every start. Raises UserError, StorageError."""
-    parse_initial_members(settings)
+    _check_users(settings)
     if settings.rename_command:
         CommandTable(TABLE).rename(settings.rename_command)
     if settings.processes == 1:
@@ -49,6 +53,14 @@ def report(settings: Settings) -> None:
         print(f"the configuration is valid, but the current user cannot write to {', '.join(unwritable)}")
     else:
         print("a node can start with this configuration")
+
+
+def _check_users(settings: Settings) -> None:
+    members = len(parse_initial_members(settings))
+    has_peers = members > 1 or (members and settings.processes != 1) or settings.join or settings.await_cluster
+    default = configured_users(settings, TABLE).get(DEFAULT_USER)
+    if has_peers and default is not None and not (is_open(default) or settings.peer_key):
+        raise UserError(f"redraft: {NEEDS_SECRET}, or anyone could connect as a node", exit_code=2)
 
 
 def _check_ports(settings: Settings) -> None:

@@ -94,7 +94,7 @@ def run(arguments: list[str]) -> int:
         )
         for number, port in enumerate(plan.ports, 1)
     ]  # fmt: skip
-    return LocalCluster(children, settings.requirepass).run()
+    return LocalCluster(children, settings.requirepass, secret=settings.cluster_secret or plan.secret.encode()).run()
 
 
 def _settings(words: list[str]) -> Settings:

@@ -79,8 +79,9 @@ def run(settings: Settings) -> int:
     host = _bound_host(settings)
     local_host = ANY_HOST.get(host, host)
     children = _children(settings, plan, port, local_host, machines)
+    secret = _generated_secret(settings, plan).encode()
     return LocalCluster(
-        children, settings.requirepass, _address(local_host, port), context, ControlServer(settings)
+        children, settings.requirepass, _address(local_host, port), context, ControlServer(settings), secret
     ).run()
 
 
@@ -127,7 +128,7 @@ def _children(settings: Settings, plan: Plan, port: int, local_host: str, machin
     members = _members(machines or {machine: here}, count)
     shared: dict[str, object] = {
         "shared-port": port, "processes": 1, "zone": settings.zone or socket.gethostname(), "bootstrap": "no",
-        "node-id": 0, "aclfile": "",  # Its rules are already in requirepass, which may change before a restart.
+        "node-id": 0, "aclfile": "",  # Its lines are in the common text, and requirepass may change.
         "shared-port-nodes": " ".join(_process_address(here, number) for number in range(1, count + 1)),
     }  # fmt: skip
     if not _joins_cluster(settings):
@@ -138,8 +139,8 @@ def _children(settings: Settings, plan: Plan, port: int, local_host: str, machin
         else:
             shared["initial-shards"] = max(settings.initial_shards, len(members))
         shared["initial-cluster"] = ",".join(f"{node}={address}" for node, address in members.items())
-        if not (machines or settings.cluster_secret or settings.requirepass):
-            shared["cluster-secret"] = plan.secret
+    if secret := _generated_secret(settings, plan):
+        shared["cluster-secret"] = secret
     children = []
     for number, own_port in enumerate(plan.ports, 1):
         own = {
@@ -152,6 +153,11 @@ def _children(settings: Settings, plan: Plan, port: int, local_host: str, machin
         lines = "".join(f"{name} {quote(str(value))}\n" for name, value in own.items())
         children.append(Child(f"p{number}", _address(local_host, own_port), (), common + lines))
     return children
+
+
+def _generated_secret(settings: Settings, plan: Plan) -> str:
+    """The secret of processes that form a cluster of their own without a configured key; otherwise empty."""
+    return "" if _joins_cluster(settings) or settings.initial_cluster or settings.peer_key else plan.secret
 
 
 def _members(machines: dict[NodeId, str], count: int) -> dict[int, str]:

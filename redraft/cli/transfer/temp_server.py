@@ -12,8 +12,9 @@ from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 
-from redraft.cli.common.client import NodeClient
+from redraft.cli.common.client import Credentials, NodeClient
 from redraft.errors import UserError
+from redraft.node.users.replica import RECOVERY_USER
 
 STOP_SECONDS = 10.0
 CACHE_BYTES = 64 << 20
@@ -35,11 +36,12 @@ def temporary_server(path: Path) -> Iterator[Callable[[], NodeClient]]:
     assert process.stdout is not None
     try:
         with process.stdin as configuration:
-            configuration.write(f"requirepass {password}\nvalue-cache-size {CACHE_BYTES}\n")
+            configuration.write(f"requirepass {password}\nacl-recovery-password {password}\n")
+            configuration.write(f"value-cache-size {CACHE_BYTES}\n")
         address = _address(process.stdout)
         reading = threading.Thread(target=process.stdout.read, daemon=True)  # a full pipe would block the server
         reading.start()
-        yield partial(NodeClient, address, password, None)
+        yield partial(NodeClient, address, Credentials(RECOVERY_USER.decode(), password), None)
     finally:
         process.terminate()
         try:

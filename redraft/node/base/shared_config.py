@@ -19,6 +19,9 @@ class SetConfig(msgspec.Struct, frozen=True, tag=True):
 class RewriteConfig(msgspec.Struct, frozen=True, tag=True):
     """CONFIG REWRITE of the file that the parent process was started with."""
 
+    users: list[bytes] | None = None
+    """The cluster's users, as `Settings.rewrite` takes them."""
+
 
 ConfigRequest = SetConfig | RewriteConfig
 OnResult = Callable[[CommandError | None], None]

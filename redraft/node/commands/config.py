@@ -16,8 +16,9 @@ from redraft.config.scalar_types import Secret
 from redraft.errors import CommandError
 from redraft.node.base.shared_config import ConfigRequest, RewriteConfig, SetConfig
 from redraft.node.clients.gather import CHANGE, acknowledge, node_operation
-from redraft.node.clients.session import NO_REPLY, Blocked
+from redraft.node.clients.session import NO_REPLY, Blocked, Session
 from redraft.node.node import Node, SessionContext
+from redraft.node.users.editor import Edit
 from redraft.resp.reply import OK, Map
 
 log = logging.getLogger("redraft.node")
@@ -68,7 +69,7 @@ def _reset_statistics(node: Node, request: None) -> None:
 
 @_sub("CONFIG REWRITE", 2, since="2.8.0", summary="Save the current settings to the configuration file")
 def rewrite(context: SessionContext, argv: list[bytes]) -> Any:
-    return _execute(context, RewriteConfig())
+    return _execute(context, RewriteConfig(context.node.user_service.lines()))
 
 
 def _execute(context: SessionContext, request: ConfigRequest) -> Any:
@@ -76,7 +77,7 @@ def _execute(context: SessionContext, request: ConfigRequest) -> Any:
     node, session = context.node, context.session
     settings, shared = node.settings, node.shared_config
     if shared is not None and not context.in_transaction:
-        shared.submit(request, lambda error: node.registry.unblock(session, error or _succeeded(node, request)))
+        shared.submit(request, partial(_on_shared_result, node, session, request))
         node.registry.block(session, Blocked("config"))
         return NO_REPLY
     if shared is not None:
@@ -84,15 +85,23 @@ def _execute(context: SessionContext, request: ConfigRequest) -> Any:
     elif isinstance(request, SetConfig):
         settings.set_many(request.pairs)
     else:
-        settings.rewrite()
-    reply = _succeeded(node, request)
+        settings.rewrite(users=request.users)
+    if edit := _succeeded(node, request):
+        return node.user_service.requests.execute(context, edit)
     if node.notifications.depends_on_peers() and not context.in_transaction:
-        return node.peer_barrier.reply(session, reply, node.event_feed.is_starting)  # event classes may have changed
-    return reply
+        return node.peer_barrier.reply(session, OK, node.event_feed.is_starting)  # event classes may have changed
+    return OK
 
 
-def _succeeded(node: Node, request: ConfigRequest) -> Any:
-    """Act on a request that can no longer be rolled back; return the reply."""
+def _on_shared_result(node: Node, session: Session, request: ConfigRequest, error: CommandError | None) -> None:
+    if error is None and (edit := _succeeded(node, request)):
+        node.user_service.requests.continue_with(session, edit)
+    else:
+        node.registry.unblock(session, error or OK)
+
+
+def _succeeded(node: Node, request: ConfigRequest) -> Edit | None:
+    """Act on a request that can no longer be rolled back. Returns the change to the users that must follow."""
     if isinstance(request, SetConfig):
         named = {name.decode("latin-1").lower() for name, _ in request.pairs}
         if "maxmemory-policy" in named:
@@ -100,4 +109,6 @@ def _succeeded(node: Node, request: ConfigRequest) -> Any:
         for name, reason in node.settings.ignored():
             if name in named:
                 log.warning("%s has no effect: %s", name, reason)
-    return OK
+        if "requirepass" in named:
+            return node.user_service.requirepass_edit()
+    return None

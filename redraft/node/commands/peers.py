@@ -5,11 +5,14 @@ from __future__ import annotations
 import logging
 from typing import Any
 
+from redraft.commands.errors import SYNTAX, WRONG_PASS
 from redraft.commands.table import command
 from redraft.errors import CommandError
 from redraft.levels import INTRODUCTIONS
 from redraft.node.node import SessionContext
 from redraft.node.transport.handshake import NONCE_BYTES, REFUSED, Responder, answer_hello, verify_proof
+from redraft.node.users.node_logins import NODE_USER
+from redraft.resp.reply import OK
 
 log = logging.getLogger("redraft.peers")
 
@@ -48,3 +51,20 @@ def proof(context: SessionContext, argv: list[bytes]) -> Any:
         node.log_throttle.warning(log, session.host, "rejected peer at %s: wrong cluster secret", session.address)
         raise CommandError(f"{REFUSED}wrong cluster secret (check cluster-secret, or requirepass if that is unset)")
     return node.fencing.on_proof(session, hello, incarnation, argv[4], argv[5].decode("latin-1"))
+
+
+@command(
+    "REDRAFT LOGIN", -2, "noscript loading stale skip_slowlog no_auth no_multi admin", group="server", since="7.0.0",
+    summary="Internal: log in a node's own client by proving knowledge of the cluster secret", acl="admin",
+)  # fmt: skip
+def login(context: SessionContext, argv: list[bytes]) -> Any:
+    session, access, logins = context.session, context.node.access, context.node.user_service.logins
+    if len(argv) > 3:
+        raise CommandError(SYNTAX)
+    if len(argv) == 2:
+        return logins.challenge(session)
+    if not logins.verify(session, argv[2]):
+        access.denials.record_login(NODE_USER.name, access.denials.describe(session), b"REDRAFT LOGIN")
+        raise CommandError(WRONG_PASS)
+    access.log_in(session, NODE_USER)
+    return OK

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from redraft.acl.user import default_user
+from redraft.acl.user import NODE_USER_NAME, default_user
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.session import Session
 from redraft.node.transport.handshake import NONCE_BYTES
 from redraft.node.transport.login import is_valid_login
 
-NODE_USER = replace(default_user(), name=b"(node)")
-"""The unlisted user of a node's own clients. Its name is reserved."""
+NODE_USER = replace(default_user(), name=NODE_USER_NAME)
+"""The unlisted user of a node's own clients."""
 
 
 class NodeLogins:
@@ -24,7 +24,7 @@ class NodeLogins:
 
     def key(self) -> bytes:
         """The key for logins. A node without a peer key has a random one, which only its own sidecars get."""
-        self._private_key = self._private_key or self._node.process.secret_bytes(NONCE_BYTES)
+        self._private_key = self._private_key or self._node.process.secret_bytes(NONCE_BYTES).hex().encode()
         return self._node.settings.peer_key or self._private_key
 
     def challenge(self, session: Session) -> bytes:

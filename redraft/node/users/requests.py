@@ -52,7 +52,8 @@ class UserRequests:
         self._editor = editor
         self._guard = guard
         self._registry = registry
-        self._collecting: dict[Session, _Transaction] = {}
+        self.collecting: dict[Session, _Transaction] = {}
+        """The transactions of this tick, which are submitted in the next."""
         self._uncommitted: list[_Transaction] = []
 
     def execute(
@@ -78,6 +79,10 @@ class UserRequests:
         self._registry.block(session, blocked)
         return NO_REPLY
 
+    def continue_with(self, session: Session, edit: Edit) -> None:
+        """Run an edit as the last step of a blocked command, and then unblock its session."""
+        self._editor.submit(partial(self._guarded, edit), lambda error: self._registry.unblock(session, error or OK))
+
     def _guarded(self, edit: Edit, users: Users) -> Changes:
         changes = edit(users)
         if (default := changes.get(DEFAULT_USER)) is not None:
@@ -87,8 +92,8 @@ class UserRequests:
     def _stage(self, session: Session, edit: Edit, changes: Changes) -> None:
         if not self._node.config.raft.leader_id:
             raise CommandError(NOT_CHANGED)
-        if (transaction := self._collecting.get(session)) is None:
-            transaction = self._collecting[session] = _Transaction(Segment(session, HANDED_OVER))
+        if (transaction := self.collecting.get(session)) is None:
+            transaction = self.collecting[session] = _Transaction(Segment(session, HANDED_OVER))
             session.segments.appendleft(transaction.barrier)
             self._uncommitted.append(transaction)
             self._registry.timers.at(self._node.clock.monotonic_ns(), partial(self._submit, session))
@@ -100,7 +105,7 @@ class UserRequests:
         self._replica.stage(rules_of({name: user for each in self._uncommitted for name, user in each.staged.items()}))
 
     def _submit(self, session: Session) -> None:
-        transaction = self._collecting.pop(session)
+        transaction = self.collecting.pop(session)
         edit = partial(self._combine, transaction.edits)
         self._editor.submit(edit, partial(self._release, transaction), reads_all=True)
 

@@ -13,6 +13,7 @@ from collections.abc import Callable
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE
 from redraft.levels import USERS
+from redraft.node.admission.access_control import AccessControl
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import NO_REPLY, Blocked, Session
@@ -46,11 +47,16 @@ class StartupGate:
     """The connections that wait for the users."""
 
     def __init__(
-        self, node: NodeState[ShardState], registry: SessionRegistry, receive: Callable[[Session, bytes], None]
+        self,
+        node: NodeState[ShardState],
+        registry: SessionRegistry,
+        access: AccessControl,
+        receive: Callable[[Session, bytes], None],
     ) -> None:
         """`receive` processes a client's bytes."""
         self._node = node
         self._registry = registry
+        self._access = access
         self._receive = receive
         self._held: dict[Session, _HeldInput] = {}
         self._deadline_ns = 0
@@ -73,7 +79,7 @@ class StartupGate:
     def _on_data(self, session: Session) -> None:
         data = self._held[session].data
         if _FROM_NODE.match(data):
-            self._release(session, is_authenticated=False)
+            self._release(session)
         elif len(data) > MAX_HELD_BYTES:
             self._reject(session)
 
@@ -85,7 +91,7 @@ class StartupGate:
         if is_current or (is_late and not is_joining):
             self.is_closed = False
             while self._held:
-                self._release(next(iter(self._held)), is_authenticated=not node.users.requires_auth)
+                self._release(next(iter(self._held)))
             return
         if is_late:
             self._deadline_ns = now_ns + HOLD_NS
@@ -98,8 +104,10 @@ class StartupGate:
         self._registry.unblock(session, NO_REPLY)
         return bytes(self._held.pop(session).data)
 
-    def _release(self, session: Session, *, is_authenticated: bool) -> None:
-        session.set_authenticated(is_authenticated)
+    def _release(self, session: Session) -> None:
+        self._access.log_out(session)
+        if self.is_closed:
+            session.set_authenticated(False)
         if data := self._take(session):
             self._receive(session, data)
 

@@ -137,7 +137,8 @@ class Acceptor:
 
     def _maybe_reject(self, sock: ByteSocket, listener: Listener, peer: object) -> bool:
         """If the client must be rejected, send the error, close the socket and return True."""
-        refusal = refusal_of(self._node.settings, self._clients(), listener, peer)
+        node = self._node
+        refusal = refusal_of(node.settings, self._clients(), listener, peer, requires_auth=node.users.requires_auth)
         if refusal is None or (refusal is TOO_MANY_CLIENTS and self._reserved.has_capacity()):
             return False
         self._record_rejection(refusal, peer)
@@ -162,6 +163,7 @@ class Acceptor:
         session.transport = connection
         if self._clients() >= self._node.settings.maxclients:
             self._reserved.add(connection)
+        self._node.startup_gate.hold(session)
         self._connections[connection.fd] = connection
         return connection
 

@@ -108,17 +108,20 @@ class Connection:
         self.soft_limit_since_ns = 0
 
 
-def refusal_of(settings: Settings, connections: int, listener: Listener, peer: object) -> bytes | None:
+def refusal_of(
+    settings: Settings, connections: int, listener: Listener, peer: object, *, requires_auth: bool
+) -> bytes | None:
     """Return the error that rejects a new client, or None to admit it. `connections` is the current count."""
     if connections >= settings.maxclients:
         return TOO_MANY_CLIENTS
-    if not listener.unix and is_protected_from(settings, peer[0] if isinstance(peer, tuple) else ""):
+    if not (listener.unix or requires_auth) and is_protected_from(settings, peer[0] if isinstance(peer, tuple) else ""):
         return PROTECTED_MODE_REFUSAL
     return None
 
 
 def is_protected_from(settings: Settings, host: str) -> bool:
-    """Whether protected mode rejects clients from `host`. It applies only while no password is set."""
+    """Whether protected mode rejects clients from `host`. It applies only while clients need not authenticate,
+    which the caller checks."""
     return settings.protected_mode and not settings.requirepass and not is_loopback(host)
 
 

@@ -128,7 +128,8 @@ class ControlClient:
                     self.flushes_on_signal = flush
                 case Revert():
                     settings.set_many(self._undo)
-                case Sources(config_file, aclfile):
+                case Sources(config_file, aclfile, acl_path):
+                    settings.acl_path = os.fsdecode(acl_path)
                     settings.config_file, settings.aclfile = os.fsdecode(config_file), os.fsdecode(aclfile)
         except CommandError as error:
             return failure(error)

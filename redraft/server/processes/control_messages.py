@@ -22,6 +22,7 @@ class Sources(msgspec.Struct, frozen=True, tag=True):
 
     config_file: bytes
     aclfile: bytes
+    acl_path: bytes = b""
 
 
 class Revert(msgspec.Struct, frozen=True, tag=True):

@@ -137,7 +137,7 @@ class ControlServer:
                                     await _broadcast(self._registered, request)
                                 self.stop_requested.set()
                             case RewriteConfig():
-                                await trio.to_thread.run_sync(self.settings.rewrite)
+                                await trio.to_thread.run_sync(self.settings.rewrite, None, request.users)
                     except CommandError as error:
                         channel.send(failure(error))
                     else:
@@ -147,7 +147,8 @@ class ControlServer:
 
     async def _register(self, channel: _Channel) -> None:
         settings = self.settings
-        await _broadcast([channel], Sources(os.fsencode(settings.config_file), os.fsencode(settings.aclfile)))
+        paths = (settings.config_file, settings.aclfile, settings.acl_path)
+        await _broadcast([channel], Sources(*map(os.fsencode, paths)))
         await _broadcast([channel], SetConfig(settings.pairs(self._changed)))
         self._registered.append(channel)
 

@@ -26,6 +26,7 @@ import trio
 from redraft.common.addresses import split_address
 from redraft.levels import NEWEST
 from redraft.node.transport.handshake import HandshakeError
+from redraft.server.loop.node_login import log_in
 from redraft.server.loop.peer_dialer import ask
 from redraft.server.net.stream import connect
 from redraft.server.processes.control_messages import FD_VARIABLE
@@ -68,11 +69,14 @@ class LocalCluster:
         address: str = "",
         context: ssl.SSLContext | None = None,
         control: ControlServer | None = None,
+        secret: bytes = b"",
     ) -> None:
         """`address` is the shared client address; setting it enables restarts of failed nodes. `context` enables TLS
-        connections to the nodes. With `control`, the nodes share one configuration."""
+        connections to the nodes. With `control`, the nodes share one configuration. `secret` is their
+        `cluster-secret`, unless that configuration has one."""
         self._children = children
         self._password = password
+        self._secret = secret
         self._address = address
         self._context = context
         self._width = max(len(child.name) for child in children)
@@ -301,11 +305,11 @@ class LocalCluster:
     async def _ask(self, address: str, *words: bytes) -> object:
         """Send one command and return the reply, or None on an error or timeout."""
         password = self._password if self._control is None else self._control.settings.requirepass
+        secret = self._secret if self._control is None else self._control.settings.cluster_secret or self._secret
         try:
             with trio.fail_after(1.0):
                 async with await connect(address, self._context) as stream:
-                    if password:
-                        await ask(stream, b"AUTH", password)
+                    await log_in(stream, secret, password)
                     return await ask(stream, *words)
         except (OSError, HandshakeError, trio.TooSlowError):
             return None

@@ -105,7 +105,8 @@ class Archive:
         if not (address := own_address(listeners, tls=tls)):
             address, tls = own_address(listeners, tls=True), True
         options = peer_options(settings) if tls else {}
-        return ArchiverConfig(settings.archive_log, settings.archive_keep, address, settings.requirepass, options)
+        key = self._node.user_service.logins.key()
+        return ArchiverConfig(settings.archive_log, settings.archive_keep, address, settings.requirepass, options, key)
 
     async def _run_process(self, config: ArchiverConfig) -> None:
         """Run the archiver until it exits or its configuration changes."""

@@ -7,17 +7,26 @@ or REDRAFT INVITE. Startup then continues as with `initial-cluster` or `join`, r
 from __future__ import annotations
 
 import logging
+import secrets
 import socket
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 import trio
 
+from redraft.acl.files import configured_users
+from redraft.acl.user import DEFAULT_USER, User
 from redraft.cluster.invitation import SHARED_PORT, Invitation, JoinInvitation, parse_join_invitation, read_invitation
 from redraft.commands import errors
 from redraft.config.settings import Settings
 from redraft.errors import CommandError
+from redraft.node.base.user_directory import UserDirectory
+from redraft.node.commands.all import TABLE
 from redraft.node.commands.connection import REDIS_VERSION
+from redraft.node.transport.handshake import NONCE_BYTES
+from redraft.node.transport.login import LOGIN, is_valid_login
+from redraft.node.users.definitions import UserDefinitions
+from redraft.node.users.node_logins import NODE_USER
 from redraft.resp.encoder import encode
 from redraft.resp.parser import AUTH_COMMANDS, Limits, RequestParser
 from redraft.resp.reply import OK, Map, Status
@@ -34,6 +43,8 @@ _READ: dict[bytes, Callable[[list[bytes]], Invitation | JoinInvitation]] = {
     b"REDRAFT FOUND": read_invitation,
     b"REDRAFT INVITE": parse_join_invitation,
 }
+_JOIN = [b"REDRAFT", b"JOIN", b"", b"", b""]
+"""The call that a user must be allowed to make in order to assign a node to a cluster."""
 
 
 class _Answer(NamedTuple):
@@ -56,6 +67,33 @@ async def wait_for_invitation(
     return waiting.invitation
 
 
+class _Login:
+    """A connection's user, among those of the configuration. A failed attempt changes nothing."""
+
+    def __init__(self, users: UserDirectory, key: bytes) -> None:
+        self._users = users
+        self._key = key
+        self._nonce = b""
+        self.user = None if users.requires_auth else users.default
+
+    def handle(self, argv: list[bytes]) -> object:
+        """Check any credentials in a call. Returns the reply to REDRAFT LOGIN, and None for other commands."""
+        words = [word.upper() for word in argv]
+        if tuple(words) == LOGIN:
+            self._nonce = secrets.token_hex(NONCE_BYTES).encode()
+            return self._nonce
+        if tuple(words[:-1]) == LOGIN:
+            nonce, self._nonce = self._nonce, b""
+            if not is_valid_login(self._key, nonce, argv[-1]):
+                return CommandError(errors.WRONG_PASS)
+            self.user = NODE_USER
+            return OK
+        if words[0] in AUTH_COMMANDS and b"AUTH" in words[:-1]:
+            *_, name, password = [DEFAULT_USER, *argv[words.index(b"AUTH") + 1 :][:2]]
+            self.user = self._users.authenticate(name, password) or self.user
+        return None
+
+
 class _StubServer:
     """Serves clients until the node is assigned to a cluster."""
 
@@ -63,6 +101,8 @@ class _StubServer:
         self._settings = settings
         self._certificates = certificates
         self._clients = 0
+        self._users = UserDirectory(settings)
+        self._users.replace_all(UserDefinitions(settings, configured_users(settings, TABLE)).effective({}).values())
         self.invitation: Invitation | JoinInvitation | None = None
         self.invited = trio.Event()
 
@@ -76,7 +116,7 @@ class _StubServer:
                 await trio.sleep(0.1)
                 continue
             sock.setblocking(False)
-            refusal = refusal_of(self._settings, self._clients, listener, peer)
+            refusal = refusal_of(self._settings, self._clients, listener, peer, requires_auth=self._users.requires_auth)
             if refusal is not None:
                 send_and_close(sock, b"" if listener.tls else refusal)
             else:
@@ -100,15 +140,15 @@ class _StubServer:
 
     async def _answer(self, stream: Stream, *, is_shared: bool) -> None:
         parser = RequestParser(Limits(max_bulk_bytes=1 << 20, query_buffer_limit=1 << 21))
-        password = self._settings.requirepass
-        is_authenticated, protocol = not password, 2
+        login, protocol = _Login(self._users, self._settings.peer_key), 2
         while data := await stream.receive_some():
             for argv in parser.feed(data):
-                # The password need not be last: HELLO 3 AUTH default PASSWORD may be followed by SETNAME.
-                is_authenticated = is_authenticated or (argv[0].upper() in AUTH_COMMANDS and password in argv[1:])
-                if argv[0].upper() == b"HELLO" and is_authenticated and argv[1:2] in ([b"2"], [b"3"]):
-                    protocol = int(argv[1])
-                answer = self._reply(argv, is_authenticated=is_authenticated, protocol=protocol, is_shared=is_shared)
+                if (reply := login.handle(argv)) is not None:
+                    answer = _Answer(reply)
+                else:
+                    if argv[0].upper() == b"HELLO" and login.user and argv[1:2] in ([b"2"], [b"3"]):
+                        protocol = int(argv[1])
+                    answer = self._reply(argv, login.user, protocol=protocol, is_shared=is_shared)
                 await stream.send_all(encode(answer.reply, protocol))
                 if self.invitation is not None:
                     self.invited.set()
@@ -117,11 +157,11 @@ class _StubServer:
             if parser.error is not None:
                 return
 
-    def _reply(self, argv: list[bytes], *, is_authenticated: bool, protocol: int, is_shared: bool) -> _Answer:
+    def _reply(self, argv: list[bytes], user: User | None, *, protocol: int, is_shared: bool) -> _Answer:
         name = argv[0].upper()
         if name == b"QUIT":
             return _Answer(OK, closes=True)
-        if not is_authenticated:
+        if user is None:
             return _Answer(CommandError(errors.WRONG_PASS if name == b"AUTH" else errors.NO_AUTH))
         if name == b"AUTH":
             return _Answer(OK)
@@ -130,6 +170,8 @@ class _StubServer:
         if name == b"PING":
             return _Answer(argv[1] if len(argv) > 1 else PONG)
         read = _READ.get(b" ".join(argv[:2]).upper())
+        if read is not None and user.permissions.check(TABLE.lookup(_JOIN), _JOIN):
+            return _Answer(CommandError("NOPERM this user has no permissions to run the 'redraft|join' command"))
         if read is not None and is_shared:  # Only the process that accepted this connection would join.
             port = self._settings.shared_port
             advice = f"name each process by its own port: {port + 1}, {port + 2} and so on"

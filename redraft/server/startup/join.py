@@ -20,6 +20,7 @@ from redraft.error_codes import NOT_BOOTSTRAPPED
 from redraft.errors import UserError, reason_of
 from redraft.levels import NEWEST
 from redraft.node.transport.handshake import HandshakeError, join_proof
+from redraft.server.loop.node_login import log_in
 from redraft.server.loop.peer_dialer import PeerClosedError, ask
 from redraft.server.net.connection import Listener
 from redraft.server.net.stream import Stream, connect
@@ -79,6 +80,8 @@ async def join_cluster(
                     return await _try_join(settings, address, context)
             except HandshakeError as error:
                 text = str(error)
+                if "NOAUTH" in text or "NOPERM" in text:
+                    text += " (this node needs the cluster's cluster-secret, or its requirepass if there is no secret)"
                 if not _is_retryable(error):
                     (directory / JOINING_FILE).unlink(missing_ok=True)
                     if is_new:
@@ -114,8 +117,7 @@ async def _check_addresses(stream: Stream, address: str) -> None:
 
 async def _try_join(settings: Settings, address: str, context: ssl.SSLContext | None) -> NodeIdentity:
     async with await connect(settings.join, context) as stream:
-        if settings.requirepass:
-            await ask(stream, b"AUTH", settings.requirepass)
+        await log_in(stream, settings.cluster_secret, settings.requirepass)
         if not stream.is_local:
             await _check_addresses(stream, address)
         incarnation = joining_incarnation(Path(settings.dir))

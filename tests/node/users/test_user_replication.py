@@ -7,9 +7,11 @@ from typing import Any
 import pytest
 
 from redraft.acl.user import hash_password
-from redraft.ids import Index
+from redraft.config.settings import Settings
+from redraft.ids import Index, NodeId
+from redraft.node.transport.login import LOGIN, login_proof
 from support.fleet import Fleet, deaf, say
-from support.world import World
+from support.world import Client, World
 
 
 def started(**settings: Any) -> Fleet:
@@ -125,6 +127,73 @@ def test_a_transaction_without_a_quorum_is_not_acknowledged(fleet: Fleet) -> Non
         client.ask("EXEC")
         fleet.pass_time(6000)
     assert (client.replies(), client.session.closed, rules(fleet[2])) == ([], True, b"")
+
+
+def test_configured_users_are_replicated_and_not_revived() -> None:
+    fleet = Fleet()
+    fleet[2].settings = Settings(user="app on >hunter2")
+    fleet.kill(2)
+    fleet.start(2)
+    fleet.elect()
+    fleet.pass_time(2000)
+    assert all(map(rules, fleet.worlds.values()))
+    assert run(fleet, 1, "ACL DELUSER app") == [1]
+    fleet.kill(2)
+    fleet.start(2)
+    fleet.pass_time(1000)
+    assert not any(map(rules, fleet.worlds.values()))
+
+
+def test_requirepass_is_local_until_the_default_user_has_a_replicated_password(fleet: Fleet) -> None:
+    assert run(fleet, 2, "CONFIG SET requirepass one") == [b"OK"]
+    assert [each.node.users.requires_auth for each in fleet.worlds.values()] == [False, True, False]
+    assert "while requirepass is set" in str(run(fleet, 2, "AUTH one", "ACL SETUSER default nopass"))
+    assert run(fleet, 2, "AUTH one", "ACL SETUSER default -keys", "CONFIG SET requirepass two") == [b"OK"] * 3
+    assert {each.node.users.default.passwords for each in fleet.worlds.values()} == {(hash_password(b"two"),)}
+
+
+def gated_client(world: World) -> Client:
+    world.node.startup_gate.close()
+    client = world.connect()
+    world.node.startup_gate.hold(client.session)
+    client.ask("ECHO hello")
+    return client
+
+
+@pytest.mark.parametrize(("rule", "reply"), [("off", "NOAUTH"), ("-echo", "NOPERM"), ("-keys", "hello")])
+def test_a_restarted_node_learns_missed_changes_before_it_serves(fleet: Fleet, rule: str, reply: str) -> None:
+    fleet.kill(3)
+    run(fleet, 1, f"ACL SETUSER default {rule}")
+    fleet.start(3)
+    client = gated_client(fleet[3])
+    fleet.pass_time(300)
+    assert reply in str(client.replies())
+
+
+def test_without_a_leader_a_member_serves_after_a_delay_but_a_joining_node_does_not(fleet: Fleet) -> None:
+    for node in (1, 2, 3):
+        fleet.kill(node)
+    fleet.start(3)
+    fleet.add(NodeId(4))
+    fleet[4].settings.cluster_secret = b"secret"
+    member, joining = gated_client(fleet[3]), gated_client(fleet[4])
+    fleet.pass_time(1000)
+    assert member.replies() == []
+    fleet.pass_time(1000)
+    assert member.replies() == [b"hello"]
+    assert "LOADING" in str(joining.replies())
+
+
+@pytest.mark.parametrize("secret", [b"", b"secret"])
+def test_a_node_login_needs_the_key_and_a_fresh_nonce(secret: bytes) -> None:
+    world = World(user="default off", cluster_secret=secret)
+    client = world.connect()
+    assert "WRONGPASS" in str(client(*LOGIN, login_proof(b"", client(*LOGIN))))
+    assert "NOAUTH" in str(client("DBSIZE"))
+    proof = login_proof(secret or world.node.user_service.logins.key(), client(*LOGIN))
+    assert "WRONGPASS" in str(world.connect()(*LOGIN, proof))
+    assert (client(*LOGIN, proof), client("DBSIZE")) == (b"OK", 0)
+    assert "WRONGPASS" in str(client(*LOGIN, proof))
 
 
 def test_restricting_the_default_user_needs_a_peer_key(fleet: Fleet) -> None:

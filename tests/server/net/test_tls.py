@@ -444,7 +444,7 @@ async def test_a_rejection_is_sent_after_the_handshake(
     stranger = ("192.0.2.1", 1)
     monkeypatch.setattr(
         "redraft.server.net.acceptor.refusal_of",
-        lambda settings, count, listener, _peer: refusal_of(settings, count, listener, stranger),
+        lambda settings, count, listener, _peer, **flags: refusal_of(settings, count, listener, stranger, **flags),
     )
     stream = await house.connect(authority)
     told = b""

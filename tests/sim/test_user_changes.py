@@ -1,0 +1,24 @@
+"""Simulated runs with concurrent changes to users."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+
+from sim.profiles import use_profiles
+from sim.run import run
+
+
+@pytest.fixture(autouse=True)
+def with_users(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    monkeypatch.setattr("sim.switches._only", {"users", "kill", "halves"})
+    use_profiles(["light", "idle"])
+    yield
+    use_profiles([])
+
+
+def test_users_converge_and_a_lost_update_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert run(1, 20).violation == ""
+    monkeypatch.setattr("redraft.cluster.users.UserTable.conflicts_with", lambda *_: False)
+    assert "an acknowledged user change is lost" in run(1, 20).violation

@@ -1,0 +1,81 @@
+"""Changes ACL users from several nodes at once.
+
+Every change adds a key pattern of its own to one of a few users, and some delete a user whose name is not used again.
+In the end all nodes must agree, with every acknowledged change and no rejected one.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from sim.events import SECOND
+from sim.invariants import require
+from sim.recurring_events import RecurringEvents
+from sim.single_request import SingleRequest
+
+if TYPE_CHECKING:
+    from sim.chaos import Chaos
+    from sim.clients import Clients
+    from sim.machine import Machine
+
+SHARE = 0.3
+FIRST_SEED = 590_000
+"""Runs of lower seeds stay as they were, unless they ask for `users`."""
+SHARED_USERS = ("a", "b")
+
+
+class UserChanges(RecurringEvents):
+    """Schedules and checks the user changes of a run."""
+
+    def __init__(self, clients: Clients, chaos: Chaos) -> None:
+        super().__init__(clients, chaos, "users", SHARE if clients.cluster.seed >= FIRST_SEED else 0.0, 2 * SECOND)
+        self._number = 0
+        self.expected: dict[tuple[str, str], bool] = {}
+        """Whether a user must or must not have a rule. Unknown outcomes are left out."""
+
+    def happen(self, machine: Machine) -> bool:
+        self._cluster.note_event(machine, "CHAOS users are changed")
+        granted = [key for key, is_present in self.expected.items() if is_present]
+        if granted and self._random.random() < 0.4:
+            name, rule = self._random.choice(granted)
+            if name in SHARED_USERS:
+                SingleRequest(self._cluster, machine, ("ACL", "SETUSER", name, rule))  # no effect
+            else:
+                del self.expected[name, rule]
+                SingleRequest(self._cluster, machine, ("ACL", "DELUSER", name), partial(self._on_deleted, name, rule))
+        shared = self._random.choice(SHARED_USERS)
+        for each in self._cluster.up():
+            if each.running and self._random.random() < 0.7:
+                self._number += 1
+                name, rule = self._random.choice((shared, shared, shared, f"u{self._number}")), f"~{self._number}"
+                SingleRequest(self._cluster, each, ("ACL", "SETUSER", name, rule), partial(self._on_set, name, rule))
+        return True
+
+    def _on_set(self, name: str, rule: str, reply: Any) -> None:
+        require("internal error" not in str(reply), f"ACL SETUSER replied {reply!r}")
+        if not str(reply).startswith("UNKNOWN"):
+            self.expected[name, rule] = reply == b"OK"
+
+    def _on_deleted(self, name: str, rule: str, reply: Any) -> None:
+        require(reply != 0 or not self._cluster.invariants.acknowledged_is_durable, f"user {name} was lost")
+        if reply == 1:
+            self.expected[name, rule] = False
+
+    def verify(self, timeout_ns: int) -> None:
+        """Check the users of a settled cluster."""
+        if not self._number:
+            return
+        self._cluster.run_until(lambda: len(self._views()) == 1, timeout_ns, "the nodes disagree about the users")
+        (rules,) = self._views()
+        for key, is_present in self.expected.items():
+            problem = "an acknowledged user change is lost" if is_present else "a rejected or deleted rule is in effect"
+            require((key in rules) == is_present, f"{problem}: {key}")
+
+    def _views(self) -> set[frozenset[tuple[str, str]]]:
+        return {
+            frozenset(
+                (user.name.decode(), rule) for user in each.node.users for rule in user.describe().decode().split()
+            )
+            for each in self._cluster.up()
+        }
