@@ -56,7 +56,7 @@ class Selector:
             return None
         name = command.name.encode()
         covering = {b"@all", name, name.partition(b"|")[0], *(f"@{each}".encode() for each in command.acl_categories())}
-        allowed = set()
+        allowed: set[bytes] = set()
         for rule in reversed(self.commands):
             if rule[1:] in covering:
                 return None if rule.startswith(b"+") else frozenset(allowed)
