@@ -39,6 +39,7 @@ ALLOWED_NAMES = {
     "node/dispatch/transaction.py": "exec",
     "node/scripts/runner.py": "script cluster",
     "node/scripts/script_cache.py": "eval eval_ro",
+    "node/forwarding/forwarded_rights.py": "eval_ro",
     "node/dispatch/transaction_plan.py": "exec select unwatch",
     # Markers in the format of a log entry or of a cross-shard transaction, and their statistics.
     "node/transactions/sections.py": "multi exec",
@@ -52,6 +53,8 @@ ALLOWED_NAMES = {
     "node/clients/client_info.py": "multi watch",
     "node/replica/durability_waits.py": "wait",
     "node/clients/hello.py": "auth",
+    "node/admission/access_control.py": "auth copy monitor multi",
+    "node/admission/denials.py": "auth command",
     "node/status/metrics.py": "command",
     "node/clients/migrate_request.py": "auth copy keys migrate",
     "node/migration/task.py": "keys",

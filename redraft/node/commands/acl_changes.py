@@ -38,6 +38,7 @@ _sub = partial(command, flags="admin noscript loading stale", group="server", si
 @_sub(
     "ACL SETUSER", -3, summary="Create or modify a user on all nodes", complexity="O(N) where N is the number of users",
     syntax="username [rule...]", secrets=lambda argv: range(2, len(argv)), level=USERS,
+    history="6.2.0 Takes channel patterns; 7.0.0 Takes selectors, and key patterns for reading or writing",
 )  # fmt: skip
 def setuser(context: SessionContext, argv: list[bytes]) -> Any:
     name, settings = argv[2], context.node.settings

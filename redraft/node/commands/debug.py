@@ -64,6 +64,7 @@ container(
     "DEBUG",
     -2,
     "admin noscript loading stale",
+    help_acl="admin dangerous",
     group="server",
     since="1.0.0",
     summary="Commands for testing clients and servers",
