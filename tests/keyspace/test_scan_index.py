@@ -75,6 +75,7 @@ def test_a_scan_returns_existing_keys_in_position_order(seed: int) -> None:
 
 
 def test_keys_at_one_position_are_returned_together(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(scan_index, "PAGE_ALIGNMENT", 1)
     monkeypatch.setattr(scan_index, "_positions_of", lambda keys: [1 + key[0] % 4 for key in keys])
     places = ScanIndex(list)
     places.add_all([b"%c" % byte for byte in range(100)])
