@@ -24,6 +24,7 @@ usage: redraft COMMAND [ARGUMENT ...]
   redraft cluster create HOST:PORT...                 bootstrap a cluster from nodes started with --await-cluster
   redraft health | status | members                   show cluster health, node status or membership (also --json)
   redraft top                                         show a live view of nodes and their load
+  redraft config get [PATTERN...] | set NAME VALUE    compare or change settings on all nodes
   redraft check perf                                  measure write throughput and latency
   redraft remove | promote | transfer-leader NODE     remove a node, promote a learner, or transfer leadership
   redraft leave                                       remove the queried node from the cluster

@@ -88,7 +88,14 @@ def test_every_command_is_in_the_help(redraft: Callable[..., Any]) -> None:
     assert [name for name in (*MODULES, *COMMANDS) if name not in text] == []
 
 
-VERBS = {"cluster": ["create"], "check": ["perf"], "log": ["dump"], "image": ["dump"], "backup": ["", "list", "verify"]}
+VERBS = {
+    "config": ["get", "set"],
+    "cluster": ["create"],
+    "check": ["perf"],
+    "log": ["dump"],
+    "image": ["dump"],
+    "backup": ["", "list", "verify"],
+}
 
 
 @pytest.mark.parametrize(

@@ -2,6 +2,7 @@
 
 MODULES = {
     "completion": "completion",
+    "config": "config",
     "check": "check",
     "top": "top",
     "changes": "changes",

@@ -1,0 +1,196 @@
+"""`redraft config get|set`: read and change settings on all nodes.
+
+Settings are not replicated, so a change is one CONFIG SET per node. All connections are opened and all old values read
+before the first change, because it may replace the password, and with `--processes` it also reaches other nodes.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import os
+import sys
+from enum import StrEnum
+from itertools import chain
+from typing import Any
+
+from redraft.cli.common.client import Connector, add_node_options, credentials_of, tls_of
+from redraft.cli.common.member_connections import Member, connect_members
+from redraft.cli.common.parser import Parser
+from redraft.cli.common.tables import format_table
+from redraft.common.addresses import REDACTED, redact
+from redraft.config.file import quote
+from redraft.config.options import BY_NAME
+from redraft.config.scalar_types import Secret
+from redraft.errors import UserError
+
+EXIT_INCOMPLETE = 1
+PER_NODE = frozenset({
+    "announce-address", "await-cluster", "bind", "bootstrap", "dir", "http-port", "initial-cluster", "initial-shards",
+    "join", "logfile", "node-id", "pidfile", "port", "rejoin", "replicas", "shared-port", "tls-port", "unixsocket",
+    "zone",
+})  # fmt: skip
+"""Settings that identify a node or tell how it was created, and are expected to differ."""
+
+
+class Outcome(StrEnum):
+    """The effect of `config set` on one node."""
+
+    UNCHANGED = "unchanged"
+    CHANGED = "changed"
+    SAVED = "saved"
+    REVERTED = "reverted"
+    UNKNOWN = "unknown"
+
+
+def build_parser() -> Parser:
+    """The argument parser of `redraft config`."""
+    get_examples = ("redraft config get 'maxmemory*' -a 10.0.0.1:6379", "redraft config get --diff")
+    set_examples = ("redraft config set maxmemory 4gb --rewrite", "redraft config set requirepass --stdin < FILE")
+    parser = Parser(
+        prog="redraft config", description="Read or change settings on all nodes.", examples=get_examples + set_examples
+    )
+    verbs = parser.add_subparsers(dest="verb", required=True)
+    get = verbs.add_parser("get", help="show settings and where they differ", examples=get_examples)
+    get.add_argument("patterns", nargs="*", metavar="PATTERN", help="a name or glob pattern (default: all settings)")
+    get.add_argument("--diff", action="store_true", help="show only unexpected differences; exit with 1 if any exist")
+    get.add_argument("--show-secrets", action="store_true", help="print passwords instead of asterisks")
+    set_ = verbs.add_parser("set", help="change settings; revert them if a node refuses", examples=set_examples)
+    set_.add_argument("changes", nargs="+", metavar="NAME VALUE", help="a setting and its new value")
+    set_.add_argument("--stdin", action="store_true", help="read the last value from standard input")
+    set_.add_argument("--rewrite", action="store_true", help="also save each node's configuration file")
+    set_.add_argument("--skip-unreachable", action="store_true", help="proceed even if some nodes cannot be queried")
+    for verb in (get, set_):
+        verb.add_argument("--json", action="store_true", help="print JSON")
+        add_node_options(verb)
+    return parser
+
+
+def run(words: list[str]) -> int:
+    """Run `redraft config` and return the exit status. Raises UserError."""
+    parser = build_parser()
+    options, unknown = parser.parse_known_args(words)
+    if unknown:  # any argument of `set` may be a password
+        hint = "keep names and values together, after -- if a value starts with a dash"
+        parser.error(f"unrecognized arguments: {hint if options.verb == 'set' else ' '.join(unknown)}")
+    if options.verb == "set":
+        if (len(options.changes) + options.stdin) % 2:
+            parser.error("each setting needs one value; quote a value that has spaces")
+        if options.stdin:
+            if not (value := sys.stdin.readline().rstrip("\r\n")):
+                parser.error("standard input has no value")  # a missing secret must not clear the password
+            options.changes.append(value)
+    tls = tls_of(parser, options)
+    with connect_members(Connector(options.node_address, credentials_of(options), tls), tls) as members:
+        return _get(members, options) if options.verb == "get" else _set(members, options)
+
+
+def _read(members: list[Member], patterns: list[str]) -> dict[int, dict[str, str]]:
+    """Return the matching settings of each node that answers. Raises UserError if none does."""
+    found = {}
+    for member in members:
+        if (reply := member.call("CONFIG", "GET", *map(str.lower, patterns))) is not None:
+            words = list(map(os.fsdecode, reply))
+            found[member.id] = dict(zip(words[::2], words[1::2], strict=True))
+    if not found:
+        raise next(member.error for member in members if member.error)
+    return found
+
+
+def _get(members: list[Member], options: argparse.Namespace) -> int:
+    by_node = _read(members, options.patterns or ["*"])
+    names = sorted({*chain.from_iterable(by_node.values())})
+    if not names:
+        raise UserError(f"redraft: no setting matches {' '.join(options.patterns)}", exit_code=4)
+    settings: list[dict[str, Any]] = []
+    for name in names:
+        groups: dict[str | None, list[int]] = {}
+        for node, values in by_node.items():
+            groups.setdefault(values.get(name), []).append(node)
+        is_expected = name in PER_NODE and name not in options.patterns
+        if not options.diff or (len(groups) > 1 and not is_expected):
+            shown = [
+                {"value": value if options.show_secrets else _mask(name, value), "nodes": nodes}
+                for value, nodes in groups.items()
+            ]
+            settings.append({"name": name, "differs": len(groups) > 1, "values": shown})
+    if options.json:
+        print(json.dumps({"settings": settings, "nodes": list(map(_describe, members))}))
+    else:
+        print("\n".join(_format_settings(settings, len(members))) or "no differences")
+    has_failed = _report_errors(members)
+    return EXIT_INCOMPLETE if has_failed or (options.diff and settings) else 0
+
+
+def _format_settings(settings: list[dict[str, Any]], member_count: int) -> list[str]:
+    rows = [
+        {
+            "setting": setting["name"],
+            "nodes": "all" if len(group["nodes"]) == member_count else group["nodes"],
+            "value": ("(unsupported)" if group["value"] is None else quote(group["value"]))
+            + ("  (differs)" if setting["differs"] else ""),
+        }
+        for setting in settings
+        for group in setting["values"]
+    ]
+    return format_table(rows)
+
+
+def _mask(name: str, value: str | None) -> str | None:
+    if not value:
+        return value
+    if name in BY_NAME and isinstance(BY_NAME[name].kind, Secret):
+        return REDACTED
+    return redact(value) if "://" in value else value
+
+
+def _set(members: list[Member], options: argparse.Namespace) -> int:
+    previous = _read(members, options.changes[::2])
+    outcomes = {member.id: Outcome.UNCHANGED for member in members}
+    targets = [member for member in members if member.id in previous]
+    if len(targets) < len(members) and not options.skip_unreachable:
+        failure = next(member.error for member in members if member.error)
+        print("redraft: nothing was changed; use --skip-unreachable to change the other nodes", file=sys.stderr)
+        status = failure.exit_code
+    else:
+        outcomes |= _apply(targets, options.changes, previous)
+        if options.rewrite and not any(member.error for member in targets):
+            outcomes |= {member.id: Outcome.SAVED for member in targets if member.call("CONFIG", "REWRITE")}
+        status = 4 if {*outcomes.values()} <= {Outcome.UNCHANGED, Outcome.REVERTED} else EXIT_INCOMPLETE
+    if options.json:
+        print(json.dumps({"nodes": [{**_describe(member), "result": outcomes[member.id]} for member in members]}))
+    else:
+        rows = [{"node": member.id, "address": member.address, "result": outcomes[member.id]} for member in members]
+        print("\n".join(format_table(rows)))
+    return status if _report_errors(members) else 0
+
+
+def _apply(members: list[Member], changes: list[str], previous: dict[int, dict[str, str]]) -> dict[int, Outcome]:
+    """Change the nodes in turn. At the first failure, restore the previous values on those already changed."""
+    outcomes = {}
+    for position, member in enumerate(members):
+        if member.call("CONFIG", "SET", *changes):
+            outcomes[member.id] = Outcome.CHANGED
+            continue
+        if member.client is None:
+            outcomes[member.id] = Outcome.UNKNOWN
+        for changed in members[:position]:
+            if changed.call("CONFIG", "SET", *chain.from_iterable(previous[changed.id].items())):
+                outcomes[changed.id] = Outcome.REVERTED
+            elif changed.client is None:
+                outcomes[changed.id] = Outcome.UNKNOWN
+        break
+    return outcomes
+
+
+def _describe(member: Member) -> dict[str, Any]:
+    error = None if member.error is None else str(member.error).removeprefix("redraft: ")
+    return {"id": member.id, "address": member.address, "error": error}
+
+
+def _report_errors(members: list[Member]) -> bool:
+    """Print the nodes' errors, and return whether there were any."""
+    failed = [_describe(member) for member in members if member.error]
+    for each in failed:
+        print(f"redraft: node {each['id']}: {each['error']}", file=sys.stderr)
+    return bool(failed)
