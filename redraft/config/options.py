@@ -373,6 +373,9 @@ _EFFECTIVE = (
     _row(RAFT, "redirect", Enum(("proxy", "moved")), "proxy",
          "How to handle keys served by another node. proxy: forward the command when necessary. moved: reply -MOVED "
          "and present the node as a member of a Redis Cluster."),
+    _row(RAFT, "sentinel-master-name", _TEXT, "mymaster",
+         "The master name that Redis Sentinel clients ask for. Use the same name on all nodes; empty disables "
+         "Sentinel discovery."),
     _row(RAFT, "cluster-require-full-coverage", _YES_NO, "yes",
          "Report the cluster as failed in CLUSTER INFO if any shard lacks a leader. With no, it is reported as "
          "failed only if all do. The other shards serve commands either way, but some clients (ioredis) refuse to "

@@ -155,6 +155,7 @@ class Settings:
     rename_command: tuple[tuple[str, str], ...]
     requirepass: bytes
     scan_order: str
+    sentinel_master_name: str
     set_max_intset_entries: int
     slowlog_log_slower_than: int
     slowlog_max_len: int

@@ -67,6 +67,7 @@ from redraft.node.routing.pipeline_batcher import PipelineBatcher
 from redraft.node.routing.scatter_gather import ScatterGather
 from redraft.node.routing.shard_router import ShardRouter
 from redraft.node.routing.spanning_watches import close_sub_watchers
+from redraft.node.sentinel.discovery import SentinelDiscovery
 from redraft.node.shards.context import ShardContext, Stored
 from redraft.node.shards.ready_loop import MultiNodePersist, Persist
 from redraft.node.shards.services import Factories, NodeServices
@@ -146,6 +147,8 @@ class Node(NodeServices[ShardContext]):
         self.leader_transfers = LeaderTransfers(self, self.queries, self.registry.timers, self.clock_offsets)
         self.shard_load = ShardLoad(self)
 
+        self.sentinel = SentinelDiscovery(self, self.registry, self.channels, self.members, self.queries)
+
         # The event loop.
         self.raft_timing = RaftTiming(settings, config.raft)
         self.quiescence = Quiescence(
@@ -222,6 +225,7 @@ class Node(NodeServices[ShardContext]):
         self.inbound.accepted.subscribe(self.statistics.record_peer_connection)
         self.link_lost.subscribe(self.sibling_monitors.drop_subscriber)
         self.scheduler.chunk_ready.subscribe(self.input.parse)
+        self.link_opened.subscribe(self.sentinel.on_link_opened)
         self.registry.resumed.subscribe(self.input.resume)
         self.registry.unwatching.subscribe(self.unwatch)
         self.registry.session_closed.subscribe(
@@ -567,6 +571,7 @@ class Node(NodeServices[ShardContext]):
             self.write_stall.tick()
             for follower in (self.fencing, self.state_loss, self.disk_quota, self.liveness):
                 follower.tick()
+            self.sentinel.tick()
             self.raft_timing.tick(self.awake)
             self.value_cache.tick()
             self.prefetcher.tick()

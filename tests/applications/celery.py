@@ -20,6 +20,10 @@ app.conf.worker_prefetch_multiplier = 1
 # task or fail a completed chord.
 app.conf.broker_transport_options = {"retry_on_timeout": True}
 app.conf.redis_retry_on_timeout = True
+if sentinels := os.environ.get("SENTINELS"):
+    app.conf.broker_url = app.conf.result_backend = ";".join(f"sentinel://{each}" for each in sentinels.split(","))
+    app.conf.broker_transport_options |= {"master_name": "mymaster"}
+    app.conf.result_backend_transport_options = {"master_name": "mymaster"}
 
 
 @app.task

@@ -28,7 +28,7 @@ from support.shell import RealShell
 
 GROUPS = {
     "bitmap", "cluster", "connection", "generic", "geo", "hash", "hyperloglog", "list", "pubsub", "scripting", "server",
-    "set", "sorted-set", "stream", "string", "transactions",
+    "sentinel", "set", "sorted-set", "stream", "string", "transactions",
 }  # fmt: skip
 
 DIFFERENCES = {
@@ -40,6 +40,7 @@ DIFFERENCES = {
     "cluster|migration": "of Redis 8.4",
     "cluster|myshardid": "of Redis 7.2",
     "cluster|slot-stats": "of Redis 8.2",
+    "sentinel": "Redis has it only in Sentinel mode",
     "waitaof": "of Redis 7.2",
     "debug|*": "a plain command with a first argument in Redis; the same to whoever calls it",
 }

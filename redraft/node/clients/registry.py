@@ -61,6 +61,9 @@ class SessionRegistry:
         """Callbacks for each closed session, including proxy sessions."""
         self.woken: dict[Session, None] = {}
         """An ordered set of the unblocked sessions that are waiting to resume."""
+        self.sheds_clients = False
+        """Whether lost-leader errors close the connection by default, to move Sentinel clients to another node. Clients
+        that sent CLIENT REDIRECT, such as the command line, chose this node and are exempt."""
         self.should_batch_reads = False
         """Whether enough clients sent input at once to make read batching worthwhile (`read_batcher`)."""
         self.sequence: Iterator[int] = count(1)
@@ -121,7 +124,8 @@ class SessionRegistry:
     def should_disconnect(self, session: Session) -> bool:
         """Whether to disconnect a session instead of sending it a lost-leader error. Never true for a proxy session,
         because the client's own node decides."""
-        chosen = session.on_unknown_outcome or self._settings.on_unknown_outcome
+        default = "close" if self.sheds_clients and not session.redirect else self._settings.on_unknown_outcome
+        chosen = session.on_unknown_outcome or default
         return chosen == "close" and not session.is_internal
 
     def disconnect(self, session: Session) -> None:

@@ -26,6 +26,7 @@ from redraft.node.commands import (
     pubsub,
     replicas,
     scripting,
+    sentinel,
     server,
     slowlog_latency,
     sync,
@@ -37,7 +38,7 @@ COMMAND_MODULES = (
     acl_changes,
     acl, changes, client, membership, cluster, cluster_migration, cluster_slots, config, connection, sync, debug,
     functions, info, command, memory, migrate, moves, slowlog_latency, once, peers, pubsub, replicas, scripting,
-    server, transactions, wait,
+    sentinel, server, transactions, wait,
 )  # fmt: skip
 
 __all__ = ["COMMAND_MODULES", "TABLE"]

@@ -1,0 +1,1 @@
+"""Discovery and failover for clients that are configured for Redis Sentinel."""

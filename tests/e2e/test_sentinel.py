@@ -1,0 +1,101 @@
+"""Sentinel discovery over real connections. `tools/applications --sentinel` covers more libraries."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Callable
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any
+
+import pytest
+import redis
+from redis.backoff import ConstantBackoff, NoBackoff
+from redis.retry import Retry
+
+from support.certificates import Authority
+from support.processes import Connection, RedisServer, Server, free_port
+from support.real_cluster import RealCluster, eventually, insist
+
+Sentinel: Any = redis.Sentinel
+CALLS = (
+    "MASTERS", "MASTER mymaster", "REPLICAS mymaster", "SLAVES mymaster", "SENTINELS mymaster", "MYID",
+    "GET-MASTER-ADDR-BY-NAME mymaster",
+)  # fmt: skip
+FAILING_CALLS = ("MASTER x", "REPLICAS x", "SENTINELS x", "CKQUORUM x", "GET-MASTER-ADDR-BY-NAME x", "MASTER", "X")
+
+
+def other_sentinels(client: Any) -> Any:
+    return client.sentinel_masters()["mymaster"]["num-other-sentinels"]
+
+
+def shape(port: int, protocol: int, call: str) -> list[bytes]:
+    """The lines of a reply, with only the type of each bulk string."""
+    with socket.create_connection(("127.0.0.1", port), 30) as sock, sock.makefile("rb") as file:
+        sock.sendall(f"HELLO {protocol}\r\nPING\r\nSENTINEL {call}\r\nPING\r\n".encode())
+        list(iter(file.readline, b"+PONG\r\n"))
+        lines = iter(file.readline, b"+PONG\r\n")
+        return [
+            (b"number" if next(lines).strip().isdigit() else b"text") if line[:1] == b"$" else line for line in lines
+        ]
+
+
+@pytest.mark.redis_server
+def test_replies_have_the_shape_of_redis_sentinel(redis_server: RedisServer, tmp_path: Path) -> None:
+    with ExitStack() as stack:
+        other = RedisServer(tmp_path / "other")
+        stack.callback(other.stop)
+        master = RedisServer(tmp_path / "master")
+        stack.callback(master.stop)
+        config, program = tmp_path / "sentinel.conf", tmp_path / "sentinel"
+        config.write_text(
+            f"sentinel monitor mymaster 127.0.0.1 {master.port} 2\n"
+            f"sentinel known-replica mymaster 127.0.0.1 {other.port}\n"
+            f"sentinel known-sentinel mymaster 127.0.0.1 {other.port} {'a' * 40}\n"
+        )
+        program.write_text(f'#!/bin/sh\nexec redis-server "{config}" --sentinel "$@"\n')
+        program.chmod(0o700)
+        real = RedisServer(tmp_path, program=str(program))
+        stack.callback(real.stop)
+        cluster = RealCluster(tmp_path, 2)
+        stack.callback(cluster.stop)
+        cluster.start_empty()
+        for protocol in (2, 3):
+            for call in (*CALLS, *FAILING_CALLS, "CKQUORUM mymaster"):
+                assert shape(cluster.ports[1], protocol, call) == shape(real.port, protocol, call), call
+        ours, theirs = Connection(cluster.ports[1]), Connection(real.port)
+        for words in (["MASTERS"], ["REPLICAS", "mymaster"], ["SENTINELS", "mymaster"]):
+            assert ours("SENTINEL", *words)[0][::2] == theirs("SENTINEL", *words)[0][::2]
+        ours.close()
+        theirs.close()
+
+
+def test_redis_py_fails_over_with_tls_and_a_password(tmp_path: Path) -> None:
+    """Peers use the plaintext ports, so the announced addresses are useless to this client."""
+    authority, cluster = Authority(tmp_path / "tls"), RealCluster(tmp_path)
+    nodes = {free_port(): node for node in cluster.ports}
+    try:
+        for port, node in nodes.items():
+            cluster.start(node, "--tls-port", str(port), "--requirepass", "pw", *authority.options(f"n{node}"))
+        access = {**authority.client_options(), "password": "pw"}
+        sentinel = Sentinel(
+            [("127.0.0.1", port) for port in nodes], sentinel_kwargs={**access, "retry": Retry(NoBackoff(), 0)}
+        )
+        eventually(lambda: all(other_sentinels(each) == 2 for each in sentinel.sentinels))
+        master = sentinel.master_for("mymaster", retry=Retry(ConstantBackoff(0.3), 100), **access)
+        insist(master, "SET", "k", "v")
+        cluster.servers[nodes[master.connection_pool.master_address[1]]].kill()
+        master.connection_pool.disconnect()  # a retry within a command would not look up the master again
+        assert insist(master, "GET", "k") == b"v"
+    finally:
+        cluster.stop()
+
+
+def test_processes_are_one_instance_at_the_shared_port(start: Callable[..., Server]) -> None:
+    port = free_port(3)
+    server = start("--port", str(port), "--processes", "2", ready=False)
+    server.wait_printed("ready; try")
+    clients: list[Any] = [redis.Redis(port=each) for each in range(port, port + 3)]
+    eventually(lambda: all(other_sentinels(each) == 0 for each in clients))
+    assert {each.sentinel_masters()["mymaster"]["port"] for each in clients} == {port}
+    assert server.stop() == 0

@@ -1,0 +1,173 @@
+"""Sentinel discovery names a working node, and moves clients when that changes."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from support.fleet import Fleet, say
+from support.shards import PartiallyReplicatedWorld, know_each_other
+from support.world import Client, World
+
+
+def master_of(client: Client) -> Any:
+    return client("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster")
+
+
+def address(node: int, port: int = 7000) -> list[bytes]:
+    return [b"10.0.0.%d" % node, b"%d" % port]
+
+
+def column(client: Client, field: bytes, *words: str) -> list[bytes]:
+    return [each[each.index(field) + 1] for each in client("SENTINEL", *words)]
+
+
+def started(**options: Any) -> Fleet:
+    fleet = Fleet(**options)
+    fleet.elect()
+    know_each_other(fleet)
+    fleet.pass_time(100)
+    return fleet
+
+
+def subscriber(fleet: Fleet, node: int) -> Client:
+    client = fleet[node].connect()
+    say(fleet, client, "SUBSCRIBE +switch-master")
+    return client
+
+
+def test_all_nodes_name_the_leader_and_announce_its_successor_once() -> None:
+    fleet = started()
+    listeners = [subscriber(fleet, node) for node in (2, 3)]
+    clients = [fleet[node].connect() for node in (1, 2, 3)]
+    assert list(map(master_of, clients)) == [address(1)] * 3
+    assert column(clients[1], b"ip", "REPLICAS", "mymaster") == [b"10.0.0.2", b"10.0.0.3"]
+    assert column(clients[1], b"ip", "SENTINELS", "mymaster") == [b"10.0.0.1", b"10.0.0.3"]
+    fleet.kill(1)
+    assert master_of(clients[1]) is None
+    fleet.pass_time(2500)
+    assert master_of(clients[1]) == master_of(clients[2]) == address(fleet.leader())
+    message = b" ".join([b"mymaster", *address(1), *address(fleet.leader())])
+    assert [each.replies() for each in listeners] == [[[b"message", b"+switch-master", message]]] * 2
+    assert column(clients[1], b"flags", "SLAVES", "mymaster") == [b"s_down,slave,disconnected", b"slave"]
+
+
+def test_the_failure_and_return_of_a_replica_are_published() -> None:
+    fleet = started()
+    client = fleet[1].connect()
+    master_of(client)
+    say(fleet, client, "PSUBSCRIBE *")
+    for change, channel in ((fleet.kill, b"+sdown"), (fleet.start, b"-sdown")):
+        change(3)
+        fleet.pass_time(100)
+        message = b"slave 10.0.0.3:7000 10.0.0.3 7000 @ mymaster 10.0.0.1 7000"
+        assert client.replies() == [[b"pmessage", b"*", channel, message]]
+
+
+@pytest.mark.parametrize("redirect", ["proxy", "moved"])
+def test_the_master_passes_role_checks_even_if_the_first_shard_is_lost(redirect: str) -> None:
+    fleet = started(world=PartiallyReplicatedWorld, redirect=redirect)
+    for alive in ((1, 2, 3), (2, 3)):
+        fleet.pass_time(2000)
+        (host,) = {master_of(fleet[node].connect())[0] for node in alive}
+        named = int(host[-1:])
+        assert named in alive
+        client = fleet[named].connect()
+        assert client("ROLE")[0] == b"master"
+        assert b"role:master" in client("INFO", "replication")
+        fleet.kill(1)
+
+
+def test_an_isolated_node_names_no_master_and_disconnects_its_clients() -> None:
+    fleet = started()
+    master_of(asker := fleet[2].connect())
+    client = fleet[1].connect()
+    fleet.pass_time(100)
+    fleet.cut(1)
+    fleet.pass_time(500)
+    assert not client.closed
+    fleet.pass_time(1000)
+    assert (client.closed, asker.closed) == (True, False)
+    operator = fleet[1].connect()
+    assert master_of(operator) is None
+    assert column(operator, b"flags", "MASTERS") == [b"s_down,master,disconnected"]
+    for name in ("MASTER", "CKQUORUM"):
+        assert str(operator("SENTINEL", name, "mymaster")).startswith("NOQUORUM 1 usable")
+    returned = fleet[1].connect()
+    returned.ask("GET k")
+    operator.ask("CLIENT REDIRECT PROXY", "GET k")
+    fleet.pass_time(6000)
+    assert (returned.closed, returned.replies()) == (True, [])
+    assert str(operator.replies()[1]).startswith("CLUSTERDOWN")
+    fleet.heal()
+    fleet.pass_time(500)
+    assert master_of(operator) == address(fleet.leader())
+
+
+def test_a_restarted_node_learns_that_discovery_is_in_use() -> None:
+    fleet = started()
+    master_of(fleet[2].connect())
+    fleet.kill(3)
+    fleet.start(3)
+    fleet.pass_time(200)
+    client = fleet[3].connect()
+    fleet.cut(3)
+    fleet.pass_time(1500)
+    assert client.closed
+
+
+def test_nothing_is_published_or_closed_until_discovery_is_used() -> None:
+    fleet = started()
+    clients = [fleet[node].connect() for node in (1, 2)]
+    for client in clients:
+        say(fleet, client, "PSUBSCRIBE *")
+    fleet.cut(1)
+    fleet.pass_time(2500)
+    assert [(client.closed, client.replies()) for client in clients] == [(False, [])] * 2
+
+
+def test_a_former_master_disconnects_clients_only_if_it_would_redirect_them() -> None:
+    for redirect in ("proxy", "moved"):
+        fleet = started(redirect=redirect)
+        master_of(client := fleet[1].connect())
+        fleet.pass_time(100)
+        say(fleet, fleet[1].connect(), "REDRAFT TRANSFER 2")
+        fleet.pass_time(200)
+        assert (fleet.leader(), client.closed) == (2, redirect == "moved")
+
+
+def test_tls_clients_get_tls_ports_when_peers_use_plaintext() -> None:
+    fleet = started()
+    for node, world in fleet.worlds.items():
+        world.node.settings.tls_port = 8000 + node
+    fleet.pass_time(100)
+    plain, secure, asker = subscriber(fleet, 3), subscriber(fleet, 3), fleet[3].connect()
+    secure.session.local_address = asker.session.local_address = "10.0.0.3:8003"
+    assert master_of(asker) == address(1, 8001)
+    fleet.pass_time(100)
+    say(fleet, fleet[1].connect(), "REDRAFT TRANSFER 2")
+    fleet.pass_time(200)
+    assert [each[2] for each in plain.replies()] == [b"mymaster 10.0.0.1 7000 10.0.0.2 7000"]
+    assert [each[2] for each in secure.replies()] == [b"mymaster 10.0.0.1 8001 10.0.0.2 8002"]
+
+
+@pytest.mark.parametrize(
+    ("announced", "host"), [("db.example:70", b"db.example"), ("[::1]:70", b"::1"), ("0.0.0.0:70", b"127.0.0.1")]
+)
+def test_the_announced_address_is_advertised(world: World, client: Client, announced: str, host: bytes) -> None:
+    world.node.members.own_address = announced
+    assert master_of(client) == [host, b"70"]
+
+
+def test_the_master_name_can_be_changed_or_cleared(client: Client) -> None:
+    client("CONFIG", "SET", "sentinel-master-name", "cache")
+    assert column(client, b"name", "MASTERS") == [b"cache"]
+    assert master_of(client) is None
+    client("CONFIG", "SET", "sentinel-master-name", "")
+    assert "disabled" in str(client("SENTINEL", "MASTERS"))
+
+
+def test_administrative_subcommands_name_the_alternative(client: Client) -> None:
+    error = client("sentinel", "failover", "mymaster")
+    assert str(error) == "ERR SENTINEL FAILOVER is not supported: use redraft transfer-leader"
