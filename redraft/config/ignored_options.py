@@ -83,7 +83,7 @@ ALTERNATE_SPELLINGS = {
 UNENFORCEABLE = {
     "tls-replication": ("no", "use tls-cluster yes to encrypt the links between nodes"),
     "tls-ciphersuites": ("", "Python's ssl module cannot restrict the cipher suites of TLS 1.3"),
-    "tls-auth-clients-user": ("off", "there is one user, so use tls-auth-clients and requirepass"),
+    "tls-auth-clients-user": ("off", "a certificate selects no user, so use tls-auth-clients and AUTH"),
     "tls-auto-reload-interval": ("0", "run CONFIG SET tls-cert-file after renewing a certificate"),
 }
 """Security settings that prevent startup: name -> (the only accepted value, which disables the feature; advice)."""
