@@ -156,8 +156,8 @@ class Gatherer:
         *,
         may_block: bool,
     ) -> Any:
-        """Run an operation on this node and on `nodes`. Returns the reply or a placeholder for it. `merge` gets this
-        node's part first, and may raise CommandError."""
+        """Run an operation on this node and on `nodes`. Returns the reply, a placeholder or NO_REPLY. `merge` gets
+        this node's part first, and may raise CommandError."""
         queries, registry, policy = self._queries, self._registry, operation.policy
         peers = [each for each in nodes if each != self._node.id and queries.can_reach(each)]
         gathering = _Gathering(merge)
@@ -170,6 +170,10 @@ class Gatherer:
         queries.ask(operation.kind, request, peers, on_answers, timeout_ms=policy.timeout_ms)
         if gathering.is_complete():
             return gathering.reply()
+        if may_block and policy is DISK_WORK:  # a placeholder would hold back the earlier replies for too long
+            gathering.on_complete = lambda: registry.unblock(session, gathering.reply())
+            registry.block(session, Blocked("save"))
+            return NO_REPLY
         token = f"{self._node.process.secret_bytes(16).hex()}-{next(self._serials)}"
         pending = PendingReply(registry, session, token.encode())
 
