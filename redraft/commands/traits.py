@@ -14,6 +14,7 @@ EXECUTES_QUEUE = "executes_queue"
 WATCHES = "watches"
 UNWATCHES = "unwatches"
 SELECTS = "selects"
+SETS_CACHING = "sets_caching"
 SETS_PROTOCOL = "sets_protocol"
 FOR_CLIENTS = "for_clients"
 FOR_LEADER = "for_leader"
@@ -74,6 +75,7 @@ TRAITS = {
     WATCHES: "Adds to the session's watched keys.",
     UNWATCHES: "Clears the session's watched keys.",
     SELECTS: "Selects the database for subsequent commands.",
+    SETS_CACHING: "Decides whether the next reads are tracked for client-side caching.",
     SETS_PROTOCOL: "May change the protocol version of subsequent replies.",
     FOR_CLIENTS: "An internal command that clients may call too, with its required arguments only.",
     FOR_LEADER: "A session command that only the leader can execute.",

@@ -229,10 +229,6 @@ IGNORED_OPTIONS = (
         _row("maxmemory-clients", MemoryOrPercent(), "0"),
     ),
     _group(
-        "Client-side caching is not supported.",
-        _row("tracking-table-max-keys", _LONG, "1000000"),
-    ),
-    _group(
         "The server runs as one foreground process; use a supervisor (systemd, a container runtime) to manage it.",
         _row("daemonize", _YES_NO, "no", fixed=True),
         _row("supervised", Enum(("upstart", "systemd", "auto", "no")), "no", fixed=True),

@@ -176,6 +176,9 @@ _EFFECTIVE = (
          "count. The value is lowered at startup to fit the file descriptor limit (ulimit -n)."),
     _row(CLIENTS, "proto-max-bulk-len", Memory(1 << 20), "512mb",
          "Maximum size of a key, value or other argument."),
+    _row(CLIENTS, "tracking-table-max-keys", _COUNT, "1000000",
+         "Maximum number of keys that a node tracks for client-side caching; 0 for no limit. Beyond it, the least "
+         "recently read keys are invalidated."),
     _row(CLIENTS, "client-query-buffer-limit", Memory(1 << 20), "1gb",
          "Disconnect a client whose incomplete request exceeds this size."),
     _row(CLIENTS, "client-output-buffer-limit", OutputLimitsType(),

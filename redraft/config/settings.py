@@ -180,6 +180,7 @@ class Settings:
     tls_port: int
     tls_prefer_server_ciphers: bool
     tls_protocols: str
+    tracking_table_max_keys: int
     unixsocket: str
     unixsocketgroup: str
     unixsocketperm: int

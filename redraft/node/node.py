@@ -72,6 +72,7 @@ from redraft.node.shards.context import ShardContext, Stored
 from redraft.node.shards.ready_loop import MultiNodePersist, Persist
 from redraft.node.shards.services import Factories, NodeServices
 from redraft.node.stats.shard_load import ShardLoad
+from redraft.node.tracking.service import TrackingService
 from redraft.node.transactions.service import TransactionService
 from redraft.node.transport.clock_messages import ClockReport
 from redraft.node.users.service import UserService
@@ -192,8 +193,16 @@ class Node(NodeServices[ShardContext]):
             self.add_shard(group, logs[group], stored[group], timing)
         table.allow(config.table.level)
         self.gatherer = Gatherer(self, self.registry, self.queries)
+        self.tracking = TrackingService(self)
         self.input = ClientInput(
-            self, self.registry, self.inbound, self.limits, self.scheduler, self.statistics, self.shards[0]
+            self,
+            self.registry,
+            self.inbound,
+            self.limits,
+            self.scheduler,
+            self.statistics,
+            self.shards[0],
+            self.tracking.gate,
         )
         self.busy_input = BusyInput(self, self.busy, self.registry, self.shards[0])
         self.receive = self.input.receive
@@ -601,6 +610,8 @@ class Node(NodeServices[ShardContext]):
             self._advance_internal_sessions()
             if self.registry.proxies:  # even without links: only client sessions may remain in the outgoing set
                 self.registry.answer_proxies()
+            if self.tracking.clients:
+                self.tracking.end_tick()
         return self.peers.take_frames(self.clock_word) if self.peers.has_links() else []
 
     def on_link_opened(self, peer: NodeId) -> None:
@@ -632,6 +643,7 @@ class Node(NodeServices[ShardContext]):
         """Assert the invariants."""
         self.registry.check()
         self.channels.check()
+        self.tracking.check()
         self.incremental.check()
         assert self.fast_path == self.allows_fast_path()
         if not self.loading:

@@ -22,6 +22,7 @@ from importlib.util import cache_from_source
 from pathlib import Path
 
 from sim.cache_mutations import CACHE_MUTATIONS
+from sim.caching_mutations import CACHING_MUTATIONS
 from sim.move_mutations import MIGRATION_MUTATIONS
 from sim.mutation import Mutation
 from sim.quiescence_mutations import QUIESCENCE_MUTATIONS
@@ -47,6 +48,7 @@ MUTATIONS = (
     *SHARD_MUTATIONS,
     *MIGRATION_MUTATIONS,
     *QUIESCENCE_MUTATIONS,
+    *CACHING_MUTATIONS,
     *TRANSACTION_MUTATIONS,
     *CACHE_MUTATIONS,
     Mutation("vote-not-synced", "a vote is sent before it is durable", (

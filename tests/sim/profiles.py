@@ -23,6 +23,7 @@ PROFILES: dict[str, dict[str, Any]] = {
     # Mainly cross-shard transactions, with common faults and occasional migrations: cheap enough for long soaks.
     "transactions": {
         "node_counts": (3, 3, 3, 5), "shard_counts": (2, 3, 3, 4), "copy_counts": (0, 0, 3), "transactions": True,
+        "caching": False,
         "clients": 1, "client_pause_ns": 4 * SECOND, "streams": 0, "lockstep": False, "pubsub": False,
         "idle_periods": False, "evicts": False, "relaxed_pipelines": False, "migration_workloads": False,
         "timings": ((300, 1200),), "times_differ": False, "round_interval_ns": 20 * SECOND,
@@ -40,12 +41,13 @@ PROFILES: dict[str, dict[str, Any]] = {
         "lockstep": False, "pubsub": False, "idle_periods": False, "evicts": False, "relaxed_pipelines": False,
         "migration_workloads": False, "upgrade": False, "timings": ((300, 1200),), "times_differ": False,
         "round_interval_ns": 60 * SECOND, "fault_interval_ns": 8 * SECOND, "migration_interval_ns": 30 * SECOND,
-        "replica_move_interval_ns": 60 * SECOND, "log_retain_entries": 3,
+        "replica_move_interval_ns": 60 * SECOND, "log_retain_entries": 3, "caching": False,
         "faults": {
             "resize_cache", "kill", "power", "blackout", "stop", "pause", "halves", "transfer", "flush", "slow_disk",
             "move", "damage_cold", "damage_image",
         },
     },
+    "caching": {"caching": True},
     "budgets": {"has_budgets": True},
     "busy-values": {"value_pause_ns": 200 * MS},
     # To follow "light": overlapping rounds of transactions and little else.

@@ -28,6 +28,8 @@ STAY_NS = 8 * SECOND
 class PubSubClient:
     """A pub/sub client that periodically reconnects to a random node."""
 
+    stay_ns = STAY_NS
+
     def __init__(self, clients: Clients, name: str) -> None:
         self._clients = clients
         self._cluster = clients.cluster
@@ -54,7 +56,7 @@ class PubSubClient:
         self._connections += 1
         self._reader = hiredis.Reader(replyError=ReplyError, notEnoughData=NOTHING)
         self._connection = connection = self._cluster.machines[self.machine].accept(CLIENTS, self)
-        self._after(STAY_NS, lambda _: self._leave(connection))
+        self._after(self.stay_ns, lambda _: self._leave(connection))
         self.connected()
 
     def _leave(self, connection: Connection) -> None:

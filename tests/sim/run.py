@@ -12,6 +12,7 @@ from random import Random
 from typing import Any, NamedTuple
 
 from sim.cache_budgets import CacheBudgets
+from sim.caching import CachingWorkload
 from sim.canary_keys import CanaryKeys
 from sim.chaos import FAULT_FREE_NS, Chaos
 from sim.clients import Clients
@@ -56,6 +57,8 @@ SETTLE_NS = 90 * SECOND
 MAX_COPY_NS = 300 * SECOND
 PUBSUB_SHARE = 0.2
 """Fraction of runs with pub/sub clients."""
+CACHING_SHARE = 0.3
+"""Fraction of runs with client-side caches, from `FIRST_BUDGET_SEED` on."""
 IDLE_SHARE = 0.4
 """Fraction of runs with idle periods."""
 LOCKSTEP_SHARE = 0.6
@@ -256,6 +259,8 @@ class Run:
         self.transactions: TransactionWorkload | None = None
         if not self.cluster.is_single_shard:
             self._add_transactions()
+        caches = parameter("caching", seed >= FIRST_BUDGET_SEED and Random(f"{seed}/caching").random() < CACHING_SHARE)
+        self.caching = CachingWorkload(self.clients) if caches and self._keeps_guarantees else None
         self.values: ValueWorkload | None = None
         if parameter("has_budgets", seed >= FIRST_BUDGET_SEED and Random(f"{seed}/budgets").random() < BUDGET_SHARE):
             self._add_budgets()
@@ -307,6 +312,8 @@ class Run:
             self.transactions.start()
         if self.values is not None:
             self.values.start()
+        if self.caching is not None:
+            self.caching.start()
         for recurring in self.recurring:
             recurring.start()
         chaos.start()

@@ -14,6 +14,7 @@ SESSION_BYTES = 3700
 
 def describe(session: Session, steady_ms: int, argv: Sequence[bytes] = ()) -> str:
     """A session as CLIENT LIST shows it; `argv` is the command that it has executed just now."""
+    tracking = session.tracking
     flags = "".join(
         letter
         for letter, holds in (
@@ -21,6 +22,9 @@ def describe(session: Session, steady_ms: int, argv: Sequence[bytes] = ()) -> st
             ("P", session.subscriptions is not None),
             ("x", session.multi is not None),
             ("b", session.is_waiting()),
+            ("t", tracking is not None),
+            ("R", tracking is not None and tracking.is_redirect_broken),
+            ("B", tracking is not None and tracking.bcast),
             ("d", session.watch_dirty),
             ("c", session.close_after_reply),
             ("U", session.unix),
@@ -60,7 +64,7 @@ def describe(session: Session, steady_ms: int, argv: Sequence[bytes] = ()) -> st
         "events": "rw" if unsent else "r",
         "cmd": session.last_command.name if session.last_command is not None else "NULL",
         "user": session.user.decode("latin-1"),
-        "redir": -1,
+        "redir": -1 if tracking is None else tracking.redirect,
         "resp": session.protocol,
         "watch": sizes["watch"],
         "lib-name": session.library_name.decode("latin-1"),

@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     from redraft.ids import GroupId
     from redraft.node.base.timers import Timer
     from redraft.node.clients.subscriptions import Subscriptions
+    from redraft.node.clients.tracking_mode import TrackingMode
     from redraft.node.transport.link_state import Hello, Link
 
 
@@ -171,6 +172,7 @@ class Session:
         "shard_index",
         "sub_watchers",
         "subscriptions",
+        "tracking",
         "transport",
         "unix",
         "unread",
@@ -226,6 +228,8 @@ class Session:
         self.monitor = False
         self.subscriptions: Subscriptions | None = None
         """The session's Pub/Sub subscriptions, if any."""
+        self.tracking: TrackingMode | None = None
+        """The options of CLIENT TRACKING; None while it is off."""
         self.reply_mode = ReplyMode.ON
         self.multi: list[tuple[Command, list[bytes]]] | None = None
         """Commands queued since MULTI, or None outside a transaction."""

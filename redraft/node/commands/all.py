@@ -8,6 +8,7 @@ from redraft.node.commands import (
     acl_changes,
     changes,
     client,
+    client_tracking,
     cluster,
     cluster_migration,
     cluster_slots,
@@ -35,6 +36,7 @@ from redraft.node.commands import (
 )
 
 COMMAND_MODULES = (
+    client_tracking,
     acl_changes,
     acl, changes, client, membership, cluster, cluster_migration, cluster_slots, config, connection, sync, debug,
     functions, info, command, memory, migrate, moves, slowlog_latency, once, peers, pubsub, replicas, scripting,

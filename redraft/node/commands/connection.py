@@ -136,6 +136,7 @@ def reset(context: SessionContext, argv: list[bytes]) -> Any:
         node.unwatch(session)
     node.recorder.remove_monitor(session)
     node.channels.forget(session)
+    node.tracking.disable(session)
     session.database = 0
     session.set_protocol(2)
     session.reads_stale = False

@@ -141,7 +141,7 @@ def _clients(node: Node) -> Lines:
         "client_recent_max_input_buffer": max((client.input_bytes() for client in clients), default=0),
         "client_recent_max_output_buffer": max(map(_unsent_bytes, clients), default=0),
         "blocked_clients": sum(session.is_waiting() for session in node.registry.clients.values()),
-        "tracking_clients": 0,
+        "tracking_clients": len(node.tracking.clients),
         "clients_in_timeout_table": sum(
             client.blocked is not None and client.blocked.deadline_ns is not None for client in clients
         ),
@@ -302,7 +302,10 @@ def _stats(node: Node) -> Lines:
         "slave_expires_tracked_keys": 0,
         **_zeros("active_defrag_hits active_defrag_misses active_defrag_key_hits active_defrag_key_misses"),
         **_zeros("total_active_defrag_time current_active_defrag_time"),
-        **_zeros("tracking_total_keys tracking_total_items tracking_total_prefixes unexpected_error_replies"),
+        "tracking_total_keys": len(node.tracking.table),
+        "tracking_total_items": node.tracking.table.items,
+        "tracking_total_prefixes": node.tracking.table.count_prefixes(),
+        "unexpected_error_replies": 0,
         "total_error_replies": sum(node.recorder.errors().values()),
         "dump_payload_sanitizations": 0,
         "total_reads_processed": counts.reads,

@@ -18,6 +18,7 @@ its reads have arrived.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from itertools import chain
 from typing import Any
 
 from redraft.commands import errors
@@ -127,6 +128,11 @@ class ReadIndexReads:
         else:
             SessionRegistry.hold(session)
         self.queued.append((session, commands, command))
+
+    def is_waiting(self, session: Session, argv: list[bytes]) -> bool:
+        """Whether this very call still waits for its read index to be applied."""
+        waiting = chain(self.queued, *[found.reads for found in self._rounds.values()])
+        return any(each is argv for reader, commands, _ in waiting if reader is session for each in commands)
 
     def _may_wait(self, commands: list[list[bytes]]) -> bool:
         """Whether the reads are a single command that may block on its keys."""

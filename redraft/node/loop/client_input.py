@@ -18,6 +18,7 @@ from redraft.node.clients.session import Session
 from redraft.node.peers.inbound import InboundLinks
 from redraft.node.shards.context import ShardContext
 from redraft.node.stats.counters import NodeStatistics
+from redraft.node.tracking.gate import Gate
 
 BATCHING_CLIENTS_PER_SHARD = 4
 """With at least this many clients per shard, it is cheaper to execute their reads together."""
@@ -35,6 +36,7 @@ class ClientInput:
         scheduler: Scheduler,
         statistics: NodeStatistics,
         first: ShardContext,
+        gate: Gate,
     ) -> None:
         self._node = node
         self._registry = registry
@@ -43,6 +45,7 @@ class ClientInput:
         self._scheduler = scheduler
         self._statistics = statistics
         self._first = first
+        self._gate = gate
         self.route: Callable[[Session, list[list[bytes]], bytes | None, ReadPermit | None], None] = (
             first.dispatcher.route
         )
@@ -66,6 +69,9 @@ class ClientInput:
             session.backlog_arrival = next(self._registry.sequence)
         if len(data) > scheduler.SMALL_CHUNK_BYTES or session.unread:
             self._scheduler.feed(session, data)
+        elif session.tracking is not None:
+            self._scheduler.begin()
+            self.parse(session, data)
         else:  # `parse`, inlined because nearly all input takes this path
             permit = self._first.leadership.sole_voter_permit or self._first.leadership.permit()
             parser = session.parser
@@ -87,14 +93,26 @@ class ClientInput:
         parser = session.parser
         commands = parser.feed(data)
         packed, parser.packed = parser.packed, None
-        self.route(session, commands, packed, permit)
+        self._submit(session, commands, packed, permit)
         self._parse_remaining(session, permit)
+
+    def _submit(
+        self, session: Session, commands: list[list[bytes]], packed: bytes | None, permit: ReadPermit | None
+    ) -> None:
+        if session.tracking is None:
+            self.route(session, commands, packed, permit)
+        else:
+            self._gate.receive(session, commands, self._route_queued)
+
+    def _route_queued(self, session: Session, commands: list[list[bytes]]) -> None:
+        session.arrival = max(session.arrival, session.backlog_arrival)
+        self.route(session, commands, None, self._first.leadership.permit())
 
     def _parse_remaining(self, session: Session, permit: ReadPermit | None) -> None:
         """Route the commands that follow a possible authentication, and report any protocol error."""
         parser = session.parser
         while parser.waiting:
-            self.route(session, parser.feed(b""), None, permit)
+            self._submit(session, parser.feed(b""), None, permit)
         if parser.error is not None:
             session.fail_protocol()
 
@@ -107,7 +125,9 @@ class ClientInput:
         if session.is_internal and session.out:  # replies accumulate across ticks until the request completes
             self._limits.replies.unmetered_bytes = 0
         session.arrival = max(session.arrival, session.backlog_arrival)
-        if session.backlog:
+        if session.tracking is not None:
+            self._gate.resume(session, self._route_queued)
+        elif session.backlog:
             commands = list(session.backlog)
             session.backlog.clear()
             self.route(session, commands, None, self._first.leadership.permit())

@@ -105,6 +105,8 @@ class Blocking:
         """For each read that has not started, by token, the id of the prepared transaction that it waits for."""
         self.placeholder_woken: Event[[Waiter]] = Event()
         """A placeholder is first in line for data, or was removed although its client may still be waiting."""
+        self.last_served_index = 0
+        """No entry after this one has ended a wait."""
         self.placeholder_registered: Event[[int]] = Event()
         """The command of the placeholder with this token has found no data."""
         self.sealing: Event[[AbstractSet[int]]] = Event()
@@ -192,6 +194,7 @@ class Blocking:
     def on_served(self, ended: list[tuple[int, Any]]) -> None:
         """Handle completed waits, given as (token, reply). A Waiter as the reply means that a new leader ended it."""
         for token, reply in ended:
+            self.last_served_index = self._shard.applied.index
             if token == ALL_WAITS:
                 self._end_following(before=reply)
             elif token in self._forwarded:

@@ -379,14 +379,11 @@ def test_client_list_handles_clients_in_any_state(world: World, client: Client, 
 CACHING_ALONE = (
     "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled"
 )
-NO_TRACKING = "ERR Client-side caching is not supported: this server sends no invalidation messages"
 
 
 @pytest.mark.parametrize(
     ("line", "text"),
     [
-        ("CLIENT TRACKING ON", NO_TRACKING),
-        ("CLIENT TRACKING on BCAST PREFIX a PREFIX b NOLOOP", NO_TRACKING),
         ("CLIENT TRACKING maybe", "ERR syntax error"),
         ("CLIENT TRACKING ON colour", "ERR syntax error"),
         ("CLIENT TRACKING ON PREFIX", "ERR syntax error"),
@@ -399,7 +396,7 @@ NO_TRACKING = "ERR Client-side caching is not supported: this server sends no in
         ("CLIENT CACHING what", CACHING_ALONE),
     ],
 )
-def test_client_side_caching_is_rejected_with_a_clear_error(client: Client, line: str, text: str) -> None:
+def test_invalid_tracking_options_are_rejected_with_a_clear_error(client: Client, line: str, text: str) -> None:
     assert client(line) == ReplyError(text)
 
 

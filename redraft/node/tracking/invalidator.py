@@ -1,0 +1,173 @@
+"""Turns changed keys into invalidations, and orders them with the replies.
+
+A change can reach this node before the reply to an earlier read. If its invalidation were sent first, the client would
+then cache the old value for ever. So the keys of a command group are *in flight* until all its replies are queued, and
+their invalidations wait for that. Only then do the unchanged keys enter the table.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+
+from redraft.config.settings import Settings
+from redraft.node.base.slot_map import SlotMap
+from redraft.node.clients.registry import SessionRegistry
+from redraft.node.clients.session import Session
+from redraft.node.tracking.client import CachingClient
+from redraft.node.tracking.groups import Change, CommandGroup, may_read
+from redraft.node.tracking.messages import Keys, send_invalidation
+from redraft.node.tracking.redirects import Redirects
+from redraft.node.tracking.table import Clients, TrackingTable, discard
+from redraft.slots import key_slot
+
+EVICTIONS_PER_TICK = 1000
+"""How fast the table shrinks after its limit was lowered."""
+
+
+class Invalidator:
+    """Maintains the tracking table and sends invalidations."""
+
+    def __init__(
+        self,
+        settings: Settings,
+        registry: SessionRegistry,
+        slot_map: SlotMap,
+        table: TrackingTable,
+        redirects: Redirects,
+        will_see: Callable[[Session, list[bytes], Change], bool],
+    ) -> None:
+        """`will_see` tells whether a read in flight is certain to execute after a change."""
+        self._settings = settings
+        self._registry = registry
+        self._slot_map = slot_map
+        self._table = table
+        self._redirects = redirects
+        self._will_see = will_see
+        self._in_flight: dict[bytes, Clients] = {}
+        self._batches: dict[CachingClient, set[bytes] | None] = {}
+        """This tick's BCAST keys for each client, or None for a null invalidation."""
+
+    # Command groups.
+
+    def begin(self, client: CachingClient, group: CommandGroup) -> None:
+        """Put a group's keys in flight, before any of its commands executes."""
+        self._send_batch(client)
+        client.group, group.permissions = group, client.session.permissions
+        for key in (*group.reads, *group.writes):
+            self._in_flight.setdefault(key, {})[client] = None
+        client.shards.update([self._slot_map.owners[key_slot(key)] for key in group.reads])
+
+    def finish(self, client: CachingClient) -> None:
+        """Send the invalidations that waited for the group's replies, and track its other reads."""
+        group = self._end(client)
+        if client.mode.bcast and client.session.permissions not in (None, group.permissions):
+            group.invalidates_all = True  # its new user may not hear of the keys that it has cached
+        self._report(client, group)
+        if group.invalidates_all:
+            client.shards.clear()
+        elif not client.mode.bcast:
+            for key in group.reads:
+                if not group.changes.get(key):
+                    self._table.add(client, key)
+            self._evict(len(group.reads))
+
+    def report_early(self, client: CachingClient, group: CommandGroup) -> None:
+        """Also send a slow group's invalidations ahead of its remaining replies, which may take arbitrarily long."""
+        if group.length != 1 or not group.is_reported:  # further replies may have left since the last report
+            group.is_reported = True
+            self._report(client, group)
+
+    def remove(self, client: CachingClient) -> None:
+        """Forget a client."""
+        if client.group is not None:
+            self._end(client)
+        self._batches.pop(client, None)
+        self._table.remove_keys(client)
+        self._table.remove_prefixes(client)
+
+    def _end(self, client: CachingClient) -> CommandGroup:
+        group, client.group = client.group, None
+        assert group is not None
+        for key in (*group.reads, *group.writes):
+            discard(self._in_flight, key, client)
+        return group
+
+    def _report(self, client: CachingClient, group: CommandGroup) -> None:
+        for key, changes in group.changes.items():
+            if changes:
+                self._invalidate(client, key)
+        if group.invalidates_all:
+            self._batches[client] = None
+        self._send_batch(client)
+
+    # Changes.
+
+    def on_changed(self, keys: Iterable[bytes], change: Change) -> None:
+        """Invalidate the keys that a log entry changed."""
+        for key in keys:
+            clients = self._table.pop(key)
+            for client in self._table.matching(key):
+                if may_read(client.session, key):
+                    clients[client] = None
+            for client in self._in_flight.get(key, ()):
+                group = client.group
+                assert group is not None
+                is_racing = key in group.reads and not self._will_see(client.session, group.reads[key], change)
+                if is_racing or (key in group.writes and client in clients):
+                    group.changes.setdefault(key, []).append(change)
+                    group.is_reported = False
+                    clients.pop(client, None)
+            for client in clients:
+                self._invalidate(client, key)
+
+    def invalidate_all(self, client: CachingClient) -> None:
+        """Make a client empty its cache, including the replies that are in flight."""
+        self._table.remove_keys(client)
+        group = client.group
+        if group is None or (group.may_block and not group.reads):
+            client.shards.clear()
+            self._batches[client] = None
+        else:
+            group.invalidates_all, group.is_reported = True, False
+
+    def end_tick(self) -> None:
+        """Send the batched invalidations, and shrink a table that is over its limit."""
+        for client in list(self._batches):
+            self._send_batch(client)
+        self._evict(EVICTIONS_PER_TICK)
+
+    def _evict(self, max_count: int) -> None:
+        if limit := self._settings.tracking_table_max_keys:
+            for _ in range(min(max_count, len(self._table) - limit)):
+                key = self._table.oldest()
+                for client in self._table.pop(key):
+                    self._invalidate(client, key)
+
+    # Sending.
+
+    def _invalidate(self, client: CachingClient, key: bytes) -> None:
+        if not client.mode.bcast:
+            self._send(client, [key])
+        elif (batch := self._batches.setdefault(client, set())) is not None:
+            batch.add(key)
+
+    def _send_batch(self, client: CachingClient) -> None:
+        batch = self._batches.pop(client, ())
+        if batch is None:
+            self._send(client, None)
+        elif batch:
+            for prefix in client.mode.prefixes:
+                if keys := sorted([key for key in batch if key.startswith(prefix)]):
+                    self._send(client, keys)
+
+    def _send(self, client: CachingClient, keys: Keys) -> None:
+        if client.mode.redirect:
+            self._redirects.send(client, keys)
+        else:
+            send_invalidation(self._registry, client.session, keys, is_redirected=False)
+
+    def check(self) -> None:
+        """Assert that only the keys of unfinished groups are in flight."""
+        for key, clients in self._in_flight.items():
+            assert clients
+            assert all(each.group and (key in each.group.reads or key in each.group.writes) for each in clients)

@@ -1,0 +1,36 @@
+"""Writes invalidation messages to local connections (Redis: tracking.c, sendTrackingMessage)."""
+
+from __future__ import annotations
+
+from redraft.node.clients.registry import SessionRegistry
+from redraft.node.clients.session import Session
+from redraft.resp.encoder import encode
+from redraft.resp.reply import Push
+from redraft.shard.batch import Batch
+
+CHANNEL = b"__redis__:invalidate"
+AWAITING_FEED = Batch()
+"""Marks the segment in which the gate holds back replies. It is never applied."""
+
+Keys = list[bytes] | None
+"""The keys to invalidate; None for all."""
+
+
+def push(registry: SessionRegistry, session: Session, message: Push) -> None:
+    """Send a message behind the replies of finished commands, but ahead of those that wait for a commit."""
+    if session.close_after_reply:
+        return
+    data = encode(message, session.protocol)
+    if session.segments and session.segments[0].batch is AWAITING_FEED:
+        session.answer_encoded(data)
+    else:
+        session.out.append(data)
+        registry.outgoing[session] = None
+
+
+def send_invalidation(registry: SessionRegistry, session: Session, keys: Keys, *, is_redirected: bool) -> None:
+    """Send an invalidation if the connection can tell it from a reply."""
+    if session.protocol > 2:
+        push(registry, session, Push([b"invalidate", keys]))
+    elif is_redirected and session.subscriptions is not None:
+        push(registry, session, Push([b"message", CHANNEL, keys]))

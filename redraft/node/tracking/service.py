@@ -1,0 +1,172 @@
+"""Client-side caching: assembles the components, and decides when a whole cache must be invalidated.
+
+All tracking state is at the client's node, whichever node executes the reads. While that node has tracking clients it
+follows the changed keys of every shard (`node.feed`), and otherwise it does no work at all.
+
+    commands -> Gate -> routing          feed -> Invalidator -> the client, or Redirects
+                 `--- keys in flight ------------^
+
+Invariant: after a reply that a client may cache, each change of its key is followed by an invalidation. Where a change
+may have been missed, the client gets a null invalidation or is disconnected.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from redraft.commands.events import Event
+from redraft.ids import NodeId
+from redraft.node.base.slot_map import shard_index_of
+from redraft.node.base.timers import Timer
+from redraft.node.clients.session import Session
+from redraft.node.clients.tracking_mode import TrackingMode
+from redraft.node.feed.capture import KEY_CHANGES
+from redraft.node.shards.context import ShardContext
+from redraft.node.shards.services import NodeServices
+from redraft.node.tracking.client import CachingClient
+from redraft.node.tracking.freshness import INTERVAL_NS, Freshness
+from redraft.node.tracking.gate import Gate
+from redraft.node.tracking.groups import Change
+from redraft.node.tracking.invalidator import Invalidator
+from redraft.node.tracking.own_writes import OwnWrites
+from redraft.node.tracking.redirects import Redirects, RedirectTargets
+from redraft.node.tracking.table import TrackingTable
+from redraft.shard.key_recorder import FLUSHED
+
+
+class TrackingService:
+    """Client-side caching for the clients of one node."""
+
+    def __init__(self, node: NodeServices[ShardContext]) -> None:
+        self._node = node
+        self._feed = node.key_feed
+        self.clients: dict[Session, CachingClient] = {}
+        self.table = TrackingTable()
+        targets = RedirectTargets(node.clock, node.registry, node.queries)
+        self.redirects = Redirects(node.clock, node.registry, node.queries, targets, self._peer_of)
+        self._freshness = Freshness(node, node.queries, self._feed)
+        self._invalidator = Invalidator(
+            node.settings, node.registry, node.slot_map, self.table, self.redirects, self._will_see
+        )
+        self.gate = Gate(
+            node,
+            node.registry,
+            node.scheduler,
+            node.slot_map,
+            node.peers,
+            self.clients,
+            self._freshness,
+            self._invalidator,
+            OwnWrites(node, node.queries),
+        )
+        self._owners = node.slot_map.owners
+        self._timer = Timer(None)
+        self._feed.changed.subscribe(self._on_changed)
+        self._feed.interrupted.subscribe(self._on_gap)
+        self._feed.established.subscribe(self._on_gap)  # for what was read during the gap
+        node.link_lost.subscribe(self.redirects.on_link_lost, targets.on_link_lost)
+        node.users.changed.subscribe(self._on_users_changed)
+        node.registry.session_closed.subscribe(self.disable)
+
+    def enable(self, session: Session, mode: TrackingMode, *, in_transaction: bool) -> None:
+        """Turn tracking on, or change its options. `mode` must include the session's earlier prefixes."""
+        if not self.clients:
+            self._start()
+        client = self.clients.get(session)
+        if client is None:
+            client = self.clients[session] = CachingClient(session, mode)
+            self.gate.add(client, in_transaction=in_transaction)
+        elif in_transaction:  # its reads were classified under the old options
+            self._invalidator.invalidate_all(client)
+        self.redirects.remove(client)
+        session.tracking = client.mode = mode
+        self.table.add_prefixes(client)
+        self.redirects.add(client)
+
+    def disable(self, session: Session) -> None:
+        """Turn tracking off, if it is on."""
+        if (client := self.clients.pop(session, None)) is None:
+            return
+        session.tracking = None
+        self.gate.remove(client)
+        self._invalidator.remove(client)
+        self.redirects.remove(client)
+        if not self.clients:
+            self._timer.cancel()
+            self._feed.request("")
+
+    def end_tick(self) -> None:
+        """Queue the invalidations that are due. Must run before replies are sent, while there are clients."""
+        previous, self._owners = self._owners, self._node.slot_map.owners
+        if previous is not self._owners and previous != self._owners:  # `CachingClient.shards` is outdated
+            self._invalidate_shards({old for old, new in zip(previous, self._owners, strict=True) if old != new})
+        self.gate.end_tick()
+        self._invalidator.end_tick()
+
+    def _start(self) -> None:
+        self._owners = self._node.slot_map.owners
+        self._feed.request(KEY_CHANGES)
+        self._freshness.start()
+        self._schedule_tick()
+
+    def _schedule_tick(self) -> None:
+        self._timer = self._node.registry.timers.at(self._node.clock.monotonic_ns() + INTERVAL_NS, self._tick)
+
+    def _tick(self) -> None:
+        self._schedule_tick()
+        self._freshness.poll()
+        destinations = [shard_index_of(move.to) for move in self._node.config.table.moves.values()]
+        if lagging := set(filter(self._freshness.is_lagging, [*self._node.slot_map.all_shards(), *destinations])):
+            self._invalidate_shards(lagging)
+        self.redirects.tick()
+        self.gate.tick()
+
+    def _on_changed(self, shard_index: int, log_index: int, events: list[Event]) -> None:
+        keys = [event.key for event in events if event.kind != FLUSHED]
+        self._invalidator.on_changed(keys, Change(shard_index, log_index))
+        if len(keys) < len(events):
+            self._on_flushed(shard_index)
+
+    def _on_flushed(self, shard_index: int) -> None:
+        """Each shard reports its part of a flush. A client whose cache is still empty hears only of the first."""
+        for client in self.clients.values():
+            is_repeat = bool(client.flushed_shards) and shard_index not in client.flushed_shards
+            if client.shards or client.mode.bcast or not is_repeat:
+                self._invalidator.invalidate_all(client)
+            client.flushed_shards = {shard_index, *client.flushed_shards} if is_repeat else {shard_index}
+
+    def _on_gap(self, shard_index: int) -> None:
+        if self.clients:
+            self._invalidate_shards({shard_index})
+
+    def _invalidate_shards(self, shards: set[int]) -> None:
+        """Empty the caches that may have keys of these shards, including keys that are migrating to them."""
+        moves = self._node.config.table.moves.values()
+        shards = shards | {shard_index_of(move.source) for move in moves if shard_index_of(move.to) in shards}
+        for client in self.clients.values():
+            is_starting = client.group is not None and client.group.starts_tracking
+            if (client.mode.bcast and not is_starting) or not shards.isdisjoint(client.shards):
+                self._invalidator.invalidate_all(client)
+
+    def _on_users_changed(self, names: Collection[bytes]) -> None:
+        """A BCAST client hears no more of the keys that its user has lost."""
+        for session, client in self.clients.items():
+            if client.mode.bcast and session.user in names:
+                self._invalidator.invalidate_all(client)
+
+    def _will_see(self, session: Session, argv: list[bytes], change: Change) -> bool:
+        """Whether a read still waits for the local replica, which has just applied the change."""
+        reads = self._node.shards[change.shard_index].reads
+        return self._feed.is_local(change.shard_index) and reads.is_waiting(session, argv)
+
+    def _peer_of(self, client_id: int) -> NodeId | None:
+        owner = self._node.siblings.owner_of(client_id)
+        return None if owner == self._node.id else owner
+
+    def check(self) -> None:
+        """Assert the invariants."""
+        self.table.check(self.clients.values())
+        self._invalidator.check()
+        for session, client in self.clients.items():
+            assert session.tracking is client.mode
+            assert session.close_after_reply or 0 <= client.waiting <= len(session.backlog)

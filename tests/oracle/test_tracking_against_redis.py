@@ -1,0 +1,137 @@
+"""Differential test of client-side caching: random commands must yield Redis's replies and invalidations."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import closing
+from random import Random
+from typing import Any
+
+import pytest
+
+from redraft.shard.entry import pack_all
+from redraft.slots import key_slot
+from support.caching import TOPOLOGIES, replicate, start_fleet
+from support.fleet import Fleet
+from support.processes import Connection, RedisServer
+
+STEPS = 40
+KEYS = ("a:1", "a:2", "b:1", "c")
+MODES = ("", "NOLOOP", "OPTIN", "OPTOUT", "BCAST", "BCAST PREFIX a: PREFIX c", "BCAST NOLOOP")
+READS = (
+    "GET {0}", "GET {0}", "MGET {0} {1}", "EXISTS {0} {1}", "HGET {0} f", "STRLEN {0};TYPE {1}", "LCS {0} {1}",
+    "MULTI;GET {0};GET {1};EXEC", "MULTI;GET {0};DISCARD", "MULTI;GET {0};GET;EXEC", "WATCH {0};UNWATCH",
+    "EVAL return(redis.call('EXISTS',KEYS[1])) 1 {0}", "EVAL_RO return(redis.call('MGET',unpack(KEYS))) 2 {0} {1}",
+    "CLIENT CACHING YES;GET {0};GET {1}", "CLIENT CACHING NO;GET {0};GET {1}", "CLIENT CACHING YES",
+    "CLIENT CACHING NO;CLIENT GETNAME;GET {0}", "CLIENT CACHING YES;MULTI;GET {0};GET {1};EXEC",
+    "MULTI;GET {0};CLIENT CACHING YES;GET {1};EXEC", "SET {0} 5;GET {0}", "SELECT 1;GET {0};SELECT 0",
+)  # fmt: skip
+WRITES = (
+    "SET {0} 1", "SET {0} 2;SET {1} 3", "SETNX {0} 4", "INCR {0}", "DEL {0} {1}", "MSET {0} 1 {1} 2", "GETDEL {0}",
+    "EXPIRE {0} 9999", "PERSIST {0}", "HSET {0} f 1", "MULTI;APPEND {0} 1;UNLINK {1};EXEC",
+)  # fmt: skip
+OTHER_WRITES = ("RENAME {0} {1}", "COPY {0} {1}", "EVAL redis.call('SET',ARGV[1],1) 0 {0}", "FLUSHDB", "FLUSHALL")
+OPTIONS = ("BCAST", "BCAST", "OPTIN", "OPTOUT", "NOLOOP", "PREFIX a", "PREFIX ab", "PREFIX b", "PREFIX", "REDIRECT 0")
+
+
+class Pair:
+    """A connection to each server."""
+
+    def __init__(self, fleet: Fleet, node: int, port: int) -> None:
+        self._fleet = fleet
+        self.ours = fleet[node].connect()
+        self.theirs = Connection(port)
+
+    def close(self) -> None:
+        self.ours.hang_up()
+        self.theirs.close()
+
+    def exchange(self, ours: str, theirs: str = "") -> tuple[list[Any], list[Any]]:
+        """Send commands separated by semicolons, and return everything that each server has sent by their end."""
+        self.ours.ask(*ours.split(";"), "PING end")
+        self._fleet.settle()
+        replicate(self._fleet)
+        self.theirs.send(pack_all([line.encode().split() for line in f"{theirs or ours};PING end".split(";")]))
+        return self.ours.replies(), self._read()
+
+    def _read(self) -> list[Any]:
+        received = [self.theirs.read()]
+        while received[-1] not in (b"end", [b"pong", b"end"]):
+            received.append(self.theirs.read())
+        return received
+
+    def compare(self, lines: str = "PING") -> None:
+        """Assert equal replies and invalidations. Redis sends those of BCAST after a pipeline, hence two rounds."""
+        first, second = self.exchange(lines), self.exchange("PING")
+        assert _normalized(first[0] + second[0]) == _normalized(first[1] + second[1]), lines
+
+
+def _normalized(received: list[Any]) -> tuple[list[Any], set[tuple[Any, ...]]]:
+    """Separate the replies from the invalidated keys, whose order and grouping depend on the shards."""
+    replies, keys = [], set()
+    for each in received:
+        if isinstance(each, list) and each[:1] in ([b"invalidate"], [b"message"]):
+            keys |= {(*each[:-1], key) for key in each[-1] or [None]}
+        else:
+            replies.append(each)
+    return replies, keys
+
+
+@pytest.fixture(scope="module", params=TOPOLOGIES)
+def fleet(request: pytest.FixtureRequest) -> Fleet:
+    fleet = start_fleet(request.param)
+    if request.param == "eight shards":
+        node = fleet[3].node
+        held = {node.shards[node.slot_map.owners[key_slot(key.encode())]].shard.is_held for key in KEYS}
+        assert held == {True, False}
+    return fleet
+
+
+@pytest.fixture
+def reader(fleet: Fleet, redis_server: RedisServer) -> Iterator[Pair]:
+    with closing(Pair(fleet, len(fleet.worlds), redis_server.port)) as pair:
+        pair.compare("FLUSHALL")
+        yield pair
+
+
+@pytest.fixture
+def writer(fleet: Fleet, redis_server: RedisServer) -> Iterator[Pair]:
+    with closing(Pair(fleet, 1, redis_server.port)) as pair:
+        yield pair
+
+
+def _run(random: Random, reader: Pair, writer: Pair, listener: Pair) -> None:
+    for _ in range(STEPS):
+        pair, forms = random.choice([(reader, READS), (reader, READS + WRITES), (writer, WRITES + OTHER_WRITES)])
+        lines = random.choice(forms).format(*random.sample(KEYS, 2))
+        print("reader" if pair is reader else "writer", lines)
+        pair.compare(lines)
+        if pair is not listener:
+            listener.compare()
+
+
+@pytest.mark.parametrize("mode", MODES)
+def test_resp3_invalidations_match(reader: Pair, writer: Pair, mode: str) -> None:
+    reader.exchange("HELLO 3")
+    reader.compare(f"CLIENT TRACKING ON {mode}")
+    _run(Random(mode), reader, writer, reader)
+
+
+@pytest.mark.parametrize("setup", ["SUBSCRIBE __redis__:invalidate", "HELLO 3"])
+def test_redirected_invalidations_match(
+    fleet: Fleet, redis_server: RedisServer, reader: Pair, writer: Pair, setup: str
+) -> None:
+    with closing(Pair(fleet, 1, redis_server.port)) as listener:
+        ids = [replies[0] for replies in listener.exchange(f"CLIENT ID;{setup}")]
+        ours, theirs = reader.exchange(*(f"CLIENT TRACKING ON REDIRECT {each}" for each in ids))
+        assert ours == theirs
+        _run(Random(setup), reader, writer, listener)
+
+
+def test_options_and_their_errors_match(reader: Pair) -> None:
+    random = Random(1)
+    for _ in range(STEPS):
+        options = " ".join(random.choices(OPTIONS, k=random.randrange(4)))
+        change = random.choice([f"CLIENT TRACKING ON {options}"] * 5 + [f"CLIENT TRACKING OFF {options}", "RESET"])
+        caching = random.choice(("yes", "no", "maybe"))
+        reader.compare(f"{change};CLIENT CACHING {caching};CLIENT TRACKINGINFO;CLIENT GETREDIR")
