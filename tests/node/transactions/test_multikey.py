@@ -15,15 +15,13 @@ from support.tries import tries
 
 
 class Observed:
-    """A cluster with a client, subscribers to keyspace events, and a client that watches keys."""
+    """A cluster with a client, a subscriber to keyspace events, and a client that watches keys."""
 
     def __init__(self, fleet):
         self.fleet = fleet
         self.client, self._watcher = fleet[1].connect(), fleet[1].connect()
-        holds_all = all(each.shard.is_held for each in fleet[1].node.shards)
-        self._subscribers = [world.connect() for world in ([fleet[1]] if holds_all else fleet.worlds.values())]
-        for subscriber in self._subscribers:
-            say(fleet, subscriber, "CONFIG SET notify-keyspace-events KAn", "PSUBSCRIBE __key*")
+        self._subscriber = fleet[1].connect()
+        say(fleet, self._subscriber, "CONFIG SET notify-keyspace-events KAn", "PSUBSCRIBE __key*")
         say(fleet, self.client, "HELLO 3")
 
     def _events(self):
@@ -31,7 +29,7 @@ class Observed:
         for key, shard_ctx in zip((A, B, C, D), self.fleet[1].node.shards, strict=False):
             if shard_ctx.shard.is_held and shard_ctx.shard.raft.leader is None:
                 say(self.fleet, self.client, f"GET {key}")  # the follower catches up
-        return sorted((event for each in self._subscribers for event in each.replies()), key=lambda event: event[2])
+        return sorted(self._subscriber.replies(), key=lambda event: event[2])
 
     def outcome(self, call, watched):
         """Everything that a call leaves visible. The client's own WATCH makes every command run speculatively."""
