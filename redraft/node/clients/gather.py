@@ -172,7 +172,7 @@ class Gatherer:
             return gathering.reply()
         if may_block and policy is DISK_WORK:  # a placeholder would hold back the earlier replies for too long
             gathering.on_complete = lambda: registry.unblock(session, gathering.reply())
-            registry.block(session, Blocked("save"))
+            registry.block(session, Blocked("flush"))
             return NO_REPLY
         token = f"{self._node.process.secret_bytes(16).hex()}-{next(self._serials)}"
         pending = PendingReply(registry, session, token.encode())
