@@ -43,14 +43,3 @@ def histogram(log2_buckets: Sequence[int], bits: range, unit_seconds: float, tot
     in [2**(b-1), 2**b) units."""
     buckets = [(2**each * unit_seconds, sum(log2_buckets[: each + 1])) for each in bits]
     return Histogram(buckets, sum(log2_buckets), total_seconds)
-
-
-class Series(NamedTuple):
-    """A time series for plotting."""
-
-    title: str
-    unit: str
-    """`s` (seconds), `B` (bytes), or empty for a plain number."""
-    values: Sequence[float]
-    """Samples, oldest first."""
-    interval_seconds: int

@@ -1,11 +1,13 @@
 """HTTP access control: the rules of the Redis port, plus defenses against browser-based attacks.
 
-* Without a password, protected mode rejects remote clients. With one, requests need basic authentication (user
-  `default`) or a bearer token.
+* Without a password, protected mode rejects remote clients.
+* A request runs as the ACL user that basic authentication names. A bearer token is a password of `default`, and a
+  request without credentials runs as `default` if that user needs no password.
 * CSRF: a state-changing request is rejected if its `Origin` is another site.
 * DNS rebinding: in protected mode, `Host` must be `localhost` or an IP address.
 
-`/livez` and `/readyz` need no password, so that load balancers can probe them.
+`/livez` and `/readyz` need no password, so that load balancers can probe them. Nor do the static files, which error
+pages use.
 """
 
 from __future__ import annotations
@@ -19,13 +21,15 @@ from starlette.datastructures import Headers
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from redraft.http.problems import Problem
-from redraft.http.view import NodeView
+from redraft.http.rendering import ASSETS
+from redraft.http.view import NodeView, UnavailableError
 
-PUBLIC_PATHS = ("/livez", "/readyz")
+PUBLIC_PATHS = ("/livez", "/readyz", *ASSETS)
 """Paths that need no password."""
 SAFE_METHODS = ("GET", "HEAD", "OPTIONS")
 USER = b"default"
-CHALLENGE = {"www-authenticate": 'Basic realm="redraft", charset="UTF-8"'}
+VIEW = "redraft.view"
+"""The key in the ASGI scope of the `NodeView` that acts as the request's user."""
 
 
 class AccessControl:
@@ -38,14 +42,14 @@ class AccessControl:
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Reject an ASGI request or pass it to the application."""
         try:
-            self._check(scope)
+            scope[VIEW] = await self._check(scope)
         except Problem as problem:
-            await problem.response()(scope, receive, send)
+            await problem.response(scope["path"])(scope, receive, send)
             return
         await self._inner(scope, receive, send)
 
-    def _check(self, scope: Scope) -> None:
-        """Raise Problem if the client may not make this request."""
+    async def _check(self, scope: Scope) -> NodeView:
+        """Return the view for a request. Raises Problem if the client may not make this request."""
         node, headers = self._node, Headers(scope=scope)
         if scope["type"] != "http":
             raise Problem(400, "this port accepts only HTTP requests")
@@ -62,14 +66,19 @@ class AccessControl:
             raise Problem(403, "cross-origin requests may not modify data")
         if node.is_protected() and not _is_localhost_or_ip(headers.get("host", "localhost")):
             raise Problem(403, "protected mode: the Host header must be localhost or an IP address")
-        if scope["path"] not in PUBLIC_PATHS and not node.authenticate(
-            *credentials(headers.get("authorization")), f"{host}:{port}"
-        ):
+        if scope["path"] in PUBLIC_PATHS:
+            return node
+        try:
+            view = await node.authenticate(*credentials(headers.get("authorization")), f"{host}:{port}")
+        except UnavailableError as error:
+            raise Problem(503, str(error)) from None
+        if view is None:
             raise Problem(
                 401,
-                "authentication required: send the password with basic auth (user default) or as a bearer token",
-                headers=CHALLENGE,
+                "authentication required: send a user name and password with basic auth, or the password of the user "
+                "default as a bearer token",
             )
+        return view
 
 
 def credentials(header: str | None) -> tuple[bytes, bytes]:

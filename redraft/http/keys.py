@@ -95,19 +95,24 @@ class Keys:
 
     async def _get(self, request: Request) -> Response:
         """Return a value. `stale=1` reads the local replica, which may lag."""
-        key, stale, max_bytes = _key(request), _flag(request, "stale"), self._node.max_body_bytes
-        (size,) = await self._read((b"STRLEN", key), stale=stale)
-        if size > max_bytes:
-            raise Problem(422, f"the value has {size} bytes, over the HTTP limit of {max_bytes}; use the Redis port")
-        value, ttl_ms = await self._read((b"GET", key), (b"PTTL", key), stale=stale)
+        key, stale = _key(request), _flag(request, "stale")
+        self._node.require((b"GET", key))
+        if self._node.permits((b"STRLEN", key)):  # avoids copying a value that is too large
+            self._check_size(*await self._read((b"STRLEN", key), stale=stale))
+        value, *ttl_ms = await self._read((b"GET", key), *filter(self._node.permits, [(b"PTTL", key)]), stale=stale)
         if value is None:
             raise _not_found()
+        self._check_size(len(value))
         headers = {"etag": _etag(value)}
-        if ttl_ms >= 0:
-            headers["redraft-ttl"] = f"{ttl_ms / 1000:.3f}"
+        if ttl_ms and ttl_ms[0] >= 0:
+            headers["redraft-ttl"] = f"{ttl_ms[0] / 1000:.3f}"
         if _matches_etag(request.headers.get("if-none-match"), headers["etag"]):
             return Response(status_code=304, headers=headers)
         return Response(value, headers=headers, media_type="application/octet-stream")
+
+    def _check_size(self, size: int) -> None:
+        if size > (max_bytes := self._node.max_body_bytes):
+            raise Problem(422, f"the value has {size} bytes, over the HTTP limit of {max_bytes}; use the Redis port")
 
     async def _read(self, *commands: Argv, stale: bool) -> list[Any]:
         """Execute reads and return their replies. `stale` allows stale reads. Raises Problem."""
@@ -128,6 +133,7 @@ class Keys:
             only = (b"NX",) if is_new else (b"XX",) if match else ()
             is_done = checked(await ask(self._node, b"SET", key, value, *only, *options)) is not None
         else:
+            self._node.require((b"GET", key), (b"SET", key, value))
             words = (b"EVAL", SET_IF, b"1", key, match.encode("latin-1"), value, *options)
             is_done = bool(checked(await ask(self._node, *words)))
         if not is_done:
@@ -142,8 +148,10 @@ class Keys:
         if match is None or match.strip() == "*":
             if not checked(await ask(self._node, b"DEL", key)):
                 raise _not_found()
-        elif not checked(await ask(self._node, b"EVAL", DELETE_IF, b"1", key, match.encode("latin-1"))):
-            raise Problem(412, "the key is missing or its ETag does not match")
+        else:
+            self._node.require((b"GET", key), (b"DEL", key))
+            if not checked(await ask(self._node, b"EVAL", DELETE_IF, b"1", key, match.encode("latin-1"))):
+                raise Problem(412, "the key is missing or its ETag does not match")
         return Response(status_code=204)
 
     async def list_keys(self, request: Request) -> Response:

@@ -9,6 +9,7 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
 from redraft import __version__
+from redraft.http.gate import PUBLIC_PATHS
 from redraft.http.keys import DEFAULT_PAGE_SIZE, MAX_PAGE_SIZE, MAX_SECONDS, MAX_WRITES
 from redraft.keyspace.scan_index import POSITIONS
 
@@ -17,6 +18,7 @@ Json = dict[str, Any]
 _TEXT: Json = {"text/plain": {"schema": {"type": "string"}}}
 _BYTES: Json = {"application/octet-stream": {"schema": {"type": "string", "format": "binary"}}}
 _OBJECT: Json = {"application/json": {"schema": {"type": "object"}}}
+_PROBLEM: Json = {"$ref": "#/components/responses/problem"}
 _ETAG: Json = {"ETag": {"description": "The value's SHA-1.", "schema": {"type": "string"}}}
 
 
@@ -29,7 +31,7 @@ def _operation(
     summary: str, answers: Json, parameters: list[Json] | None = None, body: Json | None = None, *, empty: bool = False
 ) -> Json:
     """Build an OpenAPI operation. `empty` makes the request body optional."""
-    found: Json = {"summary": summary, "responses": {**answers, "default": {"$ref": "#/components/responses/problem"}}}
+    found: Json = {"summary": summary, "responses": {**answers, "default": _PROBLEM}}
     if parameters:
         found["parameters"] = parameters
     if body is not None:
@@ -67,7 +69,7 @@ _REDIRECT = _query(
 _REDIRECT_RESPONSE: Json = {
     "307": _response("Redirect to the shard leader.", headers={"Location": {"schema": {"type": "string"}}})
 }
-_PRECONDITION_FAILED: Json = {"412": {"$ref": "#/components/responses/problem"}}
+_PRECONDITION_FAILED: Json = {"412": _PROBLEM}
 _WRITE: Json = {
     "type": "object",
     "required": ["key"],
@@ -178,6 +180,18 @@ PATHS: Json = {
             "application/json": {"schema": {"type": "array", "items": {"type": "object"}}},
         })},
     )},
+    "/cluster": {"get": _operation(
+        "Get the state of all shards and nodes", {"200": _response("The cluster view, also in an outage.", _OBJECT)},
+    )},
+    "/shards/{shard}/leader": {"put": _operation(
+        "Transfer a shard's leadership",
+        {"204": _response("The node leads the shard.")},
+        [{"name": "shard", "in": "path", "required": True, "schema": {"type": "integer", "minimum": 1}}],
+        {"application/json": {"schema": {
+            "type": "object", "required": ["node"], "additionalProperties": False,
+            "properties": {"node": {"type": "integer", "minimum": 1, "description": "The new leader."}},
+        }}},
+    )},
     "/members/{node}": {"delete": _operation(
         "Remove a cluster member",
         {"204": _response("The node was removed.")},
@@ -185,15 +199,47 @@ PATHS: Json = {
     )},
 }  # fmt: skip
 
+RIGHTS = {
+    ("get", "/status"): ["redraft|status", "redraft|shards", "redraft|overview"],
+    ("get", "/cluster"): ["redraft|overview"],
+    ("put", "/shards/{shard}/leader"): ["redraft|transfer-shard"],
+    ("get", "/metrics"): ["info"],
+    ("get", "/kv"): ["scan"],
+    ("get", "/kv/{key}"): ["get"],
+    ("put", "/kv/{key}"): ["set"],
+    ("delete", "/kv/{key}"): ["del"],
+    ("get", "/kv/batch"): ["get"],
+    ("delete", "/kv/batch"): ["del"],
+    ("get", "/members"): ["redraft|overview"],
+    ("post", "/members"): ["redraft|invite"],
+    ("delete", "/members/{node}"): ["redraft|remove"],
+}
+"""The commands that a user needs for each operation. Options may need more, and a batch is checked write by write."""
+_DENIALS: Json = {
+    "401": {**_PROBLEM, "description": "The credentials are missing or invalid."},
+    "403": {**_PROBLEM, "description": "The user lacks a right (NOPERM), or the client or its origin is not accepted."},
+}
+
+
+def _with_access(method: str, path: str, operation: Json) -> Json:
+    if path in PUBLIC_PATHS:
+        return {**operation, "security": []}
+    rights = RIGHTS.get((method, path), [])
+    return {**operation, "responses": {**operation["responses"], **_DENIALS}, "x-acl-commands": rights}
+
+
 DOCUMENT: Json = {
     "openapi": "3.1.0",
     "info": {"title": "redraft", "version": __version__, "description": "The HTTP port of a redraft node."},
     "security": [{}, {"basic": []}, {"bearer": []}],
-    "paths": PATHS,
+    "paths": {
+        path: {name: part if name == "parameters" else _with_access(name, path, part) for name, part in item.items()}
+        for path, item in PATHS.items()
+    },
     "components": {
         "securitySchemes": {
-            "basic": {"type": "http", "scheme": "basic", "description": "User default, with requirepass."},
-            "bearer": {"type": "http", "scheme": "bearer", "description": "requirepass."},
+            "basic": {"type": "http", "scheme": "basic", "description": "The name and a password of an ACL user."},
+            "bearer": {"type": "http", "scheme": "bearer", "description": "A password of the user default."},
         },
         "responses": {
             "problem": {

@@ -1,87 +1,71 @@
-"""Collects the cluster state that the overview page displays."""
+"""Collects what the overview page displays.
+
+It executes no commands, so it works during CLIENT PAUSE, without a leader and with renamed commands, and adds nothing
+to the statistics that it shows. Each panel instead needs the rights of the command that returns the same data.
+"""
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict
-from collections.abc import Sequence
+from collections import defaultdict
 from typing import Any
 
-from redraft.http.plots import plot
-from redraft.http.view import NodeView, as_text
-from redraft.resp.client import ErrorReply
+from redraft.cluster.advice import advise
+from redraft.cluster.view import ShardSummary
+from redraft.http.actions import ACTIONS
+from redraft.http.plots import charts
+from redraft.http.slot_map import slot_maps
+from redraft.http.view import Argv, NodeView
 
-Row = dict[str, Any]
-SLOWLOG_ROWS = 10
-ERROR_ROWS = 10
-LEADER_ROWS = 20
-CLIENT_ROWS = 20
-_LOCAL_QUERIES = (
-    (b"REDRAFT", b"STATUS"),
-    (b"REDRAFT", b"VIEW"),
-    (b"REDRAFT", b"SHARDS"),
-    (b"SLOWLOG", b"GET", b"%d" % SLOWLOG_ROWS),
-    (b"REDRAFT", b"LEADERS"),
-    (b"INFO", b"errorstats"),
-    (b"INFO", b"memory"),
-)
-_LEADER_QUERIES = ((b"REDRAFT", b"MEMBERS"), (b"REDRAFT", b"MOVES"))
-"""These need a leader, so they are sent only while the node is ready."""
+OVERVIEW = (b"REDRAFT", b"OVERVIEW")
+"""The right to open the page."""
+INFO = (b"INFO",)
+MOVES = (b"REDRAFT", b"MOVES")
+LOCAL_PANELS: dict[str, Argv] = {
+    "leader_changes": (b"REDRAFT", b"LEADERS"),
+    "clients": (b"CLIENT", b"LIST"),
+    "slowlog": (b"SLOWLOG", b"GET"),
+    "errors": INFO,
+    "value_cache": INFO,
+}
+"""The panels about the serving node, and their equivalent commands. Renaming a command hides its panel."""
 
 
 async def overview(node: NodeView) -> dict[str, Any]:
-    """Query the node and return the variables of `panels.html`."""
-    client_ids = [b"%d" % each for each in node.recent_clients(CLIENT_ROWS)]
-    replies = await node.ask(*_LOCAL_QUERIES, (b"CLIENT", b"LIST", b"ID", *(client_ids or [b"0"])))
-    status, members, shards, slowlog, leader_changes, errors, memory, clients = map(_decode, replies)
-    migrations: Any = []
-    warnings = node.troubles()
-    if not node.why_not_ready():
-        leader_view, migrations = map(_decode, await node.ask(*_LEADER_QUERIES))
-        members = leader_view or members
+    """Return the variables of `panels.html`. In place of the content of a hidden panel, a string gives the reason."""
+    view, activity, is_archiving = await node.cluster_state()
+    enabled = node.command_summaries()
+    local = {
+        name: node.local_panel(name) if node.permits(call) and call[0].decode().lower() in enabled else _needs(call)
+        for name, call in LOCAL_PANELS.items()
+    }
+    held = defaultdict(list)
+    for shard in view.shards:
+        for replica in shard.replicas:
+            held[replica.node].append((shard, replica))
+    actions = {name: action for name, action in ACTIONS.items() if node.permits(action.call({}))}
+    if len(view.shards) > 1 or "transfer-shard" in actions:
+        actions.pop("transfer", None)
     return {
-        "warnings": warnings,
-        "status": status,
-        "members": members,
-        "shards": shards,
-        "shards_by_node": _shards_by_node(shards),
-        "leader_counts": Counter(shard["leader-id"] for shard in shards),
-        "plots": [(series, plot(series)) for series in node.history()],
-        "value_cache": _parse_value_cache(memory or ""),
-        "migrations": sorted(migrations, key=lambda each: -int(each["id"])),
-        "leader_changes": leader_changes[:LEADER_ROWS],
-        "clients": _parse_clients(clients or ""),
-        "slowlog": slowlog,
-        "errors": _parse_errors(errors or "")[:ERROR_ROWS],
+        "view": view,
+        "states": {shard.id: _state(shard) for shard in view.shards},
+        "held": held,
+        "advice": advise(view),
+        "not_ready": node.why_not_ready(),
+        "is_archiving": is_archiving,
+        "activity": activity,
+        "charts": charts(activity.points, activity.now_ms) if node.permits(INFO) else _needs(INFO),
+        "slot_maps": slot_maps(view.shards),
+        "migrations": activity.migrations if node.permits(MOVES) else _needs(MOVES),
+        "actions": actions,
+        **local,
     }
 
 
-def _decode(reply: Any) -> Any:
-    """Decode the strings in a reply. An error reply becomes an empty list."""
-    return [] if isinstance(reply, ErrorReply) else as_text(reply)
+def _state(shard: ShardSummary) -> str:
+    if shard.leader is None:
+        return "unavailable"
+    return "under-replicated" if shard.is_under_replicated else "healthy"
 
 
-def _shards_by_node(shards: Sequence[Row]) -> dict[int, list[Row]]:
-    """Map each node ID to the shards that have a voter or learner on it."""
-    by_node: dict[int, list[Row]] = defaultdict(list)
-    for shard in shards:
-        for node in {*shard["replicas"], *shard["learners"]}:
-            by_node[node].append(shard)
-    return by_node
-
-
-def _parse_clients(text: str) -> list[dict[str, str]]:
-    """Parse CLIENT LIST lines such as `id=3 addr=127.0.0.1:50112 … cmd=get …`."""
-    return [dict(field.partition("=")[::2] for field in line.split(" ")) for line in text.splitlines()]
-
-
-def _parse_value_cache(info: str) -> list[dict[str, float]]:
-    """Parse INFO lines such as `value_cache_hits:3` into one table row, or none if INFO was refused."""
-    prefix = "value_cache_"
-    fields = [line.removeprefix(prefix).split(":") for line in info.splitlines() if line.startswith(prefix)]
-    return [{name: float(value) for name, value in fields}] if fields else []
-
-
-def _parse_errors(info: str) -> list[list[str]]:
-    """Parse INFO lines such as `errorstat_WRONGTYPE:count=3`, most frequent first."""
-    rows = [line.removeprefix("errorstat_").split(":count=") for line in info.splitlines() if ":count=" in line]
-    return sorted(rows, key=lambda row: -int(row[1]))
+def _needs(call: Argv) -> str:
+    return f"This panel needs the command {b' '.join(call).decode()}."

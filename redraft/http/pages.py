@@ -1,34 +1,32 @@
 """The web UI: cluster overview, key browser, command console and administrative actions.
 
-The pages work without JavaScript; with it, the overview updates through server-sent events. Anyone with the node's
-password can do everything here that redis-cli allows.
+The pages work without JavaScript; with it, the overview updates through server-sent events. A user can do here
+what its ACL rules allow on the Redis port.
 """
 
 from __future__ import annotations
 
 import json
 from collections.abc import AsyncIterator
-from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 from urllib.parse import parse_qsl
 
 from starlette.requests import Request
-from starlette.responses import Response, StreamingResponse
+from starlette.responses import RedirectResponse, Response, StreamingResponse
 
+from redraft.http.actions import ACTIONS
 from redraft.http.bodies import read_body
 from redraft.http.keys import Keys, int_query, raw_query
-from redraft.http.overview import overview
+from redraft.http.overview import OVERVIEW, overview
 from redraft.http.problems import Problem, checked
-from redraft.http.rendering import render_blocks, render_page
+from redraft.http.rendering import render_asset, render_blocks, render_page
 from redraft.http.replies import format_reply, parse_command
-from redraft.http.view import NodeView, as_text, ask
+from redraft.http.view import NodeView, UnavailableError, ask
 from redraft.keyspace.scan_index import POSITIONS
 from redraft.resp.client import ErrorReply
 
-STATIC = Path(__file__).with_name("static")
-CONTENT_TYPES = {"page.css": "text/css; charset=utf-8", "page.js": "text/javascript; charset=utf-8"}
 UPDATE_SECONDS = 2
-UPDATES_PER_REQUEST = 25
+UPDATES_PER_REQUEST = 15
 """The event stream ends after this many updates, so that no request lasts indefinitely."""
 RETRY_MS = 500
 """Delay before the browser reconnects to the event stream."""
@@ -47,36 +45,6 @@ PREVIEW_COMMANDS = {
 """For each type, the command that previews a value and the arguments that follow the key."""
 
 
-class Action(NamedTuple):
-    """An administrative action. `{}` in the title stands for a node or shard ID, which is appended to the command."""
-
-    title: str
-    description: str
-    command: tuple[bytes, ...]
-
-
-ACTIONS = {
-    "remove": Action(
-        "Remove node {} from the cluster",
-        "The node transfers leadership and its replicas are rebuilt on other nodes. It cannot rejoin with its data.",
-        (b"REDRAFT", b"REMOVE"),
-    ),
-    "transfer": Action(
-        "Transfer leadership to node {}", "Requests pause for a few milliseconds.", (b"REDRAFT", b"TRANSFER")
-    ),
-    "split": Action(
-        "Split shard {}",
-        "Half of the shard's slots migrate to a new shard. Their keys stay available.",
-        (b"REDRAFT", b"SPLIT"),
-    ),
-    "rebalance": Action(
-        "Rebalance replicas",
-        "Replicas are copied to the nodes that have the fewest. The duration depends on the size of the data.",
-        (b"REDRAFT", b"REBALANCE"),
-    ),
-}
-
-
 class Pages:
     """Request handlers of the web UI."""
 
@@ -84,9 +52,22 @@ class Pages:
         self._node = node
         self._keys = Keys(node)
 
+    def _render(self, name: str, context: dict[str, Any], status: int = 200) -> Response:
+        return render_page(name, {"user": self._node.user_name, **context}, status)
+
+    async def asset(self, request: Request) -> Response:
+        """Serve the stylesheet or the script."""
+        return render_asset(request.scope["path"])
+
+    async def login(self, request: Request) -> Response:
+        """Make the browser ask for credentials, even if `default` needs none."""
+        if "authorization" not in request.headers:
+            raise Problem(401, "enter a user name and password")
+        return RedirectResponse("/", 303)
+
     async def index(self, request: Request) -> Response:
         """Render the cluster overview."""
-        return render_page("overview.html", {**await overview(self._node), "actions": ACTIONS})
+        return self._render("overview.html", await overview(self._node))
 
     async def events(self, request: Request) -> Response:
         """Stream changed overview panels as server-sent events."""
@@ -96,6 +77,8 @@ class Pages:
         previous: dict[str, str] = {}
         yield f"retry: {RETRY_MS}\n\n"
         for _ in range(UPDATES_PER_REQUEST):
+            if not self._node.permits(OVERVIEW):
+                return
             panels = render_blocks("panels.html", await overview(self._node))
             changed = {name: html for name, html in panels.items() if previous.get(name) != html}
             yield f"data: {json.dumps(changed)}\n\n"
@@ -109,18 +92,20 @@ class Pages:
             context = await self._preview(key)
         else:
             context = await self._list(prefix, int_query(request, "start", 0, 0, POSITIONS - 1))
-        return render_page("browse.html", {"prefix": prefix, "key": key, **context})
+        return self._render("browse.html", {"prefix": prefix, "key": key, **context})
 
     async def _list(self, prefix: bytes, start: int) -> dict[str, Any]:
         keys, cursor = await self._keys.page(prefix, start, KEYS_PER_PAGE)
-        commands = [(name, key) for key in keys for name in (b"TYPE", b"PTTL")]
-        replies = list(map(checked, await self._node.ask(*commands))) if commands else []
-        return {"rows": list(zip(keys, replies[::2], replies[1::2], strict=True)), "cursor": cursor}
+        calls = [(name, key) for key in keys for name in (b"TYPE", b"PTTL") if self._node.permits((name, key))]
+        replies = zip(calls, await self._node.ask(*calls), strict=True)
+        known = {call: reply for call, reply in replies if not isinstance(reply, ErrorReply)}
+        rows = [(key, known.get((b"TYPE", key), "-"), known.get((b"PTTL", key))) for key in keys]
+        return {"rows": rows, "cursor": cursor}
 
     async def _preview(self, key: bytes) -> dict[str, Any]:
         kind, ttl_ms = map(checked, await self._node.ask((b"TYPE", key), (b"PTTL", key)))
         command = PREVIEW_COMMANDS.get(bytes(kind))
-        value = None if command is None else await ask(self._node, command[0], key, *command[1:])
+        value = None if command is None else checked(await ask(self._node, command[0], key, *command[1:]))
         if kind in (b"hash", b"set") and isinstance(value, list):
             _cursor, items = value
             value = dict(zip(items[::2], items[1::2], strict=True)) if kind == b"hash" else items
@@ -132,8 +117,8 @@ class Pages:
         if request.method == "POST":
             line = (await _form(request)).get("line", "")
             output = await self._reply(line)
-        names = sorted(checked(await ask(self._node, b"COMMAND", b"LIST")))
-        return render_page("command.html", {"line": line, "output": output, "names": names})
+        names = sorted(self._node.command_summaries())
+        return self._render("command.html", {"line": line, "output": output, "names": names})
 
     async def _reply(self, line: str) -> str:
         try:
@@ -142,33 +127,28 @@ class Pages:
             return f"Invalid command: {error}"
         if not words:
             return ""
-        reply = (await self._node.execute_isolated(words))[0]
-        about = await ask(self._node, b"COMMAND", b"DOCS", words[0])
-        docs = next(iter(about.values()), None) if isinstance(about, dict) else None
-        summary = b"" if docs is None else docs.get(b"summary", b"")
-        hint = f"\n\n{words[0].decode(errors='replace').upper()}: {as_text(summary)}" if summary else ""
+        try:
+            (reply,) = await self._node.execute_isolated(words)
+        except UnavailableError as error:
+            return f"No reply: {error}"
+        name = words[0].decode(errors="replace")
+        summary = self._node.command_summaries().get(name.lower())
+        hint = f"\n\n{name.upper()}: {summary}" if summary else ""
         return format_reply(reply)[:MAX_REPLY_CHARS] + hint
 
     async def act(self, request: Request) -> Response:
         """Ask for confirmation of an action on GET, and execute it on POST."""
         action = ACTIONS.get(request.path_params["action"])
-        which = request.query_params.get("which", "")
-        if action is None or ("{}" in action.title) != which.isdecimal():
+        ids = None if action is None else action.parse(request.query_params)
+        if action is None or ids is None:
             raise Problem(404, "no such action")
-        title = action.title.format(which)
+        title, command = action.title.format(**ids), action.call(ids)
+        self._node.require(command)
         if request.method != "POST":
-            return render_page("action_confirm.html", {"title": title, "description": action.description})
-        reply = (await self._node.execute_isolated((*action.command, *([which.encode()] if which else []))))[0]
+            return self._render("action_confirm.html", {"title": title, "description": action.description})
+        (reply,) = await self._node.execute_isolated(command)
         error = reply if isinstance(reply, ErrorReply) else None
-        return render_page("action_result.html", {"title": title, "error": error}, 200 if error is None else 409)
-
-
-async def static(request: Request) -> Response:
-    """Serve the stylesheet or the script."""
-    name = request.url.path[1:]
-    return Response(
-        (STATIC / name).read_bytes(), headers={"content-type": CONTENT_TYPES[name], "cache-control": "no-cache"}
-    )
+        return self._render("action_result.html", {"title": title, "error": error}, 200 if error is None else 409)
 
 
 async def _form(request: Request) -> dict[str, str]:

@@ -1,50 +1,132 @@
-"""Geometry and labels of the SVG plots, computed on the server so that they work without JavaScript."""
+"""Geometry and labels of the SVG charts, computed on the server so that they work without JavaScript.
+
+Positions are percentages of the plot area from its top left corner, so a chart can stretch while its text does not.
+"""
 
 from __future__ import annotations
 
+import math
+from collections.abc import Sequence
 from typing import NamedTuple
 
-from redraft.common.metric import Series
+from redraft.common.activity import INTERVAL_SECONDS, Point
 
-HEIGHT = 60
-MIN_SAMPLES = 30
-"""Minimum span of the x axis, in samples: five minutes."""
+WINDOWS_SECONDS = ((120, 30), (300, 60), (900, 300), (1800, 600), (3600, 900))
+"""The possible spans of the time axis, each with the distance between its labels."""
+MAX_STEPS = 4
+"""The maximum number of intervals between the grid lines of a value axis."""
 _UNITS = {
-    "": ((1e9, "G"), (1e6, "M"), (1e4, "k"), (1, "")),
-    "B": ((1 << 30, " GB"), (1 << 20, " MB"), (1 << 10, " kB"), (1, " B")),
+    "": ((1e9, "G"), (1e6, "M"), (1e3, "k"), (1, "")),
+    "B": ((1 << 40, " TB"), (1 << 30, " GB"), (1 << 20, " MB"), (1 << 10, " kB"), (1, " B")),
     "s": ((1, " s"), (1e-3, " ms"), (1e-6, " µs")),
 }
-_DIVISOR = {"k": 1e3}
+_CHARTS = (
+    ("Throughput", "commands per second", "", {"total": "commands_per_second"}),
+    ("Command latency", "execution time", "s", {"p50": "command_p50_s", "p99": "command_p99_s"}),
+    ("Memory", "resident", "B", {"total": "total_rss_bytes", "largest node": "max_rss_bytes"}),
+    ("Replication lag", "log entries", "", {"slowest replica": "lag_entries"}),
+    ("Disk and event loop", "p99 duration", "s", {"fsync": "fsync_p99_s", "tick": "tick_p99_s"}),
+    ("Clients", "connections", "", {"total": "clients"}),
+)
+"""The title, subtitle and unit of each chart, and the `Point` field of each of its lines."""
+
+
+class Tick(NamedTuple):
+    """A labelled position on an axis."""
+
+    position: float
+    label: str
+
+
+class Axis(NamedTuple):
+    """A vertical axis from zero to `top`."""
+
+    top: float
+    ticks: list[Tick]
+
+    def position(self, value: float) -> float:
+        """Return the vertical position of a value."""
+        return 100 - 100 * value / self.top
+
+
+class Line(NamedTuple):
+    """One series of a chart."""
+
+    name: str
+    latest: str
+    path: str
+
+
+class Chart(NamedTuple):
+    """A line chart over time."""
+
+    title: str
+    subtitle: str
+    times: list[Tick]
+    axis: Axis
+    lines: list[Line]
+
+
+def _scale(value: float, unit: str) -> tuple[float, str]:
+    return next((step for step in _UNITS[unit] if value >= step[0]), _UNITS[unit][-1])
 
 
 def format_quantity(value: float, unit: str = "") -> str:
-    """Format a value with a scaled unit and at most one decimal.
+    """Format a value with a scaled unit (`s`, `B` or none) and at most one decimal.
 
     >>> format_quantity(1536, "B"), format_quantity(0.0042, "s"), format_quantity(12345), format_quantity(7)
     ('1.5 kB', '4.2 ms', '12.3k', '7')
     """
-    steps = _UNITS[unit]
-    threshold, name = next((step for step in steps if value >= step[0]), steps[-1])
-    number = value / _DIVISOR.get(name, threshold)
-    return f"{number:.1f}".removesuffix(".0") + name
+    divisor, name = _scale(value, unit)
+    number = value / divisor
+    return f"{number:.{int(number < 100)}f}".removesuffix(".0") + name
 
 
-class Plot(NamedTuple):
-    """The SVG attributes of a line chart, and the time that it covers."""
+def value_axis(peak: float, unit: str) -> Axis:
+    """Return an axis with round steps that reaches at least `peak`."""
+    minimum = max(peak / MAX_STEPS, _UNITS[unit][-1][0])
+    if unit == "B":
+        step = 2 ** math.ceil(math.log2(minimum))
+    else:
+        power = 10 ** math.floor(math.log10(minimum))
+        step = next(power * factor for factor in (1, 2, 5, 10, 20) if power * factor >= minimum)
+    steps = max(2, math.ceil(peak / step))
+    labels = ["0", *(format_quantity(step * number, unit) for number in range(1, steps + 1))]
+    return Axis(step * steps, [Tick(round(100 - 100 * at / steps, 1), label) for at, label in enumerate(labels)])
 
-    view_box: str
-    points: str
-    minutes: int
+
+def charts(points: Sequence[Point], now_ms: int) -> list[Chart]:
+    """Lay out all charts on one time axis, in UTC, with the newest point at the right edge."""
+    first_s, end_s = (points[0].time_s, points[-1].time_s) if points else (now_ms // 1000,) * 2
+    span_s, step_s = next((each for each in WINDOWS_SECONDS if each[0] >= end_s - first_s), WINDOWS_SECONDS[-1])
+    start_s = end_s - span_s
+    times = [
+        Tick(round(100 * (time_s - start_s) / span_s, 1), _time_of_day(time_s, with_seconds=step_s < 60))
+        for time_s in range(start_s + -start_s % step_s, end_s + 1, step_s)
+    ]
+    found = []
+    for title, subtitle, unit, fields in _CHARTS:
+        series = {
+            name: {point.time_s: value for point in points if (value := getattr(point, field)) is not None}
+            for name, field in fields.items()
+        }
+        axis = value_axis(max(max(values.values(), default=0) for values in series.values()), unit)
+        lines = []
+        for name, values in series.items():
+            latest = format_quantity(values[end_s], unit) if end_s in values else "-"
+            lines.append(Line(name, latest, _path(values, axis, start_s, span_s)))
+        found.append(Chart(title, subtitle, times, axis, lines))
+    return found
 
 
-def plot(series: Series) -> Plot | None:
-    """Lay out a series with its newest sample at the right edge. Returns None if it has no samples."""
-    values = series.values
-    if not values:
-        return None
-    scale = (HEIGHT - 2) / (max(values) or 1)
-    width = max(len(values) - 1, MIN_SAMPLES)
-    begin = width - len(values) + 1
-    points = " ".join(f"{begin + at},{HEIGHT - 1 - value * scale:.1f}" for at, value in enumerate(values))
-    minutes = max(1, round(len(values) * series.interval_seconds / 60))
-    return Plot(f"0 0 {width} {HEIGHT}", points, minutes)
+def _path(values: dict[int, float], axis: Axis, start_s: int, span_s: int) -> str:
+    """Connect consecutive samples. A missing sample leaves a gap, and an isolated one becomes a dot."""
+    parts = []
+    for time_s, value in values.items():
+        point = f"{100 * (time_s - start_s) / span_s:.1f},{axis.position(value):.1f}"
+        parts.append(f"L{point}" if time_s - INTERVAL_SECONDS in values else f"M{point}h.01")
+    return "".join(parts)
+
+
+def _time_of_day(time_s: int, *, with_seconds: bool) -> str:
+    return f"{time_s // 3600 % 24:02}:{time_s // 60 % 60:02}" + (f":{time_s % 60:02}" if with_seconds else "")

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from datetime import UTC, datetime
+from pathlib import Path
 from typing import Any
 
 from jinja2 import Environment, PackageLoader, StrictUndefined
 from starlette.responses import HTMLResponse, Response
 
+from redraft.cluster.descriptions import format_slots
+from redraft.common.plural import counted
 from redraft.http.plots import format_quantity
 from redraft.http.view import as_text
 
@@ -22,6 +25,11 @@ HEADERS = {
 }
 """Response headers of every page. Under `no-referrer`, browsers would submit forms with `Origin: null`, which
 `gate.AccessControl` rejects."""
+ASSETS = {
+    f"/{name}": (Path(__file__).with_name("static").joinpath(name).read_bytes(), media_type)
+    for name, media_type in (("page.css", "text/css"), ("page.js", "text/javascript"))
+}
+"""The content and the media type of each static file, by path."""
 
 
 def _format_utc(time_ms: int) -> str:
@@ -36,14 +44,27 @@ _ENVIRONMENT = Environment(
     lstrip_blocks=True,
     auto_reload=False,
 )
-_ENVIRONMENT.filters.update(quantity=format_quantity, text=as_text, thousands="{:,.0f}".format, utc=_format_utc)
+_ENVIRONMENT.filters.update(
+    counted=counted,
+    slots=format_slots,
+    quantity=format_quantity,
+    text=as_text,
+    thousands="{:,.0f}".format,
+    utc=_format_utc,
+)
 _TEMPLATES = {name: _ENVIRONMENT.get_template(name) for name in _ENVIRONMENT.list_templates(extensions=["html"])}
 """Compiled at import, so that the first request does not stall the node's event loop."""
 
 
 def render_page(name: str, context: Mapping[str, Any], status: int = 200) -> Response:
     """Render a template as a complete HTML response."""
-    return HTMLResponse(_TEMPLATES[name].render(context), status, HEADERS)
+    return HTMLResponse(_TEMPLATES[name].render(context).encode(errors="replace"), status, HEADERS)
+
+
+def render_asset(path: str) -> Response:
+    """Return the response for one of `ASSETS`."""
+    content, media_type = ASSETS[path]
+    return Response(content, headers={"cache-control": "no-cache"}, media_type=media_type)
 
 
 def render_blocks(name: str, context: Mapping[str, Any]) -> dict[str, str]:

@@ -9,6 +9,8 @@ from typing import Any
 from redraft.http.view import Argv
 from redraft.resp.client import ErrorReply
 
+MAX_INDENT = 120
+"""More deeply nested elements are omitted. A script can nest its reply beyond the recursion limit."""
 _ESCAPE = re.compile(rb"\\x([0-9a-fA-F]{2})")
 
 
@@ -47,6 +49,8 @@ def format_reply(reply: Any, indent: str = "") -> str:
         return reply
     if not reply:
         return "(empty)"
+    if len(indent) > MAX_INDENT:
+        return "..."
     if isinstance(reply, dict):
         lines = [f"{format_reply(key)} => {format_reply(value, indent + '   ')}" for key, value in reply.items()]
         return f"\n{indent}".join(lines)

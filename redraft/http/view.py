@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 
-from redraft.common.metric import Family, Series
+from redraft.cluster.view import ClusterView
+from redraft.common.activity import Activity
+from redraft.common.metric import Family
 
 Argv = tuple[bytes, ...]
 """A command name and its arguments."""
@@ -15,8 +17,25 @@ class UnavailableError(Exception):
     """The node cannot execute commands at the moment. The message gives the reason."""
 
 
+class DeniedError(Exception):
+    """The user lacks a right. The message names it."""
+
+
+class ClusterState(NamedTuple):
+    """The cluster-wide content of the overview."""
+
+    view: ClusterView
+    activity: Activity
+    is_archiving: bool
+    """Whether this node has `archive-log` set."""
+
+
 class NodeView(Protocol):
-    """The node operations available to HTTP handlers."""
+    """The node operations available to HTTP handlers. Only a view that `authenticate` returned has any rights."""
+
+    @property
+    def user_name(self) -> bytes:
+        """The user that this view acts as."""
 
     @property
     def max_body_bytes(self) -> int:
@@ -28,20 +47,27 @@ class NodeView(Protocol):
     def is_protected_from(self, host: str) -> bool:
         """Whether protected mode rejects clients from this address."""
 
-    def authenticate(self, user: bytes, password: bytes, client: str) -> bool:
-        """Check a user's credentials. A failure is recorded with the address `client`."""
+    async def authenticate(self, user: bytes, password: bytes, client: str) -> NodeView | None:
+        """Return a view that acts as a user, or None for invalid credentials, which are recorded with the address
+        `client`. Raises UnavailableError."""
+
+    def permits(self, command: Argv) -> bool:
+        """Whether the user's credentials are still valid and its rules allow a call."""
+
+    def require(self, *commands: Argv) -> None:
+        """Raise DeniedError, and record it in ACL LOG, unless the user may make all these calls."""
+
+    def command_summaries(self) -> dict[str, str]:
+        """Return the summaries of the commands that are neither renamed nor disabled, by lower-case name."""
 
     def why_not_ready(self) -> str:
         """Return why the node is not ready for clients, or an empty string if it is."""
 
-    def troubles(self) -> Sequence[str]:
-        """Return health warnings for the operator."""
+    async def cluster_state(self) -> ClusterState:
+        """Query all nodes. This needs no leader, and leaves out the nodes that do not answer within a second."""
 
-    def recent_clients(self, maximum: int) -> Sequence[int]:
-        """Return the IDs of the most recently active clients."""
-
-    def history(self) -> Sequence[Series]:
-        """Return the node's time series for the last hour."""
+    def local_panel(self, name: str) -> Sequence[Any]:
+        """Return the rows of one of `overview.LOCAL_PANELS`."""
 
     def scrape(self) -> Iterator[Family | None]:
         """Yield all metric families. None marks a point at which to yield to the event loop."""
@@ -50,7 +76,7 @@ class NodeView(Protocol):
         """Return the host of the leader of a key's shard, or an empty string if it is local, absent or unknown."""
 
     async def ask(self, *commands: Argv) -> list[Any]:
-        """Pipeline commands over RESP3 in database 0 and return the replies, with errors as `ErrorReply` values. The
+        """Pipeline commands as the user, over RESP3 in database 0. Errors are returned as `ErrorReply` values. The
         commands must leave no connection state, such as a watched key. Raises UnavailableError."""
 
     async def execute_isolated(self, *commands: Argv) -> list[Any]:

@@ -30,4 +30,7 @@ class ReplyReader:
 
     def next(self) -> Any:
         """The next reply, or NOTHING. Raises BadReplyError."""
-        return self._reader.gets()
+        try:
+            return self._reader.gets()
+        except TypeError as error:  # hiredis stores a map as a dict, whose keys cannot be aggregates
+            raise BadReplyError(str(error)) from error

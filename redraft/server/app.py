@@ -47,6 +47,8 @@ from redraft.node.lifecycle import begin_to_serve, flush_at_stop
 from redraft.node.node import Node
 from redraft.node.peers.dialer import RemovedError
 from redraft.node.shards.context import ShardContext, Stored
+from redraft.node.status.cluster_activity import ClusterActivity
+from redraft.node.status.history import History
 from redraft.raft.messages import ConfState, SnapshotMeta
 from redraft.server.loop.peer_dialer import maintain_links
 from redraft.server.loop.reactor import Reactor
@@ -290,7 +292,9 @@ class App:
             listening = ExitStack()
             signals = listening.enter_context(trio.open_signal_receiver(*STOP_SIGNALS))
             start(lambda: self._watch_signals(node, reactor, signals, listening), stops_server=False)
-            start(lambda: self._housekeep(node, reactor))
+            history = History(node)
+            activity = ClusterActivity(node, history)  # also answers for the pages of other nodes
+            start(lambda: self._housekeep(node, reactor, history))
             start(partial(self._scrubber.run, reactor.pause))
             start(lambda: persistence.sync_every_second(reactor.pause))
             snapshots = SnapshotQueue(
@@ -312,7 +316,7 @@ class App:
             self._process.archive = Archive(node, reactor)
             start(self._process.archive.run)
             if http is not None:
-                start_work(partial(http.run, node, reactor))  # keeps time slices short: a request needs many
+                start_work(partial(http.run, node, reactor, activity))  # keeps time slices short: requests need many
             announce(reactor.acceptor.listeners)
             sd_notify.notify("READY=1")
 
@@ -354,13 +358,14 @@ class App:
                 reactor.wake()
                 return
 
-    async def _housekeep(self, node: Node, reactor: Reactor) -> None:
+    async def _housekeep(self, node: Node, reactor: Reactor, history: History) -> None:
         rounds = 0
         await trio.to_thread.run_sync(int)  # Allocate trio's thread state before data fills memory.
         while True:
             await reactor.pause(HOUSEKEEPING_SECONDS)
             rounds += 1
             sd_notify.notify("STOPPING=1" if reactor.stopping else "WATCHDOG=1")
+            history.tick()
             reactor.close_idle()
             reactor.writer.backpressure.release_stalled()
             self._maybe_raise_format()

@@ -9,6 +9,8 @@ CODE_CHARS = 33
 MAX_CODES = 128
 """Maximum distinct codes, since scripts can invent them. Further codes are counted as ERR."""
 NO_CODE = "ERR"
+_INFO_SYNTAX = str.maketrans("#:", "__")
+"""Replaces the characters that would break a line of INFO (Redis: getSafeInfoString)."""
 
 
 class ErrorCounts(dict[str, int]):
@@ -20,7 +22,8 @@ class ErrorCounts(dict[str, int]):
         if space and code in self:
             self[code] += times
             return
-        if not space or not code.isprintable() or len(self) >= MAX_CODES:
+        code = code.translate(_INFO_SYNTAX)
+        if not space or not code.isprintable() or (len(self) >= MAX_CODES and code not in self):
             code = NO_CODE
         self[code] = self.get(code, 0) + times
 

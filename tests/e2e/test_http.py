@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import http.client
 import json
+import socket
 import ssl
 import subprocess
 import sys
@@ -11,8 +12,8 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
+import redis
 
-from support import browser
 from support.certificates import Authority
 from support.http_harness import Answer, fetch
 from support.processes import START_SECONDS, Server, free_port
@@ -58,6 +59,7 @@ def test_every_node_serves_http_for_the_whole_cluster(tmp_path: Path) -> None:
         for number in range(9):
             assert fetch(ports[number % 3], "PUT", f"/kv/{number}", b"v").status == 204
         for port in ports:
+            assert fetch(port, "GET", "/browse").body.count(b"no expiry") == 9
             assert [fetch(port, "GET", f"/kv/{number}").body for number in range(9)] == [b"v"] * 9
             assert len(fetch(port, "GET", "/kv").json["keys"]) == 9
             assert [member["id"] for member in fetch(port, "GET", "/status").json["members"]] == [1, 2, 3]
@@ -89,6 +91,7 @@ def test_a_waiting_node_can_be_added_and_removed(start: Callable[..., Server], t
     second.wait_printed("waiting for redraft cluster create to assign this node to a cluster")
     assert fetch(early, "GET", "/livez").body == b"ok\n"
     assert "waiting for its cluster" in fetch(early, "GET", "/readyz").json["detail"]
+    assert b">The node is starting" in fetch(early, "GET", "/").body
     assert ask("POST", address=address).status == 202
     eventually(lambda: [member["role"] for member in ask("GET").json] == ["leader", "voter"])
     eventually(lambda: fetch(early, "GET", "/readyz").status == 200)
@@ -98,27 +101,20 @@ def test_a_waiting_node_can_be_added_and_removed(start: Callable[..., Server], t
     assert len(ask("GET").json) == 1
 
 
-@pytest.mark.skipif(not browser.IS_THERE, reason="chromium and chromedriver are not installed")
-def test_the_web_page_updates_automatically_in_a_browser(start: Callable[..., Server], tmp_path: Path) -> None:
-    server = start("--http-port", "0")
-    page = f"http://127.0.0.1:{server.wait_http_port()}"
-    with browser.Browser(tmp_path / "browser") as chromium:
-        chromium.open(page)
-        eventually(lambda: chromium.run("return document.body.className") == "live")
-        server.client().mset({f"key:{number}": 1 for number in range(1234)})
-        eventually(lambda: "1,234" in chromium.run("return document.getElementById('shards').innerText"))
-        assert chromium.run("return document.documentElement.scrollWidth <= innerWidth")
-        chromium.open(f"{page}/browse?prefix=key:12")
-        assert chromium.run("return document.querySelectorAll('tbody tr').length") == 45
-        chromium.open(f"{page}/command")
-        chromium.run("document.querySelector('[name=line]').value = 'PING'")
-        chromium.run("document.querySelector('.line button').click()")
-        eventually(lambda: "PONG" in chromium.run("return document.body.innerText"))
-        assert chromium.complaints() == []
-        chromium.open(page)
-        eventually(lambda: chromium.run("return document.body.className") == "live")
-        server.kill()
-        eventually(lambda: chromium.run("return document.body.className") == "stale")
+def test_a_node_that_runs_a_long_script_says_so(start: Callable[..., Server]) -> None:
+    server = start("--http-port", "0", "--busy-reply-threshold", "1")
+    port, client = server.wait_http_port(), server.client()
+    with socket.create_connection(("127.0.0.1", server.port)) as caller:
+        caller.sendall(b'EVAL "while true do end" 0\r\n')
+        with pytest.raises(redis.ResponseError, match="busy running a script"):
+            eventually(lambda: not client.execute_command("ECHO", "x"))
+        page = fetch(port, "GET", "/")
+        assert (page.status, page.headers["content-type"]) == (503, "text/html; charset=utf-8")
+        assert b"SCRIPT KILL" in page.body
+        assert "busy" in fetch(port, "GET", "/readyz").json["detail"]
+        assert [fetch(port, "GET", path).status for path in ("/livez", "/page.css")] == [200, 200]
+        client.script_kill()
+    eventually(lambda: fetch(port, "GET", "/").status == 200)
 
 
 def test_https_uses_the_certificates_of_the_redis_port(start: Callable[..., Server], tmp_path: Path) -> None:

@@ -11,6 +11,8 @@ import trio
 
 from redraft.config.settings import Settings
 from redraft.node.shards.ready_loop import Persist
+from redraft.node.status.cluster_activity import ClusterActivity
+from redraft.node.status.history import History
 from redraft.server.loop.reactor import Reactor
 from redraft.server.net.certificates import Certificates
 from redraft.server.net.listeners import bind_listeners
@@ -67,6 +69,8 @@ class HttpHarness:
         listeners = bind_listeners(settings)
         self.address = listeners[0].socket.getsockname()
         self.reactor = Reactor(world.node, MemoryDisk(world), listeners)  # type: ignore[arg-type]
+        self.history = History(world.node)
+        self._activity = ClusterActivity(world.node, self.history)
         self.http = HttpPort(settings, Certificates(settings))
         self.http._config.keep_alive_timeout = idle_seconds
 
@@ -84,5 +88,5 @@ class HttpHarness:
         """Serve until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.reactor.run)
-            nursery.start_soon(self.http.run, self.world.node, self.reactor)
+            nursery.start_soon(self.http.run, self.world.node, self.reactor, self._activity)
             task_status.started()

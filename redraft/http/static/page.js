@@ -1,41 +1,55 @@
 // Updates the overview from server-sent events. Without this script the page must be reloaded.
 "use strict";
 
-function show(parts) {
-  for (const [id, markup] of Object.entries(parts)) {
-    const part = document.getElementById(id);
-    // Leave a focused panel alone, so that its scroll position and selection survive.
-    if (part && !part.contains(document.activeElement)) part.innerHTML = markup;
+const SILENCE_MS = 8000;  // a live node sends an event at least every three seconds
+const RECONNECT_MS = 500;
+const SCROLLING = ".scrolls, ul", FOCUSABLE = ".scrolls, a";
+const pending = new Map();
+let staleTimer;
+
+// Replace a panel's content, keeping its scroll positions and the keyboard focus.
+function replace(panel, markup) {
+  const offsets = [...panel.querySelectorAll(SCROLLING)].map((each) => [each.scrollLeft, each.scrollTop]);
+  const focused = [...panel.querySelectorAll(FOCUSABLE)].indexOf(document.activeElement);
+  panel.innerHTML = markup;
+  panel.querySelectorAll(SCROLLING).forEach((each, at) => each.scrollTo(...offsets[at] ?? [0, 0]));
+  panel.querySelectorAll(FOCUSABLE)[focused]?.focus({ preventScroll: true });
+}
+
+// A panel with selected text is updated later, so that the text can be copied. The verdict never waits.
+function show(panels) {
+  for (const [id, markup] of Object.entries(panels)) pending.set(id, markup);
+  const selection = getSelection();
+  for (const [id, markup] of pending) {
+    const panel = document.getElementById(id);
+    if (!panel || (id !== "verdict" && !selection.isCollapsed && panel.contains(selection.anchorNode))) continue;
+    replace(panel, markup);
+    pending.delete(id);
   }
 }
 
-// Name the chip of each shard at its leader, so that a view transition moves it to the new leader.
-function name(map) {
-  for (const chip of map.querySelectorAll("[data-shard]")) chip.style.viewTransitionName = "shard-" + chip.dataset.shard;
+function expectEvent() {
+  clearTimeout(staleTimer);
+  staleTimer = setTimeout(() => { document.body.className = "stale"; }, SILENCE_MS);
 }
 
-function follow() {
-  const map = document.getElementById("map");
-  const skipAnimation = matchMedia("(prefers-reduced-motion: reduce)").matches || !document.startViewTransition;
+function follow(isRetry) {
   const events = new EventSource("/events");
-  let first = true, staleTimer;
   events.onmessage = (event) => {
-    const parts = JSON.parse(event.data);
-    staleTimer = clearTimeout(staleTimer);
+    show(JSON.parse(event.data));
     document.body.className = "live";
-    if (first || skipAnimation || !parts.map) {
-      show(parts);
-    } else {
-      name(map);
-      document.startViewTransition(() => { show(parts); name(map); });
-    }
-    first = false;
+    isRetry = false;
+    expectEvent();
   };
-  // The server ends the stream periodically. Mark the page stale only if reconnecting fails.
+  // The server ends the stream periodically. The browser's own reconnection would give up at a 503 during a restart.
   events.onerror = () => {
-    first = true;
-    staleTimer ??= setTimeout(() => { document.body.className = "stale"; }, 3000);
+    events.close();
+    if (isRetry) document.body.className = "stale";
+    setTimeout(follow, isRetry ? 4 * RECONNECT_MS : RECONNECT_MS, true);
   };
 }
 
-if (document.getElementById("verdict")) follow();
+if (document.getElementById("verdict")) {
+  expectEvent();
+  follow(false);
+}

@@ -54,6 +54,8 @@ class StatsRecorder:
         """A MONITOR line that no sibling process produces as well."""
         self._shown: dict[Session, dict[int, list[bytes]]] = {}
         self.duplicates = DuplicateCounts()
+        self._remote_duplicates = DuplicateCounts()
+        """Like `duplicates`, for the peers that are not sibling processes."""
         self.slowlog: SlowLog = SlowLog(node.clock.monotonic_ns if node.settings.shared_port else None)
         self.remote_slowlog = RemoteSlowlog(node, registry, peers, self.slowlog, self.refresh_slow_threshold)
         self.acl_log = AclLog()
@@ -209,8 +211,11 @@ class StatsRecorder:
             self.latency.add(event, self._node.now_ms, took_ns // 1_000_000)
 
     def duplicates_with(self, peer: NodeId) -> DuplicateCounts | None:
-        """Where to record the calls that both this node and a peer count; None unless the peer is a sibling."""
-        return self.duplicates if self._node.settings.shared_port and peer in self._siblings.nodes() else None
+        """Where to record the calls that both this node and a peer count; None if it is not another node."""
+        if peer in (NO_NODE, self._node.id):
+            return None
+        is_sibling = self._node.settings.shared_port and peer in self._siblings.nodes()
+        return self.duplicates if is_sibling else self._remote_duplicates
 
     def record_forwarded(
         self, commands: Sequence[Command | None], answer: bytes, at: int = 0, to: NodeId = NO_NODE
@@ -252,6 +257,11 @@ class StatsRecorder:
         """How many of `commands_processed` a sibling process has counted as well."""
         return sum(calls for command, calls in self.duplicates.calls.items() if not command.internal)
 
+    def distinct_commands(self) -> int:
+        """This node's share of the cluster's commands: the sum over all nodes counts each command once."""
+        remote = sum(calls for command, calls in self._remote_duplicates.calls.items() if not command.internal)
+        return self.commands_processed() - self.duplicate_commands() - remote
+
     def errors(self) -> dict[str, int]:
         """Error reply counts by error prefix."""
         found = dict(self._statistics.errors)
@@ -264,6 +274,7 @@ class StatsRecorder:
         """Reset the statistics, as CONFIG RESETSTAT asks."""
         self._statistics.reset()
         self.duplicates.reset()
+        self._remote_duplicates.reset()
         self.reset_slot_stats()
         for shard_ctx in self._node.shards:
             shard_ctx.shard.executor.errors.clear()

@@ -1,55 +1,119 @@
-"""One hour of node statistics, sampled every ten seconds, for the charts on the web page."""
+"""One hour of a node's statistics, for the charts on the web page.
+
+Every node samples, since any other may serve the page. Sampling reads counters that exist anyway, and nothing is sent
+until a page asks (`cluster_activity`).
+"""
 
 from __future__ import annotations
 
-from collections import deque
-from operator import sub
+from collections import Counter, deque
+from collections.abc import Iterable, Sequence
+from itertools import takewhile
+from typing import NamedTuple
 
-from redraft.common.metric import Series
+import msgspec
+
+from redraft.common.activity import INTERVAL_SECONDS, MAX_SAMPLES
 from redraft.node.node import Node
-from redraft.node.stats.command_stats import percentile_ns
+from redraft.node.stats.command_stats import called
+from redraft.node.stats.slowlog import MIN_BYTES
 from redraft.node.status import replication
+from redraft.node.status.members import member_statuses
 
-INTERVAL_SECONDS = 10
-MAX_SAMPLES = 360
+Buckets = dict[int, int]
+"""A sparse histogram: the key b counts durations in [2**(b-1), 2**b)."""
+
+
+class Sample(msgspec.Struct, frozen=True, array_like=True):
+    """One node during one interval."""
+
+    interval: int
+    commands_per_second: float
+    """This node's contribution to the cluster's rate. A forwarded command counts only at the node that executes it."""
+    command_ns: Buckets
+    fsync_us: Buckets
+    tick_us: Buckets
+    rss_bytes: int
+    lag_entries: int
+    clients: int
+
+
+class _Counters(NamedTuple):
+    time_ns: int
+    commands: int
+    command_ns: Counter[int]
+    fsync_us: Counter[int]
+    tick_us: Counter[int]
+
+
+_decode = msgspec.json.Decoder(Sample).decode
+
+
+def cluster_time_ms(node: Node) -> int:
+    """Return the Unix time according to the majority's clocks."""
+    return node.clock.now_ms() - node.clock_offsets.offset_ms
+
+
+def interval_at(time_ms: int) -> int:
+    """Return the number of the last interval that has ended by a Unix time."""
+    return time_ms // (INTERVAL_SECONDS * 1000)
 
 
 class History:
-    """Ring buffers of recent statistics samples."""
+    """A ring buffer of a node's samples."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
-        self._commands, self._ticks = self._counts()
-        self._samples = [
-            (title, unit, deque[float](maxlen=MAX_SAMPLES))
-            for title, unit in (
-                ("Commands per second", ""),
-                ("Tick duration, p99", "s"),
-                ("Resident memory", "B"),
-                ("Replication lag in entries", ""),
-                ("Connections", ""),
-            )
-        ]
+        self._samples: deque[bytes] = deque(maxlen=MAX_SAMPLES)
+        """Encoded and padded, because long-lived small objects would keep the memory of deleted keys allocated."""
+        self._interval = interval_at(cluster_time_ms(node))
+        self._counters = self._read_counters()
+        node.recorder.was_reset.subscribe(self._on_reset)
 
-    def _counts(self) -> tuple[int, list[int]]:
-        return self._node.recorder.commands_processed(), list(self._node.statistics.tick_histogram)
+    def tick(self) -> None:
+        """Take a sample if an interval has ended. Call this at least once a second."""
+        interval = interval_at(cluster_time_ms(self._node))
+        if interval > self._interval:
+            self._samples.append(msgspec.json.encode(self._sample(interval)).ljust(MIN_BYTES))
+        elif interval < self._interval:  # the clock was set back
+            for _ in self.after(interval):
+                self._samples.pop()
+        self._interval = interval
 
-    def sample(self) -> None:
-        """Take a sample; called every `INTERVAL_SECONDS`."""
-        node, (commands, ticks) = self._node, self._counts()
-        if sum(ticks) < sum(self._ticks) or commands < self._commands:  # CONFIG RESETSTAT
-            self._commands, self._ticks = 0, [0] * len(ticks)
-        current = (
-            (commands - self._commands) / INTERVAL_SECONDS,
-            percentile_ns(list(map(sub, ticks, self._ticks)), 99) / 1e6,
+    def after(self, interval: int) -> list[Sample]:
+        """Return the samples of later intervals, newest first."""
+        return list(takewhile(lambda sample: sample.interval > interval, map(_decode, reversed(self._samples))))
+
+    def _sample(self, interval: int) -> Sample:
+        node, before = self._node, self._counters
+        now = self._counters = self._read_counters()
+        seconds = max(1.0, (now.time_ns - before.time_ns) / 1e9)
+        lags = [member.lag or 0 for member in member_statuses(node)]
+        return Sample(
+            interval,
+            (now.commands - before.commands) / seconds,
+            now.command_ns - before.command_ns,
+            now.fsync_us - before.fsync_us,
+            now.tick_us - before.tick_us,
             node.process.rss_bytes(),
-            replication.lag_entries(node),
-            len(node.registry.clients),
+            max([replication.lag_entries(node), *lags]),
+            sum(session.link is None for session in node.registry.clients.values()),
         )
-        self._commands, self._ticks = commands, ticks
-        for (_, _, values), value in zip(self._samples, current, strict=True):
-            values.append(value)
 
-    def series(self) -> list[Series]:
-        """Return the time series to plot."""
-        return [Series(title, unit, list(values), INTERVAL_SECONDS) for title, unit, values in self._samples]
+    def _read_counters(self) -> _Counters:
+        node = self._node
+        return _Counters(
+            node.clock.monotonic_ns(),
+            node.recorder.distinct_commands(),
+            _total([command.latency_buckets for command in called(node.table)]),
+            _total([node.process.fsyncs.log2_buckets]),
+            _total([node.statistics.tick_histogram]),
+        )
+
+    def _on_reset(self) -> None:
+        """Restart the interval at CONFIG RESETSTAT, which is about to zero the command statistics."""
+        self._counters = self._read_counters()._replace(commands=0, command_ns=Counter())
+
+
+def _total(histograms: Iterable[Sequence[int]]) -> Counter[int]:
+    return Counter(dict(enumerate(map(sum, zip(*histograms, strict=True)))))

@@ -11,6 +11,7 @@ import select
 import socket
 import time
 
+from redraft.node.clients.session import Session
 from redraft.node.node import Node
 from redraft.server.net.certificates import Certificates
 from redraft.server.net.connection import (
@@ -86,7 +87,7 @@ class Acceptor:
             self._epoll.register(fd, select.EPOLLIN)
         self._listeners = wanted
 
-    def adopt(self, sock: socket.socket, name: str) -> None:
+    def adopt(self, sock: socket.socket, name: str) -> Session:
         """Serve one end of a socket pair as an in-process client, which is authenticated and never redirected."""
         session = self._node.open_session(name, name, unix=True)
         session.set_authenticated(True)
@@ -94,6 +95,7 @@ class Acceptor:
         session.transport = connection = Connection(sock, session)
         self._connections[connection.fd] = connection
         self._epoll.register(connection.fd, select.EPOLLIN)
+        return session
 
     def _accept(self, listener: Listener) -> None:
         for _ in range(ACCEPTS_PER_TICK):

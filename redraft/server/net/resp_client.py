@@ -13,6 +13,7 @@ from typing import Any
 import trio
 
 from redraft.node.clients.migrate_request import READING, WRITING
+from redraft.node.clients.session import Session
 from redraft.resp.client import NOTHING, BadReplyError, ReplyReader
 from redraft.server.net.acceptor import Acceptor
 from redraft.server.net.stream import Stream
@@ -79,8 +80,12 @@ class Client:
 
 def connect_in_process(acceptor: Acceptor, name: str) -> Stream:
     """Open an authenticated in-process connection to this node, with `name` as its address. Raises OSError."""
+    return open_in_process(acceptor, name)[0]
+
+
+def open_in_process(acceptor: Acceptor, name: str) -> tuple[Stream, Session]:
+    """Like `connect_in_process`, but also return the node's session for the connection."""
     here, there = socket.socketpair()
     for end in (here, there):
         end.setblocking(False)
-    acceptor.adopt(there, name)
-    return Stream(here)
+    return Stream(here), acceptor.adopt(there, name)

@@ -16,8 +16,8 @@ import ssl
 import sys
 import time
 import traceback
-from collections.abc import Awaitable
-from contextlib import suppress
+from collections.abc import Awaitable, Callable
+from contextlib import closing, suppress
 from functools import partial
 from socket import SHUT_WR
 from typing import Any, NoReturn, TypeVar
@@ -30,19 +30,22 @@ from hypercorn.logging import Logger
 from hypercorn.trio.tcp_server import TCPServer
 from hypercorn.trio.worker_context import WorkerContext
 from hypercorn.typing import ConnectionState
-from starlette.types import ASGIApp, Receive, Scope, Send
+from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from redraft.common.log_throttle import LogThrottle
 from redraft.config.settings import Settings
 from redraft.errors import reason_of
 from redraft.http.application import new_application
+from redraft.http.problems import Problem
 from redraft.node.node import Node
+from redraft.node.status.cluster_activity import ClusterActivity
 from redraft.server.loop.reactor import Reactor
 from redraft.server.net.certificates import Certificates
 from redraft.server.net.connection import Listener
 from redraft.server.net.listeners import address_of, bind_http
+from redraft.server.web.connections import ConnectionPool
+from redraft.server.web.fallback_responder import BUSY, STARTING, FallbackResponder
 from redraft.server.web.node_view import NodeView
-from redraft.server.web.startup_responder import StartupResponder
 
 log = logging.getLogger("redraft.http")
 
@@ -70,40 +73,51 @@ class HttpPort:
         """Bind the port. Raises UserError."""
         self._certificates = certificates
         self._listeners = bind_http(settings)
-        self._startup_responder = StartupResponder(self._listeners, certificates)
+        self._fallback: FallbackResponder | None = FallbackResponder(self._listeners, certificates, STARTING)
         self.connections: dict[Stream, None] = {}
         """Open connections, oldest first."""
         self._read_lock = trio.Lock()
         self._config = _config()
         self._context = WorkerContext(None)
 
-    async def run(self, node: Node, reactor: Reactor) -> None:
+    async def run(self, node: Node, reactor: Reactor, activity: ClusterActivity) -> None:
         """Serve until cancelled. Errors here never stop the node."""
         kind = "HTTPS" if self._listeners[0].tls else "HTTP"
-        self._startup_responder.stop()
+        self._stop_fallback()
+        node.busy.poll_sockets = partial(self._while_busy, node.busy.poll_sockets)
         log.info("Ready to accept %s on %s", kind, ", ".join(map(address_of, self._listeners)))
         while True:
             try:
-                await self._run(NodeView(node, reactor))
+                with closing(ConnectionPool(node, reactor.acceptor)) as pool:
+                    await self._run(NodeView(node, reactor, pool, activity))
             except* Exception:  # noqa: BLE001 - no fault here may end the node
                 _log_exception("the HTTP server failed and is restarting")
             await trio.sleep(RETRY_SECONDS)
 
+    def _while_busy(self, serve_redis_clients: Callable[[], None]) -> None:
+        """Answer new connections from a thread until a long script lets the event loop continue."""
+        if self._fallback is None:
+            with suppress(OSError, RuntimeError):  # without a descriptor or a thread, requests wait instead
+                self._fallback = FallbackResponder(self._listeners, self._certificates, BUSY)
+                trio.lowlevel.current_trio_token().run_sync_soon(self._stop_fallback)
+        serve_redis_clients()
+
+    def _stop_fallback(self) -> None:
+        if self._fallback is not None:
+            self._fallback.stop()
+            self._fallback = None
+
     async def _run(self, view: NodeView) -> None:
         application = ASGIWrapper(partial(_with_timeout, new_application(view)))
-        try:
-            async with trio.open_nursery() as nursery:
-                try:
-                    async with trio.open_nursery() as accepting:
-                        accepting.start_soon(view.sample_history)
-                        for listener in self._listeners:
-                            accepting.start_soon(self._accept, nursery, listener, application)
-                finally:
-                    # Some hypercorn tasks cannot be cancelled, but end when their socket closes.
-                    for stream in self.connections:
-                        stream.abort()
-        finally:
-            view.close()
+        async with trio.open_nursery() as nursery:
+            try:
+                async with trio.open_nursery() as accepting:
+                    for listener in self._listeners:
+                        accepting.start_soon(self._accept, nursery, listener, application)
+            finally:
+                # Some hypercorn tasks cannot be cancelled, but end when their socket closes.
+                for stream in self.connections:
+                    stream.abort()
 
     @property
     def port(self) -> int:
@@ -254,10 +268,20 @@ h11.LocalProtocolError._reraise_as_remote_protocol_error = _reraise_as_remote  #
 async def _with_timeout(application: ASGIApp, scope: Scope, receive: Receive, send: Send) -> None:
     """Run the application under the time limit for a request."""
     stream = scope["state"][STREAM]
+    has_responded = False
+
+    async def respond(message: Message) -> None:
+        nonlocal has_responded
+        has_responded = True
+        await send(message)
+
     stream.requests += 1
     try:
-        with trio.move_on_after(REQUEST_SECONDS):
-            await application(scope, receive, send)
+        with trio.move_on_after(REQUEST_SECONDS) as timeout:
+            await application(scope, receive, respond)
+        if timeout.cancelled_caught and not has_responded:
+            problem = Problem(503, "the request did not complete in time; a write may have been applied")
+            await problem.response(scope["path"])(scope, receive, send)
     finally:
         stream.requests -= 1
 

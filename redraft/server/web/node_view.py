@@ -1,59 +1,76 @@
-"""Implements `redraft.http.view.NodeView`, the HTTP application's interface to the node.
-
-Commands take the normal client path, over a pool of in-process connections (`resp_client.connect_in_process`). A
-connection that failed, or was abandoned with replies pending, is not reused.
-"""
+"""Implements `redraft.http.view.NodeView`, the HTTP application's interface to the node."""
 
 from __future__ import annotations
 
-import logging
-from collections.abc import Iterator, Sequence
-from heapq import nlargest
-from typing import Any
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from typing import Any, NamedTuple, TypeVar
 
 import trio
 
+from redraft.acl.messages import denial_text
+from redraft.acl.permissions import Violation
+from redraft.acl.user import User
+from redraft.cluster.view import ClusterView
+from redraft.common.activity import Activity
 from redraft.common.addresses import is_wildcard
-from redraft.common.metric import Family, Series
-from redraft.errors import CommandError, reason_of
-from redraft.http.view import UnavailableError
+from redraft.common.metric import Family
+from redraft.errors import reason_of
+from redraft.http.view import ClusterState, DeniedError, UnavailableError
 from redraft.node.admission.redirect import host_and_port
-from redraft.node.clients.hello import check_credentials
 from redraft.node.node import Node
-from redraft.node.stats.acl_log import Denial
-from redraft.node.status.history import INTERVAL_SECONDS, History
+from redraft.node.status.cluster_activity import ClusterActivity
+from redraft.node.status.cluster_view import gather_view
 from redraft.node.status.metrics import scrape
-from redraft.node.status.readiness import troubles, why_not_ready
+from redraft.node.status.readiness import why_not_ready
 from redraft.node.transport.handshake import HandshakeError
-from redraft.resp.client import ErrorReply
+from redraft.node.users.startup_gate import HOLD_NS, POLL_NS
 from redraft.server.loop.peer_dialer import ask
 from redraft.server.loop.reactor import Reactor
 from redraft.server.net.connection import is_protected_from
-from redraft.server.net.resp_client import Client, StepError, Words, connect_in_process
+from redraft.server.net.resp_client import Words
 from redraft.server.net.stream import connect
+from redraft.server.web.connections import REPLY_TIMEOUT_SECONDS, ConnectionPool
+from redraft.server.web.local_panels import READERS
 from redraft.slots import key_slot
 
-log = logging.getLogger("redraft.http")
-
-MAX_CONCURRENT = 16
-"""Maximum concurrent requests to the node; the rest are queued."""
-REPLY_TIMEOUT_SECONDS = 20.0
-"""Command timeout. A node without a leader returns an error sooner."""
+USERS_TIMEOUT_SECONDS = 2 * HOLD_NS / 1e9
 MAX_BODY_BYTES = 16 << 20
 """Maximum body size. A value is copied several times, so a larger one would block the event loop for too long."""
-NAME = "http"
-"""The address of these connections in CLIENT LIST."""
+
+T = TypeVar("T")
+
+
+class Caller(NamedTuple):
+    """The credentials of a request. They are checked at each use, because a request can outlive them."""
+
+    name: bytes
+    password: bytes
+    client: str
+    """The client, as ACL LOG describes it."""
 
 
 class NodeView:
-    """Gives the HTTP application access to a node."""
+    """Gives the HTTP application access to a node, with the rights of `caller`."""
 
-    def __init__(self, node: Node, reactor: Reactor) -> None:
+    def __init__(
+        self,
+        node: Node,
+        reactor: Reactor,
+        pool: ConnectionPool,
+        activity: ClusterActivity,
+        caller: Caller | None = None,
+    ) -> None:
         self._node = node
         self._reactor = reactor
-        self._semaphore = trio.Semaphore(MAX_CONCURRENT)
-        self._idle: list[Client] = []
-        self._history = History(node)
+        self._pool = pool
+        self._activity = activity
+        self._caller = caller
+
+    @property
+    def user_name(self) -> bytes:
+        """The user that this view acts as."""
+        return self._caller.name if self._caller else b""
 
     @property
     def max_body_bytes(self) -> int:
@@ -66,43 +83,71 @@ class NodeView:
 
     def is_protected_from(self, host: str) -> bool:
         """Whether protected mode keeps out clients from this host."""
-        return is_protected_from(self._node.settings, host)
+        return not self._node.users.requires_auth and is_protected_from(self._node.settings, host)
 
-    def authenticate(self, user: bytes, password: bytes, client: str) -> bool:
-        """Check a user's credentials, recording failed attempts in ACL LOG."""
-        node = self._node
+    async def authenticate(self, user: bytes, password: bytes, client: str) -> NodeView | None:
+        """Return a view that acts as a user, or None for invalid credentials. Failed attempts go to ACL LOG."""
+        node, caller = self._node, Caller(user, password, f"addr={client} laddr=http")
+        await self._wait_for_users()
+        if node.users.authenticate(user, password) is not None:
+            return NodeView(node, self._reactor, self._pool, self._activity, caller)
+        if password:
+            node.access.denials.record_login(user, caller.client, b"http")
+        return None
+
+    async def _wait_for_users(self) -> None:
+        """Wait like a Redis client until a node that just started knows the current users. Raises UnavailableError."""
+        deadline = trio.current_time() + USERS_TIMEOUT_SECONDS
+        while self._node.startup_gate.is_closed:
+            if trio.current_time() >= deadline:
+                raise UnavailableError("the node has not received the cluster's users yet")
+            await trio.sleep(POLL_NS / 1e9)
+
+    def permits(self, command: Words) -> bool:
+        """Whether the user's credentials are still valid and its rules allow a call."""
         try:
-            check_credentials(node.settings, user, password)
-        except CommandError:
-            if password:
-                refusal = Denial("auth", "toplevel", NAME, user, f"addr={client}", node.steady_ms)
-                node.recorder.acl_log.add(refusal)
+            return self._violation(command) is None
+        except DeniedError:
             return False
-        return True
+
+    def require(self, *commands: Words) -> None:
+        """Raise DeniedError, and record it in ACL LOG, unless the user may make all these calls."""
+        for command in commands:
+            if (violation := self._violation(command)) is not None:
+                assert self._caller is not None
+                self._node.access.denials.record_violation(violation, self._caller.name, self._caller.client)
+                raise DeniedError(denial_text(violation).removeprefix("NOPERM "))
+
+    def _violation(self, command: Words) -> Violation | None:
+        argv = list(command)
+        return self._user().permissions.check(self._node.table.lookup_forwarded(argv), argv)
+
+    def _user(self) -> User:
+        caller = self._caller
+        if caller is None or (user := self._node.users.authenticate(caller.name, caller.password)) is None:
+            raise DeniedError("the credentials are no longer valid")
+        return user
+
+    def command_summaries(self) -> dict[str, str]:
+        """Return the summaries of the commands that clients can call by their own names."""
+        return {each.name: each.summary for each in self._node.table.by_name.values() if not each.internal}
 
     def why_not_ready(self) -> str:
         """Return the reason why the node is not ready, or an empty string if it is."""
         return why_not_ready(self._node)
 
-    def troubles(self) -> Sequence[str]:
-        """List the problems that need an operator's attention."""
-        return troubles(self._node)
+    async def cluster_state(self) -> ClusterState:
+        """Query all nodes for the overview. Raises UnavailableError."""
+        if self._node.loading:
+            raise UnavailableError(self.why_not_ready())
+        view: trio.MemoryReceiveChannel[ClusterView] = _start_query(partial(gather_view, self._node))
+        activity: trio.MemoryReceiveChannel[Activity] = _start_query(self._activity.gather)
+        self._reactor.wake()
+        return ClusterState(await view.receive(), await activity.receive(), bool(self._node.settings.archive_log))
 
-    def recent_clients(self, most: int) -> Sequence[int]:
-        """The ids of the most recently active clients, without other nodes and this view's own connections."""
-        clients = self._node.registry.clients.values()
-        found = [each for each in clients if each.link is None and each.address != NAME]
-        return [each.id for each in nlargest(most, found, key=lambda each: each.last_active_ms)]
-
-    def history(self) -> Sequence[Series]:
-        """Return the last hour of statistics."""
-        return self._history.series()
-
-    async def sample_history(self) -> None:
-        """Sample statistics for `history` until cancelled."""
-        while True:
-            await trio.sleep(INTERVAL_SECONDS)
-            self._history.sample()
+    def local_panel(self, name: str) -> Sequence[Any]:
+        """Return the rows of a panel about this node."""
+        return READERS[name](self._node)
 
     def scrape(self) -> Iterator[Family | None]:
         """Yield all metrics; see `redraft.node.status.metrics`."""
@@ -118,53 +163,18 @@ class NodeView:
 
     async def ask(self, *commands: Words) -> list[Any]:
         """Run commands on one pooled connection and return the replies. Raises UnavailableError."""
-        return await self._ask(commands, pooled=True)
+        return await self._pool.execute(self._user, commands, reuse=True)
 
     async def execute_isolated(self, *commands: Words) -> list[Any]:
         """Like `ask`, on a connection that is used for these commands only. Raises UnavailableError."""
-        return await self._ask(commands, pooled=False)
-
-    async def _ask(self, commands: Sequence[Words], *, pooled: bool) -> list[Any]:
-        async with self._semaphore:
-            client = None
-            try:
-                client = await (self._take() if pooled else self._connect())
-                replies = await client.ask(commands)
-            except StepError as error:
-                text = "in time" if error.timed_out else "before closing the connection"
-                raise UnavailableError(f"the node did not answer {text}; a write may have been applied") from error
-            except OSError as error:
-                raise UnavailableError(f"cannot open a connection to the node: {error.strerror}") from error
-            else:
-                if pooled:
-                    self._idle.append(client)
-                    client = None
-                return replies
-            finally:
-                if client is not None:
-                    client.close()
-
-    async def _take(self) -> Client:
-        """Take an idle connection from the pool, or open one. Raises StepError, OSError."""
-        while self._idle:
-            client = self._idle.pop()
-            if client.is_open():
-                return client
-            client.close()
-        return await self._connect()
-
-    async def _connect(self) -> Client:
-        """Open an in-process RESP3 connection. Raises StepError, OSError."""
-        client = Client(connect_in_process(self._reactor.acceptor, NAME), REPLY_TIMEOUT_SECONDS)
-        (greeting,) = await client.ask([(b"HELLO", b"3")])
-        if isinstance(greeting, ErrorReply):
-            client.close()
-            raise UnavailableError(str(greeting))
-        return client
+        return await self._pool.execute(self._user, commands, reuse=False)
 
     async def invite(self, address: str) -> str:
         """Ask a node started with `await-cluster` to join. Return an error message, or an empty string on success."""
         password = self._node.settings.requirepass
+        self.require((b"REDRAFT", b"INVITE", b""))
+        if password:  # the caller chooses the address that receives it
+            self.require((b"CONFIG", b"GET", b"requirepass"))
         here = self._node.members.address(self._node.id)
         if not here or is_wildcard(here):
             return "this node has no address that peers can connect to: start it with --announce-address HOST:PORT"
@@ -184,7 +194,9 @@ class NodeView:
         """Yield to the event loop, optionally sleeping for `seconds`."""
         await trio.sleep(seconds)
 
-    def close(self) -> None:
-        """Close the pooled connections."""
-        while self._idle:
-            self._idle.pop().close()
+
+def _start_query(query: Callable[[Callable[[T], None]], None]) -> trio.MemoryReceiveChannel[T]:
+    """Start a query that takes a callback. Its result arrives on the returned channel."""
+    sender, receiver = trio.open_memory_channel[T](1)
+    query(sender.send_nowait)
+    return receiver

@@ -18,7 +18,7 @@ from redraft.server.process_info import SystemProcess
 from redraft.server.system import fd_limits
 from redraft.server.system.fd_limits import apply_fd_limits
 from redraft.server.system.logs import start_logging
-from redraft.server.web import listener, node_view
+from redraft.server.web import connections, listener
 from redraft.storage.open_images import FILES_PER_IMAGE, MAX_OPEN, OpenImages
 from redraft.storage.rocks import max_open_files
 from redraft.storage.sizes import bytes_of_files
@@ -68,7 +68,7 @@ def test_maxclients_is_lowered_and_logged_if_the_limit_cannot_be_raised(
 
 
 def test_an_http_port_has_descriptors_of_its_own() -> None:
-    assert listener.MAX_CONNECTIONS + 2 * node_view.MAX_CONCURRENT < fd_limits.HTTP
+    assert listener.MAX_CONNECTIONS + 2 * connections.MAX_CONCURRENT < fd_limits.HTTP
 
 
 def test_maxclients_cannot_exceed_the_descriptor_limit(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -14,7 +14,7 @@ NEAR, FAR = "127.0.0.1", "192.0.2.7"
 BASIC = "Basic " + base64.b64encode(b"default:secret").decode()
 
 
-class Fencing:
+class StubNode:
     """A stub with the parts of the node that access control uses."""
 
     def __init__(self, password: bytes, protected_mode: bool = True) -> None:
@@ -27,12 +27,12 @@ class Fencing:
     def is_protected_from(self, host: str) -> bool:
         return self.is_protected() and host != NEAR
 
-    def authenticate(self, user: bytes, password: bytes, client: str) -> bool:
-        return user == b"default" and (not self._password or password == self._password)
+    async def authenticate(self, user: bytes, password: bytes, client: str) -> StubNode | None:
+        return self if user == b"default" and (not self._password or password == self._password) else None
 
 
 async def status(
-    fencing: Fencing,
+    node: StubNode,
     method: str = "GET",
     path: str = "/status",
     host: str = NEAR,
@@ -48,15 +48,15 @@ async def status(
 
     pairs = [(name.encode(), value.encode()) for name, value in {"host": name, **headers}.items()]
     scope = {"type": "http", "method": method, "path": path, "headers": pairs, "client": (host, 5)}
-    await AccessControl(PlainTextResponse("in"), fencing)(scope, None, send)  # type: ignore[arg-type]
+    await AccessControl(PlainTextResponse("in"), node)(scope, None, send)  # type: ignore[arg-type]
     return int(found[0])
 
 
 async def test_without_a_password_only_loopback_clients_are_admitted() -> None:
-    assert await status(Fencing(b"")) == 200
-    assert await status(Fencing(b""), host=FAR) == 403
-    assert await status(Fencing(b""), host=FAR, path="/livez") == 403
-    assert await status(Fencing(b"", protected_mode=False), host=FAR) == 200
+    assert await status(StubNode(b"")) == 200
+    assert await status(StubNode(b""), host=FAR) == 403
+    assert await status(StubNode(b""), host=FAR, path="/livez") == 403
+    assert await status(StubNode(b"", protected_mode=False), host=FAR) == 200
 
 
 @pytest.mark.parametrize(
@@ -76,13 +76,13 @@ async def test_without_a_password_only_loopback_clients_are_admitted() -> None:
     ],
 )
 async def test_a_configured_password_is_required(header: str, answer: int) -> None:
-    assert await status(Fencing(b"secret"), host=FAR, authorization=header) == answer
+    assert await status(StubNode(b"secret"), host=FAR, authorization=header) == answer
 
 
 async def test_a_load_balancer_needs_no_password() -> None:
-    assert await status(Fencing(b"secret"), host=FAR) == 401
-    assert await status(Fencing(b"secret"), host=FAR, path="/livez") == 200
-    assert await status(Fencing(b"secret"), host=FAR, path="/readyz") == 200
+    assert await status(StubNode(b"secret"), host=FAR) == 401
+    assert await status(StubNode(b"secret"), host=FAR, path="/livez") == 200
+    assert await status(StubNode(b"secret"), host=FAR, path="/readyz") == 200
 
 
 @pytest.mark.parametrize(
@@ -90,13 +90,13 @@ async def test_a_load_balancer_needs_no_password() -> None:
     [("localhost", 200), ("localhost:8080", 200), ("[::1]:8080", 200), ("evil.example", 403), ("", 403), ("[", 403)],
 )
 async def test_dns_rebinding_is_rejected(name: str, answer: int) -> None:
-    assert await status(Fencing(b""), name=name) == answer
-    assert await status(Fencing(b"", protected_mode=False), name=name) == 200
+    assert await status(StubNode(b""), name=name) == answer
+    assert await status(StubNode(b"", protected_mode=False), name=name) == 200
 
 
 async def test_cross_origin_writes_are_rejected() -> None:
-    assert await status(Fencing(b""), "PUT", origin="http://127.0.0.1:80") == 200
-    assert await status(Fencing(b""), "PUT") == 200
+    assert await status(StubNode(b""), "PUT", origin="http://127.0.0.1:80") == 200
+    assert await status(StubNode(b""), "PUT") == 200
     for origin in ("http://evil.example", "http://127.0.0.1:81", "null", "http://["):
-        assert await status(Fencing(b""), "PUT", origin=origin) == 403
-        assert await status(Fencing(b""), "GET", origin=origin) == 200
+        assert await status(StubNode(b""), "PUT", origin=origin) == 403
+        assert await status(StubNode(b""), "GET", origin=origin) == 200

@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-from starlette.routing import Route
-
 from redraft.http.application import routes
 from redraft.http.openapi import PATHS
 
 
 def test_the_description_lists_exactly_the_existing_routes() -> None:
     there = set()
-    for route in routes(None):  # type: ignore[arg-type]
-        assert isinstance(route, Route)
+    for route in routes():
         if not route.include_in_schema:
             continue  # an HTML page
         path = route.path.replace("{key:key}", "{key}")

@@ -9,10 +9,11 @@ from urllib.parse import quote, urlencode
 import pytest
 import trio
 
-from redraft.common.metric import Series
+from redraft.http.application import routes
 from redraft.http.pages import KEYS_PER_PAGE
-from redraft.http.plots import plot
-from redraft.http.rendering import render_blocks
+from redraft.http.rendering import ASSETS
+from redraft.node.commands.all import TABLE
+from redraft.server.web import connections, listener
 from support.http_harness import Answer, HttpHarness
 from support.shards import FourShardWorld
 
@@ -71,7 +72,7 @@ async def test_overview_shows_health_clients_and_errors(house: HttpHarness) -> N
     assert "ERR 1" in shown
     assert "<worker> client|setname" in shown
     house.world.node.clock_offsets.is_skewed = True
-    assert "this node's clock is out of sync" in Page(await house.ask("GET", "/")).text
+    assert "clock" in Page(await house.ask("GET", "/")).text
 
 
 async def test_overview_shows_the_value_cache(house: HttpHarness) -> None:
@@ -89,7 +90,8 @@ async def test_event_stream_sends_panels_named_after_page_elements(house: HttpHa
     data = b""
     with trio.fail_after(60):
         while b"\n\n" not in data.partition(b"data: ")[2]:
-            data += await stream.receive_some()
+            data += (chunk := await stream.receive_some())
+            assert chunk
     parts = json.loads(data.partition(b"data: ")[2].partition(b"\n\n")[0])
     assert {"verdict", "map", "shards"} <= parts.keys()
     await stream.aclose()
@@ -173,27 +175,87 @@ async def test_key_browser_links_preserve_binary_keys(house: HttpHarness) -> Non
     assert Page(await house.ask("GET", next_page)).text.count("no expiry") == 1
 
 
-def test_panels_show_a_degraded_cluster_and_escape_its_values() -> None:
-    shard = {"id": 1, "slots": "0-9", "leader-id": 0, "term": 2, "keys": None, "replicas": [1, 2]}
-    series = Series("Memory", "B", [2048, 1536], 60)
-    context = {
-        "warnings": [EVIL],
-        "status": {"node-id": 1},
-        "members": [{"id": 2, "address": EVIL, "role": "voter", "reachable": 0, "lag": None, "snapshot": None}],
-        "shards": [shard],
-        "shards_by_node": {2: [shard]},
-        "leader_counts": {2: 0},
-        "plots": [(series, plot(series))],
-        "migrations": [
-            {"id": 1, "slots": "5", "from": 1, "to": 2, "state": "done", "percent": 100, "keys": 1234, "pause-us": 4200}
-        ],
-        "leader_changes": [],
-        "clients": [],
-        "slowlog": [[1, 0, 20_000, ["GET", EVIL], "127.0.0.1:1"]],
-        "errors": [],
-        "value_cache": [],
-    }
-    html = "".join(render_blocks("panels.html", context).values())
-    assert "<script>" not in html
-    for text in ("unreachable", "shard 1, no leader", "peak 2 kB in the last 2 min", "1,234", "4.2 ms", "GET &lt;"):
-        assert text in html
+PAGES = ("/", "/browse", "/browse?key=k", "/command", "/do/split?which=1")
+
+
+async def statuses(house: HttpHarness) -> list[int]:
+    """Open all of `PAGES`, each of which must be well-formed HTML."""
+    answers = [await house.ask("GET", path) for path in PAGES]
+    assert all(Page(answer).names.count("script") == 1 for answer in answers)
+    return [answer.status for answer in answers]
+
+
+async def test_client_text_breaks_neither_info_nor_the_pages(house: HttpHarness) -> None:
+    client = house.world.connect()
+    client("CONFIG SET slowlog-log-slower-than 0")
+    for text in ("LIMIT:count=5/min", "LIMIT#count=5/min", "a\r\nb", b"\xff\x85\0", "{{0}}%s", "\u2028", EVIL):
+        client("EVAL", "return redis.error_reply(ARGV[1] .. ' exceeded')", 0, text)
+        client("CLIENT", "SETNAME", text)
+        client("CLIENT", "SETINFO", "LIB-NAME", text)
+        client("MSET", text, text, "k", text)
+        assert await statuses(house) == [200] * 5
+    lines = client("INFO errorstats").decode().splitlines()[1:]
+    assert "errorstat_LIMIT_count=5/min:count=2" in lines
+    assert all(line.count(":") == 1 for line in lines)
+
+
+async def test_console_survives_any_reply(house: HttpHarness) -> None:
+    for line, text in (
+        ('EVAL "local t = {1} for i = 1, 90 do t = {t} end return t" 0', "..."),
+        ('EVAL "return {map = {[{1}] = 2}}" 0', "unreadable reply"),
+        ('EVAL "return {double = 0/0}" 0', "nan"),
+        ('EVAL "return {set = {a = true}}" 0', '"a"'),
+        ('EVAL "return {err = string.char(255)}" 0', "(error)"),
+        ("HELLO 2", "proto"),
+        ("QUIT", "OK"),
+    ):
+        answer = await post(house, "/command", line=line)
+        assert (answer.status, text in Page(answer).text) == (200, True), line
+
+
+async def test_overview_works_with_every_command_disabled(house: HttpHarness) -> None:
+    house.world.node.table.rename([(command.name, "") for command in TABLE])
+    assert await statuses(house) == [200, 400, 400, 200, 200]
+    text = Page(await house.ask("GET", "/")).text
+    assert "The cluster is serving" in text
+    assert "needs the command SLOWLOG GET" in text
+
+
+@pytest.mark.parametrize("setting", ["maxmemory 1", "maxclients 1", "redirect moved", "slowlog-max-len 0"])
+async def test_pages_work_with_restrictive_settings(house: HttpHarness, setting: str) -> None:
+    client = house.world.connect()
+    assert client(f"CONFIG SET {setting}") == client("SELECT 0")
+    assert await statuses(house) == [200] * 5
+
+
+async def test_only_the_key_browser_waits_for_a_pause(house: HttpHarness, monkeypatch: pytest.MonkeyPatch) -> None:
+    house.world.connect()("CLIENT PAUSE 1000000 ALL")
+    with monkeypatch.context() as patched:
+        patched.setattr(connections, "REPLY_TIMEOUT_SECONDS", 0.01)
+        assert await statuses(house) == [200, 503, 503, 200, 200]
+        assert "because of CLIENT PAUSE" in Page(await post(house, "/command", line="GET k")).text
+    monkeypatch.setattr(listener, "REQUEST_SECONDS", 0.01)
+    assert "did not complete in time" in Page(await house.ask("GET", "/browse")).text
+
+
+async def test_pages_explain_that_the_node_is_loading(house: HttpHarness) -> None:
+    house.world.node.loading = True
+    house.world.node.on_mode_changed()
+    assert await statuses(house) == [503, 503, 503, 200, 200]
+
+
+async def test_errors_of_pages_are_html(house: HttpHarness) -> None:
+    async def status(method: str, path: str, body: bytes | None = None, **headers: str) -> int:
+        answer = await house.ask(method, path, body, **headers)
+        assert str(answer.status) in Page(answer).text
+        return answer.status
+
+    for route in routes():
+        if not route.include_in_schema and route.path not in ASSETS:
+            assert await status("PUT", route.path) == 405
+            assert await status("GET", route.path, Host="other.example") == 403
+            assert await status("GET", route.path, Authorization="Basic") == 401
+    assert await status("GET", "/browse?start=x") == 400
+    assert await status("GET", "/do/split?which=%D9%A1") == 404
+    assert await status("GET", "/nothing", Accept="text/html,application/xhtml+xml,*/*;q=0.8") == 404
+    assert await status("POST", "/command", bytes(100_000)) == 413

@@ -192,11 +192,14 @@ async def test_the_node_survives_any_http_failure(
 ) -> None:
     faults = ["a bug"]
 
-    async def sample_history(view: NodeView) -> None:
+    new_application = listener.new_application
+
+    def fail_once(view: NodeView) -> Any:
         if faults:
             raise RuntimeError(faults.pop())
+        return new_application(view)
 
-    monkeypatch.setattr(NodeView, "sample_history", sample_history)
+    monkeypatch.setattr(listener, "new_application", fail_once)
     house = HttpHarness(World())
     await nursery.start(house.run)
     await house.until(lambda: "RuntimeError: a bug" in caplog.text)
@@ -232,7 +235,7 @@ async def test_redis_clients_are_served_between_http_requests(house: HttpHarness
     seen = []
     authenticate = NodeView.authenticate
 
-    def count(*arguments: Any) -> bool:
+    def count(*arguments: Any) -> Any:
         seen.append(arguments)
         return authenticate(*arguments)
 

@@ -1,19 +1,23 @@
-"""Answers HTTP probes during startup: alive, but not ready.
+"""Answers HTTP requests while the event loop cannot: alive, but not ready.
 
-Loading data can block the main thread for minutes, and a node waiting for its cluster has no event loop yet. A failed
-liveness probe would make Kubernetes kill it, so a thread answers meanwhile, one client at a time.
+Loading data or a runaway script can block the main thread for minutes, and a node waiting for its cluster has no event
+loop yet. A failed liveness probe would make Kubernetes kill it, so a thread answers meanwhile, one client at a time.
 """
 
 from __future__ import annotations
 
-import json
 import logging
 import os
 import select
 import socket
 import threading
 from collections.abc import Sequence
+from http import HTTPStatus
 
+from starlette.responses import PlainTextResponse, Response
+
+from redraft.http.problems import Problem
+from redraft.http.rendering import ASSETS, render_asset
 from redraft.server.net.certificates import Certificates
 from redraft.server.net.connection import Listener
 
@@ -22,23 +26,15 @@ log = logging.getLogger("redraft.http")
 TIMEOUT_SECONDS, MAX_READS = 0.5, 4
 """Timeout per read, and maximum reads per request."""
 MAX_BYTES = 16 * 1024
-LIVE_RESPONSE = b"HTTP/1.1 200 OK\r\ncontent-type: text/plain\r\ncontent-length: 3\r\nconnection: close\r\n\r\nok\n"
-_NOT_READY_BODY = json.dumps(
-    {
-        "type": "about:blank", "title": "Service Unavailable", "status": 503,
-        "detail": "the node is starting: loading its data or waiting for its cluster",
-    }
-).encode()  # fmt: skip
-NOT_READY_RESPONSE = (
-    b"HTTP/1.1 503 Service Unavailable\r\ncontent-type: application/problem+json\r\nretry-after: 1\r\n"
-    b"content-length: %d\r\nconnection: close\r\n\r\n%b" % (len(_NOT_READY_BODY), _NOT_READY_BODY)
-)
+STARTING = "the node is starting: loading its data or waiting for its cluster"
+BUSY = "the node is busy running a script; wait, or send SCRIPT KILL or FUNCTION KILL to its Redis port"
 
 
-class StartupResponder:
-    """Answers probes on the listeners from construction until `stop`."""
+class FallbackResponder:
+    """Answers requests on the listeners from construction until `stop`."""
 
-    def __init__(self, listeners: Sequence[Listener], certificates: Certificates) -> None:
+    def __init__(self, listeners: Sequence[Listener], certificates: Certificates, reason: str) -> None:
+        self._problem = Problem(503, reason)
         self._listeners = {listener.socket.fileno(): listener for listener in listeners}
         self._certificates = certificates
         self._ended, self._end = os.pipe()
@@ -59,7 +55,7 @@ class StartupResponder:
                 try:
                     self._answer(self._listeners[fd])
                 except OSError as error:
-                    log.debug("could not answer an HTTP request during startup: %s", error)
+                    log.debug("could not answer an HTTP request outside the event loop: %s", error)
         os.close(self._ended)
 
     def _answer(self, listener: Listener) -> None:
@@ -74,5 +70,18 @@ class StartupResponder:
                 request += sock.recv(MAX_BYTES)
                 if b"\r\n\r\n" in request:
                     break
-            sock.sendall(LIVE_RESPONSE if request.split(b" ", 2)[1:2] == [b"/livez"] else NOT_READY_RESPONSE)
+            path = request.partition(b" ")[2].partition(b" ")[0].partition(b"?")[0]
+            sock.sendall(_serialize(self._response(path.decode("latin-1"))))
             sock.shutdown(socket.SHUT_WR)
+
+    def _response(self, path: str) -> Response:
+        if path == "/livez":
+            return PlainTextResponse("ok\n")
+        return render_asset(path) if path in ASSETS else self._problem.response(path)
+
+
+def _serialize(response: Response) -> bytes:
+    status = HTTPStatus(response.status_code)
+    headers = [b"%b: %b" % pair for pair in response.raw_headers]
+    lines = [b"HTTP/1.1 %d %b" % (status, status.phrase.encode()), *headers, b"connection: close", b"", response.body]
+    return b"\r\n".join(lines)
