@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 from redraft.shard.entry import pack
 from sim.events import MS
 from sim.invariants import require
+from sim.profiles import parameter
 from sim.pubsub import PubSubClient
 from sim.single_request import SingleRequest
 from support.processes import ReplyError
@@ -48,7 +49,7 @@ class CachingClient(PubSubClient):
     def connected(self) -> None:
         self._cache, self._stale_rounds, self._own_writes = {}, {}, {}
         self._unanswered.clear()
-        self._mode = self._random.choice(MODES)
+        self._mode = parameter("tracking_mode", self._random.choice(MODES))
         lines = ["HELLO 3", f"CLIENT TRACKING ON {self._mode}", self._random.choice(("PING", "PING", "READONLY"))]
         self._send([(tuple(line.encode().split()), []) for line in lines])
 
@@ -110,7 +111,7 @@ class CachingClient(PubSubClient):
         calls = self._reads(keys) if keys and not self._stale_rounds else []
         if random.random() < 0.2:
             key = random.choice(keys if calls and random.random() < 0.7 else KEYS)
-            if random.random() < 0.3 and not self._stale_rounds:
+            if random.random() < parameter("own_write_share", 0.3) and not self._stale_rounds:
                 calls.append(((b"INCR", key), []))
             self._workload.write_elsewhere(key)
         self._send(calls or [((b"PING",), [])])

@@ -48,6 +48,7 @@ PROFILES: dict[str, dict[str, Any]] = {
         },
     },
     "caching": {"caching": True},
+    "noloop": {"tracking_mode": "BCAST PREFIX cached: NOLOOP", "own_write_share": 1.0},
     "budgets": {"has_budgets": True},
     "busy-values": {"value_pause_ns": 200 * MS},
     # To follow "light": overlapping rounds of transactions and little else.
