@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import hmac
 from typing import NamedTuple
 
 from redraft.commands import errors, parse
-from redraft.config.settings import Settings
 from redraft.errors import CommandError
 from redraft.node.base.user_directory import UserDirectory
 from redraft.node.clients.session import Session
@@ -47,14 +45,6 @@ def parse_hello(argv: list[bytes], protocol: int) -> HelloArguments:
             text = argv[position].decode("latin-1")
             raise CommandError(f"ERR Syntax error in HELLO option '{text}'")
     return HelloArguments(protocol, name, credentials)
-
-
-def check_credentials(settings: Settings, user: bytes, password: bytes) -> None:
-    """Raise WRONGPASS if the credentials are wrong. The only user is `default`."""
-    required = settings.requirepass
-    right = not required or hmac.compare_digest(password, required)
-    if user != b"default" or not right:
-        raise CommandError(errors.WRONG_PASS)
 
 
 def check_authenticated(session: Session) -> None:
