@@ -123,7 +123,7 @@ def genpass(context: SessionContext, argv: list[bytes]) -> Any:
 
 
 @_admin(
-    "ACL LOG", -2, summary="List failed logins and denied commands, newest first, or clear the list", complexity=_LOG_COMPLEXITY,
+    "ACL LOG", -2, summary="List or clear the denied commands and failed logins", complexity=_LOG_COMPLEXITY,
     syntax="operation=[count|RESET]",
 )  # fmt: skip
 def log(context: SessionContext, argv: list[bytes]) -> Any:
