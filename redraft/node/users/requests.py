@@ -66,7 +66,7 @@ class UserRequests:
             self._stage(session, edit, changes)
             return reply()
         outcome: list[Reply] = []
-        blocked = Blocked("config")
+        blocked = Blocked("user change")
 
         def done(error: CommandError | None) -> None:
             outcome.append(error or reply())

@@ -25,6 +25,7 @@ from redraft.node.status.metrics import scrape
 from redraft.node.status.readiness import why_not_ready
 from redraft.node.transport.handshake import HandshakeError
 from redraft.node.users.startup_gate import HOLD_NS, POLL_NS
+from redraft.server.loop.node_login import log_in
 from redraft.server.loop.peer_dialer import ask
 from redraft.server.loop.reactor import Reactor
 from redraft.server.net.connection import is_protected_from
@@ -171,9 +172,9 @@ class NodeView:
 
     async def invite(self, address: str) -> str:
         """Ask a node started with `await-cluster` to join. Return an error message, or an empty string on success."""
-        password = self._node.settings.requirepass
+        settings = self._node.settings
         self.require((b"REDRAFT", b"INVITE", b""))
-        if password:  # the caller chooses the address that receives it
+        if settings.peer_key:  # the caller chooses the address that receives the password or a login proof
             self.require((b"CONFIG", b"GET", b"requirepass"))
         here = self._node.members.address(self._node.id)
         if not here or is_wildcard(here):
@@ -181,8 +182,7 @@ class NodeView:
         try:
             with trio.fail_after(REPLY_TIMEOUT_SECONDS):
                 async with await connect(address, self._reactor.peer_context()) as stream:
-                    if password:
-                        await ask(stream, b"AUTH", password)
+                    await log_in(stream, settings.cluster_secret, settings.requirepass)
                     await ask(stream, b"REDRAFT", b"INVITE", here.encode())
         except (OSError, ValueError, HandshakeError) as error:
             return f"could not add {address}: {reason_of(error)}"
