@@ -50,6 +50,8 @@ ALLOWED_NAMES = {
     "node/scripts/busy_script.py": "script function command",
     # Options, fields, labels and attributes that are only spelled like a command.
     "node/replica/blocking.py": "keys",
+    "node/tracking/groups.py": "readonly",  # the flag
+    "node/tracking/own_writes.py": "set",  # the group
     "node/clients/client_info.py": "multi watch",
     "node/replica/durability_waits.py": "wait",
     "node/clients/hello.py": "auth",
