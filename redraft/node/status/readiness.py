@@ -11,7 +11,6 @@ from redraft.cluster.view_assembly import MAX_LAG_ENTRIES, is_quorum
 from redraft.ids import NO_NODE, GroupId
 from redraft.node.node import Node
 from redraft.node.shards.context import ShardContext
-from redraft.node.status.members import member_statuses
 from redraft.raft.messages import ConfState
 
 FREE_PERCENT = 10
@@ -69,30 +68,6 @@ def local_lag(shard_ctx: ShardContext) -> int:
     """Return the committed entries that the local replica has not applied; 0 if there is no replica."""
     raft = shard_ctx.shard.raft
     return shard_ctx.reads.lag_entries() if raft.conf.has(raft.id) else 0
-
-
-def troubles(node: Node) -> list[str]:
-    """List the problems that need an operator's attention. `redraft health` queries all nodes and finds more."""
-    found = [] if (reason := why_not_ready(node)) == "" else [reason]
-    for member in member_statuses(node):
-        name = f"node {member.id} at {member.address}"
-        if not member.reachable:
-            found.append(f"{name} is unreachable")
-        elif member.amnesiac:
-            found.append(f"{name} lost Raft state and is catching up")
-        elif member.snapshot:
-            found.append(f"{name} is receiving a snapshot ({member.snapshot} bytes)")
-        elif (member.lag or 0) > MAX_LAG_ENTRIES:
-            found.append(f"{name} is behind by {member.lag} entries")
-    if node.clock_offsets.is_skewed:
-        found.append("this node's clock is out of sync")
-    if (free := node.process.disk_free_percent()) < FREE_PERCENT:
-        found.append(f"this node's disk is nearly full: {free:.0f}% free")
-    if node.is_memory_full:
-        found.append("this node is nearly out of memory, so its shards refuse writes that add data")
-    if trouble := node.process.archive_error():
-        found.append(f"archiving is failing: {trouble}")
-    return found
 
 
 def _shard_problem(node: Node, shard_ctx: ShardContext) -> tuple[str, str] | None:
