@@ -46,6 +46,7 @@ async def overview(node: NodeView) -> dict[str, Any]:
     if len(view.shards) > 1 or "transfer-shard" in actions:
         actions.pop("transfer", None)
     return {
+        "user": node.user_name,
         "view": view,
         "states": {shard.id: _state(shard) for shard in view.shards},
         "held": held,

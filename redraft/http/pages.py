@@ -19,7 +19,7 @@ from redraft.http.bodies import read_body
 from redraft.http.keys import Keys, int_query, raw_query
 from redraft.http.overview import OVERVIEW, overview
 from redraft.http.problems import Problem, checked
-from redraft.http.rendering import render_asset, render_blocks, render_page
+from redraft.http.rendering import render_asset, render_blocks, render_large_page, render_page
 from redraft.http.replies import format_reply, parse_command
 from redraft.http.view import NodeView, UnavailableError, ask
 from redraft.keyspace.scan_index import POSITIONS
@@ -67,7 +67,7 @@ class Pages:
 
     async def index(self, request: Request) -> Response:
         """Render the cluster overview."""
-        return self._render("overview.html", await overview(self._node))
+        return await render_large_page("overview.html", await overview(self._node), self._node.yield_to_loop)
 
     async def events(self, request: Request) -> Response:
         """Stream changed overview panels as server-sent events."""
@@ -79,7 +79,7 @@ class Pages:
         for _ in range(UPDATES_PER_REQUEST):
             if not self._node.permits(OVERVIEW):
                 return
-            panels = render_blocks("panels.html", await overview(self._node))
+            panels = await render_blocks("panels.html", await overview(self._node), self._node.yield_to_loop)
             changed = {name: html for name, html in panels.items() if previous.get(name) != html}
             yield f"data: {json.dumps(changed)}\n\n"
             previous = panels

@@ -22,10 +22,10 @@ _UNITS = {
 }
 _CHARTS = (
     ("Throughput", "commands per second", "", {"total": "commands_per_second"}),
-    ("Command latency", "execution time", "s", {"p50": "command_p50_s", "p99": "command_p99_s"}),
+    ("Command latency", "execution time, log scale", "s", {"p50": "command_p50_s", "p99": "command_p99_s"}),
     ("Memory", "resident", "B", {"total": "total_rss_bytes", "largest node": "max_rss_bytes"}),
     ("Replication lag", "log entries", "", {"slowest replica": "lag_entries"}),
-    ("Disk and event loop", "p99 duration", "s", {"fsync": "fsync_p99_s", "tick": "tick_p99_s"}),
+    ("Disk and event loop", "p99, log scale", "s", {"fsync": "fsync_p99_s", "tick": "tick_p99_s"}),
     ("Clients", "connections", "", {"total": "clients"}),
 )
 """The title, subtitle and unit of each chart, and the `Point` field of each of its lines."""
@@ -39,13 +39,16 @@ class Tick(NamedTuple):
 
 
 class Axis(NamedTuple):
-    """A vertical axis from zero to `top`."""
+    """A vertical axis from zero to `top`, or a logarithmic one that spans `decades` below it."""
 
     top: float
     ticks: list[Tick]
+    decades: int = 0
 
     def position(self, value: float) -> float:
         """Return the vertical position of a value."""
+        if self.decades:
+            return min(100.0, 100 * math.log10(self.top / value) / self.decades)
         return 100 - 100 * value / self.top
 
 
@@ -84,7 +87,7 @@ def format_quantity(value: float, unit: str = "") -> str:
 
 def value_axis(peak: float, unit: str) -> Axis:
     """Return an axis with round steps that reaches at least `peak`."""
-    minimum = max(peak / MAX_STEPS, _UNITS[unit][-1][0])
+    minimum = max(peak / MAX_STEPS, 1)
     if unit == "B":
         step = 2 ** math.ceil(math.log2(minimum))
     else:
@@ -93,6 +96,19 @@ def value_axis(peak: float, unit: str) -> Axis:
     steps = max(2, math.ceil(peak / step))
     labels = ["0", *(format_quantity(step * number, unit) for number in range(1, steps + 1))]
     return Axis(step * steps, [Tick(round(100 - 100 * at / steps, 1), label) for at, label in enumerate(labels)])
+
+
+def duration_axis(seconds: Sequence[float]) -> Axis:
+    """Return a logarithmic axis, on which one slow interval does not flatten all others."""
+    low = max(-7, math.floor(math.log10(min(seconds, default=1e-6))))
+    needed = max(2, math.ceil(math.log10(max(seconds, default=1e-6))) - low)
+    step = math.ceil(needed / MAX_STEPS)
+    decades = step * math.ceil(needed / step)
+    ticks = [
+        Tick(round(100 - 100 * at / decades, 1), format_quantity(10 ** (low + at), "s"))
+        for at in range(0, decades + 1, step)
+    ]
+    return Axis(10 ** (low + decades), ticks, decades)
 
 
 def charts(points: Sequence[Point], now_ms: int) -> list[Chart]:
@@ -110,7 +126,8 @@ def charts(points: Sequence[Point], now_ms: int) -> list[Chart]:
             name: {point.time_s: value for point in points if (value := getattr(point, field)) is not None}
             for name, field in fields.items()
         }
-        axis = value_axis(max(max(values.values(), default=0) for values in series.values()), unit)
+        plotted = [value for values in series.values() for value in values.values()]
+        axis = duration_axis(plotted) if unit == "s" else value_axis(max(plotted, default=0), unit)
         lines = []
         for name, values in series.items():
             latest = format_quantity(values[end_s], unit) if end_s in values else "-"

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from datetime import UTC, datetime
+from itertools import islice
 from pathlib import Path
 from typing import Any
 
@@ -25,6 +26,9 @@ HEADERS = {
 }
 """Response headers of every page. Under `no-referrer`, browsers would submit forms with `Origin: null`, which
 `gate.AccessControl` rejects."""
+PIECES_PER_STEP = 400
+"""The pieces of template output between two yields to the event loop: about a millisecond of work."""
+Pause = Callable[[], Awaitable[None]]
 ASSETS = {
     f"/{name}": (Path(__file__).with_name("static").joinpath(name).read_bytes(), media_type)
     for name, media_type in (("page.css", "text/css"), ("page.js", "text/javascript"))
@@ -58,7 +62,12 @@ _TEMPLATES = {name: _ENVIRONMENT.get_template(name) for name in _ENVIRONMENT.lis
 
 def render_page(name: str, context: Mapping[str, Any], status: int = 200) -> Response:
     """Render a template as a complete HTML response."""
-    return HTMLResponse(_TEMPLATES[name].render(context).encode(errors="replace"), status, HEADERS)
+    return _response(_TEMPLATES[name].render(context), status)
+
+
+async def render_large_page(name: str, context: Mapping[str, Any], pause: Pause) -> Response:
+    """Like `render_page`, but awaits `pause` regularly."""
+    return _response(await _join(_TEMPLATES[name].generate(context), pause), 200)
 
 
 def render_asset(path: str) -> Response:
@@ -67,8 +76,20 @@ def render_asset(path: str) -> Response:
     return Response(content, headers={"cache-control": "no-cache"}, media_type=media_type)
 
 
-def render_blocks(name: str, context: Mapping[str, Any]) -> dict[str, str]:
+async def render_blocks(name: str, context: Mapping[str, Any], pause: Pause) -> dict[str, str]:
     """Render each block of a template separately. Returns the HTML by block name."""
     template = _TEMPLATES[name]
     variables = template.new_context(dict(context))
-    return {block: "".join(render(variables)) for block, render in template.blocks.items()}
+    return {block: await _join(render(variables), pause) for block, render in template.blocks.items()}
+
+
+async def _join(pieces: Iterator[str], pause: Pause) -> str:
+    parts = []
+    while step := list(islice(pieces, PIECES_PER_STEP)):
+        parts += step
+        await pause()
+    return "".join(parts)
+
+
+def _response(html: str, status: int) -> Response:
+    return HTMLResponse(html.encode(errors="replace"), status, HEADERS)

@@ -63,9 +63,10 @@ def _format(node: Node, wanted: set[str], reports: list[_ProcessReport]) -> Verb
     for name, (title, section) in SECTIONS.items():
         if name in wanted:
             fields = _COMBINED[name](node, reports) if reports and name in _COMBINED else section(node)
-            lines = "".join(f"{field}:{value}\r\n" for field, value in fields.items())
+            # Paths and error messages may contain line breaks and undecodable bytes.
+            lines = "".join(" ".join(f"{field}:{value}".splitlines()) + "\r\n" for field, value in fields.items())
             parts.append(f"# {title}\r\n{lines}")
-    return Verbatim("txt", "\r\n".join(parts).encode())
+    return Verbatim("txt", "\r\n".join(parts).encode(errors="replace"))
 
 
 def _script_memory(node: Node) -> dict[str, object]:

@@ -258,9 +258,12 @@ class StatsRecorder:
         return sum(calls for command, calls in self.duplicates.calls.items() if not command.internal)
 
     def distinct_commands(self) -> int:
-        """This node's share of the cluster's commands: the sum over all nodes counts each command once."""
-        remote = sum(calls for command, calls in self._remote_duplicates.calls.items() if not command.internal)
-        return self.commands_processed() - self.duplicate_commands() - remote
+        """This node's share of the cluster's non-administrative commands: the sum over all nodes counts each once."""
+        return sum(
+            each.calls + each.forwarded_calls - self.duplicates.calls[each] - self._remote_duplicates.calls[each]
+            for each in public(self._node.table)
+            if "admin" not in each.flags
+        )
 
     def errors(self) -> dict[str, int]:
         """Error reply counts by error prefix."""

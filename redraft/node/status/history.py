@@ -1,7 +1,7 @@
 """One hour of a node's statistics, for the charts on the web page.
 
 Every node samples, since any other may serve the page. Sampling reads counters that exist anyway, and nothing is sent
-until a page asks (`cluster_activity`).
+until a page asks (`cluster_activity`). Administrative commands are left out, because peers and the archiver use them.
 """
 
 from __future__ import annotations
@@ -105,7 +105,7 @@ class History:
         return _Counters(
             node.clock.monotonic_ns(),
             node.recorder.distinct_commands(),
-            _total([command.latency_buckets for command in called(node.table)]),
+            _total([command.latency_buckets for command in called(node.table) if "admin" not in command.flags]),
             _total([node.process.fsyncs.log2_buckets]),
             _total([node.statistics.tick_histogram]),
         )

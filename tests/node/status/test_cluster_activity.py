@@ -58,7 +58,8 @@ def test_a_command_counts_once_wherever_it_executes(new_fleet) -> None:
         ):  # fmt: skip
             assert len(say(cluster.fleet, client, *lines)) == len(lines)
             assert cluster.next_point().commands_per_second == pytest.approx(len(lines) / 10, 0.05), (node, lines)
-    assert cluster.next_point().commands_per_second == 0
+    say(cluster.fleet, client, "REDRAFT MOVES", "REDRAFT STATUS")
+    assert cluster.next_point()[1:4] == (0, None, None)
     assert cluster.gather(3).points == cluster.gather(1).points
 
 
@@ -90,7 +91,7 @@ def test_resetting_the_statistics_does_not_distort_the_rate() -> None:
     cluster = Sampled(fleet := fleet_of_four())
     say(fleet, fleet[3].connect(), *["SET a 1"] * 50)
     cluster.sample()
-    say(fleet, fleet[3].connect(), "CONFIG RESETSTAT", *["PING"] * 9)
+    say(fleet, fleet[3].connect(), "CONFIG RESETSTAT", *["PING"] * 10)
     assert cluster.next_point().commands_per_second == pytest.approx(1, 0.05)
 
 

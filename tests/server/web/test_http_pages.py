@@ -23,7 +23,7 @@ EVIL = "<script>alert(1)</script>"
 class Page(HTMLParser):
     """Parses a page and asserts that its elements are properly nested."""
 
-    VOID = ("meta", "link", "input")
+    VOID = ("meta", "link", "input", "br")
 
     def __init__(self, answer: Answer) -> None:
         super().__init__()
@@ -197,6 +197,11 @@ async def test_client_text_breaks_neither_info_nor_the_pages(house: HttpHarness)
     lines = client("INFO errorstats").decode().splitlines()[1:]
     assert "errorstat_LIMIT_count=5/min:count=2" in lines
     assert all(line.count(":") == 1 for line in lines)
+
+
+async def test_a_multi_line_value_stays_on_its_info_line(house: HttpHarness, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(house.world.node.process, "storage_statistics", lambda: {"archive_log_error": "a\r\nb\udcff"})
+    assert b"archive_log_error:a b?\r\n" in house.world.connect()("INFO storage")
 
 
 async def test_console_survives_any_reply(house: HttpHarness) -> None:

@@ -91,9 +91,8 @@ async def test_the_console_denies_every_command_and_every_foreign_key(
             words = command.name.split("|")
             line = " ".join(words + ["1"] * (abs(command.arity) - len(words)))
             answer = await ask(server, "POST", "/command", urlencode({"line": line}).encode())
-            assert (
-                b"command not allowed" if command.enabled_by == "enable-module-command" else b"(error) NOPERM"
-            ) in answer.body, line
+            is_disabled = command.enabled_by == "enable-module-command"
+            assert (b"command not allowed" if is_disabled else b" NOPERM this user") in answer.body, line
 
 
 async def test_key_patterns_hold_for_every_way_to_reach_a_key(server: HttpHarness) -> None:
@@ -137,7 +136,7 @@ async def test_an_event_stream_ends_when_its_user_loses_access(
     server: HttpHarness, monkeypatch: pytest.MonkeyPatch, change: str
 ) -> None:
     monkeypatch.setattr(pages, "UPDATES_PER_REQUEST", 3)
-    monkeypatch.setattr(pages, "render_blocks", lambda *_: grant(server, f"+@all {change}") or {})
+    monkeypatch.setattr("redraft.http.overview.advise", lambda _: grant(server, f"+@all {change}"))
     grant(server, "+@all")
     assert (await ask(server, "GET", "/events")).body.count(b"data: ") == 1
 

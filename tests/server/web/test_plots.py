@@ -7,16 +7,22 @@ from types import SimpleNamespace
 import pytest
 
 from redraft.common.activity import Point
-from redraft.http.plots import MAX_STEPS, charts, value_axis
+from redraft.http.plots import MAX_STEPS, charts, duration_axis, value_axis
 from redraft.http.slot_map import slot_maps
 
 
-@pytest.mark.parametrize("unit", ["", "B", "s"])
+@pytest.mark.parametrize("unit", ["", "B"])
 def test_an_axis_covers_its_peak_with_distinct_labels(unit: str) -> None:
     for peak in (0, *(1.7**exponent for exponent in range(-40, 55))):
         axis = value_axis(peak, unit)
         assert axis.top >= peak
         assert 3 <= len({tick.label for tick in axis.ticks}) == len(axis.ticks) <= MAX_STEPS + 1
+
+
+def test_durations_have_a_logarithmic_axis() -> None:
+    axis = duration_axis([3e-6, 0.05])
+    assert [tick.label for tick in axis.ticks] == ["1 µs", "100 µs", "10 ms", "1 s"]
+    assert [axis.position(seconds) for seconds in (1e-9, 1e-3, 1)] == [100, 50, 0]
 
 
 def test_points_are_placed_by_time_and_gaps_stay_open() -> None:
