@@ -22,8 +22,11 @@ app.conf.broker_transport_options = {"retry_on_timeout": True}
 app.conf.redis_retry_on_timeout = True
 if sentinels := os.environ.get("SENTINELS"):
     app.conf.broker_url = app.conf.result_backend = ";".join(f"sentinel://{each}" for each in sentinels.split(","))
-    app.conf.broker_transport_options |= {"master_name": "mymaster"}
-    app.conf.result_backend_transport_options = {"master_name": "mymaster"}
+    # No retry_on_timeout for the broker: the worker would block in a Pub/Sub read after redis-py reconnects.
+    discovery = {"master_name": "mymaster", "sentinel_kwargs": {"socket_timeout": 2, "retry": None}}
+    app.conf.broker_transport_options = {**discovery, "visibility_timeout": 15}
+    app.conf.result_backend_transport_options = discovery
+    app.conf.result_backend_always_retry = True
 
 
 @app.task
