@@ -77,7 +77,7 @@ def _address(context: SessionContext, instance: Instance) -> Address:
 def _describe(context: SessionContext, instance: Instance, role: str, name: object, more: dict[str, object]) -> Map:
     """Format an instance. The statistics of Sentinel's own polling have no equivalent, but clients parse them."""
     host, port = _address(context, instance)
-    fields = {
+    fields: dict[str, object] = {
         "name": name,
         "ip": host,
         "port": port,
@@ -132,7 +132,7 @@ def master(context: SessionContext, argv: list[bytes]) -> Any:
 def _replicas(context: SessionContext, argv: list[bytes]) -> Any:
     topology = _topology(context, argv[2])
     host, port = _address(context, topology.master)
-    fields = {
+    fields: dict[str, object] = {
         "master-link-down-time": 0,
         "master-link-status": "ok" if topology.master.is_up else "err",
         "master-host": host,

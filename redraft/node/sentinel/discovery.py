@@ -39,7 +39,7 @@ class Announcement(msgspec.Struct, frozen=True):
     ports: ClientPorts = NO_PORTS
 
 
-ANNOUNCEMENT = QueryKind("sentinel", Announcement, NoneType)
+ANNOUNCEMENT = QueryKind("sentinel-announcement", Announcement, NoneType)
 
 
 class SentinelDiscovery:
