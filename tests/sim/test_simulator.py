@@ -64,6 +64,7 @@ def test_streams_send_every_command_of_the_table() -> None:
     by_streams = {"readonly", "readwrite", "flushdb"}
     left_out = {"shutdown", "quit", "monitor", "flushall", "auth", "save", "debug", "migrate"}
     left_out |= {"subscribe", "psubscribe", "ssubscribe", "sync", "psync", "replconf"}
+    left_out |= {"sentinel"}  # makes partitioned nodes disconnect their clients
     left_out |= {"restore-asking"}  # same as RESTORE
     by_clients = {
         "eval",

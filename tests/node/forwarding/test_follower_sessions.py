@@ -33,7 +33,7 @@ OF_THE_NODE = {
     "debug|digest", "debug|jmap", "debug|object", "info", "lastsave", "latency|doctor", "memory|doctor",
     "memory|stats", "memory|usage", "memory|malloc-stats", "redraft|members", "redraft|shards", "redraft|status",
     "redraft|invite", "redraft|leaders", "redraft|table", "redraft|view", "redraft|cut",
-    "role", "slowlog|get", "slowlog|len", "time", "lolwut", "latency|latest", "latency|history",
+    "role", "slowlog|get", "slowlog|len", "time", "lolwut", "latency|latest", "latency|history", "sentinel|myid",
     "latency|histogram", "bgsave", "bgrewriteaof", "cluster|info", "cluster|myid", "cluster|nodes",
     "cluster|shards", "cluster|slots", "cluster|links", "hello", "object|freq", "object|idletime", "debug|sleep",
 }  # fmt: skip
