@@ -70,6 +70,7 @@ def test_health_reports_each_successive_node_failure(servers: list[Server]) -> N
     seen = told("status", "-a", first)
     assert [row["answers"] for row in seen["nodes"]] == [1, 0, 0]
     assert all(row["last-index"] for row in seen["nodes"]), "how far each was when it was heard last"
+    eventually(lambda: not told("status", "-a", first)["leader-id"])  # health reports the loss before the step-down
     status, text = redraft("remove", "3", "-a", first)
     assert (status, "see redraft recover" in text) == (4, True)
 
