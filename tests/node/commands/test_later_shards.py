@@ -66,6 +66,8 @@ class LaterShard:
         client = self.fleet[self.nodes[role]].connect()
         client.send(b"".join(hiredis.pack_command(tuple(argv)) for argv in commands))
         self.fleet.settle()
+        self.fleet[self.nodes[role]].run_jobs()
+        self.fleet.settle()
         client.hang_up()
         return client.replies(), client.raw
 

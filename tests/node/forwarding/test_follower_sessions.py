@@ -31,6 +31,7 @@ from support.world import Client, World
 OF_THE_NODE = {
     "asking", "client|id", "client|info", "client|list", "client|kill", "cluster", "command", "config|get",
     "debug|digest", "debug|jmap", "debug|object", "info", "lastsave", "latency|doctor", "memory|doctor",
+    "redraft|overview", "redraft|report",
     "memory|stats", "memory|usage", "memory|malloc-stats", "redraft|members", "redraft|shards", "redraft|status",
     "redraft|invite", "redraft|leaders", "redraft|table", "redraft|view", "redraft|cut",
     "role", "slowlog|get", "slowlog|len", "time", "lolwut", "latency|latest", "latency|history", "sentinel|myid",

@@ -552,7 +552,7 @@ def test_an_unauthenticated_peer_can_only_send_a_handshake() -> None:
     """The only commands that run without AUTH."""
     every = [each for command in TABLE for each in (command, *(command.subcommands or {}).values())]
     open_to_all = sorted(command.name for command in every if "no_auth" in command.flags)
-    assert open_to_all == ["auth", "hello", "quit", "redraft|peer", "redraft|proof", "reset"]
+    assert open_to_all == ["auth", "hello", "quit", "redraft|login", "redraft|peer", "redraft|proof", "reset"]
     client = World(requirepass=b"p").connect()
     for command in every:
         if command.name.startswith("redraft|") and "no_auth" not in command.flags and not command.internal:
