@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+from hashlib import blake2b
 from typing import Any
 
 import pytest
@@ -73,6 +74,17 @@ class CachedNode:
                 seen.add(id(each))
                 pending += gc.get_referents(each)
         return found
+
+
+@pytest.fixture(autouse=True)
+def stable_hashes(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make the cache's hash collisions independent of PYTHONHASHSEED."""
+    salted = hash
+
+    def stable(value):
+        return int.from_bytes(blake2b(value, digest_size=7).digest()) if type(value) is bytes else salted(value)
+
+    monkeypatch.setattr("builtins.hash", stable)
 
 
 @pytest.fixture
