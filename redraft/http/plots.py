@@ -11,10 +11,11 @@ from typing import NamedTuple
 
 from redraft.common.activity import INTERVAL_SECONDS, Point
 
-WINDOWS_SECONDS = ((120, 30), (300, 60), (900, 300), (1800, 600), (3600, 900))
-"""The possible spans of the time axis, each with the distance between its labels."""
+MIN_SPAN_SECONDS = 120
+TIME_STEPS_SECONDS = (30, 60, 120, 300, 600, 900)
+"""The possible distances between the labels of the time axis."""
 MAX_STEPS = 4
-"""The maximum number of intervals between the grid lines of a value axis."""
+"""The maximum number of intervals between the labels of an axis."""
 _UNITS = {
     "": ((1e9, "G"), (1e6, "M"), (1e3, "k"), (1, "")),
     "B": ((1 << 40, " TB"), (1 << 30, " GB"), (1 << 20, " MB"), (1 << 10, " kB"), (1, " B")),
@@ -114,7 +115,8 @@ def duration_axis(seconds: Sequence[float]) -> Axis:
 def charts(points: Sequence[Point], now_ms: int) -> list[Chart]:
     """Lay out all charts on one time axis, in UTC, with the newest point at the right edge."""
     first_s, end_s = (points[0].time_s, points[-1].time_s) if points else (now_ms // 1000,) * 2
-    span_s, step_s = next((each for each in WINDOWS_SECONDS if each[0] >= end_s - first_s), WINDOWS_SECONDS[-1])
+    span_s = max(end_s - first_s, MIN_SPAN_SECONDS)
+    step_s = next((each for each in TIME_STEPS_SECONDS if each * MAX_STEPS >= span_s), TIME_STEPS_SECONDS[-1])
     start_s = end_s - span_s
     times = [
         Tick(round(100 * (time_s - start_s) / span_s, 1), _time_of_day(time_s, with_seconds=step_s < 60))

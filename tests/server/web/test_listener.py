@@ -125,7 +125,7 @@ async def test_a_closed_connection_is_freed(house: HttpHarness) -> None:
     gc.collect()
     gc.disable()
     try:
-        for path in ("/", "/livez", "/status", "/metrics", "/nothing", "/kv/a"):
+        for path in ("/", "/livez", "/status", "/metrics", "/nothing", "/kv/a", "/login", "/browse?start=x"):
             await house.ask("GET", path)
         await house.ask("PUT", "/kv/a", b"x")
         await ask_by_http_2(house)
