@@ -25,6 +25,7 @@ from redraft.cli.common.client import (
     maps,
     tls_of,
 )
+from redraft.cli.common.health_check import NO_LEADER, check_cluster
 from redraft.cli.common.parser import Parser
 from redraft.cli.common.progress import ProgressLine
 from redraft.cluster.invitation import MAX_REPLICAS, SHARED_PORT
@@ -109,7 +110,7 @@ def _check(parser: Parser, addresses: list[str]) -> None:
 
 
 def create(addresses: list[str], shards: int, replicas: int, credentials: Credentials | str, tls: Tls | None) -> None:
-    """Bootstrap the cluster and wait until every shard has a leader. Raises UserError."""
+    """Bootstrap the cluster and wait until the metadata group and every shard have a leader. Raises UserError."""
     members = ",".join(f"{number}={address}" for number, address in enumerate(addresses, 1))
     nodes: list[NodeClient] = []
     try:
@@ -151,16 +152,20 @@ def _wait_for_node(address: str, credentials: Credentials | str, tls: Tls | None
 
 
 def _wait_for_leaders(address: str, credentials: Credentials | str, tls: Tls | None) -> None:
+    def connect(member: str) -> NodeClient:
+        return NodeClient(member, credentials, tls, PROBE_TIMEOUT_SECONDS)
+
     deadline = time.monotonic() + BOOTSTRAP_SECONDS
     while True:
         try:
-            with NodeClient(address, credentials, tls, PROBE_TIMEOUT_SECONDS) as node:
-                if all(shard["leader-id"] for shard in maps(node("REDRAFT", "SHARDS"))):
+            with connect(address) as node:
+                knows_leaders = all(shard["leader-id"] for shard in maps(node("REDRAFT", "SHARDS")))
+                if knows_leaders and check_cluster(node, connect).state != NO_LEADER:
                     return
         except UserError as error:
             problem = str(error)
         else:
-            problem = "redraft: not every shard has a leader yet"
+            problem = "redraft: not every Raft group has a leader yet"
         if time.monotonic() > deadline:
             raise UserError(f"{problem}; bootstrap will complete once all nodes can reach each other", exit_code=5)
         time.sleep(0.2)

@@ -5,12 +5,13 @@ from __future__ import annotations
 import json
 import socket
 import ssl
-from unittest.mock import Mock
+from unittest.mock import MagicMock, Mock
 
 import pytest
 
 from redraft.cli.commands import create
 from redraft.cli.common.client import EXIT_UNREACHABLE, Tls
+from redraft.cli.common.health_check import DEGRADED, HEALTHY, NO_LEADER
 from redraft.errors import UserError
 
 
@@ -80,3 +81,18 @@ def test_json_reports_the_actual_replica_count(
     monkeypatch.setattr(create, "create", Mock())
     create.run(["create", *(f"127.0.0.1:{n + 1}" for n in range(nodes)), "--shards", str(shards), "--json"])
     assert json.loads(capsys.readouterr().out)["replicas"] == replicas
+
+
+@pytest.mark.parametrize("final", [HEALTHY, DEGRADED])
+def test_creation_waits_until_the_health_check_finds_all_leaders(final: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """REDRAFT SHARDS omits the metadata group, whose leader the health check also requires."""
+    waited: list[float] = []
+    monkeypatch.setattr(create, "time", Mock(sleep=waited.append, monotonic=lambda: sum(waited)))
+    connection = MagicMock()
+    connection.__enter__.return_value = Mock(return_value=[[b"leader-id", 1]])
+    monkeypatch.setattr(create, "connect_any", Mock())
+    monkeypatch.setattr(create, "NodeClient", Mock(return_value=connection))
+    reports = [Mock(state=state) for state in (NO_LEADER, NO_LEADER, final)]
+    monkeypatch.setattr(create, "check_cluster", Mock(side_effect=reports))
+    create.create(["a:1"], 2, 3, "", None)
+    assert len(waited) == 2
