@@ -34,6 +34,7 @@ MAX_FAILOVERS = 3
 PASSWORD_VARIABLE = "REDISCLI_AUTH"
 """The same variable as redis-cli's. Other users of the machine can see arguments, but not the environment."""
 USER_VARIABLE = "REDRAFT_USER"
+USER_HINT = f"for a named user, set {USER_VARIABLE} or use --user"
 PASSWORD_HINT = f"unlike in redis-cli, -a names a node; for a password, set {PASSWORD_VARIABLE} or use --password"
 
 
@@ -430,13 +431,22 @@ def _handshake(node: NodeClient, credentials: Credentials) -> None:
         if credentials.password or "WRONGPASS" not in str(error):
             raise
         _authenticate(node, error)
+    while refusal := _login_required(node):
+        if node.credentials.password:  # AUTH reported that the default user has no password, so it must be off
+            raise RefusedError(f"{refusal} The default user is disabled; {USER_HINT}", exit_code=4)
+        _authenticate(node, refusal)
+    with suppress(RefusedError):  # unsupported by Redis and older releases
+        node("CLIENT", "REDIRECT", "PROXY")
+
+
+def _login_required(node: NodeClient) -> RefusedError | None:
+    """Ping the node and return its NOAUTH error, if any. Other error replies still show that the node is up."""
     try:
         node("PING")
     except RefusedError as error:
-        if "NOAUTH" in str(error):  # any other error reply still shows that the node is up
-            _authenticate(node, error)
-    with suppress(RefusedError):  # unsupported by Redis and older releases
-        node("CLIENT", "REDIRECT", "PROXY")
+        if "NOAUTH" in str(error):
+            return error
+    return None
 
 
 def _authenticate(node: NodeClient, error: RefusedError) -> None:
@@ -445,7 +455,8 @@ def _authenticate(node: NodeClient, error: RefusedError) -> None:
     except EOFError:
         password = ""
     if not password:
-        raise RefusedError(f"{error} Set {PASSWORD_VARIABLE}, or use --password", exit_code=4) from error
+        hint = "" if node.credentials.user else f"; {USER_HINT}"
+        raise RefusedError(f"{error} Set {PASSWORD_VARIABLE}, or use --password{hint}", exit_code=4) from error
     node.credentials = replace(node.credentials, password=password)
     node.log_in()
 

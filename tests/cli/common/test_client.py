@@ -13,7 +13,15 @@ from unittest.mock import Mock
 
 import pytest
 
-from redraft.cli.common.client import PASSWORD_VARIABLE, Connector, NodeClient, Tls, add_node_options, tls_of
+from redraft.cli.common.client import (
+    PASSWORD_VARIABLE,
+    Connector,
+    NodeClient,
+    Tls,
+    add_node_options,
+    connect_any,
+    tls_of,
+)
 from redraft.cli.common.parser import Parser
 from redraft.errors import UserError
 from support.processes import Server, free_port
@@ -124,6 +132,26 @@ def test_the_password_comes_from_the_environment_or_a_prompt(
     assert redraft(*where) == well
     monkeypatch.setattr(getpass, "getpass", Mock(side_effect=EOFError))  # Ctrl-D
     assert redraft(*where) == done
+
+
+def test_a_disabled_default_user_leads_to_the_user_flag(
+    redraft: Callable[..., Any], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    monkeypatch.delenv(PASSWORD_VARIABLE, raising=False)
+    server = Server(tmp_path / "closed").wait_ready()
+    try:
+        address = f"127.0.0.1:{server.port}"
+        with connect_any(address, "", None) as node:
+            node("ACL", "SETUSER", "default", "off")
+        assert "use --user" in redraft("health", "-a", address).err
+        done = redraft("health", "-a", address, "--password", "p")
+        assert done.status == 4
+        assert "The default user is disabled; for a named user, set REDRAFT_USER or use --user" in done.err
+        monkeypatch.setattr(sys.stdin, "isatty", lambda: True, raising=False)
+        monkeypatch.setattr(getpass, "getpass", Mock(side_effect=["p"]))
+        assert redraft("health", "-a", address) == done
+    finally:
+        server.stop()
 
 
 def test_an_unneeded_password_is_ignored(
