@@ -66,7 +66,7 @@ def describe_unavailable(shards: list[ShardSummary]) -> Iterator[str]:
     for shard in sorted((each for each in shards if not each.leader), key=lambda each: each.has_quorum):
         states = {replica.state for replica in shard.replicas if replica.is_voter} - {ReplicaState.DOWN}
         if not shard.has_quorum:
-            cause = ": no majority of its nodes answers"
+            cause = ": no majority of the replicas answers"
         elif states == {ReplicaState.CORRUPT}:
             cause = ": every reachable replica is corrupt"
         elif ReplicaState.RECOVERING in states:

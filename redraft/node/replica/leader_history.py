@@ -39,12 +39,14 @@ class LeaderHistory:
         """The monotonic time at which this node last lost leadership; -1 if never."""
         self._reason = FIRST
 
-    def on_ended(self, steady_ms: int, leader: NodeId, *, here: bool, silent_ms: int, timeout_ms: int) -> None:
-        """Record why a leader was lost. `silent_ms` is the time since its last message, and `timeout_ms` the election
-        timeout."""
+    def on_ended(self, steady_ms: int, leader: NodeId, *, here: bool, silent_ms: int | None, timeout_ms: int) -> None:
+        """Record why a leader was lost. `silent_ms` is the time since its last message, or None at a node without a
+        replica, which gets no heartbeats. `timeout_ms` is the election timeout."""
         if here:
             self.lost_ms = steady_ms
             self._reason = f"node {leader} lost its quorum"
+        elif silent_ms is None:
+            self._reason = f"node {leader} failed or lost its quorum"
         elif silent_ms >= timeout_ms:
             self._reason = f"node {leader} was silent for {silent_ms} ms"
         else:

@@ -242,10 +242,10 @@ def test_one_leaderless_shard_among_several_is_reported(cluster: Cluster) -> Non
     assert problems[0].startswith("no node leads shard 2, although a majority is reachable: an election is in progress")
     cluster.silent[2] = cluster.silent[3]
     state, problems = cluster.look()
-    assert (state, problems[0]) == ("no leader", "no node leads shards 2-3: no majority of its nodes answers")
+    assert (state, problems[0]) == ("no leader", "no node leads shards 2-3: no majority of the replicas answers")
     del cluster.silent[2]
     cluster.shards[3], cluster.held_elsewhere = 1, {2}
-    assert cluster.look()[1][0] == "no node leads shard 2: no majority of its nodes answers"
+    assert cluster.look()[1][0] == "no node leads shard 2: no majority of the replicas answers"
 
 
 @pytest.mark.parametrize("older", [{1}, {2, 3}, {1, 2}, {1, 2, 3}])

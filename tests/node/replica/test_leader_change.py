@@ -8,6 +8,7 @@ from redraft.levels import WAITER_ORDER
 from redraft.node.transport.outbox import Request, decode_frame
 from redraft.shard.entry import pack
 from support.fleet import RAFT_TICK_MS, Fleet, deaf, say
+from support.overview import spread_fleet
 from support.processes import ReplyError
 
 CHANGED = ReplyError("UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)")
@@ -46,6 +47,15 @@ def test_nodes_record_the_reason_for_each_leader_change(fleet: Fleet) -> None:
     fleet.heal()
     fleet.pass_time(1000)
     assert reasons(fleet, 2)[0] == (leader, "node 2 lost its quorum")
+
+
+def test_a_node_without_the_shard_does_not_report_a_crash_as_a_step_down() -> None:
+    fleet = spread_fleet()
+    fleet.kill(1)
+    fleet.pass_time(3000)
+    context = fleet[4].node.shards[0]
+    assert not context.shard.is_held
+    assert context.leadership.changes.recent[-1].reason == "node 1 failed or lost its quorum"
 
 
 # WATCH.

@@ -72,7 +72,7 @@ def test_a_leader_that_stepped_down_is_not_reported_by_a_node_without_the_shard(
     for node in (1, 4):
         view = view_at(fleet, node)
         assert (view.serves, view.unavailable) == (False, [1, 4])
-        assert view.problems[0] == "no node leads shards 1,4: no majority of its nodes answers"
+        assert view.problems[0] == "no node leads shards 1,4: no majority of the replicas answers"
         assert why_not_ready(fleet[node].node) == "shards 1,4 have no leader that this node can reach"
         assert shard_metric(fleet, node, "has_leader") == [0, 1, 1, 0]
         leaders = [row[row.index(b"leader-id") + 1] for row in ask(fleet, node, "REDRAFT SHARDS")]
