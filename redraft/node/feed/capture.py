@@ -18,6 +18,8 @@ class Capture(Protocol):
     """Hooks a feed into an executor."""
 
     name: str
+    bypasses_lag: bool
+    """Whether to read from the leader while the local replica lags, so that a snapshot causes no gap."""
 
     def configure(self, executor: Executor, kinds: str, on_logged: Listener, on_unlogged: Listener) -> None:
         """Capture at least these kinds; nothing if there are none."""
@@ -30,6 +32,7 @@ class EventCapture:
     """Reports keyspace events after each command, which keeps them in order with a transaction's PUBLISH calls."""
 
     name = "events"
+    bypasses_lag = True
 
     def configure(self, executor: Executor, kinds: str, on_logged: Listener, on_unlogged: Listener) -> None:
         """See `Capture`."""
@@ -44,6 +47,7 @@ class KeyCapture:
     """Reports changed keys and flushed databases after each entry."""
 
     name = "changed-keys"
+    bypasses_lag = False  # a gap only empties caches
 
     def configure(self, executor: Executor, kinds: str, on_logged: Listener, on_unlogged: Listener) -> None:
         """See `Capture`."""

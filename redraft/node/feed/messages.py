@@ -16,7 +16,7 @@ class Interest(msgspec.Struct, frozen=True, array_like=True):
     kinds: str = ""
     """The wanted values of `Event.kind`; empty for none."""
     needs_history: bool = False
-    """Whether the node may have to read from other replicas. False if it holds every shard and will keep them."""
+    """Whether the node may have to read from other replicas."""
 
 
 class Follow(msgspec.Struct, frozen=True, array_like=True):
@@ -46,4 +46,6 @@ class Protocol:
         self.interest = QueryKind(f"{feed}.interest", Interest, NoneType)
         self.follow = QueryKind(f"{feed}.follow", Follow, NoneType)
         self.update = QueryKind(f"{feed}.update", Update, NoneType)
+        self.lagging = QueryKind(f"{feed}.lagging", tuple[int, int], NoneType)
+        """From a leader: a shard, and a log index that the receiver's replica should have by now."""
         self.unlogged = QueryKind(f"{feed}.unlogged", list[Event], NoneType)

@@ -30,6 +30,8 @@ class _Cursor:
     source: NodeId = NO_NODE
     stream: int = 0
     is_established: bool = False
+    catch_up_index: int = 0
+    """The local replica counts as lagging until it has applied this index."""
 
 
 class ShardFeed:
@@ -39,6 +41,7 @@ class ShardFeed:
         self._node = node
         self._queries = queries
         self._sync = sync
+        self._bypasses_lag = capture.bypasses_lag
         self.source = FeedSource(node, queries, sync, capture)
         self._protocol = self.source.protocol
         self._interest = Interest()
@@ -57,6 +60,7 @@ class ShardFeed:
         """Changes of the shard may be missed, until it is established again."""
         queries.serve(self._protocol.update, self._on_update)
         queries.serve(self._protocol.unlogged, self._on_unlogged)
+        queries.serve(self._protocol.lagging, self._on_lagging)
         sync.connected.subscribe(self._on_connected)
         sync.lost.subscribe(self._on_lost)
         self.source.captured.subscribe(self._on_captured)
@@ -104,16 +108,18 @@ class ShardFeed:
             self._refresh(self._interest.kinds)
 
     def tick(self) -> None:
-        """Follow leader changes, which wake their shard."""
+        """Follow leader changes, which wake their shard, and check for lagging replicas."""
+        if self._bypasses_lag:
+            self.source.report_lag()
         if self._cursors:
             for state in self._node.awake:
                 self._review(state)
 
     def _refresh(self, kinds: str) -> None:
         node = self._node
-        may_lose_replicas = bool(node.config.table.copies) and len(node.config.table.nodes) > 1
+        may_need_peers = (self._bypasses_lag or bool(node.config.table.copies)) and len(node.config.table.nodes) > 1
         reads_remotely = any(cursor.source not in (node.id, NO_NODE) for cursor in self._cursors.values())
-        self._announce(Interest(kinds, may_lose_replicas or reads_remotely or not all(map(self._stays, node.shards))))
+        self._announce(Interest(kinds, may_need_peers or reads_remotely or not all(map(self._stays, node.shards))))
         for state in node.shards:
             self._cursors.setdefault(state.shard_index, _Cursor())
         for state in node.shards:
@@ -139,7 +145,8 @@ class ShardFeed:
     def _choose(self, state: ShardState, cursor: _Cursor) -> NodeId:
         own, leader = self._node.id, state.shard.raft.leader_id
         may_read_remotely = self._interest.needs_history and leader != own
-        if may_read_remotely and not (self._stays(state) and self._continues_locally(state, cursor)):
+        is_current = state.shard.applied.index >= cursor.catch_up_index
+        if may_read_remotely and not (is_current and self._stays(state) and self._continues_locally(state, cursor)):
             if self._sync.can_send(leader):
                 return leader
             if cursor.source not in (own, NO_NODE):
@@ -178,6 +185,12 @@ class ShardFeed:
             if cursor.source == peer:
                 cursor.stream = 0
                 self._interrupt(shard_index, cursor)
+
+    def _on_lagging(self, _leader: NodeId, notice: tuple[int, int]) -> None:
+        shard_index, index = notice
+        if shard_index in self._cursors:
+            self._cursors[shard_index].catch_up_index = index
+            self._review(self._node.shards[shard_index])
 
     def _on_replaced(self, shard_index: int) -> None:
         if self.is_local(shard_index):

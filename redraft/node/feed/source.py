@@ -20,6 +20,9 @@ from redraft.node.transport.peer_sync import PeerSync
 from redraft.node.transport.queries import PeerQueries
 from redraft.shard.shard import Shard
 
+MAX_LAG_MS = 200
+"""How long a reader's replica may lack an applied entry. The history must cover twice that."""
+
 
 @dataclass
 class _Reader:
@@ -49,6 +52,8 @@ class FeedSource:
         self._kinds = ""
         self._keeps_history = False
         self._history = History()
+        self._lag_checked_ms = 0
+        self._applied_at_check: dict[int, int] = {}
         self._pending: list[Change] = []
         """The changes of the entry that is being applied."""
         self.captured: Event[[int, int, list[Change]]] = Event()
@@ -154,6 +159,19 @@ class FeedSource:
             after = shard.applied.index
         entries = [(index, of_kinds(changes, kinds)) for index, changes in self._history.since(follow.shard, after)]
         return Update(follow.shard, follow.stream, after, max(after, shard.applied.index), entries)
+
+    def report_lag(self) -> None:
+        """Tell readers whose replicas fall behind, while the history still has what they lack."""
+        node = self._node
+        if not self._keeps_history or node.steady_ms - self._lag_checked_ms < MAX_LAG_MS:
+            return
+        self._lag_checked_ms = node.steady_ms
+        for state in node.awake:
+            due = self._applied_at_check.get(state.shard_index, 0)
+            self._applied_at_check[state.shard_index] = state.shard.applied.index
+            if (leader := state.shard.raft.leader) is not None:
+                behind = [peer for peer, each in leader.followers.items() if peer in self._readers and each.match < due]
+                self._queries.tell(self.protocol.lagging, (state.shard_index, due), behind)
 
     def _on_follow(self, peer: NodeId, follow: Follow) -> None:
         reader = self._readers.get(peer)

@@ -133,7 +133,6 @@ def test_a_node_with_notifications_disabled_emits_nothing(fleet: Fleet) -> None:
     say(fleet, fleet[1].connect(), "SET k 1")
     fleet.pass_time(100)
     assert (heard(deaf), heard(listener)) == ([], ["k set"])
-    assert fleet[2].node.shards[0].shard.executor.event_emitter is None
 
 
 def test_script_writes_emit_events_once_and_not_during_speculation(monkeypatch: pytest.MonkeyPatch) -> None:

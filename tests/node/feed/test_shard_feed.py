@@ -8,7 +8,7 @@ from redraft.node.feed import history
 from redraft.node.feed.capture import KEY_CHANGES
 from redraft.node.feed.shard_feed import START_TIMEOUT_MS
 from support.cross_shard import A, B, C, D, UnreplicatedWorld, key_in, sharded_fleet
-from support.fleet import RAFT_TICK_MS, Fleet, say
+from support.fleet import RAFT_TICK_MS, Fleet, deaf, say
 from support.shards import know_each_other, run_with_jobs
 
 ENABLE = "CONFIG SET notify-keyspace-events KA"
@@ -89,6 +89,25 @@ def test_a_replica_that_arrives_as_a_snapshot_causes_no_gap(caplog):
     assert "installing the snapshot" in caplog.text
     assert fleet[3].node.event_feed.is_local(1)
     assert keys_of(listener) == sorted([B, *keys])
+
+
+@pytest.mark.parametrize("writes", [2, 14], ids=["within the history", "beyond the history"])
+def test_a_lagging_replica_that_needs_a_snapshot_causes_no_gap(writes, caplog, monkeypatch):
+    caplog.set_level("INFO")
+    monkeypatch.setattr(history, "MAX_BYTES", 2500)  # six writes
+    fleet = sharded_fleet(auto_rebalance=False, election_timeout=3000)
+    listener, writer, source = listen(fleet, 3), fleet[2].connect(), fleet[2].node.shards[1]
+    keys = [key_in(1, f"{number}-") for number in range(writes)]
+    with deaf(fleet[3].node.shards[1].shard.raft):
+        for key in keys:
+            say(fleet, writer, f"SET {key} v")
+            fleet.pass_time(100)
+        source.flusher.run_to_end()
+        fleet[2].storages[source.shard.group].compact_log(source.shard.flushed)
+    keys += write_during(fleet, "PING", rounds=20)
+    assert "installing the snapshot" in caplog.text
+    assert fleet[3].node.event_feed.is_local(1)
+    assert keys_of(listener) == sorted(keys)
 
 
 @pytest.mark.parametrize("commands", [(ENABLE, SUBSCRIBE), (SUBSCRIBE, ENABLE)])
