@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import socket
+import subprocess
 from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
@@ -13,6 +14,7 @@ import redis
 from redis.backoff import ConstantBackoff, NoBackoff
 from redis.retry import Retry
 
+from support import packages
 from support.certificates import Authority
 from support.processes import Connection, RedisServer, Server, free_port
 from support.real_cluster import RealCluster, eventually, insist
@@ -87,6 +89,20 @@ def test_redis_py_fails_over_with_tls_and_a_password(tmp_path: Path) -> None:
         cluster.servers[nodes[master.connection_pool.master_address[1]]].kill()
         master.connection_pool.disconnect()  # a retry within a command would not look up the master again
         assert insist(master, "GET", "k") == b"v"
+    finally:
+        cluster.stop()
+
+
+def test_ioredis_reads_from_a_replica(tmp_path: Path) -> None:
+    try:
+        installed = packages.node()
+    except packages.UnavailableError as error:
+        pytest.skip(str(error))
+    cluster, program = RealCluster(tmp_path, 2), Path(__file__).with_name("sentinel_replica.mjs")
+    try:
+        cluster.start_empty()
+        printed = subprocess.check_output(["node", program, installed, str(cluster.ports[1])], timeout=60)
+        assert {*map(int, printed.split())} == {*cluster.ports.values()}
     finally:
         cluster.stop()
 

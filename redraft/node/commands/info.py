@@ -54,15 +54,17 @@ def info(context: SessionContext, argv: list[bytes]) -> Any:
         wanted |= {name for name in SECTIONS if name not in NON_DEFAULT_SECTIONS}
     node, combined = context.node, sorted(wanted & _COMBINED.keys())
     if not (combined and node.siblings.of(context.session)):
-        return _format(node, wanted, [])
-    return context.gather(_process_report, combined, partial(_format, node, wanted))
+        return _format(node, context.session, wanted, [])
+    return context.gather(_process_report, combined, partial(_format, node, context.session, wanted))
 
 
-def _format(node: Node, wanted: set[str], reports: list[_ProcessReport]) -> Verbatim:
+def _format(node: Node, session: Session, wanted: set[str], reports: list[_ProcessReport]) -> Verbatim:
     parts = []
     for name, (title, section) in SECTIONS.items():
         if name in wanted:
             fields = _COMBINED[name](node, reports) if reports and name in _COMBINED else section(node)
+            if section is _replication and node.sentinel.expects_replica(session):
+                fields = _replication(node, role="slave")
             # Paths and error messages may contain line breaks and undecodable bytes.
             lines = "".join(" ".join(f"{field}:{value}".splitlines()) + "\r\n" for field, value in fields.items())
             parts.append(f"# {title}\r\n{lines}")
@@ -322,9 +324,9 @@ def _stats(node: Node) -> Lines:
     }
 
 
-def _replication(node: Node) -> Lines:
+def _replication(node: Node, role: str = "") -> Lines:
     applied, lag_ms = replication.offset(node), replication.lag_ms(node)
-    lines: Lines = {"role": replication.server_role(node)}
+    lines: Lines = {"role": role or replication.server_role(node)}
     if lines["role"] != "master":
         master = replication.master(node)
         lines |= {

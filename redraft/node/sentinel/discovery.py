@@ -29,6 +29,8 @@ log = logging.getLogger("redraft.node")
 
 GRACE_ELECTION_TIMEOUTS = 2
 """How long a node without a quorum keeps its clients: time for links to reconnect, or for the others to elect."""
+ROLE_CHECKING_LIBRARY = b"ioredis"
+"""Rejects an advertised replica whose INFO says master, and ignores the role unless it uses Sentinel."""
 
 
 class Announcement(msgspec.Struct, frozen=True):
@@ -78,6 +80,11 @@ class SentinelDiscovery:
         topology = self._reader.read(secondary=secondary)
         self._published.setdefault(secondary, topology)
         return topology
+
+    def expects_replica(self, session: Session) -> bool:
+        """Whether INFO must show a client this node's advertised role of replica. Other libraries would stop sending
+        it writes, even if they were given its address directly."""
+        return self._is_active and session.library_name.startswith(ROLE_CHECKING_LIBRARY) and self._reader.is_replica()
 
     def has_quorum(self) -> bool:
         """Whether this node reaches a majority of the cluster."""

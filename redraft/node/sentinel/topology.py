@@ -117,6 +117,11 @@ class TopologyReader:
             [each for each in instances.values() if each.address != addresses[node.id]],
         )
 
+    def is_replica(self) -> bool:
+        """Whether another instance than this node's is the master."""
+        master, own = self.master(), self._address(self._node.id, secondary=False)
+        return bool(master and self._members.address(master)) and self._address(master, secondary=False) != own
+
     def _reaches_majority(self, conf: ConfState) -> bool:
         return bool(quorum.reached(conf, self._members.is_reachable))
 

@@ -171,3 +171,15 @@ def test_the_master_name_can_be_changed_or_cleared(client: Client) -> None:
 def test_administrative_subcommands_name_the_alternative(client: Client) -> None:
     error = client("sentinel", "failover", "mymaster")
     assert str(error) == "ERR SENTINEL FAILOVER is not supported: use redraft transfer-leader"
+
+
+def test_only_ioredis_sees_the_role_of_a_replica_and_only_with_discovery() -> None:
+    fleet = started()
+
+    def replicas_for(library: str) -> list[int]:
+        lines = (f"CLIENT SETINFO LIB-NAME {library}", "INFO replication")
+        return [node for node in (1, 2, 3) if "role:slave" in str(say(fleet, fleet[node].connect(), *lines))]
+
+    assert replicas_for("ioredis") == []
+    say(fleet, fleet[1].connect(), "SENTINEL SLAVES mymaster")
+    assert (replicas_for("ioredis"), replicas_for("Lettuce")) == ([2, 3], [])
