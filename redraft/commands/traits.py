@@ -18,6 +18,7 @@ SETS_CACHING = "sets_caching"
 SETS_PROTOCOL = "sets_protocol"
 FOR_CLIENTS = "for_clients"
 FOR_LEADER = "for_leader"
+ASKS_PEERS = "asks_peers"
 AWAITS_LEADER = "awaits_leader"
 MAY_WAIT = "may_wait"
 FROM_NODES = "from_nodes"
@@ -79,6 +80,7 @@ TRAITS = {
     SETS_PROTOCOL: "May change the protocol version of subsequent replies.",
     FOR_CLIENTS: "An internal command that clients may call too, with its required arguments only.",
     FOR_LEADER: "A session command that only the leader can execute.",
+    ASKS_PEERS: "With `for_leader`: any node can execute it by querying its peers, while another shard has a leader.",
     AWAITS_LEADER: "Used by clients to rediscover the leader, so the reply waits until one is elected.",
     MAY_WAIT: "May block on something other than keys.",
     FROM_NODES: "Sent by another node to request admission.",

@@ -44,10 +44,17 @@ class Members:
 
     async def list(self, request: Request) -> Response:
         """Return the members, with their lag over all shards; 503 if no shard has a leader."""
-        view = decode_view(checked(await ask(self._node, b"REDRAFT", b"OVERVIEW")))
+        view = await self._view()
         if len(view.unavailable) == len(view.shards):  # wait for an election, like any command
-            return JSONResponse(as_text(checked(await ask(self._node, b"REDRAFT", b"MEMBERS"))))
+            rows = checked(await ask(self._node, b"REDRAFT", b"MEMBERS"))
+            # A node may still name the former leader of a shard that it lacks.
+            if len(view.shards) > 1 and not any(shard.leader for shard in (await self._view()).shards):
+                raise Problem(503, "no shard has a leader", "CLUSTERDOWN")
+            return JSONResponse(as_text(rows))
         return JSONResponse(await member_rows(self._node, view))
+
+    async def _view(self) -> ClusterView:
+        return decode_view(checked(await ask(self._node, b"REDRAFT", b"OVERVIEW")))
 
     async def add(self, request: Request) -> Response:
         """Invite a node started with `--await-cluster`. It joins asynchronously."""

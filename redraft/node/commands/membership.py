@@ -244,7 +244,7 @@ def _reply_later(
 
 @command(
     "REDRAFT MEMBERS", 2, _FLAGS, group="server", since="7.0.0", acl="admin dangerous",
-    summary="List the cluster's members as seen by the leader", traits="for_leader",
+    summary="List the cluster's members, with their lag over all shards", traits="for_leader asks_peers",
 )  # fmt: skip
 def members(context: SessionContext, argv: list[bytes]) -> Any:
     node = context.node

@@ -32,9 +32,10 @@ from typing import NamedTuple
 
 from redraft.commands import errors
 from redraft.commands.command import Command, Kind
-from redraft.commands.traits import AFTER_REPLIES, AWAITS_LEADER, EXECUTES_QUEUE, IN_PLACE, REPORTS_DATA
+from redraft.commands.traits import AFTER_REPLIES, ASKS_PEERS, AWAITS_LEADER, EXECUTES_QUEUE, IN_PLACE, REPORTS_DATA
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE
+from redraft.levels import PEER_QUERIES
 from redraft.node.admission.checks import Admission
 from redraft.node.admission.redirect import Redirect
 from redraft.node.base.slot_map import SlotMap
@@ -145,7 +146,7 @@ class Resolver:
         """Continue `resolve` without a read permit: this node is not the leader, or cannot confirm that it is."""
         if AWAITS_LEADER in command.traits and session.multi is None and self._redirect.leader() == NO_NODE:
             return Resolved(Destination.LEADER, command)
-        if not command.needs_leader:
+        if not command.needs_leader or (ASKS_PEERS in command.traits and self._can_ask_other_leaders()):
             is_behind = REPORTS_DATA in command.traits and session.multi is None and self._lacks_writes_of(session)
             return Resolved(Destination.BEHIND if is_behind and self._shard.is_held else Destination.HERE, command)
         if (error := self.maybe_moved(session, command, argv)) is not None:
@@ -158,6 +159,11 @@ class Resolver:
             if self._peers.linked(self._shard.raft.leader_id) and not self._node.is_apply_behind:
                 return Resolved(Destination.INDEX, command)
         return Resolved(Destination.NO_DATA if self.runs_without_data(command, argv) else Destination.LEADER, command)
+
+    def _can_ask_other_leaders(self) -> bool:
+        return self._node.table.level >= PEER_QUERIES and any(
+            each.shard.raft.leader_id != NO_NODE for each in self._node.listed_shards() if each is not self._state
+        )
 
     def runs_without_data(self, command: Command, argv: list[bytes]) -> bool:
         """Whether the command is an `allow-stale` script and the wait for a leader has timed out."""
