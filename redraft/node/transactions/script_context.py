@@ -28,6 +28,11 @@ class FunctionCache:
     sources: dict[str, bytes] = field(default_factory=dict)
 
 
+def _count_call(command: Command) -> None:
+    """Count a logged write for INFO commandstats, which the participants leave to the coordinator."""
+    command.forwarded_calls += 1
+
+
 class CrossShardContext:
     """One call in one run. Scripts and functions come from its `home`, the shard to which the call would be routed."""
 
@@ -98,13 +103,20 @@ class CrossShardContext:
         self.database = parse.database_number(number, self._databases)
 
     def write(self, command: Command, argv: list[bytes]) -> Reply:
+        effects = self.calls.effect_count()
+        reply = self.read(command, argv)
+        if self.calls.effect_count() > effects:
+            self.calls.defer(partial(_count_call, command))
+        return reply
+
+    def read(self, command: Command, argv: list[bytes]) -> Reply:
         shards = shards_of(self._slot_map, command, argv)
         self.shards.update(shards)
         if len(shards) == 1:
             return self.calls.call(shards[0], self.database, argv)
         return self.calls.execute(command, argv, self.database)
 
-    read = apply_blind_writes = write
+    apply_blind_writes = write
 
     def flush_blind_writes(self) -> None:
         pass
