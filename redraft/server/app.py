@@ -152,7 +152,7 @@ class App:
                 self._maybe_raise_format = partial(maybe_raise_format, node, directory, store)
                 self._maybe_tidy_log = store.take_cleanup_job
                 # Before the reactor opens a session, since the password may have changed while the data was loading.
-                node.shared_config = self._control = ControlClient.register(settings)
+                node.shared_config = self._control = ControlClient.register(settings, node.pause.catch_up)
                 node.startup_gate.close()
                 reactor = Reactor(node, persistence, listeners, certificates)
                 self._scrubber = Scrubber(node, store, storages, reactor.wake)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import signal
+import socket
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, suppress
 from pathlib import Path
@@ -69,6 +70,27 @@ def test_the_shared_port_inspects_and_stops_all_processes(start: Boot) -> None:
     with pytest.raises(EOFError):
         Connection(port)("SHUTDOWN", "NOSAVE")
     assert server.process.wait(PATIENCE_SECONDS) == 0
+
+
+@pytest.mark.parametrize("mode", ["WRITE", "ALL"])
+def test_a_pause_holds_for_a_restarted_process(start: Boot, mode: str) -> None:
+    port = free_port(3)
+    server = start("data", "--port", port, "--processes", 2, "--replicas", 1)
+    server.wait_printed("ready; try")
+    admin = client(port)
+    eventually(lambda: "processes_responding" in str(admin.info("stats")))
+    other = port + 1 if admin.info("server")["tcp_port"] == port + 2 else port + 2  # type: ignore[index]
+    pid = client(other).info("server")["process_id"]  # type: ignore[index]
+    assert admin.execute_command("CLIENT PAUSE", 2**63 - 1, mode)
+    os.kill(pid, signal.SIGKILL)
+    eventually(lambda: server.output.count("Ready to accept") == 3)
+    with socket.create_connection(("127.0.0.1", other), PATIENCE_SECONDS) as writer:
+        key = "b" if other == port + 1 else "a"  # in that process's own shard
+        writer.sendall(f"SET {key} 1\r\n".encode())
+        if mode == "WRITE":
+            assert [client(other).get(key) for _ in range(3)] == [None] * 3
+        assert admin.client_unpause()
+        assert writer.recv(100) == b"+OK\r\n"
 
 
 def test_processes_share_a_keyspace_and_a_port_and_are_restarted_on_failure(start: Boot) -> None:

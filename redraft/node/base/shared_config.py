@@ -1,4 +1,4 @@
-"""The boundary through which CONFIG and SHUTDOWN reach all processes of `redraft server --processes`."""
+"""The boundary through which CONFIG, CLIENT PAUSE and SHUTDOWN reach all processes of `redraft server --processes`."""
 
 from __future__ import annotations
 
@@ -23,6 +23,15 @@ class RewriteConfig(msgspec.Struct, frozen=True, tag=True):
     """The cluster's users, as `Settings.rewrite` takes them."""
 
 
+class PauseChange(msgspec.Struct, frozen=True, tag=True):
+    """CLIENT PAUSE or UNPAUSE at the shared port. Times are on the machine's monotonic clock."""
+
+    issued_ns: int
+    until_ns: int = 0
+    """0 for UNPAUSE."""
+    writes_only: bool = False
+
+
 ConfigRequest = SetConfig | RewriteConfig
 OnResult = Callable[[CommandError | None], None]
 
@@ -32,6 +41,9 @@ class SharedConfig(Protocol):
 
     def submit(self, request: ConfigRequest, on_result: OnResult) -> None:
         """Start a request; `on_result` is called later, on the node's thread. Raises CommandError."""
+
+    def share_pause(self, change: PauseChange) -> None:
+        """Have the parent pass a change to the processes that are down or still starting."""
 
     def stop_all(self, *, flush: bool) -> bool:
         """Ask the parent to stop all processes. Returns False if it has exited."""

@@ -16,6 +16,7 @@ from collections.abc import Callable
 from redraft.commands.command import Command, Kind
 from redraft.commands.traits import DURING_PAUSE, EXECUTES_QUEUE, PAUSES_WITH_WRITES
 from redraft.common.clock import Clock
+from redraft.node.base.shared_config import PauseChange
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import NO_REPLY, Blocked, Session
 
@@ -30,6 +31,8 @@ class Pause:
         self._on_change = on_change
         self._until_ns = 0
         self._writes_only = True
+        self._commanded_ns = 0
+        """When the last PAUSE or UNPAUSE was issued."""
         self._is_stalled = False
         self._sessions: list[Session] = []
 
@@ -52,7 +55,19 @@ class Pause:
 
     def begin(self, milliseconds: int, *, writes_only: bool) -> None:
         """Pause all commands, or only writes. An active pause is never shortened."""
-        until = self._clock.monotonic_ns() + milliseconds * 1_000_000
+        self._commanded_ns = self._clock.monotonic_ns()
+        self._extend(self._commanded_ns + milliseconds * 1_000_000, writes_only)
+
+    def catch_up(self, change: PauseChange) -> None:
+        """Apply a sibling process's command, unless this process has executed it or a later one."""
+        if change.issued_ns > self._commanded_ns:
+            self._commanded_ns = change.issued_ns
+            if not change.until_ns:
+                self._end()
+            elif change.until_ns > self._clock.monotonic_ns():
+                self._extend(change.until_ns, change.writes_only)
+
+    def _extend(self, until: int, writes_only: bool) -> None:
         if self._until_ns and not self._writes_only:
             writes_only = False
         self._writes_only = writes_only
@@ -62,6 +77,10 @@ class Pause:
 
     def end(self) -> None:
         """End the pause and resume the paused sessions."""
+        self._commanded_ns = self._clock.monotonic_ns()
+        self._end()
+
+    def _end(self) -> None:
         self._until_ns = 0
         self._on_change()
         self._resume()
@@ -74,7 +93,7 @@ class Pause:
 
     def _end_when_over(self) -> None:
         if self._until_ns and self._clock.monotonic_ns() >= self._until_ns:
-            self.end()
+            self._end()
 
     def defers(self, command: Command, session: Session) -> bool:
         """Whether an active pause or write stall defers this command."""

@@ -13,6 +13,7 @@ from redraft.commands import errors, parse
 from redraft.commands.table import command, container
 from redraft.errors import CommandError
 from redraft.ids import NodeId
+from redraft.node.base.shared_config import PauseChange
 from redraft.node.clients.client_info import describe
 from redraft.node.clients.gather import CHANGE, INSPECTION, acknowledge, async_node_operation, node_operation
 from redraft.node.clients.hello import checked_name
@@ -207,7 +208,15 @@ def client_pause(context: SessionContext, argv: list[bytes]) -> Any:
     milliseconds = parse.integer(argv[2], "ERR timeout is not an integer or out of range")
     if milliseconds < 0:
         raise CommandError(errors.TIMEOUT_NEGATIVE)
+    now_ns = context.node.clock.monotonic_ns()
+    _share_pause(context, PauseChange(now_ns, now_ns + milliseconds * 1_000_000, writes_only))
     return context.gather(pause_clients, (milliseconds, writes_only), acknowledge)
+
+
+def _share_pause(context: SessionContext, change: PauseChange) -> None:
+    node = context.node
+    if node.shared_config is not None and node.siblings.of(context.session):
+        node.shared_config.share_pause(change)
 
 
 @node_operation("client-pause", tuple[int, bool], NoneType, CHANGE)
@@ -219,6 +228,7 @@ def pause_clients(node: Node, request: tuple[int, bool]) -> None:
 
 @_admin("CLIENT UNPAUSE", 2, since="6.2.0", summary="Resume paused clients", traits="during_pause")
 def client_unpause(context: SessionContext, argv: list[bytes]) -> Any:
+    _share_pause(context, PauseChange(context.node.clock.monotonic_ns()))
     return context.gather(_unpause, None, acknowledge)
 
 

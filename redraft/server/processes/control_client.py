@@ -12,7 +12,7 @@ import trio
 
 from redraft.config.settings import Settings
 from redraft.errors import CommandError
-from redraft.node.base.shared_config import ConfigRequest, OnResult, SetConfig
+from redraft.node.base.shared_config import ConfigRequest, OnResult, PauseChange, SetConfig
 from redraft.server.processes.control_messages import (
     FD_VARIABLE,
     Message,
@@ -34,9 +34,10 @@ _PARENT_GONE = "ERR the parent of this server's processes has exited; restart th
 class ControlClient:
     """Sends this node's CONFIG commands to the parent, and applies the changes that the parent distributes."""
 
-    def __init__(self, channel: socket.socket, settings: Settings) -> None:
+    def __init__(self, channel: socket.socket, settings: Settings, on_pause: Callable[[PauseChange], None]) -> None:
         self._channel = channel
         self._settings = settings
+        self._on_pause = on_pause
         self._reader = MessageReader()
         self._pending: deque[OnResult] = deque()
         self._undo: list[tuple[bytes, bytes]] = []
@@ -45,18 +46,18 @@ class ControlClient:
         """False once a client has stopped the server with SHUTDOWN NOSAVE."""
 
     @classmethod
-    def register(cls, settings: Settings) -> ControlClient | None:
+    def register(cls, settings: Settings, on_pause: Callable[[PauseChange], None]) -> ControlClient | None:
         """Catch up with changes made since this process was spawned; None without a parent. Raises CommandError."""
         descriptor = os.environ.pop(FD_VARIABLE, None)
         if descriptor is None:
             return None
         channel = socket.socket(fileno=int(descriptor))
         channel.set_inheritable(False)
-        client = cls(channel, settings)
+        client = cls(channel, settings, on_pause)
         client.execute(Register())
         return client
 
-    def submit(self, request: ConfigRequest | Register | Stop, on_result: OnResult) -> None:
+    def submit(self, request: ConfigRequest | Register | Stop | PauseChange, on_result: OnResult) -> None:
         """Start a request; `on_result` is called later. Raises CommandError."""
         if isinstance(request, SetConfig):
             # Values that cannot change may differ between processes, so they are checked here and not distributed.
@@ -67,6 +68,11 @@ class ControlClient:
             raise CommandError(_PARENT_GONE)
         self._pending.append(on_result)
         self._send(request)
+
+    def share_pause(self, change: PauseChange) -> None:
+        """Have the parent pass a change to the processes that are down or still starting."""
+        if self._is_connected:
+            self.submit(change, lambda _: None)
 
     def stop_all(self, *, flush: bool) -> bool:
         """Ask the parent to stop all processes. Returns False if it has exited."""
@@ -126,6 +132,8 @@ class ControlClient:
                     self._undo = previous
                 case Stop(flush):
                     self.flushes_on_signal = flush
+                case PauseChange():
+                    self._on_pause(request)
                 case Revert():
                     settings.set_many(self._undo)
                 case Sources(config_file, aclfile, acl_path):

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import msgspec
 
-from redraft.node.base.shared_config import RewriteConfig, SetConfig
+from redraft.node.base.shared_config import PauseChange, RewriteConfig, SetConfig
 
 FD_VARIABLE = "REDRAFT_CONTROL_FD"
 """The environment variable that holds the child's end of the socket pair."""
@@ -46,7 +46,7 @@ class Result(msgspec.Struct, frozen=True, tag=True):
     """The error reply for the client; empty on success."""
 
 
-Message = SetConfig | RewriteConfig | Register | Sources | Revert | Ping | Stop | Result
+Message = SetConfig | RewriteConfig | Register | Sources | Revert | Ping | Stop | PauseChange | Result
 _decoder = msgspec.json.Decoder(Message)
 
 

@@ -18,7 +18,7 @@ import trio
 from redraft.config.options import Option
 from redraft.config.settings import Settings
 from redraft.errors import CommandError
-from redraft.node.base.shared_config import RewriteConfig, SetConfig
+from redraft.node.base.shared_config import PauseChange, RewriteConfig, SetConfig
 from redraft.server.processes.control_messages import (
     Message,
     MessageReader,
@@ -105,6 +105,9 @@ class ControlServer:
         self.settings = settings
         self._changed: dict[Option, None] = {}
         self._registered: list[_Channel] = []
+        self._pauses: list[PauseChange] = []
+        """The pauses that may still be active, oldest first."""
+        self._unpaused_ns = 0
         self._lock = trio.Lock()
         self.stop_requested = trio.Event()
         """Set by SHUTDOWN at the shared port."""
@@ -132,6 +135,8 @@ class ControlServer:
                                 on_registered()
                             case SetConfig():
                                 await self._set(channel, request)
+                            case PauseChange():
+                                self._share_pause(request)
                             case Stop():
                                 with trio.move_on_after(STOP_NOTICE_SECONDS):
                                     await _broadcast(self._registered, request)
@@ -150,7 +155,20 @@ class ControlServer:
         paths = (settings.config_file, settings.aclfile, settings.acl_path)
         await _broadcast([channel], Sources(*map(os.fsencode, paths)))
         await _broadcast([channel], SetConfig(settings.pairs(self._changed)))
+        for pause in self._pauses:
+            await _broadcast([channel], pause)
         self._registered.append(channel)
+
+    def _share_pause(self, change: PauseChange) -> None:
+        """Changes from different children may arrive out of order."""
+        if not change.until_ns:
+            self._unpaused_ns = max(self._unpaused_ns, change.issued_ns)
+        pauses = sorted([*self._pauses, change], key=lambda each: each.issued_ns)
+        self._pauses = [
+            each for each in pauses if each.issued_ns > self._unpaused_ns and each.until_ns > change.issued_ns
+        ]
+        for channel in self._registered:  # one that has just started has no links to its siblings yet
+            channel.call(change)
 
     async def _set(self, origin: _Channel, request: SetConfig) -> None:
         options = self.settings.parse_changes(request.pairs)

@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from redraft.ids import NodeId
+from redraft.node.base.shared_config import PauseChange
 from redraft.node.clients.client_ids import ID_LIMIT, PREFIXES, SERIALS, client_ids, is_issued_by
 from redraft.node.clients.gather import CHANGE, INSPECTION
 from support.fleet import RAFT_TICK_MS, Fleet
@@ -22,6 +23,8 @@ WORKLOAD = (
     ["MULTI", "GET c", "EXEC"], ["MULTI", "SELECT 1", "DEL a", "SELECT 0", "EXEC"], ["WATCH a"], ["UNWATCH"],
     ["EVAL return(redis.call('get',KEYS[1])) 1 a"], ["EVAL return(redis.call('mget','a','b')) 2 a b"],
     ["COPY a b REPLACE"], ["RPUSH {a}list x"], ["BLPOP {a}list 0"], ["DBSIZE"], ["SCAN 0"],
+    ["EVAL redis.call('incr','a')redis.call('set','b',1)redis.call('del','{c}none') 2 a b"],
+    ["EVAL redis.call('mset','a',1,'b',2,'c',3) 3 a b c"], ["EVAL redis.call('incr','a')redis.call('incr','b') 0"],
     ["SCRIPT EXISTS x"], ["PING"], ["GET"],
 )  # fmt: skip
 """Pipelines for every route. The keys b, c and a are in the shards that nodes 1, 2 and 3 lead."""
@@ -124,6 +127,17 @@ def test_a_client_id_reaches_its_node_in_any_cluster() -> None:
         assert admin.replies() == [1, 1]
         assert str(*waiter.replies()).startswith("UNBLOCKED")
         assert waiter.closed
+
+
+def test_a_late_copy_of_a_pause_command_does_not_undo_a_newer_one(server: Server) -> None:
+    node, client = server.fleet[2].node, server.connect(1)
+    issued_ns = node.clock.monotonic_ns()
+    server.say(client, "CLIENT PAUSE 100000")
+    node.pause.catch_up(PauseChange(issued_ns))
+    assert node.pause.is_active
+    server.say(client, "CLIENT UNPAUSE")
+    node.pause.catch_up(PauseChange(issued_ns, issued_ns + 10**12))
+    assert server.say(server.connect(2), "PING") == [b"PONG"]
 
 
 def test_a_pause_holds_the_clients_of_all_processes(server: Server) -> None:

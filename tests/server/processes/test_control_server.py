@@ -25,7 +25,7 @@ class Child:
     def __init__(self, server: ControlServer, nursery: trio.Nursery) -> None:
         ours, self.socket = socket.socketpair()
         self.settings = Settings()
-        self.client = ControlClient(self.socket, self.settings)
+        self.client = ControlClient(self.socket, self.settings, lambda _: None)
         self.stall = trio.CancelScope()
         nursery.start_soon(server.serve, "p", trio.SocketStream(trio.socket.from_stdlib_socket(ours)), lambda: None)
         nursery.start_soon(self._run)
@@ -94,5 +94,5 @@ def test_an_orphan_refuses_changes() -> None:
     theirs.close()
     settings = Settings()
     with ours, pytest.raises(CommandError, match="has exited"):
-        ControlClient(ours, settings).execute(CHANGE)
+        ControlClient(ours, settings, lambda _: None).execute(CHANGE)
     assert settings.hz == 10
