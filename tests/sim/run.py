@@ -43,6 +43,7 @@ from sim.recurring_events import RecurringEvents
 from sim.replica_chaos import ReplicaChaos
 from sim.rolling_upgrade import RollingUpgrade
 from sim.scrub_chaos import Scrubs
+from sim.shard_admin import ShardAdmin
 from sim.single_request import SingleRequest
 from sim.slot_chaos import SlotChaos
 from sim.streams import Stream
@@ -255,6 +256,7 @@ class Run:
             NarrowChanges(self.clients, self.chaos, enabled=not beyond_disks),
             FormerReplicas(self.clients, self.chaos, enabled=not beyond_disks),
             LongJobs(self.clients, self.chaos),
+            ShardAdmin(self.clients, self.chaos),
         ]
         self.transactions: TransactionWorkload | None = None
         if not self.cluster.is_single_shard:

@@ -1,0 +1,25 @@
+"""A simulated run with leadership transfers and cluster views."""
+
+from __future__ import annotations
+
+from unittest import mock
+
+import pytest
+
+from sim import shard_admin
+from sim.profiles import use_profiles
+from sim.run import run
+
+
+def test_transfers_and_views_succeed_under_faults(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("sim.switches._only", {"shard_admin", "kill"})
+    checks = {name: mock.Mock(wraps=getattr(shard_admin, name)) for name in ("check_transfer", "check_overview")}
+    for name, check in checks.items():
+        monkeypatch.setattr(shard_admin, name, check)
+    use_profiles(["light", "idle"])
+    try:
+        assert run(1, 30).violation == ""
+    finally:
+        use_profiles([])
+    for check in checks.values():
+        assert any(isinstance(call.args[-1], bytes) for call in check.call_args_list)
