@@ -168,6 +168,7 @@ class Session:
         "redirect",
         "redirected_ms",
         "reply_mode",
+        "reports_reads",
         "segments",
         "shard_index",
         "sub_watchers",
@@ -228,6 +229,8 @@ class Session:
         self.monitor = False
         self.subscriptions: Subscriptions | None = None
         """The session's Pub/Sub subscriptions, if any."""
+        self.reports_reads = False
+        """Whether the keys that its scripts read are reported for tracking (`script_reads`)."""
         self.tracking: TrackingMode | None = None
         """The options of CLIENT TRACKING; None while it is off."""
         self.reply_mode = ReplyMode.ON

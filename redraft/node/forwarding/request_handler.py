@@ -24,6 +24,7 @@ from redraft.node.base.slot_map import SlotMap
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.scheduler import Scheduler
+from redraft.node.clients.script_reads import ScriptReads
 from redraft.node.clients.session import ReplyMode, Session
 from redraft.node.dispatch.dispatcher import Dispatcher
 from redraft.node.dispatch.transaction import Transactions
@@ -76,6 +77,7 @@ class RequestHandler:
         slot_map: SlotMap,
         scheduler: Scheduler,
         watches: Watches,
+        script_reads: ScriptReads,
     ) -> None:
         self._node = node
         self._shard = state.shard
@@ -91,6 +93,7 @@ class RequestHandler:
         self._slot_map = slot_map
         self._scheduler = scheduler
         self._watches = watches
+        self._script_reads = script_reads
         self._unsent: dict[NodeId, list[Answer]] = {}
         """Refusals waiting for an outbound link. Without them the sender would wait forever."""
 
@@ -120,6 +123,8 @@ class RequestHandler:
         proxy.database = request.database
         if request.permissions or proxy.permissions is not None or request.user != proxy.user:
             adopt_rights(self._admission.access, proxy, request)
+        if request.reports_reads != proxy.reports_reads:
+            self._script_reads.set_wanted(proxy, request.reports_reads)
         proxy.redirect = "moved" if request.is_cluster_aware else "proxy"
         if proxy.protocol != request.protocol:
             proxy.set_protocol(request.protocol)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from redraft.acl.permissions import Permissions
 from redraft.acl.selector import Selector
 from redraft.node.clients.session import Segment, Session
@@ -31,9 +33,18 @@ def permissions_of(caller: Session | None) -> Permissions | None:
 
 def count_with_permissions(recipients: Recipients, start: int, permissions: Permissions | None) -> int:
     """The number of consecutive calls of a run, from position `start`, whose callers have these permissions."""
+    return _count_while(recipients, start, lambda caller: permissions_of(caller) is permissions)
+
+
+def count_untracked(recipients: Recipients, start: int) -> int:
+    """Like `count_with_permissions`, for callers whose reads are not reported."""
+    return _count_while(recipients, start, lambda caller: caller is None or not caller.reports_reads)
+
+
+def _count_while(recipients: Recipients, start: int, accepts: Callable[[Session | None], bool]) -> int:
     end = 0
     for owner, count in recipients:
-        if end + count > start and permissions_of(_session_of(owner)) is not permissions:
+        if end + count > start and not accepts(_session_of(owner)):
             break
         end += count
-    return end - start
+    return max(0, end - start)

@@ -38,12 +38,13 @@ from redraft.node.clients.internal_sessions import new_internal_session
 from redraft.node.clients.pubsub import Channels, kind_of
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.scheduler import TIME_SLICE_NS, Scheduler
+from redraft.node.clients.script_reads import ScriptReads
 from redraft.node.clients.session import Origin, Segment, Session, SessionKind
 from redraft.node.replica.memory_quota import MemoryQuota
 from redraft.node.replica.shard_clock import ShardClock
 from redraft.node.replica.watches import Watches
 from redraft.node.scripts.busy_script import BusyScript
-from redraft.node.scripts.caller import count_with_permissions, permissions_of, running_caller
+from redraft.node.scripts.caller import count_untracked, count_with_permissions, permissions_of, running_caller
 from redraft.node.scripts.calls import (
     NOT_ALLOWED,
     Call,
@@ -59,6 +60,7 @@ from redraft.node.scripts.functions import FunctionLibraries
 from redraft.node.scripts.handover import Handover
 from redraft.node.scripts.script_cache import ReceivedScripts
 from redraft.node.scripts.slot_check import SingleSlotCall
+from redraft.node.scripts.tracked_call import TrackedCall
 from redraft.node.stats.recorder import StatsRecorder
 from redraft.scripting.interpreter import Interpreter
 from redraft.scripting.library import Library as Functions
@@ -113,8 +115,10 @@ class Scripts:
         busy: BusyScript,
         handover: Handover,
         access: AccessControl,
+        script_reads: ScriptReads,
     ) -> None:
         self._access = access
+        self._script_reads = script_reads
         self._permissions: Permissions | None = None
         """The permissions of the running script; None if it is unrestricted."""
         self._stale_caller: Session | None = None
@@ -282,8 +286,16 @@ class Scripts:
         if self._access.has_restricted:
             self._permissions = permissions_of(self.caller())
         kind = MonitoredWritingCall if self._recorder.monitors else WritingCall
-        call = kind(self, speculation, flags or NO_FLAGS, [argv])
+        call: Call = kind(self, speculation, flags or NO_FLAGS, [argv])
+        if self._script_reads.is_used:
+            call = self._with_tracking(call, argv)
         return call if self.check_keys is None else self._with_slot_check(call, flags, [argv])
+
+    def _with_tracking(self, call: Call, argv: list[bytes]) -> Call:
+        caller = self.caller()
+        if caller is None or not caller.reports_reads:
+            return call
+        return TrackedCall(self, call, argv, partial(self._script_reads.report, caller))
 
     def _with_slot_check(self, call: Call, flags: frozenset[str] | None, argvs: list[list[bytes]]) -> Call:
         """Wrap a call in the single-slot check if that applies (`slot_check`)."""
@@ -315,6 +327,8 @@ class Scripts:
         if self._access.has_restricted:
             self._permissions = permissions_of(self.caller())
             argvs = argvs[: count_with_permissions(*speculation.run_position(), self._permissions)]
+        if self._script_reads.is_used and not (argvs := argvs[: count_untracked(*speculation.run_position())]):
+            return None
         if self._recorder.monitors or not self.can_skip_quota_check() or len(calls := _series_prefix(argvs)) < 2:
             return None
         words, blind = list(chain.from_iterable(map(_ARGUMENTS, calls))), None
@@ -364,7 +378,9 @@ class Scripts:
         database = context.database
         self.busy.begin(argv)
         try:
-            call = (MonitoredReadingCall if self._recorder.monitors else ReadingCall)(self, context)
+            call: Call = (MonitoredReadingCall if self._recorder.monitors else ReadingCall)(self, context)
+            if self._script_reads.is_used:
+                call = self._with_tracking(call, argv)
             reply = run(self._with_slot_check(call, flags, [argv]))
         finally:
             self.busy.end()

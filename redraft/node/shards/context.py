@@ -133,6 +133,7 @@ class ShardContext(ShardState):
             node.busy,
             self.handover,
             node.access,
+            node.script_reads,
         )
         self.resolver = Resolver(
             node,
@@ -253,6 +254,7 @@ class ShardContext(ShardState):
             node.slot_map,
             node.scheduler,
             self.watches,
+            node.script_reads,
         )
 
         self.repair = ReplicaRepair(node, self, self.flusher, self.leadership, storage, node.integrity)

@@ -30,6 +30,7 @@ from redraft.node.clients.pubsub import Channels
 from redraft.node.clients.pubsub_scope import PubSubScope
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.scheduler import Scheduler
+from redraft.node.clients.script_reads import ScriptReads
 from redraft.node.clients.siblings import Siblings
 from redraft.node.feed.capture import EventCapture, KeyCapture
 from redraft.node.feed.notifications import Notifications
@@ -129,6 +130,7 @@ class NodeServices(NodeState[S_co]):
         self.sibling_monitors = SiblingMonitors(self, self.registry, self.recorder, self.siblings, self.queries)
         self.busy = factories.busy(self, self.liveness)
         self.script_cache = ReceivedScripts(self)
+        self.script_reads = ScriptReads(self.id, self.queries)
         self.spanning_scripts = SpanningScripts()
         denials = Denials(self, self.registry, self.queries, self.recorder.acl_log)
         self.access = AccessControl(self, self.registry, denials)

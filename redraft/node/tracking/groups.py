@@ -49,6 +49,10 @@ class CommandGroup:
     length: int = 0
     reads: dict[bytes, list[bytes]] = field(default_factory=dict)
     """The keys that the client may cache, each with the first call that reads it."""
+    has_scripts: bool = False
+    """Whether the client may cache the reply of a script."""
+    script_reads: dict[bytes, None] = field(default_factory=dict)
+    """The undeclared keys that its scripts have read so far."""
     writes: dict[bytes, None] = field(default_factory=dict)
     write_calls: list[Call] = field(default_factory=list)
     written_before: dict[GroupId, int] | None = None
@@ -83,6 +87,11 @@ def keys_of(command: Command, argv: list[bytes]) -> list[bytes]:
 def may_read(session: Session, key: bytes) -> bool:
     """Whether a session's user may read a key, and thus learn of its changes."""
     return session.permissions is None or session.permissions.allows_key(key, READ)
+
+
+def is_trackable(session: Session, mode: TrackingMode, key: bytes) -> bool:
+    """Whether a client can expect an invalidation for a key that it reads."""
+    return may_read(session, key) and (not mode.bcast or key.startswith(mode.prefixes))
 
 
 def next_group(
@@ -127,8 +136,9 @@ def _is_cacheable(command: Command) -> bool:
 def _add(group: CommandGroup, session: Session, mode: TrackingMode, call: Call, keys: list[bytes]) -> None:
     command, argv = call
     if _is_cacheable(command) and mode.tracks_next_read:
+        group.has_scripts |= command.group == "scripting" and command.has_keys
         for key in keys:
-            if may_read(session, key) and (not mode.bcast or key.startswith(mode.prefixes)):
+            if is_trackable(session, mode, key):
                 group.reads.setdefault(key, argv)
     if command.kind is Kind.DATA_WRITE or BY_NODE in command.traits:
         group.writes.update(dict.fromkeys(keys))

@@ -16,6 +16,7 @@ from redraft.node.clients.session import Session
 from redraft.node.tracking.client import CachingClient
 from redraft.node.tracking.groups import Change, CommandGroup, may_read
 from redraft.node.tracking.messages import Keys, send_invalidation
+from redraft.node.tracking.recent_changes import RecentChanges
 from redraft.node.tracking.redirects import Redirects
 from redraft.node.tracking.table import Clients, TrackingTable, discard
 from redraft.slots import key_slot
@@ -34,6 +35,7 @@ class Invalidator:
         slot_map: SlotMap,
         table: TrackingTable,
         redirects: Redirects,
+        recent: RecentChanges,
         will_see: Callable[[Session, list[bytes], Change], bool],
     ) -> None:
         """`will_see` tells whether a read in flight is certain to execute after a change."""
@@ -42,6 +44,7 @@ class Invalidator:
         self._slot_map = slot_map
         self._table = table
         self._redirects = redirects
+        self._recent = recent
         self._will_see = will_see
         self._in_flight: dict[bytes, Clients] = {}
         self._batches: dict[CachingClient, set[bytes] | None] = {}
@@ -55,7 +58,12 @@ class Invalidator:
         client.group, group.permissions = group, client.session.permissions
         for key in (*group.reads, *group.writes):
             self._in_flight.setdefault(key, {})[client] = None
-        client.shards.update([self._slot_map.owners[key_slot(key)] for key in group.reads])
+        self._add_shards(client, group.reads)
+        if group.has_scripts:
+            self._recent.begin(group)
+
+    def _add_shards(self, client: CachingClient, keys: Iterable[bytes]) -> None:
+        client.shards.update([self._slot_map.owners[key_slot(key)] for key in keys])
 
     def finish(self, client: CachingClient) -> None:
         """Send the invalidations that waited for the group's replies, and track its other reads."""
@@ -69,7 +77,13 @@ class Invalidator:
             for key in group.reads:
                 if not group.changes.get(key):
                     self._table.add(client, key)
-            self._evict(len(group.reads))
+            if group.script_reads:
+                self._add_shards(client, group.script_reads)
+                for key in group.script_reads:
+                    if not self._recent.includes(group, key):
+                        self._table.add(client, key)
+            self._evict(len(group.reads) + len(group.script_reads))
+        self._recent.end(group)
 
     def report_early(self, client: CachingClient, group: CommandGroup) -> None:
         """Also send a slow group's invalidations ahead of its remaining replies, which may take arbitrarily long."""
@@ -80,7 +94,7 @@ class Invalidator:
     def remove(self, client: CachingClient) -> None:
         """Forget a client."""
         if client.group is not None:
-            self._end(client)
+            self._recent.end(self._end(client))
         self._batches.pop(client, None)
         self._table.remove_keys(client)
         self._table.remove_prefixes(client)
@@ -95,6 +109,9 @@ class Invalidator:
     def _report(self, client: CachingClient, group: CommandGroup) -> None:
         for key, changes in group.changes.items():
             if changes:
+                self._invalidate(client, key)
+        for key in group.script_reads:
+            if self._recent.includes(group, key) and not group.changes.get(key):
                 self._invalidate(client, key)
         if group.invalidates_all:
             self._batches[client] = None

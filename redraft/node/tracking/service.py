@@ -26,9 +26,10 @@ from redraft.node.shards.services import NodeServices
 from redraft.node.tracking.client import CachingClient
 from redraft.node.tracking.freshness import INTERVAL_NS, Freshness
 from redraft.node.tracking.gate import Gate
-from redraft.node.tracking.groups import Change
+from redraft.node.tracking.groups import Change, is_trackable
 from redraft.node.tracking.invalidator import Invalidator
 from redraft.node.tracking.own_writes import OwnWrites
+from redraft.node.tracking.recent_changes import RecentChanges
 from redraft.node.tracking.redirects import Redirects, RedirectTargets
 from redraft.node.tracking.table import TrackingTable
 from redraft.shard.key_recorder import FLUSHED
@@ -45,8 +46,9 @@ class TrackingService:
         targets = RedirectTargets(node.clock, node.registry, node.queries)
         self.redirects = Redirects(node.clock, node.registry, node.queries, targets, self._peer_of)
         self._freshness = Freshness(node, node.queries, self._feed)
+        self._recent = RecentChanges()
         self._invalidator = Invalidator(
-            node.settings, node.registry, node.slot_map, self.table, self.redirects, self._will_see
+            node.settings, node.registry, node.slot_map, self.table, self.redirects, self._recent, self._will_see
         )
         self.gate = Gate(
             node,
@@ -65,6 +67,8 @@ class TrackingService:
         self._feed.interrupted.subscribe(self._on_gap)
         self._feed.established.subscribe(self._on_gap)  # for what was read during the gap
         node.link_lost.subscribe(self.redirects.on_link_lost, targets.on_link_lost)
+        node.script_reads.received.subscribe(self._on_script_reads)
+        node.peer_sync.lost.subscribe(self._on_messages_lost)
         node.users.changed.subscribe(self._on_users_changed)
         node.registry.session_closed.subscribe(self.disable)
 
@@ -80,6 +84,7 @@ class TrackingService:
             self._invalidator.invalidate_all(client)
         self.redirects.remove(client)
         session.tracking = client.mode = mode
+        self._node.script_reads.set_wanted(session, True)
         self.table.add_prefixes(client)
         self.redirects.add(client)
 
@@ -88,6 +93,7 @@ class TrackingService:
         if (client := self.clients.pop(session, None)) is None:
             return
         session.tracking = None
+        self._node.script_reads.set_wanted(session, False)
         self.gate.remove(client)
         self._invalidator.remove(client)
         self.redirects.remove(client)
@@ -123,9 +129,23 @@ class TrackingService:
 
     def _on_changed(self, shard_index: int, log_index: int, events: list[Event]) -> None:
         keys = [event.key for event in events if event.kind != FLUSHED]
+        self._recent.add(keys)
         self._invalidator.on_changed(keys, Change(shard_index, log_index))
         if len(keys) < len(events):
+            self._recent.add_unknown()
             self._on_flushed(shard_index)
+
+    def _on_script_reads(self, client_id: int, keys: list[bytes]) -> None:
+        session = self._node.registry.clients.get(client_id)
+        client = None if session is None else self.clients.get(session)
+        if client is not None and client.group is not None and client.group.has_scripts:
+            client.group.script_reads |= {key: None for key in keys if is_trackable(client.session, client.mode, key)}
+
+    def _on_messages_lost(self, _peer: NodeId) -> None:
+        """A script's reply may still arrive although the report of its reads was lost."""
+        for client in self.clients.values():
+            if client.group is not None and client.group.has_scripts:
+                self._invalidator.invalidate_all(client)
 
     def _on_flushed(self, shard_index: int) -> None:
         """Each shard reports its part of a flush. A client whose cache is still empty hears only of the first."""
@@ -141,6 +161,7 @@ class TrackingService:
 
     def _invalidate_shards(self, shards: set[int]) -> None:
         """Empty the caches that may have keys of these shards, including keys that are migrating to them."""
+        self._recent.add_unknown()
         moves = self._node.config.table.moves.values()
         shards = shards | {shard_index_of(move.source) for move in moves if shard_index_of(move.to) in shards}
         for client in self.clients.values():

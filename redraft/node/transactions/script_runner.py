@@ -36,7 +36,7 @@ class CoordinatorRunner(Scripts):
         super().__init__(
             node, first, node.registry, node.channels, first.clocks, node.recorder, first.redirect, first.memory_quota,
             node.script_cache, first.session_commands, node.scheduler, first.watches, node.busy, first.handover,
-            node.access,
+            node.access, node.script_reads,
         )  # fmt: skip
         self._available_shards = available_shards
         self._context: CrossShardContext

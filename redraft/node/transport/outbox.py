@@ -57,6 +57,8 @@ class Request(msgspec.Struct, frozen=True, array_like=True):
     user: bytes = b"default"
     permissions: bytes = b""
     """The user's ACL rules, for the commands that its scripts call; empty if it is unrestricted."""
+    reports_reads: bool = False
+    """Whether the client has tracking on, so that its node needs the keys that its scripts read."""
 
 
 class Answer(msgspec.Struct, frozen=True, array_like=True):

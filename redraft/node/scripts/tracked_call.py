@@ -1,0 +1,34 @@
+"""Reports the undeclared keys that a tracking client's script reads. As a wrapper, it costs other scripts nothing."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any
+
+from redraft.errors import CommandError
+from redraft.node.scripts.calls import READ, Call, ScriptEnvironment
+
+
+class TrackedCall(Call):
+    """Wraps one script invocation."""
+
+    __slots__ = ("_inner", "_known", "_report")
+
+    def __init__(
+        self, scripts: ScriptEnvironment, inner: Call, argv: list[bytes], report: Callable[[list[bytes]], None]
+    ) -> None:
+        super().__init__(scripts)
+        self._inner = inner
+        self._report = report
+        self._known = set(argv[3 : 3 + int(argv[2])])
+
+    def call(self, argv: list[bytes]) -> Any:
+        """`redis.call`."""
+        command = self._scripts.find(argv)
+        if command.kind is READ:
+            with suppress(CommandError):  # the command reports its own error
+                if keys := [argv[at] for at in command.key_positions(argv) if argv[at] not in self._known]:
+                    self._known.update(keys)
+                    self._report(keys)
+        return self._inner.call(argv)
