@@ -37,6 +37,7 @@ with an error if restarted on their data directory. A new cluster starts at the 
 | 21    | ACL users in the cluster metadata                          | cluster.users                  |
 | 21    | Queries between nodes                                      | node.transport.queries         |
 | 21    | Events and changed keys of shards without a local replica  | node.feed                      |
+| 22    | Redis 8 and Valkey 9 commands; entry format 3              | shard.entry                    |
 """
 
 FIRST = 1
@@ -70,5 +71,6 @@ EVICTION_REQUESTS = 20
 USERS = 21
 PEER_QUERIES = 21
 SHARD_FEED = 21
-NEWEST = 21
+REDIS_8 = 22
+NEWEST = 22
 """The highest level this version supports."""

@@ -9,6 +9,8 @@ Rules for handlers:
 * `argv[0]` is the command name. The arity has been checked, but not the keys.
 * Raise CommandError (see `commands.errors`) *before* changing anything.
 * Access keys through `string`, `get`, `mutable` and similar methods, which handle expiry and raise WRONGTYPE.
+* A logged call must keep its result forever. Guard a write's new option with `require_level`, and any other change in
+  its effect with `level`.
 * Return a reply value (see `resp.reply`), not encoded bytes.
 """
 
@@ -25,6 +27,7 @@ from redraft.keyspace.key_cursors import KeyCursors
 from redraft.keyspace.keyspace import Keyspace
 from redraft.keyspace.usage import KeyspaceUsage
 from redraft.keyspace.waiters import Waiter
+from redraft.levels import NEWEST
 from redraft.resp.budget import ReplyBudget
 from redraft.resp.reply import NIL_ARRAY
 from redraft.values.value import AnyValue, StringValue, Value
@@ -47,6 +50,7 @@ class Context:
         "in_transaction",
         "key_cursors",
         "keyspace",
+        "level",
         "now_ms",
         "replies",
         "scripts",
@@ -71,6 +75,9 @@ class Context:
         """The replicated time that decides expiry: this entry's timestamp, or the last entry's for a read."""
         self.clock_ms = 0
         """The current time, used only to report durations such as TTLs and idle times."""
+        self.level = NEWEST
+        """The feature level whose semantics apply: the entry's for a write, and the newest for a read. Compare it only
+        with levels that have their own entry format (`shard.entry`)."""
         self.seed = 0
         self._random: Random | None = None
         self.in_transaction = False
@@ -94,12 +101,18 @@ class Context:
         self.served: list[tuple[int, Any]] = []
         """(token, reply) for each unblocked command, for the node to deliver."""
 
-    def begin(self, now_ms: int, seed: int) -> None:
-        """Set the time and random seed for the next log entry or read."""
+    def begin(self, now_ms: int, seed: int, level: int = NEWEST) -> None:
+        """Set the time, random seed and feature level for the next log entry or read."""
+        self.level = level
         self.now_ms = self.clock_ms = now_ms
         self.seed = seed
         self._random = None
         self.waiter_token = None
+
+    def require_level(self, level: int, feature: str) -> None:
+        """Raise CommandError if a feature, such as `SET IFEQ`, is newer than the current entry."""
+        if self.level < level:
+            raise CommandError(f"ERR {feature} needs feature level {level}; finish upgrading all nodes first")
 
     def begin_reads(self, random: Random) -> None:
         """Use the node's own random generator. This is safe for reads, which are not replicated."""

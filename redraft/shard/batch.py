@@ -24,6 +24,7 @@ from redraft.errors import CommandError
 from redraft.ids import Index, Term
 from redraft.keyspace.undo_log import KeyspaceUndoLog
 from redraft.keyspace.waiters import DbKey
+from redraft.levels import NEWEST
 from redraft.resp.reply import NIL_ARRAY
 from redraft.shard import entry
 from redraft.shard.duplicate_counts import DuplicateCounts
@@ -445,10 +446,10 @@ class Batch:
         if self.joined is not None:
             self.fragments[self.joined_start] = self.joined.begin(self.joined_calls)
 
-    def encode(self, time_ms: int, seed: int) -> bytes:
+    def encode(self, time_ms: int, seed: int, level: int = NEWEST) -> bytes:
         """The data of the entry that holds all writes of the batch."""
         self._end_joined()
-        return entry.encode(time_ms, seed, self.fragments, self.logged)
+        return entry.encode(time_ms, seed, self.fragments, self.logged, level)
 
     def _log(self, argv: list[bytes], database: int) -> None:
         if database != self.database:

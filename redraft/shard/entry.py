@@ -1,13 +1,16 @@
 """The payload format of a shard's log entry: a header chosen by the leader, then commands in AOF format.
 
 ```
-byte 0       format version, 2
+byte 0       format version: 2, or 3 from feature level 22
 8 bytes      timestamp of all commands in the entry: Unix ms by the leader's clock, big endian
 8 bytes      random seed
 4 bytes      number of RESP arrays
 the rest     RESP arrays, with `SELECT n` at each database change (an entry starts in database 0)
              and `MULTI` … `EXEC` around transactions
 ```
+
+Both versions have this layout. The version selects the commands' semantics (`Context.level`), so that an entry always
+replays with its original results: `SET k v IFEQ old` is an error in version 2 and a write in version 3.
 
 The format is human-readable, and hiredis encodes and decodes it in C. Consecutive calls may be coalesced, for example
 SETs into one MSET (`commands.joined`).
@@ -23,8 +26,10 @@ from typing import NamedTuple, cast
 import hiredis
 
 from redraft.errors import CorruptDataError
+from redraft.levels import FIRST, NEWEST, REDIS_8
 
-VERSION = 2
+VERSION = 3
+_LEVEL_OF_VERSION = {2: FIRST, 3: REDIS_8}
 _HEADER = struct.Struct(">BqQI")
 HEADER_BYTES = _HEADER.size
 
@@ -44,6 +49,8 @@ class EntryHeader(NamedTuple):
     seed: int
     commands: int = 0
     """How many commands the entry holds, MULTI, EXEC and SELECT included."""
+    level: int = NEWEST
+    """The feature level whose semantics the commands have."""
 
 
 class LoggedCommand(NamedTuple):
@@ -80,9 +87,10 @@ def select(database: int) -> bytes:
     return pack((b"SELECT", b"%d" % database))
 
 
-def encode(time_ms: int, seed: int, fragments: list[bytes], count: int | None = None) -> bytes:
+def encode(time_ms: int, seed: int, fragments: list[bytes], count: int | None = None, level: int = NEWEST) -> bytes:
     """An entry's data from packed commands; `count` is their number, unless each fragment holds exactly one."""
-    return _HEADER.pack(VERSION, time_ms, seed, len(fragments) if count is None else count) + b"".join(fragments)
+    version = 3 if level >= REDIS_8 else 2
+    return _HEADER.pack(version, time_ms, seed, len(fragments) if count is None else count) + b"".join(fragments)
 
 
 def header(data: bytes) -> EntryHeader:
@@ -90,9 +98,9 @@ def header(data: bytes) -> EntryHeader:
     if len(data) < HEADER_BYTES:
         raise CorruptDataError(f"a log entry has {len(data)} bytes, less than its header")
     version, time_ms, seed, count = _HEADER.unpack_from(data)
-    if version != VERSION:
-        raise CorruptDataError(f"a log entry has the format {version}; this version reads {VERSION}")
-    return EntryHeader(time_ms, seed, count)
+    if version not in _LEVEL_OF_VERSION:
+        raise CorruptDataError(f"a log entry has the format {version}; this version reads 2 to {VERSION}")
+    return EntryHeader(time_ms, seed, count, _LEVEL_OF_VERSION[version])
 
 
 def commands(data: bytes) -> Iterator[LoggedCommand]:

@@ -489,8 +489,8 @@ class Executor:
             ) from error
 
     def begin(self, header: EntryHeader) -> None:
-        """Use this entry's timestamp and seed for the following commands."""
-        self.write_context.begin(header.time_ms, header.seed)
+        """Use this entry's timestamp, seed and feature level for the following commands."""
+        self.write_context.begin(header.time_ms, header.seed, header.level)
         self.read_clock.set_state(header.time_ms)
 
     # Blocked commands.

@@ -180,7 +180,7 @@ class Speculator:
         """Execute a batch speculatively and fill in its log fragments. `is_preemptible` allows deferring calls to a
         later batch. Raises SpeculationAbortedError."""
         speculative = {each.item for each in batch.speculative}
-        self.begin(batch, time_ms, seed)
+        self.begin(batch, time_ms, seed, self.table.level)
         try:
             for position in range(batch.speculative[-1].item + 1):
                 run = batch.items[position]
@@ -222,8 +222,8 @@ class Speculator:
         batch.touched = self._undo
         self.services.on_speculated(batch)
 
-    def begin(self, batch: Batch, time_ms: int, seed: int) -> KeyspaceUndoLog:
-        """Start executing speculatively, with an entry's timestamp and seed. `roll_back` must follow."""
+    def begin(self, batch: Batch, time_ms: int, seed: int, level: int) -> KeyspaceUndoLog:
+        """Start executing speculatively, with an entry's timestamp, seed and level. `roll_back` must follow."""
         executor = self._executor
         if executor.keyspace is not self._apply_executor.keyspace:
             executor.install_keyspace(self._apply_executor.keyspace)
@@ -234,7 +234,7 @@ class Speculator:
         self._meter = SpeculationMeter(self.quota, batch)
         self._undo = KeyspaceUndoLog(self._apply_executor.keyspace)
         self._seed = seed & 0xFFFFFFFF
-        self._header = entry.EntryHeader(time_ms, seed)
+        self._header = entry.EntryHeader(time_ms, seed, level=level)
         executor.begin(self._header)
         return self._undo
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from redraft.keyspace.transactions import Ledger, Prepared, TransactionHeader, decode_header
+from redraft.levels import TRANSACTIONS
 from redraft.shard import entry
 
 _PREPARE = b"*4\r\n$7\r\nREDRAFT\r\n$7\r\nPREPARE\r\n"
@@ -22,7 +23,7 @@ def is_abort(data: bytes) -> bool:
 
 def abort_entry(header: TransactionHeader) -> bytes:
     """The data of an entry that aborts a prepared transaction."""
-    return entry.encode(header.time_ms, 0, [_ABORT])
+    return entry.encode(header.time_ms, 0, [_ABORT], level=TRANSACTIONS)
 
 
 def ledger_after(ledger: Ledger, data: bytes) -> Ledger:

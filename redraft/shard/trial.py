@@ -18,9 +18,9 @@ WAS_CHANGED = b"WATCH"
 class Trial:
     """A speculative execution in progress. `close` must be called before anything else uses the shard."""
 
-    def __init__(self, speculator: Speculator, time_ms: int, seed: int) -> None:
+    def __init__(self, speculator: Speculator, time_ms: int, seed: int, level: int) -> None:
         self._speculator = speculator
-        self._undo = speculator.begin(Batch(), time_ms, seed)
+        self._undo = speculator.begin(Batch(), time_ms, seed, level)
         speculator.seed_reads(seed)
         self._effects = speculator.next_transaction()
 

@@ -303,7 +303,7 @@ MUTATIONS = (
         ("keyspace/undo_log.py", "if value is copy:", "if False:"),
     )),
     Mutation("scripts-draw-anew", "speculative execution and apply use different random seeds", (
-        ("shard/speculation.py", "entry.EntryHeader(time_ms, seed)", "entry.EntryHeader(time_ms, seed + 1)"),
+        ("shard/speculation.py", "entry.EntryHeader(time_ms, seed,", "entry.EntryHeader(time_ms, seed + 1,"),
     )),
     Mutation("blind-writes-unseen", "a script does not see an earlier script's blind writes in its batch", (
         ("shard/speculation.py", "        for effect in self._blind:\n", "        for effect in self._blind[:0]:\n"),

@@ -59,6 +59,7 @@ class Attempt:
         """Set once writes are submitted."""
         self._map_version = env.slot_map.version
         self._seed = env.node.random.getrandbits(62)
+        self._level = env.node.table.level
         self._time_ms = 0
         self._remote: dict[int, RemoteShard] = {}
         self._probing: set[int] = set()
@@ -197,9 +198,9 @@ class Attempt:
         replica = self._env.node.shards[shard].shard
         if shard not in self._remote:
             if replica.is_held and replica.applied.index >= self.locks.grants[shard].index:
-                return Trial(replica.speculator, self._time_ms, self._seed + shard)
+                return Trial(replica.speculator, self._time_ms, self._seed + shard, self._level)
             self._remote[shard] = RemoteShard(
-                self._env.node.table, self._env.history, self._time_ms, self._seed + shard
+                self._env.node.table, self._env.history, self._time_ms, self._seed + shard, self._level
             )
         self._remote[shard].begin_run()
         return self._remote[shard]
@@ -237,7 +238,14 @@ class Attempt:
         for shard, claim in locks.claims.items():
             sections = execution.effects.get(shard, []) + partition.sections.get(shard, [])
             submit = Submit(
-                claim.group, claim.ticket, mode, header, self._seed + shard, sections, shard in execution.used
+                claim.group,
+                claim.ticket,
+                mode,
+                header,
+                self._seed + shard,
+                sections,
+                shard in execution.used,
+                self._level,
             )
             env.messenger.send(claim.leader, submit)
 

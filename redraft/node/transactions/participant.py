@@ -11,6 +11,7 @@ from functools import partial
 from redraft.error_codes import NO_LEADER
 from redraft.ids import NO_NODE, NodeId
 from redraft.keyspace.transactions import Prepared, encode_header
+from redraft.levels import TRANSACTIONS
 from redraft.node.forwarding.forwarder import HOLD_MS
 from redraft.node.replica.proxy_sessions import MAX_ANSWER_BYTES
 from redraft.node.shards.context import ShardContext
@@ -321,7 +322,9 @@ class Participant:
             request.batch = self._batch(submit.sections, request.sender)
             return
         header, time_ms = encode_header(submit.header), submit.header.time_ms
-        batch = request.batch = self._entry([b"COMMIT", header], time_ms, submit.seed, submit.sections, request.sender)
+        batch = request.batch = self._entry(
+            [b"COMMIT", header], time_ms, submit.seed, submit.sections, request.sender, submit.level
+        )
         if submit.mode is Mode.PREPARE:
             batch = self._entry([b"PREPARE", header, batch.data], time_ms, 0, [])
         self._log(batch)
@@ -335,10 +338,16 @@ class Participant:
         return batch
 
     def _entry(
-        self, step: list[bytes], time_ms: int, seed: int, sections: list[Section], coordinator: NodeId = NO_NODE
+        self,
+        step: list[bytes],
+        time_ms: int,
+        seed: int,
+        sections: list[Section],
+        coordinator: NodeId = NO_NODE,
+        level: int = TRANSACTIONS,
     ) -> Batch:
         batch = self._batch([Section(0, 0, [[b"REDRAFT", *step]]), *sections], coordinator)
-        batch.data = batch.encode(time_ms, seed)
+        batch.data = batch.encode(time_ms, seed, level)
         batch.fragments.clear()
         return batch
 

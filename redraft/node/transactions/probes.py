@@ -25,7 +25,7 @@ def run_probe(
     budget, probed = ReplyBudget(limit_bytes), Probed(probe.group, probe.ticket, [])
     if probe.wants_records:
         probed.records.update(copy_keys(speculator.table, speculator.keyspace, probe.calls))
-    with closing(Trial(speculator, probe.time_ms, probe.seed)) as trial:
+    with closing(Trial(speculator, probe.time_ms, probe.seed, probe.level)) as trial:
         for position, (database, argv) in enumerate(probe.calls):
             started_ns = monotonic_ns()
             reply, is_logged = trial.call(database, argv)

@@ -45,7 +45,8 @@ class ReplyHistory:
 class RemoteShard:
     """Stands in for a `Trial` over the runs of one attempt."""
 
-    def __init__(self, table: CommandTable, history: ReplyHistory, time_ms: int, seed: int) -> None:
+    def __init__(self, table: CommandTable, history: ReplyHistory, time_ms: int, seed: int, level: int) -> None:
+        self._level = level
         self._table = table
         self._time_ms = time_ms
         self._seed = seed
@@ -102,7 +103,9 @@ class RemoteShard:
     def next_probe(self, group: GroupId, ticket: int) -> Probe:
         """The request for the real results of the last run's calls."""
         self._probes += 1
-        return Probe(group, ticket, self._time_ms, self._seed, self.calls, self._probes > PROBES_WITHOUT_COPIES)
+        return Probe(
+            group, ticket, self._time_ms, self._seed, self.calls, self._probes > PROBES_WITHOUT_COPIES, self._level
+        )
 
     def on_probed(self, probed: Probed) -> None:
         """Take the real results of the last run's calls."""

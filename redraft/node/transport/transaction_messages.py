@@ -9,6 +9,7 @@ import msgspec
 
 from redraft.ids import GroupId, Index, Term
 from redraft.keyspace.transactions import TransactionHeader
+from redraft.levels import TRANSACTIONS
 from redraft.slots import SlotRanges
 
 Call = tuple[int, list[bytes]]
@@ -81,6 +82,7 @@ class Probe(_LockMessage, frozen=True):
     seed: int
     calls: list[Call]
     wants_records: bool = False
+    level: int = TRANSACTIONS
 
 
 class Submit(_LockMessage, frozen=True):
@@ -92,6 +94,8 @@ class Submit(_LockMessage, frozen=True):
     sections: list[Section]
     was_speculated: bool
     """Whether speculative execution has read keys that `sections` do not name."""
+    level: int = TRANSACTIONS
+    """The feature level of the speculative execution. The participant may know a different one."""
 
 
 class Decide(_Message, frozen=True):

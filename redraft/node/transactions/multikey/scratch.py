@@ -28,7 +28,7 @@ class ScratchContext(Context):
         super().__init__(Keyspace(real.keyspace.limit))
         self.keyspace.thresholds = real.keyspace.thresholds
         self.replies = real.replies
-        self.begin(real.now_ms, real.seed)
+        self.begin(real.now_ms, real.seed, real.level)
         self.select(real.database)
         self._loaded: set[bytes] = set()
         self.unknown_keys: dict[bytes, None] = {}
