@@ -7,7 +7,7 @@ from typing import Any
 
 from redraft.commands import errors, parse
 from redraft.commands.context import Context
-from redraft.commands.members import draw, draw_count, scan_options, scanned
+from redraft.commands.members import draw, draw_count, scan_options_with_flag, scanned
 from redraft.commands.table import command
 from redraft.common.integers import INT64_MAX, INT64_MIN, parse_int64
 from redraft.errors import CommandError
@@ -241,18 +241,19 @@ def hrandfield(context: Context, argv: list[bytes]) -> Any:
 @_hash(
     "HSCAN", -3, "readonly", since="2.8.0", summary="Iterate over a hash with a cursor",
     complexity="O(COUNT) per call, O(N) for a full scan.", access="RO access",
-    tips=("nondeterministic_output",), syntax="key cursor [MATCH pattern] [COUNT count]", traits="opaque_reply",
+    tips=("nondeterministic_output",), syntax="key cursor [MATCH pattern] [COUNT count] [NOVALUES]^7.4.0",
+    traits="opaque_reply",
 )  # fmt: skip
 def hscan(context: Context, argv: list[bytes]) -> Any:
     cursor = parse.cursor(argv[2])
     held = context.collection(argv[1], Hash)
     if held is None:
         return [b"0", []]
-    matches, count = scan_options(argv)
-    following, positions = scanned(held, cursor, count, whole=held.encoding() == b"listpack")
+    matches, count, no_values = scan_options_with_flag(argv, b"novalues")
+    following, positions = scanned(held, cursor, count, whole=held.compact)
     fields, values = held.members, held.values
     found: list[bytes] = []
     for position in positions:
         if matches is None or matches(fields[position]):
             found += (fields[position], values[position])
-    return [following, found]
+    return [following, found[::2] if no_values else found]

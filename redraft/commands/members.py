@@ -23,20 +23,23 @@ Matcher = Callable[[bytes], object]
 
 def scan_options(argv: list[bytes]) -> tuple[Matcher | None, int]:
     """Parse the MATCH and COUNT options of HSCAN, SSCAN or ZSCAN. A matcher of None matches everything."""
-    pattern, count = b"*", SCAN_DEFAULT_COUNT
-    for position in range(3, len(argv), 2):
-        word = argv[position].lower()
-        if position + 1 == len(argv):
+    return scan_options_with_flag(argv, None)[:2]
+
+
+def scan_options_with_flag(argv: list[bytes], flag: bytes | None) -> tuple[Matcher | None, int, bool]:
+    """Like `scan_options`, and also whether the command's own flag (`novalues` or `noscores`) is present."""
+    pattern, count, has_flag = b"*", SCAN_DEFAULT_COUNT, False
+    words = iter(argv[3:])
+    for word in map(bytes.lower, words):
+        if word == flag:
+            has_flag = True
+        elif (value := next(words, None)) is None:
             raise CommandError(errors.SYNTAX)
-        if word == b"match":
-            pattern = argv[position + 1]
-        elif word == b"count":
-            count = parse.integer(argv[position + 1])
-            if count < 1:
-                raise CommandError(errors.SYNTAX)
-        else:
+        elif word == b"match":
+            pattern = value
+        elif word != b"count" or (count := parse.integer(value)) < 1:
             raise CommandError(errors.SYNTAX)
-    return (None if pattern == b"*" else glob.matcher(pattern)), count
+    return (None if pattern == b"*" else glob.matcher(pattern)), count, has_flag
 
 
 def scanned(held: Members, cursor: int, count: int, *, whole: bool) -> tuple[bytes, Sequence[int]]:
