@@ -168,7 +168,7 @@ _EFFECTIVE = (
     _row(CLIENTS, "acl-recovery-password", Secret(), "",
          "Password of an extra user named recovery, with all rights on this node only. It lets a locked-out operator "
          "repair the users.",
-         mutable=False),
+         is_fixed=True),
     _row(CLIENTS, "acl-pubsub-default", Enum(("allchannels", "resetchannels")), "resetchannels",
          "Whether ACL rules grant all channels without &* (allchannels) or none (resetchannels)."),
     _row(CLIENTS, "maxclients", Int(1, UINT_MAX), "10000",

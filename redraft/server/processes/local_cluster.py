@@ -266,7 +266,7 @@ class LocalCluster:
             await self._wait_leader(addresses)
         with trio.move_on_after(LEVEL_SECONDS):  # some commands are rejected until the feature level rises
             for each in addresses:
-                while not await self._has_newest_level(each):
+                while not (await self._has_newest_level(each) and await self._serves_all_slots(each)):
                     await trio.sleep(POLL_SECONDS)
         address = self._address or addresses[0]
         host, port = split_address(address)
@@ -292,6 +292,11 @@ class LocalCluster:
     async def _has_newest_level(self, address: str) -> bool:
         """Whether the node is at the newest feature level, and so accepts every command."""
         return await self._status_of(address, b"feature-level") == NEWEST
+
+    async def _serves_all_slots(self, address: str) -> bool:
+        """Whether the node knows a leader for every shard."""
+        info = await self._ask(address, b"CLUSTER", b"INFO")
+        return isinstance(info, bytes) and b"cluster_slots_fail:0" in info
 
     async def _status_of(self, address: str, name: bytes) -> object:
         """Return one field of the node's REDRAFT STATUS, or None if unavailable."""
