@@ -79,7 +79,7 @@ def _content_of_stream(stream: Stream) -> StreamContent:
             group.last_id,
             group.entries_read,
             {consumer: group.seen_ms[consumer] for consumer in group.consumers()},
-            [contents.StreamPending(number, *group.pending[number]) for number in group.pending],
+            [contents.StreamPending(number, *group.pending[number][:3]) for number in group.pending],
         )
         for name, group in sorted(stream.groups.items())
     ]

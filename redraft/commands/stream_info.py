@@ -79,11 +79,11 @@ def _lag(stream: Stream, group: Group) -> int | None:
 
 def _group_in_full(stream: Stream, name: bytes, group: Group, count: int) -> Map:
     max_count = count or None
-    pending = [[format_id(number), *group.pending[number]] for number in islice(group.pending, max_count)]
+    pending = [[format_id(number), *group.pending[number][:3]] for number in islice(group.pending, max_count)]
     consumers = []
     for consumer in group.consumers():
         owned = group.owned_by(consumer)
-        own = [[format_id(number), *group.pending[number][1:]] for number in islice(owned, max_count)]
+        own = [[format_id(number), *group.pending[number][1:3]] for number in islice(owned, max_count)]
         consumers.append(
             Map(
                 [

@@ -4,6 +4,8 @@ Entries are stored in copy-on-write chunks of adjacent ids. A chunk's `epoch` id
 or copying a map gives it a new epoch, so it copies a shared chunk before modifying it. Freezing a million entries thus
 copies a few thousand pointers, whereas copying a dict would take 24 ms, or 100 ms in newly mapped memory.
 
+There is no index by delivery time. Instead, each chunk caches its oldest delivery once XREADGROUP CLAIM asks for it.
+
 Invariants (`check`): ids ascend within and across chunks; no chunk is empty; a chunk's ids are at or above its bound in
 `_bounds` and below the next bound.
 """
@@ -12,7 +14,9 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Sized
+from heapq import heapify, heappop, heapreplace
 from itertools import accumulate, pairwise
+from operator import itemgetter
 from typing import NamedTuple, Self, TypeVar
 
 from redraft.common.integers import INT64_MAX, INT64_MIN
@@ -25,25 +29,36 @@ Run = TypeVar("Run", bound=Sized)
 class Pending(NamedTuple):
     """An entry that was delivered and not yet acknowledged."""
 
-    consumer: bytes
+    consumer: bytes | None
+    """None if XNACK has released the entry."""
     delivered_ms: int
-    """The time of the last delivery."""
+    """The time of the last delivery; 0 for a released entry."""
     deliveries: int
+    order: int = 0
+    """Orders the deliveries of one millisecond. Remaining ties are broken by id."""
 
-    def next_delivery_count(self) -> int:
-        """The delivery count plus one, wrapping on overflow as in Redis."""
-        return self.deliveries + 1 if self.deliveries < INT64_MAX else INT64_MIN
+    def next_delivery_count(self, *, saturates: bool = False) -> int:
+        """The delivery count plus one, which wraps in Redis 7.0 and saturates in Redis 8.8."""
+        if self.deliveries < INT64_MAX:
+            return self.deliveries + 1
+        return INT64_MAX if saturates else INT64_MIN
+
+
+_delivery = itemgetter(1, 3)
+"""The sort key of a `Pending` by delivery: (delivered_ms, order)."""
 
 
 class Chunk:
     """Pending entries with neighbouring ids."""
 
-    __slots__ = ("epoch", "ids", "states")
+    __slots__ = ("epoch", "ids", "oldest", "states")
 
     def __init__(self, epoch: object, ids: list[int], states: list[Pending]) -> None:
         self.epoch = epoch
         self.ids = ids
         self.states = states
+        self.oldest: tuple[int, int] | None = None
+        """The cached minimum of the delivery sort keys."""
 
     def __len__(self) -> int:
         return len(self.ids)
@@ -108,6 +123,29 @@ class PendingEntries:
             if ids[0] > maximum:
                 return
             yield from ids[bisect_left(ids, minimum) : bisect_right(ids, maximum)]
+
+    def delivered_by(self, time_ms: int) -> Iterator[int]:
+        """Iterate over the ids last delivered at or before `time_ms`, oldest delivery first. Chunks are sorted only as
+        the iteration reaches them. Any change invalidates the iterator."""
+        heap = []
+        for index, chunk in enumerate(self._chunks):
+            if chunk.oldest is None:
+                chunk.oldest = min(map(_delivery, chunk.states))
+            if chunk.oldest[0] <= time_ms:
+                heap.append((chunk.oldest, index))
+        heapify(heap)
+        remaining: dict[int, list[tuple[tuple[int, int], int]]] = {}
+        while heap and heap[0][0][0] <= time_ms:
+            index = heap[0][1]
+            if index not in remaining:
+                chunk = self._chunks[index]
+                remaining[index] = sorted(zip(map(_delivery, chunk.states), chunk.ids, strict=True), reverse=True)
+            rest = remaining[index]
+            yield rest.pop()[1]
+            if rest:
+                heapreplace(heap, (rest[-1][0], index))
+            else:
+                heappop(heap)
 
     @property
     def ends(self) -> tuple[int, int]:
@@ -202,6 +240,7 @@ class PendingEntries:
         chunk = self._chunks[index]
         if chunk.epoch is not self._epoch:
             chunk = self._chunks[index] = Chunk(self._epoch, chunk.ids.copy(), chunk.states.copy())
+        chunk.oldest = None
         return chunk
 
     def _insert(self, index: int, ids: list[int], states: list[Pending]) -> None:
@@ -214,5 +253,6 @@ class PendingEntries:
         assert all(low < high for low, high in pairwise(ids))
         assert len(ids) == self._size == sum(len(chunk.states) for chunk in self._chunks)
         assert all(chunk.ids for chunk in self._chunks)
+        assert all(chunk.oldest in (None, min(map(_delivery, chunk.states))) for chunk in self._chunks)
         assert all(bound <= chunk.ids[0] for bound, chunk in zip(self._bounds, self._chunks, strict=True))
         assert all(chunk.ids[-1] < bound for chunk, bound in zip(self._chunks, self._bounds[1:], strict=False))

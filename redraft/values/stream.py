@@ -3,12 +3,15 @@
 The on-disk format is a version byte followed by parts (`values.parts`): the header, each node, and for each group its
 header and slices of pending entries. Ids are 16 bytes, big endian. Node sizes and deletion counts are stored too, so
 that a replica loaded from disk trims at the same boundaries as the others.
+
+Version 2 appends fields to the headers and pending entries, and has a part for each producer after the nodes. It is
+used only for streams with state that needs it, which cannot arise below feature level 22.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from itertools import chain, islice
 from operator import attrgetter
 from typing import Any, ClassVar, Self
@@ -22,9 +25,10 @@ from redraft.values.pending import Pending, within
 from redraft.values.sizes import SAMPLE, SLOT_BYTES, all_bytes, allocated, object_bytes, sample_parts, string_bytes
 from redraft.values.stream_groups import FrozenGroup, Group
 from redraft.values.stream_node import ID_BYTES, MAX_ID, Fields, Node
+from redraft.values.stream_producers import Producers
 from redraft.values.thresholds import Thresholds
 
-VERSION = 1
+VERSION, REDIS_8_VERSION = 1, 2
 SLICE_PENDING = 100
 ENTRY_BYTES = allocated(44) + int(2 * SLOT_BYTES)
 """Memory of an entry's id, and of the entry's slots in the two lists of its node."""
@@ -36,7 +40,17 @@ Entry = tuple[int, Fields]
 class Stream:
     """Entries in order of their ids. An empty stream is a value too: it remembers its last id and its groups."""
 
-    __slots__ = ("counted_bytes", "entries_added", "epoch", "groups", "last_id", "max_deleted_id", "nodes", "size")
+    __slots__ = (
+        "counted_bytes",
+        "entries_added",
+        "epoch",
+        "groups",
+        "last_id",
+        "max_deleted_id",
+        "nodes",
+        "producers",
+        "size",
+    )
 
     type_name: ClassVar[bytes] = b"stream"
     tag: ClassVar[int] = codec.TAG_STREAM
@@ -53,9 +67,16 @@ class Stream:
         self.entries_added = 0
         """Entries ever added."""
         self.groups: dict[bytes, Group] = {}
+        self.producers: Producers | None = None
+        """None until idempotent XADD is used or configured."""
 
     def __len__(self) -> int:
-        return self.size + sum(map(len, self.groups.values()))
+        return self.size + sum(map(len, self.groups.values())) + len(self.producers or ())
+
+    @property
+    def has_redis_8_state(self) -> bool:
+        """Whether the stream has state that the first on-disk format cannot hold."""
+        return self.producers is not None or any(group.has_redis_8_state for group in self.groups.values())
 
     @property
     def first_id(self) -> int:
@@ -165,6 +186,51 @@ class Stream:
         self.size -= deleted
         return deleted
 
+    def trim_if(
+        self,
+        accepts: Callable[[int], bool],
+        max_length: int | None,
+        min_id: int | None,
+        *,
+        whole_nodes: bool,
+        limit: int,
+    ) -> list[int]:
+        """Like `trim`, but skips the entries whose id `accepts` rejects. Returns the deleted ids."""
+        deleted: list[int] = []
+        visited = 0
+        for index, node in enumerate(self.nodes):
+            excess = self.size - len(deleted) - (max_length or 0)
+            is_whole = self._can_trim_node(node, len(deleted) + len(node), max_length, min_id)
+            if excess <= 0 or (limit and len(deleted) + len(node) > limit) or (whole_nodes and not is_whole):
+                break
+            candidates = node.ids if min_id is None else node.ids[: bisect_left(node.ids, min_id)]
+            for number in list(islice(filter(accepts, candidates), excess)):
+                owned = self._own(index)
+                position = owned.position(number)
+                owned.remove(position, position + 1)
+                deleted.append(number)
+            visited += 1
+            if not is_whole:
+                break
+        self.nodes[:visited] = filter(None, self.nodes[:visited])
+        self.size -= len(deleted)
+        return deleted
+
+    def is_referenced(self, number: int) -> bool:
+        """Whether any group has yet to read or acknowledge an id."""
+        return any(number > group.last_id or number in group.pending for group in self.groups.values())
+
+    def delete_references(self, number: int) -> None:
+        """Remove an id from the pending entries of all groups."""
+        for group in self.groups.values():
+            group.forget(number)
+
+    def claimable(self, group: Group, delivered_by_ms: int) -> Iterator[Entry]:
+        """A group's pending entries that still exist and were last delivered by a given time, oldest delivery first."""
+        for number in group.pending.delivered_by(delivered_by_ms):
+            if (fields := self.maybe_entry(number)) is not None:
+                yield number, fields
+
     def _can_trim_node(self, node: Node, deleted: int, max_length: int | None, min_id: int | None) -> bool:
         if max_length is not None:
             return self.size - deleted >= max_length
@@ -208,13 +274,15 @@ class Stream:
             freed += group.release(count - freed)
             if not len(group):
                 del self.groups[name]
-        return freed
+        return freed + (self.producers.release(count - freed) if self.producers else 0)
 
     def freeze(self) -> FrozenStream:
         """Snapshot the stream for later encoding. Nodes are shared copy-on-write."""
         self.epoch = object()
         groups = [(name, group.freeze()) for name, group in sorted(self.groups.items())]
-        return FrozenStream(self.nodes.copy(), self._header(), groups)
+        version = REDIS_8_VERSION if self.has_redis_8_state else VERSION
+        producers = None if self.producers is None else self.producers.copy()
+        return FrozenStream(version, self.nodes.copy(), self._header(), groups, producers)
 
     def _header(self) -> list[Any]:
         return [_packed(self.last_id), _packed(self.max_deleted_id), self.entries_added, len(self.nodes)]
@@ -228,11 +296,12 @@ class Stream:
         clone.last_id, clone.max_deleted_id = self.last_id, self.max_deleted_id
         clone.entries_added = self.entries_added
         clone.groups = {name: group.copy() for name, group in self.groups.items()}
+        clone.producers = None if self.producers is None else self.producers.copy()
         return clone
 
     def portion(self, start: int, end: int) -> Self:
-        """The portion at positions [`start`, `end`), counting the entries first and then each group's pending entries.
-        Nodes and pending chunks are not split: each belongs to the portion in which it starts."""
+        """The portion at positions [`start`, `end`), counting the entries, each group's pending entries, and then the
+        producers' records. Nodes, pending chunks and producers each belong to the portion in which they start."""
         clone = type(self)()
         self.epoch = object()
         clone.last_id, clone.max_deleted_id, clone.entries_added = self.last_id, self.max_deleted_id, self.entries_added
@@ -243,6 +312,8 @@ class Stream:
             if not start or start - len(group) < index < end:
                 clone.groups[name] = group.portion(start - index, end - index, is_first=not start)
             index += len(group)
+        if self.producers is not None:
+            clone.producers = self.producers.portion(start - index, end - index)
         return clone
 
     def join(self, other: Self) -> None:
@@ -254,25 +325,35 @@ class Stream:
         for name, group in other.groups.items():
             for number in group.pending:
                 self.groups[name].assign(number, group.pending[number])
+        if self.producers is not None:
+            for producer, records in other.producers or ():
+                self.producers.adopt(producer, records)
 
     @classmethod
     def decode(cls, payload: bytes) -> Self:
         """Decode a stream from its payload. Raises CorruptDataError."""
-        if payload[:1] != bytes((VERSION,)):
+        if not payload or payload[0] not in (VERSION, REDIS_8_VERSION):
             raise CorruptDataError("a stream has an unknown format version")
         stream = cls()
         try:
             objects = map(msgspec.msgpack.decode, parts(payload, 1))
-            last_id, max_deleted_id, stream.entries_added, nodes = next(objects)
+            last_id, max_deleted_id, stream.entries_added, nodes, *idempotence = next(objects)
             stream.last_id, stream.max_deleted_id = _unpacked(last_id), _unpacked(max_deleted_id)
             for _ in range(nodes):
                 stream.nodes.append(_read_node(stream.epoch, next(objects)))
-            for name, group_last_id, entries_read, seen_ms, slices in objects:
+            if idempotence:
+                stream.producers = Producers(*idempotence[1:])
+                for _ in range(idempotence[0]):
+                    producer, names, ids = next(objects)
+                    stream.producers.adopt(producer, dict(zip(names, map(_unpacked, ids), strict=True)))
+            for name, group_last_id, entries_read, seen_ms, slices, *newer in objects:
                 group = stream.groups[name] = Group(_unpacked(group_last_id), entries_read)
                 group.seen_ms = seen_ms
+                if newer:
+                    group.polled_ms, group.active_ms, group.last_order = newer
                 for _ in range(slices):
-                    for number, consumer, delivered_ms, deliveries in next(objects):
-                        group.assign(_unpacked(number), Pending(consumer, delivered_ms, deliveries))
+                    for number, *state in next(objects):
+                        group.assign(_unpacked(number), Pending(*state))
             stream.size = sum(len(node.ids) for node in stream.nodes)
             stream.check()
         except (msgspec.MsgspecError, ValueError, TypeError, StopIteration, KeyError, AssertionError) as error:
@@ -287,7 +368,7 @@ class Stream:
         """Memory usage, estimated by sampling."""
         rows = sample_parts([node.entries for node in self.nodes[:: max(1, len(self.nodes) // SAMPLE)]])
         sample = [ENTRY_BYTES + object_bytes(fields) + sum(map(string_bytes, fields[1::2])) for fields in rows]
-        entries = all_bytes(sample, len(sample), self.size)
+        entries = all_bytes(sample, len(sample), self.size) + (self.producers.memory_bytes() if self.producers else 0)
         return 640 + entries + sum(205 * len(group) + 200 * len(group.seen_ms) for group in self.groups.values())
 
     def check(self) -> None:
@@ -301,33 +382,48 @@ class Stream:
         assert self.top_id <= self.last_id <= MAX_ID
         for group in self.groups.values():
             group.check()
+        if self.producers is not None:
+            self.producers.check()
 
 
 class FrozenStream:
     """A snapshot of a stream. It owns its lists and releases them during encoding."""
 
-    __slots__ = ("_groups", "_header", "_nodes")
+    __slots__ = ("_groups", "_header", "_nodes", "_producers", "_version")
 
-    def __init__(self, nodes: list[Node], header: list[Any], groups: list[tuple[bytes, FrozenGroup]]) -> None:
+    def __init__(
+        self,
+        version: int,
+        nodes: list[Node],
+        header: list[Any],
+        groups: list[tuple[bytes, FrozenGroup]],
+        producers: Producers | None,
+    ) -> None:
+        self._version = version
+        self._producers = producers
         self._nodes = nodes
         self._header = header
         self._groups = groups
 
     def pieces(self) -> Iterator[bytes]:
         """Encode the payload incrementally. Call only once."""
-        yield bytes((VERSION,))
-        yield part(self._header)
+        yield bytes((self._version,))
+        producers = list(self._producers or ())
+        yield part(self._header + ([] if self._producers is None else [len(producers), *self._producers.header]))
         for node in self._nodes:
             ids = [_packed(number) for number in node.ids]
             edges = [_packed(node.first), _packed(node.last), node.deleted, node.size_bytes]
             yield part([*edges, node.names, ids, node.entries])
         self._nodes = []
-        for name, group in self._groups:
-            slices = -(-sum(map(len, group.pending)) // SLICE_PENDING)
-            yield part([name, _packed(group.last_id), group.entries_read, group.seen_ms, slices])
-            entries = chain.from_iterable(chunk.items() for chunk in group.pending)
+        for producer, records in producers:
+            yield part([producer, list(records), list(map(_packed, records.values()))])
+        for name, (group, chunks) in self._groups:
+            newer = [group.polled_ms, group.active_ms, group.last_order] if group.has_redis_8_state else []
+            slices = -(-sum(map(len, chunks)) // SLICE_PENDING)
+            yield part([name, _packed(group.last_id), group.entries_read, group.seen_ms, slices, *newer])
+            entries = chain.from_iterable(chunk.items() for chunk in chunks)
             while taken := list(islice(entries, SLICE_PENDING)):
-                yield part([[_packed(number), *pending] for number, pending in taken])
+                yield part([[_packed(number), *(pending if newer else pending[:3])] for number, pending in taken])
 
 
 _first = attrgetter("first")

@@ -2,7 +2,7 @@
 
 Redis keeps one radix tree of pending entries per group and one per consumer. Here the group holds the entries
 (`values.pending`) and each consumer has a sorted list of ids. Every entry names its consumer, so these lists are
-derived and are not stored on disk.
+derived and are not stored on disk. Entries released by XNACK have the consumer None.
 
 Invariants (`check`): a consumer's list has exactly the ids of its entries; every entry's consumer exists.
 """
@@ -17,12 +17,16 @@ from redraft.values.pending import Chunk, Pending, PendingEntries
 
 BULK_REMOVAL_RATIO = 16
 """A consumer's pending entries are removed one by one if they are at most one in this many of the group's."""
+NEVER = -1
+"""The active time of a consumer that has not received an entry."""
+_NACKED_ORDER = -(1 << 62)
+"""Added to the order of released entries, so that they precede all others."""
 
 
 class Group:
     """A consumer group. Its length is the number of its pending entries."""
 
-    __slots__ = ("entries_read", "last_id", "owned", "pending", "seen_ms")
+    __slots__ = ("active_ms", "entries_read", "last_id", "last_order", "owned", "pending", "polled_ms", "seen_ms")
 
     def __init__(self, last_id: int, entries_read: int | None = None) -> None:
         self.last_id = last_id
@@ -31,33 +35,58 @@ class Group:
         """How many entries of the stream were read up to `last_id`; None when it is not known."""
         self.pending = PendingEntries()
         self.seen_ms: dict[bytes, int] = {}
-        """The last-seen time of each consumer."""
-        self.owned: dict[bytes, SortedList[int]] = {}
+        """The last-seen time of each consumer as Redis 7.0 defines it, which ignores attempts that found nothing."""
+        self.polled_ms: dict[bytes, int] = {}
+        """The time of each consumer's last attempt that found nothing, if that is after `seen_ms`."""
+        self.active_ms: dict[bytes, int] = {}
+        """When each consumer was last assigned an entry, if that differs from `seen_ms`."""
+        self.last_order = 0
+        """The counter for `Pending.order`."""
+        self.owned: dict[bytes | None, SortedList[int]] = {}
         """The ids of each consumer's pending entries. A consumer that never had one is not in it."""
 
     def __len__(self) -> int:
         return len(self.pending)
 
+    @property
+    def has_redis_8_state(self) -> bool:
+        """Whether the group has state that the first on-disk format cannot hold."""
+        return bool(self.last_order or self.active_ms or self.polled_ms)
+
     # Consumers.
 
-    def touch_consumer(self, consumer: bytes, now_ms: int) -> bool:
-        """Update a consumer's last-seen time and return whether the consumer is new."""
+    def touch_consumer(self, consumer: bytes, now_ms: int, *, is_active: bool = True) -> bool:
+        """Update a consumer's last-seen time, and optionally its active time. Returns whether the consumer is new."""
         new = consumer not in self.seen_ms
+        if is_active:
+            self.active_ms.pop(consumer, None)
+        else:
+            self.active_ms.setdefault(consumer, self.seen_ms.get(consumer, NEVER))
+        self.polled_ms.pop(consumer, None)
         self.seen_ms[consumer] = now_ms
         return new
+
+    def last_attempt_ms(self, consumer: bytes) -> int:
+        """When a consumer last tried to read or claim: its seen time as Redis 7.2 defines it."""
+        return self.polled_ms.get(consumer, self.seen_ms[consumer])
+
+    def last_active_ms(self, consumer: bytes) -> int:
+        """When a consumer was last assigned an entry, or `NEVER`."""
+        return self.active_ms.get(consumer, self.seen_ms[consumer])
 
     def consumers(self) -> list[bytes]:
         """All consumers, in order of their names."""
         return sorted(self.seen_ms)
 
-    def owned_by(self, consumer: bytes) -> SortedList[int]:
+    def owned_by(self, consumer: bytes | None) -> SortedList[int]:
         """The ids of the consumer's pending entries. Read-only."""
         found = self.owned.get(consumer)
         return SortedList() if found is None else found
 
     def remove_consumer(self, consumer: bytes) -> int:
         """Delete a consumer and its pending entries. Returns the number of those entries."""
-        self.seen_ms.pop(consumer, None)
+        for times in (self.seen_ms, self.polled_ms, self.active_ms):
+            times.pop(consumer, None)
         owned = self.owned.pop(consumer, None)
         if not owned:
             return 0
@@ -83,6 +112,19 @@ class Group:
             owned = self.owned[pending.consumer] = SortedList()
         owned.add(number)
 
+    def next_order(self) -> int:
+        """A `Pending.order` above all earlier ones."""
+        self.last_order += 1
+        return self.last_order
+
+    def nack(self, number: int, deliveries: int) -> None:
+        """Make an entry pending without a consumer, behind the entries that were released before."""
+        self.assign(number, Pending(None, 0, deliveries, _NACKED_ORDER + self.next_order()))
+
+    def nacked(self) -> list[int]:
+        """The ids of the released entries, in order of release."""
+        return sorted(self.owned_by(None), key=lambda number: self.pending[number].order)
+
     def forget(self, number: int) -> bool:
         """Remove a pending entry and return whether it existed."""
         old = self.pending.pop(number)
@@ -95,26 +137,32 @@ class Group:
 
     def copy(self) -> Group:
         """Return an independent copy."""
-        clone = Group(self.last_id, self.entries_read)
+        clone = self._without_pending()
         clone.pending = self.pending.copy()
-        clone.seen_ms = self.seen_ms.copy()
         clone.owned = {consumer: ids.copy() for consumer, ids in self.owned.items()}
+        return clone
+
+    def _without_pending(self) -> Group:
+        clone = Group(self.last_id, self.entries_read)
+        clone.seen_ms, clone.last_order = self.seen_ms.copy(), self.last_order
+        clone.polled_ms, clone.active_ms = self.polled_ms.copy(), self.active_ms.copy()
         return clone
 
     def portion(self, start: int, end: int, *, is_first: bool) -> Group:
         """A group with some of the pending entries (see `PendingEntries.portion`) and their consumers, or, in the first
         portion, all consumers."""
-        clone = Group(self.last_id, self.entries_read)
+        clone = self._without_pending() if is_first else Group(self.last_id, self.entries_read)
+        clone.last_order = self.last_order
         pending = self.pending.portion(start, end)
         named = dict.fromkeys(pending[number].consumer for number in pending)
-        clone.seen_ms = self.seen_ms.copy() if is_first else {each: self.seen_ms[each] for each in named}
+        clone.seen_ms |= {each: self.seen_ms[each] for each in named if each is not None}
         for number in pending:
             clone.assign(number, pending[number])
         return clone
 
     def freeze(self) -> FrozenGroup:
         """Snapshot the group for later encoding. Pending entries are shared copy-on-write."""
-        return FrozenGroup(self.last_id, self.entries_read, self.seen_ms.copy(), self.pending.share())
+        return FrozenGroup(self._without_pending(), self.pending.share())
 
     def release(self, count: int) -> int:
         """Free about `count` pending entries of a discarded group and return the number freed."""
@@ -123,7 +171,7 @@ class Group:
     def check(self) -> None:
         """Assert the invariants."""
         self.pending.check()
-        assert set(self.owned) <= set(self.seen_ms)
+        assert {*self.owned, *self.polled_ms, *self.active_ms} <= {*self.seen_ms, None}
         held = {number: consumer for consumer, ids in self.owned.items() for number in ids}
         assert held == {number: self.pending[number].consumer for number in self.pending}
         assert sum(map(len, self.owned.values())) == len(self.pending)
@@ -132,7 +180,6 @@ class Group:
 class FrozenGroup(NamedTuple):
     """A snapshot of a consumer group, unaffected by later changes."""
 
-    last_id: int
-    entries_read: int | None
-    seen_ms: dict[bytes, int]
+    header: Group
+    """The group without its pending entries."""
     pending: list[Chunk]

@@ -1,0 +1,155 @@
+"""A stream's deduplication state: for each producer, the entries that its recent idempotent ids have added.
+
+A record expires `duration_s` after the time in its entry's id. Lookups ignore expired records, so expiry needs no log
+entry. Later writes to the stream free them.
+
+Each producer's records are copy-on-write, so a snapshot costs one pointer per producer.
+
+Invariant (`check`): every producer has between 1 and `max_size` records, which add up to the length.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Iterator
+from itertools import islice, takewhile
+
+from redraft.values.sizes import SAMPLE, string_bytes
+
+DEFAULT_DURATION_S, MAX_DURATION_S = 100, 86_400
+DEFAULT_SIZE, MAX_SIZE = 100, 10_000
+RECLAIMED_PRODUCERS = 4
+"""The maximum number of inactive producers that one write frees."""
+PRODUCER_BYTES = 340
+RECORD_BYTES = 50
+
+Records = dict[bytes, int]
+"""Entry ids by idempotent id, oldest first."""
+
+
+class Producers:
+    """The settings, counters and records of idempotent XADD. Its length counts the records, expired ones included."""
+
+    __slots__ = ("_records", "_size", "_unshared", "added", "duplicates", "duration_s", "max_size")
+
+    def __init__(
+        self, duration_s: int = DEFAULT_DURATION_S, max_size: int = DEFAULT_SIZE, added: int = 0, duplicates: int = 0
+    ) -> None:
+        self.duration_s = duration_s
+        self.max_size = max_size
+        """The maximum number of records per producer."""
+        self.added = added
+        """Records ever added."""
+        self.duplicates = duplicates
+        """Duplicates ever detected."""
+        self._records: OrderedDict[bytes, Records] = OrderedDict()
+        """By producer, least recently active first."""
+        self._unshared: set[bytes] = set()
+        self._size = 0
+
+    def __len__(self) -> int:
+        return self._size
+
+    def __iter__(self) -> Iterator[tuple[bytes, Records]]:
+        return iter(self._records.items())
+
+    @property
+    def header(self) -> tuple[int, int, int, int]:
+        """The settings and counters, in the constructor's order."""
+        return self.duration_s, self.max_size, self.added, self.duplicates
+
+    def _first_unexpired(self, now_ms: int) -> int:
+        return now_ms - self.duration_s * 1000 + 1 << 64
+
+    def maybe_entry_id(self, producer: bytes, idempotent_id: bytes, now_ms: int) -> int | None:
+        """The id of the entry that was added for an idempotent id, unless the record has expired."""
+        number = self._records.get(producer, {}).get(idempotent_id)
+        return None if number is None or number < self._first_unexpired(now_ms) else number
+
+    def unexpired(self, now_ms: int) -> dict[bytes, Records]:
+        """The unexpired records by producer. Read-only."""
+        first = self._first_unexpired(now_ms)
+        found = {}
+        for producer, records in self:
+            if min(records.values()) >= first:
+                found[producer] = records
+            elif kept := {each: number for each, number in records.items() if number >= first}:
+                found[producer] = kept
+        return found
+
+    def record(self, producer: bytes, idempotent_id: bytes, number: int) -> None:
+        """Add a record, evicting the producer's oldest one if it has too many."""
+        records = self._own(producer)
+        self._records.move_to_end(producer)
+        self._size -= len(records)
+        records.pop(idempotent_id, None)
+        records[idempotent_id] = number
+        if len(records) > self.max_size:
+            del records[next(iter(records))]
+        self._size += len(records)
+        self.added += 1
+
+    def reclaim(self, now_ms: int) -> None:
+        """Free the expired records of the least recently active producers."""
+        first = self._first_unexpired(now_ms)
+        for producer, records in list(islice(self, RECLAIMED_PRODUCERS)):
+            expired = list(takewhile(lambda item: item[1] < first, records.items()))
+            self._size -= len(expired)
+            if len(expired) < len(records):
+                for idempotent_id, _ in expired:
+                    del self._own(producer)[idempotent_id]
+                return
+            del self._records[producer]
+            self._unshared.discard(producer)
+
+    def _own(self, producer: bytes) -> Records:
+        if producer not in self._unshared:
+            self._unshared.add(producer)
+            self._records[producer] = self._records.get(producer, {}).copy()
+        return self._records[producer]
+
+    def adopt(self, producer: bytes, records: Records) -> None:
+        """Add a new producer with its records, which are treated as shared."""
+        self._records[producer] = records
+        self._size += len(records)
+
+    def copy(self) -> Producers:
+        """Return an independent copy."""
+        clone = Producers(*self.header)
+        clone._records, clone._size = self._records.copy(), self._size
+        self._unshared.clear()
+        return clone
+
+    def portion(self, start: int, end: int) -> Producers:
+        """An independent copy with the producers whose first record is at a position in [`start`, `end`)."""
+        clone = Producers(*self.header)
+        self._unshared.clear()
+        position = 0
+        for producer, records in self:
+            if position >= end:
+                break
+            if position >= start:
+                clone.adopt(producer, records)
+            position += len(records)
+        return clone
+
+    def release(self, count: int) -> int:
+        """Free about `count` records of a discarded stream and return the number freed."""
+        freed = 0
+        while self._records and freed < count:
+            freed += len(self._records.popitem()[1])
+        self._size -= freed
+        return freed
+
+    def memory_bytes(self) -> int:
+        """Memory usage, estimated by sampling."""
+        sample = list(islice(self, SAMPLE))
+        names = sum(PRODUCER_BYTES + string_bytes(producer) for producer, _ in sample)
+        ids = sum(RECORD_BYTES + string_bytes(next(reversed(records))) for _, records in sample)
+        return (names * len(self._records) + ids * self._size) // max(1, len(sample))
+
+    def check(self) -> None:
+        """Assert the invariants."""
+        assert all(0 < len(records) <= self.max_size for _, records in self)
+        assert self._size == sum(len(records) for _, records in self)
+        assert self._unshared <= self._records.keys()
