@@ -195,7 +195,7 @@ CONTENTS: dict[bytes, tuple[tuple[bytes, ...], Callable[[Typed], Typed]]] = {
 """For each type, the command that reads a whole value, and its normalizer."""
 
 
-def state(connection: TypedConnection) -> list[Any]:
+def state(connection: TypedConnection, encodings: bool = True) -> list[Any]:
     """Return the contents of the selected database."""
     keys = sorted(connection("KEYS", "*")[1])
     kinds = [kind for _, kind in connection.pipeline([(b"TYPE", key) for key in keys])]
@@ -207,7 +207,7 @@ def state(connection: TypedConnection) -> list[Any]:
     replies = iter(connection.pipeline(questions))
     found: list[Any] = []
     for (key, kind), content, encoding, left_ms in zip(held, replies, replies, replies, strict=True):
-        if kind == b"string":
+        if kind == b"string" or not encodings:
             encoding = None  # compared elsewhere; a number made by INCRBYFLOAT differs on purpose
         found.append((key, kind, CONTENTS[kind][1](content), encoding, left_ms > 0))
     return found
@@ -220,6 +220,8 @@ def agree(
     commands: Sequence[Command],
     allowances: Allowances,
     databases: int = 1,
+    *,
+    encodings: bool = True,
 ) -> None:
     """Flush both servers, run the commands, and assert that replies and final database contents match."""
     ours, theirs = connect(ours_port, protocol), connect(theirs_port, protocol)
@@ -231,7 +233,7 @@ def agree(
         for number in range(databases):
             for connection in (ours, theirs):
                 connection("SELECT", number)
-            assert state(ours) == state(theirs), f"the keys of database {number} differ"
+            assert state(ours, encodings) == state(theirs, encodings), f"the keys of database {number} differ"
     finally:
         ours.close()
         theirs.close()

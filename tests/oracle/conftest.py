@@ -1,4 +1,4 @@
-"""One redraft server shared by all differential tests. Each test first flushes it and Redis."""
+"""The servers shared by all differential tests. Each test first flushes those that it uses."""
 
 from __future__ import annotations
 
@@ -6,7 +6,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from support.processes import Server
+from support.processes import RedisServer, Server
+from support.releases import server_program
 
 
 @pytest.fixture(scope="session")
@@ -23,3 +24,36 @@ def server(shared_server: Server) -> Server:
     with shared_server.client() as client:
         client.function_flush()
     return shared_server
+
+
+@pytest.fixture(scope="session")
+def sharded_server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
+    """Like `shared_server`, with eight shards."""
+    one = Server(tmp_path_factory.mktemp("redraft"), "--flush-dirty-keys", "50", "--initial-shards", "8")
+    yield one.wait_ready()
+    one.kill()
+
+
+@pytest.fixture(params=["shared_server", "sharded_server"], ids=["1 shard", "8 shards"])
+def each_server(request: pytest.FixtureRequest) -> Server:
+    """Runs a test on one shard and on eight."""
+    one: Server = request.getfixturevalue(request.param)
+    return one
+
+
+def _serve(release: str, directories: pytest.TempPathFactory) -> Iterator[RedisServer]:
+    real = RedisServer(directories.mktemp(release), "--enable-debug-command", "yes", program=server_program(release))
+    yield real
+    real.stop()
+
+
+@pytest.fixture(scope="session")
+def redis8(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RedisServer]:
+    """Redis 8.8. Skips the test if it is not installed."""
+    yield from _serve("redis8", tmp_path_factory)
+
+
+@pytest.fixture(scope="session")
+def valkey9(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RedisServer]:
+    """Valkey 9.1. Skips the test if it is not installed."""
+    yield from _serve("valkey9", tmp_path_factory)
