@@ -37,7 +37,7 @@ class RuleError(CommandError):
     """An invalid rule. `text` is ACL SETUSER's reply, which quotes the rule. Only `reason` is safe to log."""
 
     def __init__(self, template: str, rule: bytes, reason: str) -> None:
-        quoted = _SEPARATOR.sub(b" ", rule).decode("latin-1")
+        quoted = _SEPARATOR.sub(b" ", rule.partition(b"\0")[0]).decode("latin-1")
         super().__init__(template.format(rule=quoted, reason=reason))
         self.rule = rule
         self.reason = reason

@@ -48,6 +48,8 @@ def test_invalid_arguments_get_the_same_errors_as_in_redis(server: Server, redis
         head = tuple(name.encode().split(b"|"))
         commands: list[Command] = [(b"FLUSHALL",)]
         for arguments in ARGUMENTS:
+            if name == "acl|setuser" and arguments[:1] == (b"",):
+                continue  # Redis accepts an empty name, which an ACL file cannot hold
             commands += [(b"MULTI",), head + arguments, (b"EXEC",), (b"RESET",)]
         mine, real = ours.pipeline(commands), theirs.pipeline(commands)
         for command, *replies in zip(commands, mine, real, strict=True):

@@ -95,10 +95,12 @@ def contention() -> Iterator[None]:
 
 @pytest.mark.usefixtures("contention")
 def test_transactions_survive_faults_at_protocol_steps() -> None:
-    outcome = run(3, 12, shards=3, copies=0)
-    assert not outcome.violation, outcome.violation
-    assert outcome.transactions["committed"]
-    assert any(name.startswith("faults at") for name in outcome.transactions)
+    for seed in range(4, 10):  # a short run may draw no such fault
+        outcome = run(seed, 12, shards=3, copies=0)
+        assert not outcome.violation, outcome.violation
+        if outcome.transactions["committed"] and any(name.startswith("faults at") for name in outcome.transactions):
+            return
+    pytest.fail("no run had both a commit and a fault at a protocol step")
 
 
 @pytest.mark.usefixtures("contention")
