@@ -16,6 +16,7 @@ Rules for handlers:
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from random import Random
 from typing import Any, TypeVar
 
@@ -28,6 +29,7 @@ from redraft.keyspace.keyspace import Keyspace
 from redraft.keyspace.usage import KeyspaceUsage
 from redraft.keyspace.waiters import Waiter
 from redraft.levels import NEWEST
+from redraft.redis_version import NEWEST_REDIS, RedisVersion
 from redraft.resp.budget import ReplyBudget
 from redraft.resp.reply import NIL_ARRAY
 from redraft.values.value import AnyValue, StringValue, Value
@@ -52,6 +54,7 @@ class Context:
         "keyspace",
         "level",
         "now_ms",
+        "redis_version",
         "replies",
         "scripts",
         "seed",
@@ -90,6 +93,8 @@ class Context:
         """The key for which a blocked command is being retried. The retry must ignore its other keys."""
         self.replies = ReplyBudget()
         """This node's reply size limit. Replicated state must not depend on it."""
+        self.redis_version: Callable[[], RedisVersion] = lambda: NEWEST_REDIS
+        """Returns the version that this node reports; only for reads. Replicated state must not depend on it."""
         self.scripts: Any = None
         """The node's runner for read-only scripts."""
         self.key_cursors: KeyCursors | None = None

@@ -1,4 +1,4 @@
-"""Invariants of the command table and its agreement with Redis 7.0.
+"""Invariants of the command table (tests/oracle compares its declarations with Redis's).
 
 This includes connection and server commands, which share the table.
 """
@@ -22,7 +22,6 @@ from redraft.errors import CommandError
 from redraft.levels import NEWEST
 from redraft.node.commands.all import TABLE
 from redraft.resp.budget import ReplyBudget
-from redraft.resp.reply import Map, Status
 from support.processes import RedisServer
 from support.shell import RealShell
 
@@ -30,21 +29,6 @@ GROUPS = {
     "bitmap", "cluster", "connection", "generic", "geo", "hash", "hyperloglog", "list", "pubsub", "scripting", "server",
     "sentinel", "set", "sorted-set", "stream", "string", "transactions",
 }  # fmt: skip
-
-DIFFERENCES = {
-    "redraft": "redraft's own: what nodes log by themselves",
-    "client|setinfo": "of Redis 7.2; client libraries send it to every server, and count on an error at the worst",
-    "client|no-touch": "of Redis 7.2",
-    "client|on-unknown-outcome": "redraft's own: a leader may be lost",
-    "client|redirect": "redraft's own: any node answers for all",
-    "cluster|migration": "of Redis 8.4",
-    "cluster|myshardid": "of Redis 7.2",
-    "cluster|slot-stats": "of Redis 8.2",
-    "sentinel": "Redis has it only in Sentinel mode",
-    "waitaof": "of Redis 7.2",
-    "debug|*": "a plain command with a first argument in Redis; the same to whoever calls it",
-}
-"""Intentional differences from Redis 7.0 with their reasons, by command name or `container|*` for all subcommands."""
 
 EVERY = [each for declared in TABLE for each in (declared, *declared.subcommands.values())]
 
@@ -317,69 +301,6 @@ def test_the_key_count_may_be_an_argument() -> None:
 # Redis's own table.
 
 
-def plain(value: Any) -> Any:
-    """Normalize part of COMMAND INFO: convert maps (redraft's `Map`, or flat RESP2 arrays) to dicts and sort sets."""
-    if isinstance(value, Status):
-        return value.text
-    if isinstance(value, Map):
-        if not value:
-            return []  # Redis's RESP2 form
-        return {key: plain(element) for key, element in value}
-    if isinstance(value, list):
-        if value and all(isinstance(element, Status) for element in value):
-            return sorted(element.text for element in value)
-        if value and isinstance(value[0], bytes) and len(value) % 2 == 0:
-            return {key: plain(element) for key, element in zip(value[::2], value[1::2], strict=True)}
-        return [plain(element) for element in value]
-    return value
-
-
-def told(information: list[Any]) -> dict[str, Any]:
-    """Return one command's COMMAND INFO without its subcommands."""
-    name, arity, flags, first, last, step, categories, tips, specifications, _ = information
-    return {
-        "name": name,
-        "arity": arity,
-        "flags": plain(flags) or [],
-        "key positions": (first, last, step),
-        "categories": plain(categories),
-        "tips": sorted(tips),
-        "key specifications": [
-            {part: plain(each)[part] for part in (b"flags", b"begin_search", b"find_keys")} for each in specifications
-        ],
-    }
-
-
-def subcommands(information: list[Any]) -> dict[str, list[Any]]:
-    return {sub[0].decode(): sub for sub in information[9]}
-
-
-def differs_on_purpose(name: str) -> bool:
-    return name in DIFFERENCES or f"{name.partition('|')[0]}|*" in DIFFERENCES
-
-
-@pytest.mark.redis_server
-def test_command_info_matches_redis(redis_server: RedisServer) -> None:
-    real = RealShell(redis_server.port)
-    compared = []
-    for declared in TABLE:
-        theirs = real("COMMAND", "INFO", declared.name)[0]
-        if theirs is None:
-            assert differs_on_purpose(declared.name), f"{declared.name} is not in Redis"
-            continue
-        assert told(entry(declared)) == told(theirs)
-        compared.append(declared.name)
-        their_subs = subcommands(theirs)
-        for sub in declared.subcommands.values():
-            if differs_on_purpose(sub.name):
-                assert sub.name not in their_subs, f"{sub.name} need not be listed as a difference"
-                continue
-            assert told(entry(sub)) == told(their_subs[sub.name])
-            compared.append(sub.name)
-    real.close()
-    assert len(compared) > 100
-
-
 @pytest.mark.redis_server
 def test_redis_returns_null_for_an_unknown_command(redis_server: RedisServer) -> None:
     real = RealShell(redis_server.port)
@@ -389,25 +310,6 @@ def test_redis_returns_null_for_an_unknown_command(redis_server: RedisServer) ->
     context = SimpleNamespace(node=SimpleNamespace(limits=SimpleNamespace(replies=ReplyBudget()), table=TABLE))
     argv = [b"COMMAND", b"INFO", b"nosuch", b"object|nosuch"]
     assert info.handler(context, argv) == real(*argv) == [None, None]
-    real.close()
-
-
-@pytest.mark.redis_server
-def test_since_and_group_match_redis(redis_server: RedisServer) -> None:
-    real = RealShell(redis_server.port)
-    for declared in TABLE:
-        theirs = plain(real("COMMAND", "DOCS", declared.name))
-        if declared.name in DIFFERENCES:
-            continue
-        theirs = theirs[declared.name.encode()]
-        their_subs = theirs.get(b"subcommands", {})
-        pairs = [(declared, theirs)] + [
-            (sub, their_subs[sub.name.encode()])
-            for sub in declared.subcommands.values()
-            if not differs_on_purpose(sub.name)
-        ]
-        for ours, docs in pairs:
-            assert (ours.name, ours.since, ours.group) == (ours.name, docs[b"since"].decode(), docs[b"group"].decode())
     real.close()
 
 

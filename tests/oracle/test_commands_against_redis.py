@@ -1,4 +1,4 @@
-"""Compares COMMAND output with that of redis-server for every command."""
+"""Compares COMMAND output with that of Redis 7.0, and newer commands and options with Redis 8.8 or Valkey 9.1."""
 
 from __future__ import annotations
 
@@ -7,11 +7,14 @@ from typing import Any
 
 import pytest
 
-from oracle.comparing import Typed, TypedConnection
+from oracle.command_tables import ORACLES, TEXTS, history, read_table, release_table, tokens
+from oracle.comparing import TypedConnection
 from support.processes import RedisServer, Server
 
-TEXTS = {b"summary", b"complexity", b"notes", b"history"}
-"""Descriptive fields, which redraft words differently."""
+OWN = (b"redraft", b"sentinel", b"debug|", b"client|on-unknown-outcome", b"client|redirect")
+"""Prefixes of the names that no oracle lists. Redis has SENTINEL only in Sentinel mode, and DEBUG as one command."""
+OTHER_FLAGS = {b"cluster|myshardid", b"cluster|slot-stats", b"waitaof"}
+"""Newer commands with the flags and categories of their relatives in 7.0, which existing ACL rules depend on."""
 
 
 def connections(server: Server, redis_server: RedisServer) -> list[TypedConnection]:
@@ -22,60 +25,41 @@ def connections(server: Server, redis_server: RedisServer) -> list[TypedConnecti
     return found
 
 
-def fields(reply: Typed) -> dict[bytes, Typed]:
-    """A map's fields."""
-    return dict(zip(reply[1][::2], reply[1][1::2], strict=True))
+def test_every_command_is_declared_as_an_oracle_declares_it(server: Server) -> None:
+    oracles = [release_table(release).entries for release in ORACLES]
+    ours = {name: entry for name, entry in read_table(server.port).entries.items() if not name.startswith(OWN)}
+    assert len(ours) > 300
+    differences = []
+    for name, (_, entry) in ours.items():
+        for position, field in enumerate(entry):
+            expected = [oracle[name][1][position] for oracle in oracles if name in oracle]
+            if field not in expected and not (name in OTHER_FLAGS and position in (2, 6)):
+                differences.append(f"{name.decode()}: {field} is not in {expected}")
+    assert not differences, "\n".join(differences)
 
 
-def without_texts(reply: Typed) -> Typed:
-    """Reduce a reply's descriptive fields to their presence."""
-    if not isinstance(reply, tuple) or not isinstance(reply[1], list):
-        return reply
-    sign, elements = reply
-    if sign != "%":
-        return sign, [without_texts(element) for element in elements]
-    return sign, [(name, None if name in TEXTS else without_texts(value)) for name, value in fields(reply).items()]
+def structure(document: dict[bytes, Any]) -> list[Any]:
+    """A COMMAND DOCS entry without its prose."""
+    return [history(document), *(field for field in document.items() if field[0] not in TEXTS)]
 
 
-def entries(reply: Typed) -> dict[bytes, Typed]:
-    """Return the COMMAND entry of each command and subcommand by full name, without subcommand lists."""
-    found: dict[bytes, Typed] = {}
-    for sign, entry in reply[1]:
-        found[entry[0]] = without_texts((sign, entry[:9]))
-        found |= entries(entry[9])
-    return found
-
-
-def documents(reply: Typed) -> dict[bytes, dict[bytes, Any]]:
-    """Return the COMMAND DOCS entries by full name, without subcommand lists."""
-    found: dict[bytes, dict[bytes, Any]] = {}
-    for name, document in fields(reply).items():
-        found[name] = fields(document)
-        if subcommands := found[name].pop(b"subcommands", None):
-            found |= documents(subcommands)
-    return found
-
-
-def test_every_command_is_declared_as_redis_declares_it(server: Server, redis_server: RedisServer) -> None:
-    ours, theirs = connections(server, redis_server)
-    mine, real = entries(ours("COMMAND")), entries(theirs("COMMAND"))
-    common = sorted(mine.keys() & real.keys())
-    assert len(common) > 300
-    assert {name: mine[name] for name in common} == {name: real[name] for name in common}
-
-
-def test_every_command_is_documented_as_redis_documents_it(server: Server, redis_server: RedisServer) -> None:
-    ours, theirs = connections(server, redis_server)
-    mine, real = documents(ours("COMMAND", "DOCS")), documents(theirs("COMMAND", "DOCS"))
-    for name in sorted(mine.keys() & real.keys()):
-        one, other = mine[name], real[name]
-        for field in TEXTS - {b"history"}:
-            one.pop(field, None), other.pop(field, None)
-        versions = [{change[1][0] for change in each.pop(b"history", ("~", []))[1]} for each in (one, other)]
-        assert versions[0] == versions[1], name
-        assert list(one) == list(other), name
-        for field, told in other.items():
-            assert one[field] == told, f"{name.decode()}, {field.decode()}"
+def test_every_command_is_documented_as_an_oracle_documents_it(server: Server) -> None:
+    """Releases name and nest arguments differently, so a command that changed after 7.0 is compared by its tokens."""
+    oracles = [release_table(release).documents for release in ORACLES]
+    differences = []
+    for name, ours in read_table(server.port).documents.items():
+        if name.startswith(OWN):
+            continue
+        theirs = [oracle[name] for oracle in oracles if name in oracle]
+        assert (ours[b"since"], ours[b"group"]) == (theirs[0][b"since"], theirs[0][b"group"]), name
+        our_tokens, first_tokens = dict(tokens(ours)).keys(), dict(tokens(theirs[0])).keys()
+        if name in oracles[0] and our_tokens == first_tokens and history(ours) <= history(theirs[0]):
+            assert structure(ours) == structure(theirs[0]), name
+        elif unknown := our_tokens - {token for each in theirs for token, _ in tokens(each)}:
+            differences.append(f"{name.decode()}: no oracle has {unknown}")
+        elif missing := first_tokens - our_tokens:
+            differences.append(f"{name.decode()}: lacks {missing}")
+    assert not differences, "\n".join(differences)
 
 
 LINES = """
@@ -101,6 +85,7 @@ def test_command_key_extraction_matches_redis(server: Server, redis_server: Redi
 def test_commands_are_filtered_as_in_redis(server: Server, redis_server: RedisServer, question: str) -> None:
     ours, theirs = connections(server, redis_server)
     mine, real = (each("COMMAND", "LIST", "FILTERBY", *question.split()) for each in (ours, theirs))
-    assert (sorted(mine[1]) if isinstance(mine, tuple) else mine) == (
-        sorted(real[1]) if isinstance(real, tuple) else real
-    )
+    if isinstance(real, tuple):
+        assert sorted(name for name in mine[1] if name in release_table("redis7").entries) == sorted(real[1])
+    else:
+        assert mine == real

@@ -99,7 +99,14 @@ def client_setname(context: SessionContext, argv: list[bytes]) -> Any:
     return OK
 
 
-@_user_command("CLIENT SETINFO", 4, since="7.2.0", summary="Record the name or version of the client library")
+@_user_command(
+    "CLIENT SETINFO",
+    4,
+    since="7.2.0",
+    summary="Record the name or version of the client library",
+    syntax="attr=(LIB-NAME libname|LIB-VER libver)",
+    tips=("request_policy:all_nodes", "response_policy:all_succeeded"),
+)
 def client_setinfo(context: SessionContext, argv: list[bytes]) -> Any:
     option = argv[2].lower()
     if option not in (b"lib-name", b"lib-ver"):
@@ -292,7 +299,13 @@ def client_no_evict(context: SessionContext, argv: list[bytes]) -> Any:
     return _set_flag(context.session, "no-evict", argv[2])
 
 
-@_user_command("CLIENT NO-TOUCH", 3, since="7.2.0", summary="Choose whether this connection's reads affect LRU and LFU")
+@_user_command(
+    "CLIENT NO-TOUCH",
+    3,
+    since="7.2.0",
+    summary="Choose whether this connection's reads affect LRU and LFU",
+    syntax="enabled=(ON|OFF)",
+)
 def client_no_touch(context: SessionContext, argv: list[bytes]) -> Any:
     return _set_flag(context.session, "no-touch", argv[2])
 
