@@ -5,7 +5,8 @@ Values are stored in `keyspace.segments`, where they may be packed or cold (`key
 cache as it is. A separate sorted index (`keyspace.key_order`) lets a prefix scan visit only matching keys.
 
 A key is expired once its deadline (`keyspace.deadlines`) is at or before `now_ms`, which is the log entry's timestamp
-and never a clock reading. Reads ignore expired keys and writes delete them.
+and never a clock reading. So is a hash whose fields have all expired (`keyspace.field_deadlines`). Reads ignore expired
+keys and writes delete them.
 
 A write that clients can observe signals the key's watchers and increments `changes`. Writes that Redis does not signal
 (consumer group state) or that may be no-ops (setting a bit that is already set) are silent: use `put_silently` or call
@@ -34,10 +35,11 @@ from typing import Protocol
 from redraft.ids import SLOT_COUNT
 from redraft.keyspace.cache.packing import pack_new
 from redraft.keyspace.cache.value_cache import ValueCache
-from redraft.keyspace.cold.marker import ChangeSet, Cold, Stored, type_name_of
+from redraft.keyspace.cold.marker import ChangeSet, Cold, Stored, ttl_summary, type_name_of
 from redraft.keyspace.cold.store import ColdStore
 from redraft.keyspace.deadlines import Deadlines
 from redraft.keyspace.expiry_index import NEVER_MS
+from redraft.keyspace.field_deadlines import FieldDeadlines
 from redraft.keyspace.footprint import Footprint, is_oversized, is_sparse
 from redraft.keyspace.key_order import RUN_KEYS, KeyOrder
 from redraft.keyspace.lazy_free import LazyFreeQueue
@@ -57,6 +59,8 @@ from redraft.keyspace.sizes import VALUE_BYTES, content_bytes
 from redraft.keyspace.slot_counts import SlotCounts
 from redraft.slots import key_slot, slots_of
 from redraft.values import codec
+from redraft.values.change_tracking import TrackedExpiringHash
+from redraft.values.expiring_hash import ExpiringHash
 from redraft.values.packed import Packed, maybe_pack
 from redraft.values.value import AnyValue
 
@@ -64,6 +68,7 @@ ALL_SLOTS = (1 << SLOT_COUNT) - 1
 MAX_PACKABLE = 256
 """With more new collections than this, they are packed before the next command."""
 _NOT_LIVE = frozenset({Packed, Cold})
+_MAY_HAVE_FIELD_TTLS = _NOT_LIVE | {ExpiringHash, TrackedExpiringHash}
 
 
 def _existing(segments: Sequence[Mapping[bytes, object]], keys: Iterable[bytes]) -> list[bytes]:
@@ -102,7 +107,9 @@ class Database:
         "dirty_slots",
         "dirty_strings",
         "expired",
+        "expired_fields",
         "expiry_index",
+        "field_deadlines",
         "flushing",
         "footprint",
         "generation",
@@ -139,6 +146,7 @@ class Database:
         self.order = KeyOrder(on_run=self.positions.add_all)
         self.deadlines = Deadlines(self.segments)
         self.expiry_index = self.deadlines.index
+        self.field_deadlines = FieldDeadlines(self.segments, self.expiry_index)
         self._newest_key = b""
         """The key object that `put` added last."""
         self.dirty: set[bytes] = set()
@@ -158,8 +166,8 @@ class Database:
         """Changes since the last flush began."""
         self.footprint = Footprint()
         """Memory accounting for this database."""
-        self.expired = 0
-        """The number of keys deleted by expiry."""
+        self.expired = self.expired_fields = 0
+        """The number of keys, and of hash fields, deleted by expiry."""
         self.flushing: PreWriteHook | None = None
         self.on_change: Callable[[Database, bytes, bool], None] | None = None
         """Called before each write with the key and whether to signal its watchers. None unless there are observers or
@@ -265,12 +273,14 @@ class Database:
 
     def _is_expired(self, key: bytes, now_ms: int) -> bool:
         """Callers first compare `expiry_index.floor_ms`, which usually saves this lookup."""
-        return self.deadlines.segments[hash(key) % DEADLINE_SEGMENTS].get(key, NEVER_MS) <= now_ms
+        return self.deadlines.segments[hash(key) % DEADLINE_SEGMENTS].get(key, NEVER_MS) <= now_ms or (
+            self.field_deadlines.size > 0 and self.field_deadlines.ends.get(key, NEVER_MS) <= now_ms
+        )
 
     def existing(self, keys: list[bytes], now_ms: int) -> list[bytes]:
         """The keys that exist at `now_ms`."""
-        keys, deadline = _existing(self.segments, keys), self.deadlines.get
-        return [key for key in keys if deadline(key, NEVER_MS) > now_ms] if self.has_expired(now_ms) else keys
+        keys = _existing(self.segments, keys)
+        return [key for key in keys if not self._is_expired(key, now_ms)] if self.has_expired(now_ms) else keys
 
     def deadline(self, key: bytes) -> int | None:
         """The key's deadline in Unix ms, or None."""
@@ -344,6 +354,8 @@ class Database:
             footprint.held_bytes += len(value)
         else:
             footprint.add(key, value)
+            if type(value) in _MAY_HAVE_FIELD_TTLS and (summary := ttl_summary(value)):
+                self.field_deadlines.set(key, summary)
             if len(footprint.packable) > MAX_PACKABLE:
                 self.cache.changed[self], self.cache.is_urgent = None, True
         if self.cache.recency is not None:
@@ -465,6 +477,8 @@ class Database:
             self.footprint.held_bytes -= len(value)
         else:
             self.footprint.forget(key, value)
+            if self.field_deadlines.size:
+                self.field_deadlines.set(key, None)
         self.order.discard(key)
         self.positions.discard(self.size)
         if self._slot_counts is not None:
@@ -560,27 +574,35 @@ class Database:
     def _release_old(self, key: bytes, old: Stored, new: Stored) -> None:
         """Account for the replacement of a value that is not `bytes`, and free it unless it is also the new value."""
         self.footprint.forget(key, old)
+        if self.field_deadlines.size:
+            self.field_deadlines.set(key, None)
         if old is not new:
             self.lazy_free.retire(old)
 
     def delete_if_expired(self, key: bytes, now_ms: int) -> bool:
         """Delete the key if it has expired, and return whether it had. Writes call this for the keys they access."""
         if self.expiry_index.floor_ms <= now_ms and self._is_expired(key, now_ms):
-            self.expired += 1
+            if self.deadlines.get(key, NEVER_MS) <= now_ms:
+                self.expired += 1
+            elif summary := ttl_summary(self.stored(key)):
+                self.expired_fields += summary.fields
             self.changes -= 1  # clients already saw the key as deleted
             return self.delete(key)
         return False
 
     def has_expired(self, now_ms: int) -> bool:
         """Whether any key has expired."""
-        return self.expiry_index.floor_ms <= now_ms and self.expiry_index.first_ms() <= now_ms
+        index = self.expiry_index
+        return index.floor_ms <= now_ms and min(index.first_ms(), self.field_deadlines.ends.index.first_ms()) <= now_ms
 
     def count_expired(self, now_ms: int) -> int:
         """The number of expired keys."""
         return self.expiry_index.count_due(now_ms)
 
     def expires_between(self, after_ms: int, by_ms: int) -> bool:
-        """Whether any key expires in the interval (`after_ms`, `by_ms`]."""
+        """Whether any key expires in the interval (`after_ms`, `by_ms`], or any hash field may."""
+        if self.field_deadlines.size and after_ms < by_ms and self.field_deadlines.has_expired(by_ms):
+            return True
         return self.expiry_index.floor_ms <= by_ms and self.expiry_index.has_between(after_ms, by_ms)
 
     def delete_expired(self, now_ms: int, limit: int) -> int:
@@ -633,7 +655,8 @@ class Database:
         """Reclaim some of the capacity left by deleted keys. Python's dicts do not shrink on deletion."""
         self.footprint.shrink()
         self._newest_key = b""
-        for segments in (self.segments, self.deadlines.segments):
+        fields = self.field_deadlines
+        for segments in (self.segments, self.deadlines.segments, fields.firsts.segments, fields.ends.segments):
             if is_sparse(segments[-1]):  # representative of all segments, and shrunk last
                 rebuild(segments, is_sparse)
 
@@ -674,12 +697,13 @@ class Database:
         the last write's, would keep their memory alive.
         """
         parts = (self.order, self.positions, *self.deadlines.parts(), self.dirty, self.dirty_strings)
-        self.lazy_free.retire_database(self.segments, *parts, *self.footprint.parts())
+        self.lazy_free.retire_database(self.segments, *parts, *self.footprint.parts(), *self.field_deadlines.parts())
         self.segments, self.size, self.footprint = [UNUSED] * SEGMENTS, 0, Footprint()
         self.positions = ScanIndex(partial(_existing, self.segments), partial(_size, self.segments))
         self.order = KeyOrder(on_run=self.positions.add_all)
         self.deadlines = Deadlines(self.segments)
         self.expiry_index = self.deadlines.index
+        self.field_deadlines = FieldDeadlines(self.segments, self.expiry_index)
         self.dirty, self.dirty_strings, self.dirty_slots, self._slot_counts = set(), {}, 0, None
         self.in_flight = self.cache.changed[self] = None
 
@@ -696,6 +720,7 @@ class Database:
             assert not any(
                 (self.footprint.held_bytes, *self.footprint.parts(), self.deadlines, self.expiry_index, self.order)
             )
+            assert not self.field_deadlines.size
             assert self.segments[0] is UNUSED or not any(self.segments)
             return
         used = [(number, segment) for number, segment in enumerate(self.segments) if segment]
@@ -705,6 +730,7 @@ class Database:
         assert all(segment_of(key) == number for number, segment in used for key in segment)
         assert self.size == len(live)
         self.deadlines.check()
+        self.field_deadlines.check(dict(held))
         assert len(self.order) == len(live)
         assert list(self.order.keys_from(b"")) == sorted(live)
         self.order.check()

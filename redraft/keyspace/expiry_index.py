@@ -55,7 +55,7 @@ class _Bucket:
 class ExpiryIndex:
     """The keys of one database in order of expiry. Any change invalidates its iterators."""
 
-    __slots__ = ("_buckets", "_deadlines", "_integers", "_start_keys", "_starts", "floor_ms")
+    __slots__ = ("_buckets", "_deadlines", "_integers", "_start_keys", "_starts", "companion", "floor_ms")
 
     def __init__(self, deadlines: Sequence[Mapping[bytes, int]]) -> None:
         """`deadlines` has the current deadline of each key, by segment."""
@@ -65,7 +65,8 @@ class ExpiryIndex:
         """The lowest (deadline, key) of each bucket, followed by the end of the last one."""
         self._integers = 0
         self.floor_ms = NEVER_MS
-        """A lower bound of all deadlines."""
+        """A lower bound of all deadlines, including those of `companion`."""
+        self.companion: ExpiryIndex | None = None
 
     def __bool__(self) -> bool:
         return self._buckets[0].count > 0
@@ -150,8 +151,9 @@ class ExpiryIndex:
     def first_ms(self) -> int:
         """The earliest deadline, or `NEVER_MS`."""
         bucket = self._buckets[0]
-        self.floor_ms = (bucket.times or self._sort(0))[0] if bucket.count else NEVER_MS
-        return self.floor_ms
+        first_ms = (bucket.times or self._sort(0))[0] if bucket.count else NEVER_MS
+        self.floor_ms = first_ms if self.companion is None else min(first_ms, self.companion.first_ms())
+        return first_ms
 
     def has_between(self, after_ms: int, by_ms: int) -> bool:
         """Whether any deadline is in the interval (`after_ms`, `by_ms`]."""

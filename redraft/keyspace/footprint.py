@@ -21,6 +21,7 @@ from typing import Any, Protocol, cast
 
 from redraft.keyspace.cold.marker import Cold, Stored
 from redraft.keyspace.deadlines import Deadlines
+from redraft.keyspace.field_deadlines import FieldDeadlines
 from redraft.keyspace.key_order import KeyOrder
 from redraft.keyspace.scan_index import ScanIndex
 from redraft.keyspace.segments import LOADED_KEYS
@@ -54,6 +55,7 @@ class Keys(Protocol):
     """What a footprint needs to know about its database."""
 
     deadlines: Deadlines
+    field_deadlines: FieldDeadlines
     order: KeyOrder
     positions: ScanIndex
     segments: list[dict[bytes, Stored]]
@@ -203,6 +205,8 @@ class Footprint:
         found = INDEX_ENTRY_BYTES * size + self._value_tables.measure(keys.segments, size)
         if timed := deadlines.size:
             found += deadlines.index.memory_bytes(timed) + self._deadline_tables.measure(deadlines.segments, timed)
+        if keys.field_deadlines.size:
+            found += keys.field_deadlines.memory_bytes()
         buckets = keys.positions.count_buckets()
         return found + LIST_BYTES * buckets + SPARE_LIST_BYTES * min(size, buckets - 1)
 

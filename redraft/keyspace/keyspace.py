@@ -280,7 +280,7 @@ class Keyspace:
     def _begin_generation(self, number: int, generation: int) -> None:
         """Replace a database with an empty one of an unused generation."""
         old, fresh = self.database(number), self._new_database(generation)
-        fresh.expired = old.expired
+        fresh.expired, fresh.expired_fields = old.expired, old.expired_fields
         fresh.changes = old.changes + old.size
         self._next_generation = max(self._next_generation, generation + 1)
         self.databases[number], self.generations[number] = fresh, fresh.generation
@@ -461,6 +461,7 @@ class Keyspace:
     def inherit(self, old: Keyspace) -> None:
         """Take over the statistics of the keyspace that this one replaces, and queue its data for lazy freeing."""
         self.databases[0].expired += old.statistics()["expired"]
+        self.databases[0].expired_fields += sum(database.expired_fields for database in old.databases.values())
         for database in (*old.parts(), *old._abandoned):
             database.abandon()
         self.lazy_free.inherit(old.lazy_free)
@@ -559,7 +560,7 @@ class Keyspace:
         """Reset the counters of expired keys and lazily freed objects."""
         self.lazy_free.freed_objects = 0
         for database in self.databases.values():
-            database.expired = 0
+            database.expired = database.expired_fields = 0
 
     def check(self) -> None:
         """Assert the invariants of every database."""

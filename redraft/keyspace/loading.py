@@ -10,10 +10,11 @@ from collections.abc import Callable, Iterable
 from itertools import chain
 
 from redraft.keyspace.cold.lost_values import is_loss_record, lost_type_name
-from redraft.keyspace.cold.marker import Stored, cold_marker, type_name_of
+from redraft.keyspace.cold.marker import Stored, cold_marker, marker_of, ttl_summary
 from redraft.keyspace.database import Database
 from redraft.keyspace.sizes import PACKED_BYTES, VALUE_BYTES, value_bytes
-from redraft.values.codec import DEADLINE_BYTES, HAS_DEADLINE, TAG_STRING, deadline_of
+from redraft.values.codec import DEADLINE_BYTES, HAS_DEADLINE, TAG_EXPIRING_HASH, TAG_STRING, TYPE_MASK, deadline_of
+from redraft.values.field_times import TtlSummary
 from redraft.values.packed import HEAD_BYTES, MAX_BYTES, SMALL_HEADS, Packed, from_record, from_untrusted
 
 _EXPIRING_STRING = TAG_STRING | HAS_DEADLINE
@@ -53,11 +54,17 @@ class ImageLoader:
 
     def load(self, database: Database) -> None:
         """Load the next generation into an empty database. Raises CorruptDataError."""
-        database.load(*self._columns(), by_slot=self._has_slots)
+        summaries: dict[int, TtlSummary] = {}
+        keys, values, deadlines = self._columns(summaries)
+        hashes = {keys[row]: summary for row, summary in summaries.items()}
+        database.load(keys, values, deadlines, by_slot=self._has_slots)
+        database.field_deadlines.load(hashes)
 
-    def _columns(self) -> tuple[list[bytes], list[Stored], list[int | None]]:
-        """Read the keys, values and deadlines. The common cases of `from_record` are inlined for speed."""
-        keys, values, deadlines = [], [], []
+    def _columns(self, summaries: dict[int, TtlSummary]) -> tuple[list[bytes], list[Stored], list[int | None]]:
+        """Read the keys, values and deadlines, and add field TTLs to `summaries` by row. The common cases of
+        `from_record` are inlined for speed."""
+        keys: list[bytes] = []
+        values, deadlines = [], []
         first, self._next = self._next, None
         assert first is not None
         end = (int.from_bytes(first[0][:4], "big") + 1).to_bytes(4, "big")
@@ -83,10 +90,12 @@ class ImageLoader:
             else:
                 value, deadline_ms = decode(record)
                 size = len(value) + PACKED_BYTES if type(value) is Packed else value_bytes(value)
+                if tag & TYPE_MASK == TAG_EXPIRING_HASH and (summary := ttl_summary(value)):
+                    summaries[len(keys)] = summary
             if size + VALUE_BYTES <= free_bytes:
                 free_bytes -= size + VALUE_BYTES
             else:
-                value = cold_marker(type_name_of(value), size)
+                value = marker_of(value, size)
             keys.append(image_key[key_start:])
             values.append(value)
             deadlines.append(deadline_ms)

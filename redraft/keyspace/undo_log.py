@@ -38,8 +38,8 @@ class DatabaseUndoLog:
     """The undo log of one database. It temporarily replaces the running flush as the pre-write hook."""
 
     __slots__ = (
-        "_changes", "_database", "_dirty", "_dirty_strings", "_expired", "_flushing", "_lazy_free", "_originals",
-        "_undo_log", "saved",
+        "_changes", "_database", "_dirty", "_dirty_strings", "_expired", "_expired_fields", "_flushing", "_lazy_free",
+        "_originals", "_undo_log", "saved",
     )  # fmt: skip
 
     def __init__(self, database: Database, undo_log: KeyspaceUndoLog) -> None:
@@ -48,7 +48,7 @@ class DatabaseUndoLog:
         self._originals = undo_log.originals
         self.saved: dict[bytes, tuple[Stored | None, int | None]] = {}
         """The original value and deadline of each changed key."""
-        self._changes, self._expired = database.changes, database.expired
+        self._changes, self._expired, self._expired_fields = database.changes, database.expired, database.expired_fields
         self._dirty, self._dirty_strings = database.dirty, database.dirty_strings
         self._flushing, self._lazy_free = database.flushing, database.lazy_free
         database.set_aside = ChangeSet(self._dirty, self._dirty_strings, 0)
@@ -81,7 +81,7 @@ class DatabaseUndoLog:
         if self.saved:
             self._restore_keys()
             database.cache.changed[database] = None
-        database.changes, database.expired = self._changes, self._expired
+        database.changes, database.expired, database.expired_fields = self._changes, self._expired, self._expired_fields
         database.dirty, database.dirty_strings = self._dirty, self._dirty_strings
         database.flushing, database.lazy_free = self._flushing, self._lazy_free
         database.order.run_keys = RUN_KEYS

@@ -11,7 +11,7 @@ from typing import Any
 
 from redraft.commands.command import Command, Handler, Kind
 from redraft.commands.context import Context
-from redraft.commands.events import Call, Event, emit
+from redraft.commands.events import DELETED, Call, Event, emit
 from redraft.commands.key_uses import Finder, maybe_finder
 from redraft.commands.traits import NO_KEYMISS
 from redraft.keyspace.database import Database
@@ -106,6 +106,9 @@ class EventEmitter:
             if key in database:
                 if database.deadlines and database.deadlines.get(key, self._now_ms + 1) <= self._now_ms:
                     call.events.append(Event("x", b"expired", number, key))
+                    return
+                if database.field_deadlines.size and not database.exists(key, self._now_ms):
+                    call.events += (Event("h", b"hexpired", number, key), Event(*DELETED, number, key))
                     return
                 call.existed.add(place)
             call.touched[place] = None

@@ -3,7 +3,7 @@
 Key visibility depends only on the *replicated time*, the timestamp of the last applied entry. It is the same on every
 replica and never decreases. If a key has expired by the leader's clock but not by replicated time
 (`has_newly_expired`), a read of it must wait for a new entry. Otherwise a later leader with a slower clock could make
-the key reappear.
+the key reappear. The same holds for each field of a hash.
 
 Commands that only report time (TTL) use the leader's clock, clamped to at least the replicated time. The leader's clock
 is the timestamp it would assign to an entry now (`state_clock`), not its wall clock.
@@ -81,8 +81,8 @@ class ReadClock:
         db = context.keyspace.databases.get(database)
         if db is None:
             return False
-        deadlines = db.deadlines
-        if not deadlines.size or not db.expires_between(context.now_ms, context.clock_ms):
+        deadlines, fields = db.deadlines, db.field_deadlines
+        if not (deadlines.size or fields.size) or not db.expires_between(context.now_ms, context.clock_ms):
             return False
         if WALKS_KEYS in command.traits:
             return True
@@ -93,5 +93,7 @@ class ReadClock:
                 continue
             for position in positions:
                 if context.now_ms < deadlines.get(argv[position], 0) <= context.clock_ms:
+                    return True
+                if fields.size and fields.expires_between(argv[position], context.now_ms, context.clock_ms):
                     return True
         return False

@@ -17,6 +17,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+from redraft.values.expiring_hash import ExpiringHash
 from redraft.values.hash import Hash
 from redraft.values.list import List
 from redraft.values.members import Members
@@ -65,6 +66,8 @@ class TrackedHash(Hash):
             _record(self, partial(self.values.__setitem__, position, self.values[position]))
         return super().set(field, value, limits)
 
+    update = set
+
     def remove(self, field: bytes) -> bool:
         """Remove a field and record the undo action."""
         position = self.position(field)
@@ -76,6 +79,46 @@ class TrackedHash(Hash):
 def _restore_field(value: Hash, field: bytes, position: int, content: bytes) -> None:
     value.undo_discard(field, position)
     _insert(value.values, position, content)
+
+
+class TrackedExpiringHash(ExpiringHash):
+    """A hash with field TTLs whose changes can be undone."""
+
+    __slots__ = ()
+
+    def update(self, field: bytes, value: bytes, limits: Thresholds) -> bool:
+        """Set a field and record the undo action."""
+        if (old := self.get(field)) is None:
+            _record(self, partial(ExpiringHash.remove, self, field))
+        else:
+            _record(self, partial(ExpiringHash.update, self, field, old, limits))
+        return super().update(field, value, limits)
+
+    def set_deadline(self, field: bytes, deadline_ms: int | None) -> None:
+        """Set or clear a deadline and record the undo action."""
+        _record(self, partial(ExpiringHash.set_deadline, self, field, self.deadline(field)))
+        super().set_deadline(field, deadline_ms)
+
+    def remove(self, field: bytes) -> bool:
+        """Remove a field and record the undo actions."""
+        if (position := self.position(field)) >= 0:
+            self.set_deadline(field, None)
+            _record(self, partial(self.ttls.insert, position))
+            _record(self, partial(_restore_field, self, field, position, self.values[position]))
+        return super().remove(field)
+
+
+def enable_ttls(value: Hash) -> ExpiringHash:
+    """Convert a plain hash in place. If it is tracked, it stays so, and `undo` converts it back."""
+    if id(value) not in _UNDO_LOGS:
+        return ExpiringHash.of(value)
+    _record(value, partial(_disable_ttls, value))
+    return TrackedExpiringHash.of(value)
+
+
+def _disable_ttls(value: Hash) -> None:
+    value.__class__ = Hash
+    del value.ttls
 
 
 class TrackedSortedSet(SortedSet):
@@ -151,7 +194,13 @@ class TrackedList(List):
         super().insert(position, element)
 
 
-_CLASSES: dict[type, type] = {Set: TrackedSet, Hash: TrackedHash, SortedSet: TrackedSortedSet, List: TrackedList}
+_CLASSES: dict[type, type] = {
+    Set: TrackedSet,
+    Hash: TrackedHash,
+    ExpiringHash: TrackedExpiringHash,
+    SortedSet: TrackedSortedSet,
+    List: TrackedList,
+}
 
 
 def maybe_track(value: AnyValue) -> bool:

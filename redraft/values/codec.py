@@ -35,6 +35,7 @@ TAG_ZSET = 5
 TAG_STREAM = 6
 TAG_LOST = 7
 """Stands for a value that was lost to corruption (`keyspace.cold.lost_values`). It cannot be decoded."""
+TAG_EXPIRING_HASH = 8
 
 HAS_DEADLINE = 0x80
 HAS_GROWN = 0x20

@@ -8,10 +8,12 @@ only a flag, read by OBJECT ENCODING, DUMP and HSCAN.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import ClassVar, Self
 
 from redraft.errors import CorruptDataError
 from redraft.values import codec, slices
+from redraft.values.field_times import FieldTimes
 from redraft.values.members import Members, longest
 from redraft.values.sizes import list_bytes, strings_bytes
 from redraft.values.thresholds import DEFAULT, Thresholds
@@ -28,7 +30,10 @@ class Hash(Members):
     b'Paris'
     """
 
-    __slots__ = "values"
+    __slots__ = ("ttls", "values")
+
+    ttls: FieldTimes
+    """Set only in an `ExpiringHash`. Declaring it here lets a hash change its class, and fills allocator padding."""
 
     type_name: ClassVar[bytes] = b"hash"
     tag: ClassVar[int] = codec.TAG_HASH
@@ -65,6 +70,23 @@ class Hash(Members):
             if len(field) > limit or len(value) > limit or len(self.members) > limits.hash_max_listpack_entries:
                 self.compact = False
         return new
+
+    update = set
+    """Like `set`, but keeps the field's TTL."""
+
+    def deadline(self, field: bytes) -> int | None:
+        """A field's deadline; always None, except in an `ExpiringHash`."""
+        return None
+
+    def pairs_at(self, positions: Sequence[int]) -> list[tuple[bytes, bytes]]:
+        """The fields at the given positions, with their values."""
+        fields, values = self.members, self.values
+        return [(fields[position], values[position]) for position in positions]
+
+    def scan_pairs(self, cursor: int, count: int) -> tuple[list[tuple[bytes, bytes]], int]:
+        """Like `scan`, but returns fields with their values."""
+        positions, following = self.scan(cursor, count)
+        return self.pairs_at(positions), following
 
     def remove(self, field: bytes) -> bool:
         """Remove a field and return whether it existed."""

@@ -14,13 +14,14 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable
-from typing import Any
+from typing import Any, cast
 
 import msgspec
 
 from redraft.errors import CorruptDataError
 from redraft.values import codec, slices
-from redraft.values.codec import DEADLINE_BYTES, HAS_DEADLINE, HAS_GROWN, TYPE_MASK
+from redraft.values.codec import DEADLINE_BYTES, HAS_DEADLINE, HAS_GROWN, TAG_EXPIRING_HASH, TYPE_MASK
+from redraft.values.expiring_hash import ExpiringHash
 from redraft.values.hash import Hash
 from redraft.values.list import List
 from redraft.values.parts import part
@@ -54,7 +55,13 @@ SMALL_HEADS = frozenset(
     for tag in (*_FORMATS, *(tag | HAS_GROWN for tag in _FORMATS if tag != codec.TAG_LIST))
     for count in range(1, MAX_MEMBERS + 1)
 )
-"""The possible first `HEAD_BYTES` of a packed collection."""
+"""The possible first `HEAD_BYTES` of a packed collection without field TTLs."""
+_PACKED_HEADS = SMALL_HEADS | {
+    codec.header(tag, None) + slices.header(count)
+    for tag in (TAG_EXPIRING_HASH, TAG_EXPIRING_HASH | HAS_GROWN)
+    for count in range(1, MAX_MEMBERS + 1)
+}
+_PACKED_TAGS = frozenset({*_FORMATS, TAG_EXPIRING_HASH})
 
 
 class Packed(bytes):
@@ -74,14 +81,19 @@ def maybe_pack(value: AnyValue) -> Packed | None:
     else:
         middle = len(items) // count * SLICE_MEMBERS
         first, second = _encode(items[:middle]), part(items[middle:])
-    record = _prefix(value.tag if value.compact else value.tag | HAS_GROWN, VERSION, count, len(first)) + first + second
+    if (tag := value.tag) == TAG_EXPIRING_HASH:
+        second += cast(ExpiringHash, value).encoded_times()
+    record = _prefix(tag if value.compact else tag | HAS_GROWN, VERSION, count, len(first)) + first + second
     return Packed(record) if len(record) <= MAX_BYTES else None
 
 
 def unpack(packed: Packed) -> Value:
     """Decode a packed collection. Raises CorruptDataError if it cannot be parsed."""
     tag, count = packed[0], packed[2]
-    decode, rows, build = _FORMATS[tag & TYPE_MASK]
+    try:
+        decode, rows, build = _FORMATS[tag & TYPE_MASK]
+    except KeyError:
+        return cast(ExpiringHash, codec.decode(packed)[0])
     try:
         items = decode(packed[_PREFIX_BYTES:]) if count <= SLICE_MEMBERS else []
     except msgspec.DecodeError:
@@ -93,9 +105,9 @@ def unpack(packed: Packed) -> Value:
 
 def from_record(record: bytes) -> tuple[AnyValue | Packed, int | None]:
     """Like `codec.decode` for a record of the local image, but a small collection stays packed."""
-    if record and record[0] & TYPE_MASK in _FORMATS and len(record) <= MAX_BYTES + DEADLINE_BYTES:
+    if record and record[0] & TYPE_MASK in _PACKED_TAGS and len(record) <= MAX_BYTES + DEADLINE_BYTES:
         bare = codec.with_deadline(record, None) if record[0] & HAS_DEADLINE else record
-        if bare[:HEAD_BYTES] in SMALL_HEADS and len(bare) <= MAX_BYTES:
+        if bare[:HEAD_BYTES] in _PACKED_HEADS and len(bare) <= MAX_BYTES:
             return Packed(bare), None if bare is record else codec.deadline_of(record)
     return codec.decode(record)
 

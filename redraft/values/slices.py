@@ -62,6 +62,11 @@ def header(count: int) -> bytes:
     return _HEADER.pack(VERSION, count)
 
 
+def count_members(payload: bytes) -> int:
+    """The member count in a payload's header, which is not validated."""
+    return int.from_bytes(payload[1 : _HEADER.size], "little")
+
+
 def slices(items: Sequence[Any], size: int) -> Iterator[bytes]:
     """Encode items totaling `size` bytes as one slice, or as one slice each if they are too large."""
     if size <= SLICE_BYTES:

@@ -17,7 +17,7 @@ from operator import is_not
 
 from redraft.keyspace.cache.interfaces import CachedDatabase, CachedKeyspace
 from redraft.keyspace.cache.recency import LAST_EPOCH, Recency
-from redraft.keyspace.cold.marker import Cold, cold_marker, type_name_of
+from redraft.keyspace.cold.marker import Cold, marker_of
 from redraft.keyspace.segments import HASH_SHIFT, SEGMENT_MASK, SEGMENTS
 from redraft.keyspace.sizes import VALUE_BYTES
 
@@ -36,7 +36,7 @@ def unload(database: CachedDatabase, key: bytes) -> int:
     if value is None or type(value) is Cold:
         return 0
     size = database.footprint.on_unloaded(key, value)
-    segment[key] = cold_marker(type_name_of(value), size)
+    segment[key] = marker_of(value, size)
     return size + VALUE_BYTES
 
 

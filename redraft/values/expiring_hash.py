@@ -1,0 +1,161 @@
+"""A hash whose fields may have deadlines.
+
+A hash changes to this class in place when a field first gets a TTL, and keeps it, like Redis's `listpackex` encoding.
+Other hashes pay nothing for the feature. The value has no clock, so it holds expired fields until they are removed;
+commands see it through `values.hash_view`.
+
+Its record has its own tag, which needs feature level 22. The payload is that of a plain hash, followed by each field's
+deadline in Unix ms (8 bytes, little endian, 0 for none). The deadlines can thus be read without decoding the fields.
+"""
+
+from __future__ import annotations
+
+from array import array
+from collections.abc import Iterable, Iterator
+from typing import ClassVar, Self, cast
+
+from redraft.errors import CorruptDataError
+from redraft.values import codec, slices
+from redraft.values.field_times import MAX_DEADLINE_MS, NO_DEADLINE, TIME_BYTES, FieldTimes, little_endian
+from redraft.values.hash import Hash
+from redraft.values.thresholds import Thresholds
+
+
+class _FrozenHash(slices.FrozenRows):
+    __slots__ = ("_times",)
+
+    def __init__(self, value: ExpiringHash) -> None:
+        super().__init__(value.members.copy(), value.values.copy())
+        self._times = value.encoded_times()
+
+    def pieces(self) -> Iterator[bytes]:
+        yield from super().pieces()
+        yield from codec.record_pieces(self._times)
+
+
+@codec.register
+class ExpiringHash(Hash):
+    """Fields, their values and their deadlines. Create one with `of`.
+
+    >>> session = ExpiringHash.of(Hash([b"user", b"token"], [b"7", b"secret"]), [0, 5000])
+    >>> session.deadline(b"user"), session.deadline(b"token")
+    (None, 5000)
+    """
+
+    __slots__ = ()
+
+    tag: ClassVar[int] = codec.TAG_EXPIRING_HASH
+
+    @classmethod
+    def of(cls, value: Hash, times: Iterable[int] | None = None) -> Self:
+        """Convert a hash in place. `times` is parallel to its fields, with `NO_DEADLINE` for those without a TTL."""
+        value.ttls = FieldTimes(value.members, None if times is None else array("q", times))
+        value.__class__ = cls
+        return cast(Self, value)
+
+    @property
+    def times(self) -> array[int]:
+        """The deadlines, parallel to `members`. Read-only."""
+        return self.ttls.times
+
+    @property
+    def ttl_count(self) -> int:
+        """The number of fields with a deadline."""
+        return len(self.ttls)
+
+    def deadline(self, field: bytes) -> int | None:
+        """A field's deadline in Unix ms, or None if it has none or is missing."""
+        position = self.position(field)
+        return (self.ttls.times[position] or None) if position >= 0 else None
+
+    def set_deadline(self, field: bytes, deadline_ms: int | None) -> None:
+        """Set or clear the deadline of an existing field."""
+        position = self.position(field)
+        assert position >= 0
+        self.ttls.set(position, field, deadline_ms or NO_DEADLINE)
+
+    def set(self, field: bytes, value: bytes, limits: Thresholds) -> bool:
+        """Set a field, clear its TTL, and return whether it is new."""
+        if not (is_new := self.update(field, value, limits)):
+            self.set_deadline(field, None)
+        return is_new
+
+    def update(self, field: bytes, value: bytes, limits: Thresholds) -> bool:
+        """Like `set`, but keeps the field's TTL."""
+        if is_new := Hash.set(self, field, value, limits):
+            self.ttls.insert(len(self.members) - 1)
+        return is_new
+
+    def remove(self, field: bytes) -> bool:
+        """Remove a field and return whether it existed."""
+        if (position := self.position(field)) < 0:
+            return False
+        self.ttls.remove(position, field)
+        return Hash.remove(self, field)
+
+    def remove_expired(self, now_ms: int, limit: int) -> int:
+        """Remove up to `limit` expired fields in (deadline, field) order, as every version must. Returns the count."""
+        return sum(map(self.remove, self.ttls.fields_between(0, min(limit, self.ttls.count_due(now_ms)))))
+
+    def shift(self, offset_ms: int) -> None:
+        """Add an offset to all deadlines of a hash that is not stored yet."""
+        self.of(self, [time_ms and max(1, min(time_ms + offset_ms, MAX_DEADLINE_MS)) for time_ms in self.times])
+
+    def release(self, count: int) -> int:
+        """Like `Hash.release`, but also frees the deadlines."""
+        self.ttls.release(count)
+        return super().release(count)
+
+    def freeze(self) -> slices.FrozenRows:
+        """Snapshot the hash for later encoding."""
+        return _FrozenHash(self)
+
+    def encoded_times(self) -> bytes:
+        """The deadlines as they end the record."""
+        return little_endian(self.times[:]).tobytes()
+
+    def copy(self) -> Self:
+        """Return an independent copy."""
+        clone = super().copy()
+        clone.ttls = self.ttls.copy()
+        return clone
+
+    def portion(self, start: int, end: int) -> Self:
+        """Like `Hash.portion`, with the deadlines."""
+        return self.of(super().portion(start, end), self.times[start:end])
+
+    def join(self, other: Self) -> None:
+        """Append the next portion, whose fields must all be new."""
+        for position, (field, time_ms) in enumerate(zip(other.members, other.times, strict=True), len(self)):
+            self.ttls.insert(position)
+            self.ttls.set(position, field, time_ms)
+        super().join(other)
+
+    @classmethod
+    def decode(cls, payload: bytes) -> Self:
+        """Decode a hash from its payload. Raises CorruptDataError."""
+        times = decode_times(payload)
+        if min(times, default=0) < 0:
+            raise CorruptDataError("a hash field has a negative expiry time")
+        return cls.of(Hash.decode(payload[: len(payload) - TIME_BYTES * len(times)]), times)
+
+    def encoding(self) -> bytes:
+        """`listpackex` or `hashtable`."""
+        return b"listpackex" if self.compact else b"hashtable"
+
+    def memory_bytes(self) -> int:
+        """Memory usage, estimated by sampling."""
+        return super().memory_bytes() + self.ttls.memory_bytes(self.members)
+
+    def check(self) -> None:
+        """Assert the invariants."""
+        super().check()
+        self.ttls.check(self.members)
+
+
+def decode_times(payload: bytes) -> array[int]:
+    """The deadlines in the payload of an `ExpiringHash`. Raises CorruptDataError."""
+    start = len(payload) - TIME_BYTES * slices.count_members(payload)
+    if start < 0:
+        raise CorruptDataError("a hash has truncated field expiry times")
+    return little_endian(array("q", payload[start:]))
