@@ -20,7 +20,7 @@ NX, XX, GET, KEEPTTL, PERSIST, EX, PX, EXAT, PXAT = 1, 2, 4, 8, 16, 32, 64, 128,
 """The options of SET and GETEX, as bits."""
 TIMED = EX | PX | EXAT | PXAT
 _TTL_OPTIONS = TIMED | KEEPTTL | PERSIST
-_UNITS = {EX: (SECOND_MS, True), PX: (1, True), EXAT: (SECOND_MS, False), PXAT: (1, False)}
+UNITS = {EX: (SECOND_MS, True), PX: (1, True), EXAT: (SECOND_MS, False), PXAT: (1, False)}
 """Option → (unit in ms, whether it counts from now)."""
 
 OptionTable = dict[bytes, tuple[int, int]]
@@ -59,7 +59,7 @@ def parse_options(argv: list[bytes], position: int, table: OptionTable) -> tuple
 def parse_deadline(context: Context, name: bytes, options: int, time: bytes) -> int:
     """Parse the positive value of a `TIMED` option (t_string.c, getExpireMillisecondsOrReply). Raises CommandError,
     citing the command `name`."""
-    unit_ms, relative = _UNITS[options & TIMED]
+    unit_ms, relative = UNITS[options & TIMED]
     time_ms = parse.integer(time) * unit_ms
     deadline_ms = time_ms + context.now_ms if relative else time_ms
     if time_ms <= 0 or deadline_ms > INT64_MAX:
@@ -80,7 +80,7 @@ def _expire(context: Context, argv: list[bytes], unit_ms: int, base_ms: int) -> 
     if not db.exists(key, now_ms):
         db.delete_if_expired(key, now_ms)
         return 0
-    if flags and not _flags_allow(flags, db.deadline(key), deadline_ms):
+    if flags and not flags_allow(flags, db.deadline(key), deadline_ms):
         return 0
     if deadline_ms <= now_ms:
         context.delete(key)
@@ -89,7 +89,8 @@ def _expire(context: Context, argv: list[bytes], unit_ms: int, base_ms: int) -> 
     return 1
 
 
-def _flags_allow(flags: set[bytes], current_ms: int | None, new_ms: int) -> bool:
+def flags_allow(flags: set[bytes], current_ms: int | None, new_ms: int) -> bool:
+    """Whether NX, XX, GT or LT permit a new deadline. No deadline counts as an infinitely late one."""
     if current_ms is None:
         return b"xx" not in flags and b"gt" not in flags
     if b"gt" in flags:

@@ -7,7 +7,8 @@ from typing import Any
 
 from redraft.commands import errors, parse
 from redraft.commands.context import Context
-from redraft.commands.members import draw, draw_count, scan_options_with_flag, scanned
+from redraft.commands.hash_access import find_hash, writable_hash
+from redraft.commands.members import draw, draw_count, scan_options_with_flag
 from redraft.commands.table import command
 from redraft.common.integers import INT64_MAX, INT64_MIN, parse_int64
 from redraft.errors import CommandError
@@ -31,6 +32,8 @@ _hash = partial(command, group="hash", acl="hash", keys=(1, 1, 1))
 
 def hset_run(context: Context, argvs: list[list[bytes]]) -> list[Any] | None:
     """Fast path for a run of single-field HSETs on one existing hash."""
+    if context.db.field_deadlines.size and argvs[0][1] in context.db.field_deadlines:
+        return None
     held = context.mutable_for_run(argvs, Hash) if max(map(len, argvs)) == 4 else None
     if held is None:
         return None
@@ -46,7 +49,7 @@ def hset_run(context: Context, argvs: list[list[bytes]]) -> list[Any] | None:
 def hset(context: Context, argv: list[bytes]) -> Any:
     if len(argv) % 2:
         raise errors.wrong_arity("hset")
-    held = context.modify_or_create(argv[1], context.collection(argv[1], Hash), Hash)
+    held = writable_hash(context, argv[1], find_hash(context, argv[1]))
     added, limits = 0, context.keyspace.thresholds
     for position in range(2, len(argv), 2):
         if held.set(argv[position], argv[position + 1], limits):
@@ -71,10 +74,10 @@ def hmset(context: Context, argv: list[bytes]) -> Any:
     access="RW insert", syntax="key field value", events="h hset",
 )  # fmt: skip
 def hsetnx(context: Context, argv: list[bytes]) -> Any:
-    held = context.collection(argv[1], Hash)
+    held = find_hash(context, argv[1])
     if held is not None and argv[2] in held:
         return 0
-    context.modify_or_create(argv[1], held, Hash).set(argv[2], argv[3], context.keyspace.thresholds)
+    writable_hash(context, argv[1], held).set(argv[2], argv[3], context.keyspace.thresholds)
     return 1
 
 
@@ -85,12 +88,12 @@ def hsetnx(context: Context, argv: list[bytes]) -> Any:
 )  # fmt: skip
 def hdel(context: Context, argv: list[bytes]) -> Any:
     key = argv[1]
-    held = context.collection(key, Hash)
+    held = find_hash(context, key)
     if held is None or not (fields := held.common(argv[2:])):
         return 0
-    context.db.begin_change(key, held)
+    held = writable_hash(context, key, held)
     removed = sum(map(held.remove, fields))
-    if not held.members:
+    if not held:
         context.delete(key)
     return removed
 
@@ -101,7 +104,7 @@ def hdel(context: Context, argv: list[bytes]) -> Any:
 )  # fmt: skip
 def hincrby(context: Context, argv: list[bytes]) -> Any:
     increment = parse.integer(argv[3])
-    held = context.collection(argv[1], Hash)
+    held = find_hash(context, argv[1])
     value = None if held is None else held.get(argv[2])
     number = 0 if value is None else parse_int64(value)
     if number is None:
@@ -109,7 +112,7 @@ def hincrby(context: Context, argv: list[bytes]) -> Any:
     number += increment
     if not INT64_MIN <= number <= INT64_MAX:
         raise CommandError(errors.INCREMENT_OVERFLOW)
-    context.modify_or_create(argv[1], held, Hash).set(argv[2], b"%d" % number, context.keyspace.thresholds)
+    writable_hash(context, argv[1], held).update(argv[2], b"%d" % number, context.keyspace.thresholds)
     return number
 
 
@@ -123,7 +126,7 @@ def hincrbyfloat(context: Context, argv: list[bytes]) -> Any:
         raise CommandError(errors.NOT_A_FLOAT)
     if isinstance(increment, float):
         raise CommandError(_NAN_OR_INFINITY)
-    held = context.collection(argv[1], Hash)
+    held = find_hash(context, argv[1])
     value = None if held is None else held.get(argv[2])
     number = long_double.parse(b"0" if value is None else value)
     if number is None:
@@ -132,7 +135,7 @@ def hincrbyfloat(context: Context, argv: list[bytes]) -> Any:
         text = long_double.show(long_double.add(number, increment))
     except long_double.LongDoubleOverflowError:
         raise CommandError(errors.INCREMENT_NAN_OR_INFINITY) from None
-    context.modify_or_create(argv[1], held, Hash).set(argv[2], text, context.keyspace.thresholds)
+    writable_hash(context, argv[1], held).update(argv[2], text, context.keyspace.thresholds)
     return text
 
 
@@ -144,7 +147,7 @@ def hincrbyfloat(context: Context, argv: list[bytes]) -> Any:
     syntax="key field",
 )  # fmt: skip
 def hget(context: Context, argv: list[bytes]) -> Any:
-    held = context.collection(argv[1], Hash)
+    held = find_hash(context, argv[1])
     return None if held is None else held.get(argv[2])
 
 
@@ -153,7 +156,7 @@ def hget(context: Context, argv: list[bytes]) -> Any:
     access="RO access", syntax="key field...", traits="opaque_reply",
 )  # fmt: skip
 def hmget(context: Context, argv: list[bytes]) -> Any:
-    held = context.collection(argv[1], Hash)
+    held = find_hash(context, argv[1])
     if held is None:
         return [None] * (len(argv) - 2)
     return [held.get(field) for field in argv[2:]]
@@ -164,7 +167,7 @@ def hmget(context: Context, argv: list[bytes]) -> Any:
     syntax="key field",
 )  # fmt: skip
 def hexists(context: Context, argv: list[bytes]) -> Any:
-    held = context.collection(argv[1], Hash)
+    held = find_hash(context, argv[1])
     return int(held is not None and argv[2] in held)
 
 
@@ -173,13 +176,13 @@ def hexists(context: Context, argv: list[bytes]) -> Any:
     syntax="key field",
 )  # fmt: skip
 def hstrlen(context: Context, argv: list[bytes]) -> Any:
-    held = context.collection(argv[1], Hash)
+    held = find_hash(context, argv[1])
     return 0 if held is None else len(held.get(argv[2]) or b"")
 
 
 @_hash("HLEN", 2, "readonly fast", since="2.0.0", summary="Count the fields of a hash", access="RO", syntax="key")
 def hlen(context: Context, argv: list[bytes]) -> Any:
-    held = context.collection(argv[1], Hash)
+    held = find_hash(context, argv[1])
     return 0 if held is None else len(held)
 
 
@@ -191,7 +194,7 @@ def hlen(context: Context, argv: list[bytes]) -> Any:
     access="RO access", tips=_UNORDERED, syntax="key",
 )  # fmt: skip
 def hgetall(context: Context, argv: list[bytes]) -> Any:
-    held = context.collection(argv[1], Hash)
+    held = find_hash(context, argv[1])
     return Map() if held is None else Map(zip(held.members, held.values))  # noqa: B905 (a keyword takes 0.4 µs)
 
 
@@ -200,7 +203,7 @@ def hgetall(context: Context, argv: list[bytes]) -> Any:
     tips=_UNORDERED, syntax="key",
 )  # fmt: skip
 def hkeys(context: Context, argv: list[bytes]) -> Any:
-    held = context.collection(argv[1], Hash)
+    held = find_hash(context, argv[1])
     return [] if held is None else held.members.copy()
 
 
@@ -209,7 +212,7 @@ def hkeys(context: Context, argv: list[bytes]) -> Any:
     tips=_UNORDERED, syntax="key",
 )  # fmt: skip
 def hvals(context: Context, argv: list[bytes]) -> Any:
-    held = context.collection(argv[1], Hash)
+    held = find_hash(context, argv[1])
     return [] if held is None else held.values.copy()
 
 
@@ -220,22 +223,19 @@ def hvals(context: Context, argv: list[bytes]) -> Any:
 )  # fmt: skip
 def hrandfield(context: Context, argv: list[bytes]) -> Any:
     if len(argv) == 2:
-        held = context.collection(argv[1], Hash)
-        return None if held is None else held.members[draw(context.random, len(held), 1)[0]]
+        held = find_hash(context, argv[1])
+        return None if held is None else held.pairs_at(draw(context.random, len(held), 1))[0][0]
     count = draw_count(argv[2])
     with_values = len(argv) == 4
     if len(argv) > 4 or (with_values and argv[3].lower() != b"withvalues"):
         raise CommandError(errors.SYNTAX)
     if with_values and abs(count) > INT64_MAX // 2:
         raise CommandError(errors.OUT_OF_RANGE)
-    held = context.collection(argv[1], Hash)
+    held = find_hash(context, argv[1])
     if held is None:
         return []
-    positions = draw(context.random, len(held), count)
-    fields, values = held.members, held.values
-    if with_values:
-        return Pairs((fields[position], values[position]) for position in positions)
-    return [fields[position] for position in positions]
+    pairs = held.pairs_at(draw(context.random, len(held), count))
+    return Pairs(pairs) if with_values else [field for field, _ in pairs]
 
 
 @_hash(
@@ -246,14 +246,13 @@ def hrandfield(context: Context, argv: list[bytes]) -> Any:
 )  # fmt: skip
 def hscan(context: Context, argv: list[bytes]) -> Any:
     cursor = parse.cursor(argv[2])
-    held = context.collection(argv[1], Hash)
+    held = find_hash(context, argv[1])
     if held is None:
         return [b"0", []]
     matches, count, no_values = scan_options_with_flag(argv, b"novalues")
-    following, positions = scanned(held, cursor, count, whole=held.compact)
-    fields, values = held.members, held.values
+    pairs, following = (zip(held.members, held.values), 0) if held.compact else held.scan_pairs(cursor, count)  # noqa: B905
     found: list[bytes] = []
-    for position in positions:
-        if matches is None or matches(fields[position]):
-            found += (fields[position], values[position])
-    return [following, found[::2] if no_values else found]
+    for pair in pairs:
+        if matches is None or matches(pair[0]):
+            found += pair
+    return [b"%d" % following, found[::2] if no_values else found]

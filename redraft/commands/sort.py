@@ -19,6 +19,7 @@ from redraft.errors import CommandError
 from redraft.resp.budget import collect
 from redraft.slots import key_slot, maybe_pattern_slot
 from redraft.values.hash import Hash
+from redraft.values.hash_view import visible
 from redraft.values.list import List
 from redraft.values.set import Set
 from redraft.values.sorted_set import SortedSet
@@ -101,7 +102,7 @@ def _lookup_pattern(context: Context, request: _SortOptions, pattern: bytes, ele
         after, arrow = after + arrow, b""
     value = context.get(before + element + after)
     if arrow:
-        return value.get(name) if isinstance(value, Hash) else None
+        return visible(value, context.now_ms).get(name) if isinstance(value, Hash) else None
     if isinstance(value, bytearray):
         return request.copies.get(id(value)) or request.copies.setdefault(id(value), bytes(value))
     return value if isinstance(value, bytes) else None

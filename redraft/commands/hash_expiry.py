@@ -1,0 +1,251 @@
+"""Commands on the TTLs of hash fields, and HGETDEL (Redis: t_hash.c).
+
+A deadline that is not in the future deletes the field, with the event `hdel`. Events thus depend on the time, so the
+handlers emit them.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any
+
+from redraft.commands.context import Context
+from redraft.commands.expiry import SECOND_MS, flags_allow
+from redraft.commands.hash_access import AnyHash, find_hash, writable_hash, writable_ttl_hash
+from redraft.commands.hash_arguments import parse_access, parse_expire, parse_fields
+from redraft.commands.table import command
+from redraft.levels import REDIS_8
+
+NO_FIELD, NO_DEADLINE, CONDITION_FAILED, CHANGED, DELETED = -2, -1, 0, 1, 2
+"""The per-field replies."""
+
+_FIELDS = "FIELDS fields={numfields:integer field...}"
+_CONDITIONAL_FIELDS = f"condition=[NX|XX|GT|LT] {_FIELDS}"
+_TIMES = "EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds"
+
+_command = partial(
+    command, group="hash", acl="hash", keys=(1, 1, 1), level=REDIS_8, since="7.4.0",
+    complexity="O(N) where N is the number of fields given.",
+)  # fmt: skip
+_setter = partial(_command, access="RW update", traits="needs_keys")
+_getter = partial(_command, access="RO access", syntax=f"key {_FIELDS}", traits="opaque_reply")
+
+
+def _emit(context: Context, event: str, key: bytes) -> None:
+    if context.call is not None:
+        context.call.emit(event, key)
+
+
+def _is_past(context: Context, deadline_ms: int | None) -> bool:
+    return deadline_ms is not None and deadline_ms <= context.now_ms
+
+
+def _set_deadlines(context: Context, key: bytes, held: AnyHash, fields: list[bytes], deadline_ms: int | None) -> None:
+    """Give existing fields a deadline, or none. A past deadline deletes them."""
+    if not fields:
+        return
+    if _is_past(context, deadline_ms):
+        held = writable_hash(context, key, held)
+        for field in fields:
+            held.remove(field)
+        if not held:
+            context.delete(key)
+        _emit(context, "h hdel", key)
+    else:
+        expiring = writable_ttl_hash(context, key, held)
+        for field in fields:
+            expiring.set_deadline(field, deadline_ms)
+        _emit(context, "h hpersist" if deadline_ms is None else "h hexpire", key)
+
+
+# Setting deadlines.
+
+
+def _expire(context: Context, argv: list[bytes], unit: bytes) -> list[int]:
+    held = find_hash(context, argv[1])
+    request = parse_expire(argv, unit, context.now_ms)
+    if held is None:
+        return [NO_FIELD] * len(request.items)
+    deadline_ms, flags = request.deadline_ms, request.flags
+    assert deadline_ms is not None
+    deletes = _is_past(context, deadline_ms)
+    changed: dict[bytes, None] = {}
+    replies = []
+    for field in request.items:
+        is_repeated = field in changed
+        if field not in held or (is_repeated and deletes):
+            replies.append(NO_FIELD)
+        elif flags and not flags_allow(flags, deadline_ms if is_repeated else held.deadline(field), deadline_ms):
+            replies.append(CONDITION_FAILED)
+        else:
+            changed[field] = None
+            replies.append(DELETED if deletes else CHANGED)
+    _set_deadlines(context, argv[1], held, list(changed), deadline_ms)
+    return replies
+
+
+@_setter(
+    "HEXPIRE", -6, "write fast", summary="Set the time to live of hash fields in seconds",
+    syntax=f"key seconds {_CONDITIONAL_FIELDS}",
+)  # fmt: skip
+def hexpire(context: Context, argv: list[bytes]) -> Any:
+    return _expire(context, argv, b"ex")
+
+
+@_setter(
+    "HPEXPIRE", -6, "write fast", summary="Set the time to live of hash fields in milliseconds",
+    syntax=f"key milliseconds {_CONDITIONAL_FIELDS}",
+)  # fmt: skip
+def hpexpire(context: Context, argv: list[bytes]) -> Any:
+    return _expire(context, argv, b"px")
+
+
+@_setter(
+    "HEXPIREAT", -6, "write fast", summary="Set the Unix time in seconds at which hash fields expire",
+    syntax=f"key unix-time-seconds {_CONDITIONAL_FIELDS}",
+)  # fmt: skip
+def hexpireat(context: Context, argv: list[bytes]) -> Any:
+    return _expire(context, argv, b"exat")
+
+
+@_setter(
+    "HPEXPIREAT", -6, "write fast", summary="Set the Unix time in milliseconds at which hash fields expire",
+    syntax=f"key unix-time-milliseconds {_CONDITIONAL_FIELDS}",
+)  # fmt: skip
+def hpexpireat(context: Context, argv: list[bytes]) -> Any:
+    return _expire(context, argv, b"pxat")
+
+
+@_setter("HPERSIST", -5, "write fast", summary="Remove the time to live of hash fields", syntax=f"key {_FIELDS}")
+def hpersist(context: Context, argv: list[bytes]) -> Any:
+    held = find_hash(context, argv[1])
+    fields = parse_fields(argv)
+    return [NO_FIELD] * len(fields) if held is None else _persist(context, argv[1], held, fields)
+
+
+def _persist(context: Context, key: bytes, held: AnyHash, fields: list[bytes]) -> list[int]:
+    changed: dict[bytes, None] = {}
+    replies = []
+    for field in fields:
+        if field not in held:
+            replies.append(NO_FIELD)
+        elif field in changed or held.deadline(field) is None:
+            replies.append(NO_DEADLINE)
+        else:
+            changed[field] = None
+            replies.append(CHANGED)
+    _set_deadlines(context, key, held, list(changed), None)
+    return replies
+
+
+# Reading deadlines.
+
+
+def _times(context: Context, argv: list[bytes], unit_ms: int, base_ms: int) -> list[int]:
+    """The time from `base_ms` to each field's deadline. Unlike a key's TTL, it is rounded up, and so never 0."""
+    held = find_hash(context, argv[1])
+    replies = []
+    for field in parse_fields(argv):
+        if held is None or field not in held:
+            replies.append(NO_FIELD)
+        elif (deadline_ms := held.deadline(field)) is None:
+            replies.append(NO_DEADLINE)
+        else:
+            replies.append(max(1, (deadline_ms - base_ms + unit_ms - 1) // unit_ms))
+    return replies
+
+
+@_getter(
+    "HTTL", -5, "readonly fast", summary="Get the time to live of hash fields in seconds",
+    tips=("nondeterministic_output",),
+)  # fmt: skip
+def httl(context: Context, argv: list[bytes]) -> Any:
+    return _times(context, argv, SECOND_MS, context.clock_ms)
+
+
+@_getter(
+    "HPTTL", -5, "readonly fast", summary="Get the time to live of hash fields in milliseconds",
+    tips=("nondeterministic_output",),
+)  # fmt: skip
+def hpttl(context: Context, argv: list[bytes]) -> Any:
+    return _times(context, argv, 1, context.clock_ms)
+
+
+@_getter("HEXPIRETIME", -5, "readonly fast", summary="Get the Unix time in seconds at which hash fields expire")
+def hexpiretime(context: Context, argv: list[bytes]) -> Any:
+    return _times(context, argv, SECOND_MS, 0)
+
+
+@_getter("HPEXPIRETIME", -5, "readonly fast", summary="Get the Unix time in milliseconds at which hash fields expire")
+def hpexpiretime(context: Context, argv: list[bytes]) -> Any:
+    return _times(context, argv, 1, 0)
+
+
+# Values and deadlines together.
+
+
+def _get_and_expire(context: Context, key: bytes, held: AnyHash, fields: list[bytes], deadline_ms: int) -> Any:
+    values = {field: value for field in fields if (value := held.get(field)) is not None}
+    _set_deadlines(context, key, held, list(values), deadline_ms)
+    if _is_past(context, deadline_ms):  # a repeated field is missing the second time
+        return [values.pop(field, None) for field in fields]
+    return list(map(values.get, fields))
+
+
+@_command(
+    "HGETDEL", -5, "write fast", since="8.0.0", summary="Get the values of hash fields and remove the fields",
+    access="RW access delete", syntax=f"key {_FIELDS}", traits="needs_keys",
+)  # fmt: skip
+def hgetdel(context: Context, argv: list[bytes]) -> Any:
+    held = find_hash(context, argv[1])
+    fields = parse_fields(argv)
+    return [None] * len(fields) if held is None else _get_and_expire(context, argv[1], held, fields, context.now_ms)
+
+
+@_command(
+    "HGETEX", -5, "write fast", since="8.0.0", summary="Get the values of hash fields and change their time to live",
+    access="RW access update: the time to live of fields is changed",
+    syntax=f"key expiration=[{_TIMES}|PERSIST] {_FIELDS}", traits="needs_keys",
+)  # fmt: skip
+def hgetex(context: Context, argv: list[bytes]) -> Any:
+    held = find_hash(context, argv[1])
+    request = parse_access(argv, context.now_ms, sets=False)
+    if held is None:
+        return [None] * len(request.items)
+    if request.deadline_ms is not None:
+        return _get_and_expire(context, argv[1], held, request.items, request.deadline_ms)
+    values = list(map(held.get, request.items))
+    if b"persist" in request.flags:
+        _persist(context, argv[1], held, request.items)
+    return values
+
+
+@_command(
+    "HSETEX", -6, "write denyoom fast", since="8.0.0", summary="Set fields of a hash and their time to live",
+    access="RW update", syntax=f"key key-condition=[NX|XX] condition=[FNX|FXX] expiration=[{_TIMES}|KEEPTTL] "
+    "FIELDS fields={numfields:integer data={field value}...}",
+)  # fmt: skip
+def hsetex(context: Context, argv: list[bytes]) -> Any:
+    request = parse_access(argv, context.now_ms, sets=True)
+    key, fields = argv[1], request.items[::2]
+    held = find_hash(context, key)
+    if not _may_set(held, fields, request.flags):
+        return 0
+    held = writable_hash(context, key, held)
+    put = held.update if b"keepttl" in request.flags else held.set
+    for field, value in zip(fields, request.items[1::2], strict=True):
+        put(field, value, context.keyspace.thresholds)
+    _emit(context, "h hset", key)
+    if request.deadline_ms is not None:
+        _set_deadlines(context, key, held, fields, request.deadline_ms)
+    return 1
+
+
+def _may_set(held: AnyHash | None, fields: list[bytes], flags: set[bytes]) -> bool:
+    if held is None:
+        return b"xx" not in flags and b"fxx" not in flags
+    if b"nx" in flags:
+        return False
+    if b"fxx" in flags:
+        return all(field in held for field in fields)
+    return b"fnx" not in flags or not any(field in held for field in fields)
