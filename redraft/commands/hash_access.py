@@ -10,6 +10,7 @@ from redraft.commands import errors
 from redraft.commands.context import Context
 from redraft.commands.events import Event
 from redraft.errors import CommandError
+from redraft.keyspace.field_deadlines import HASH_COST
 from redraft.values import change_tracking
 from redraft.values.expiring_hash import ExpiringHash
 from redraft.values.hash import Hash
@@ -54,6 +55,8 @@ class HashEditor(HashView):
     def set_deadline(self, field: bytes, deadline_ms: int | None) -> None:
         """Give an existing field a future deadline (Unix ms), or clear its TTL."""
         self.value.set_deadline(field, deadline_ms)
+        index = self._context.db.field_deadlines
+        index.added_work += 1 if self._key in index else 1 + HASH_COST
         self._reindex()
 
     def remove_expired(self, limit: int) -> int:

@@ -13,6 +13,7 @@ from functools import partial
 from redraft.commands import errors, parse
 from redraft.commands.command import Reply
 from redraft.commands.context import Context
+from redraft.commands.field_expiry import remove_expired_fields
 from redraft.commands.table import command, container
 from redraft.errors import CommandError
 from redraft.levels import EVICTIONS, IDEMPOTENT_WRITES, SCRIPTS
@@ -73,12 +74,12 @@ _internal = partial(command, flags="write admin", group="server", since="7.0.0",
 
 @_internal(
     "REDRAFT REAP", 3, traits="for_clients", tips=("request_policy:all_shards", "response_policy:agg_sum"),
-    summary="Delete expired keys from the selected database", complexity="O(N) with N keys removed",
+    summary="Delete expired keys and hash fields from the selected database", complexity="O(N) with N keys removed",
 )  # fmt: skip
 def reap(context: Context, argv: list[bytes]) -> int:
     limit = parse.positive(argv[2])
     context.keyspace.idempotency_records.delete_expired(context.now_ms, limit)
-    return context.db.delete_expired(context.now_ms, limit)
+    return context.db.delete_expired(context.now_ms, limit) + remove_expired_fields(context, limit)
 
 
 @_internal(

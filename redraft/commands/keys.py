@@ -283,7 +283,7 @@ def _visible(context: Context, keys: list[bytes]) -> list[bytes]:
 def keys(context: Context, argv: list[bytes]) -> Any:
     prefix = glob.prefix(argv[1])
     found = context.db.order.matching(prefix, _end_of(prefix), glob.matcher(argv[1]))
-    if context.db.deadlines:
+    if context.db.has_expired(context.now_ms):
         found = [key for key in found if context.exists(key)]
     return _visible(context, found)
 

@@ -36,6 +36,7 @@ from redraft.levels import BULK_MIGRATION, CHECKPOINTS, MOVES, SLOT_RECOVERY, TR
 from redraft.resp.reply import OK, Status
 from redraft.slots import SlotRanges, in_ranges, key_slot
 from redraft.values import codec
+from redraft.values.expiring_hash import ExpiringHash, with_shifted_fields
 from redraft.values.packed import from_untrusted
 from redraft.values.value import is_divisible
 
@@ -253,14 +254,14 @@ def _import_records(
     context: Context, numbers: list[bytes], keys: list[bytes], records: list[bytes], offset_ms: int
 ) -> None:
     for number, key, record in zip(numbers, keys, records, strict=True):
-        if number.endswith(CONTINUATION_SUFFIX):
-            _add(context.keyspace.database(parse.positive(number[:-1])), key, record, context.now_ms)
-            continue
-        database = _database(context, number)
+        database = _database(context, number.removesuffix(CONTINUATION_SUFFIX))
         if not record:
             database.delete(key)
             continue
-        value, deadline_ms = from_untrusted(record)
+        shifted = with_shifted_fields(record, offset_ms)
+        if number.endswith(CONTINUATION_SUFFIX) and _add(database, key, shifted, context.now_ms):
+            continue
+        value, deadline_ms = from_untrusted(shifted)
         database.put(key, value, keeps_deadline=False)
         if deadline_ms is not None:
             database.set_deadline(key, min(deadline_ms + offset_ms, LAST_MS))
@@ -285,13 +286,19 @@ def _record_access(context: Context, database: Database, keys: list[bytes]) -> N
         context.uses.of(database).note(keys, context.uses.now_ms)
 
 
-def _add(database: Database, key: bytes, record: bytes, now_ms: int) -> None:
-    """Append the next portion to a value, unless the key has expired since the first portion."""
+def _add(database: Database, key: bytes, record: bytes, now_ms: int) -> bool:
+    """Append the next portion to a value, unless the key has expired since the first portion.
+
+    Returns False if the portion must be stored as a new hash, because the fields of all earlier ones may have expired.
+    """
     value, portion = database.mutable(key, now_ms), codec.decode(record)[0]
     if isinstance(value, bytearray) and isinstance(portion, bytearray):
         value += portion
     elif is_divisible(value) and type(value) is type(portion):
         value.join(portion)
+    if isinstance(value, ExpiringHash):
+        database.field_deadlines.set(key, value.ttls.summary())
+    return value is not None or not isinstance(portion, ExpiringHash)
 
 
 @_internal("REDRAFT DECLINE", 6, summary="Abort an incoming migration: <move> <attempt> <slots> <initial-slots>")

@@ -595,6 +595,10 @@ class Database:
         index = self.expiry_index
         return index.floor_ms <= now_ms and min(index.first_ms(), self.field_deadlines.ends.index.first_ms()) <= now_ms
 
+    def needs_expiry(self, now_ms: int) -> bool:
+        """Whether any key or hash field has expired."""
+        return self.has_expired(now_ms) or (self.field_deadlines.size > 0 and self.field_deadlines.has_expired(now_ms))
+
     def count_expired(self, now_ms: int) -> int:
         """The number of expired keys."""
         return self.expiry_index.count_due(now_ms)

@@ -19,6 +19,8 @@ from redraft.values.expiring_hash import ExpiringHash, decode_times
 from redraft.values.field_times import TtlSummary
 from redraft.values.packed import Packed
 
+HASH_COST = 8
+"""The work of visiting a hash in active expiry, in units of one removed field (`commands.field_expiry`)."""
 _EMPTY = Deadlines(())
 """Shared by the databases that never had a field TTL."""
 
@@ -26,7 +28,7 @@ _EMPTY = Deadlines(())
 class FieldDeadlines:
     """For each hash with field TTLs, when its first field expires and when the hash ceases to exist (Unix ms)."""
 
-    __slots__ = ("_key_index", "_values", "ends", "firsts", "size")
+    __slots__ = ("_key_index", "_values", "added_work", "ends", "firsts", "size")
 
     def __init__(self, values: Sequence[Mapping[bytes, Stored]], key_index: ExpiryIndex) -> None:
         """`values` are the database's segments. The floor of `key_index` is kept at or below all `ends`, so that a
@@ -38,6 +40,8 @@ class FieldDeadlines:
         """The latest field deadline of each hash without a persistent field."""
         self.size = 0
         """The number of hashes."""
+        self.added_work = 0
+        """The future work of active expiry that commands have added since the leader reset this. Not replicated."""
 
     def __contains__(self, key: bytes) -> bool:
         return key in self.firsts
@@ -70,9 +74,13 @@ class FieldDeadlines:
             self._key_index.floor_ms = min(self._key_index.floor_ms, self.ends.index.floor_ms)
             self.size = len(summaries)
 
+    def first_ms(self) -> int:
+        """The earliest field deadline, or `NEVER_MS`."""
+        return self.firsts.index.first_ms() if self.size else NEVER_MS
+
     def has_expired(self, now_ms: int) -> bool:
         """Whether any hash has an expired field."""
-        return self.size > 0 and self.firsts.index.first_ms() <= now_ms
+        return self.firsts.index.floor_ms <= now_ms and self.first_ms() <= now_ms
 
     def expires_between(self, key: bytes, after_ms: int, by_ms: int) -> bool:
         """Whether a field of a hash expires in the interval (`after_ms`, `by_ms`]. For a cold hash that has deadlines

@@ -461,7 +461,7 @@ class Keyspace:
     def inherit(self, old: Keyspace) -> None:
         """Take over the statistics of the keyspace that this one replaces, and queue its data for lazy freeing."""
         self.databases[0].expired += old.statistics()["expired"]
-        self.databases[0].expired_fields += sum(database.expired_fields for database in old.databases.values())
+        self.databases[0].expired_fields += old.expired_fields()
         for database in (*old.parts(), *old._abandoned):
             database.abandon()
         self.lazy_free.inherit(old.lazy_free)
@@ -555,6 +555,10 @@ class Keyspace:
             "dirty_keys": self.dirty_keys(),
             "graveyard": len(self.lazy_free),
         }
+
+    def expired_fields(self) -> int:
+        """The number of hash fields deleted by expiry."""
+        return sum(database.expired_fields for database in self.databases.values())
 
     def reset_statistics(self) -> None:
         """Reset the counters of expired keys and lazily freed objects."""

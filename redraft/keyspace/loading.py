@@ -9,8 +9,8 @@ import struct
 from collections.abc import Callable, Iterable
 from itertools import chain
 
-from redraft.keyspace.cold.lost_values import is_loss_record, lost_type_name
-from redraft.keyspace.cold.marker import Stored, cold_marker, marker_of, ttl_summary
+from redraft.keyspace.cold.lost_values import is_loss_record, lost_marker
+from redraft.keyspace.cold.marker import Stored, marker_of, ttl_summary
 from redraft.keyspace.database import Database
 from redraft.keyspace.sizes import PACKED_BYTES, VALUE_BYTES, value_bytes
 from redraft.values.codec import DEADLINE_BYTES, HAS_DEADLINE, TAG_EXPIRING_HASH, TAG_STRING, TYPE_MASK, deadline_of
@@ -86,7 +86,9 @@ class ImageLoader:
             elif size <= trusted_bytes and record[:HEAD_BYTES] in SMALL_HEADS:
                 value, size = Packed(record), size + PACKED_BYTES
             elif is_loss_record(record):
-                value, size, deadline_ms = cold_marker(lost_type_name(record), 0), 0, deadline_of(record)
+                value, size, deadline_ms = lost_marker(record), 0, deadline_of(record)
+                if summary := ttl_summary(value):
+                    summaries[len(keys)] = summary
             else:
                 value, deadline_ms = decode(record)
                 size = len(value) + PACKED_BYTES if type(value) is Packed else value_bytes(value)

@@ -79,6 +79,10 @@ class Ownership(msgspec.Struct, frozen=True, array_like=True, dict=True):
         undecided = [in_ranges(each.slots) for each in self.leaving.values() if not each.is_transferred]
         return self.hidden.difference(*undecided)
 
+    def is_sealed(self, slot: int) -> bool:
+        """Whether a slot belongs to an outgoing migration whose outcome is undecided."""
+        return slot in self.hidden and slot not in self.elsewhere
+
     def whole(self) -> SlotRanges:
         """The slots whose data is complete here: owned slots, and sealed slots whose deletion has not started."""
         left = [each.slots for move, each in self.leaving.items() if move not in self.coming]

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain
 
 from redraft.commands.command import Command
+from redraft.commands.field_expiry import cold_hashes
 from redraft.commands.table import CommandTable
 from redraft.commands.traits import SELECTS
 from redraft.commands.value_keys import may_read_values, value_keys
@@ -15,7 +16,7 @@ from redraft.keyspace.cold.store import ColdKey
 from redraft.keyspace.keyspace import Keyspace
 from redraft.shard import entry
 
-_DATABASE = re.compile(rb"\d{1,10}")
+_NUMBER = re.compile(rb"\d{1,10}")
 _FIRST_WORDS = re.compile(rb"\*\d+\r\n\$\d+\r\n(\w+)\r\n\$\d+\r\n([\w-]{0,32})")
 
 
@@ -38,13 +39,29 @@ def of_calls(
         if (command := command_of(table, argv)) is None:
             yield ()
             continue
-        if SELECTS in command.traits and _DATABASE.fullmatch(argv[-1]):
+        if SELECTS in command.traits and _NUMBER.fullmatch(argv[-1]):
             database = int(argv[-1])
         yield of_call(keyspace, command, argv, database)
 
 
 def of_entry(keyspace: Keyspace, table: CommandTable, data: bytes) -> list[ColdKey]:
     """The cold keys of a log entry's commands. Raises CorruptDataError."""
+    return _of_named_keys(keyspace, table, data) + _of_expiry_cycles(keyspace, data)
+
+
+def _of_expiry_cycles(keyspace: Keyspace, data: bytes) -> list[ColdKey]:
+    time_ms, databases = entry.header(data).time_ms, keyspace.databases
+    if not any(each.field_deadlines.has_expired(time_ms) for each in databases.values()) or b"REAP" not in data:
+        return []
+    return [
+        cold
+        for number, argv in entry.commands(data)
+        if argv[:-1] == [b"REDRAFT", b"REAP"] and _NUMBER.fullmatch(argv[-1]) and number in databases
+        for cold in cold_hashes(databases[number], time_ms, int(argv[-1]))
+    ]
+
+
+def _of_named_keys(keyspace: Keyspace, table: CommandTable, data: bytes) -> list[ColdKey]:
     count = entry.header(data).commands
     if count == 1 and (words := _FIRST_WORDS.match(data, entry.HEADER_BYTES)):
         command = command_of(table, list(words.groups()))

@@ -16,7 +16,7 @@ from typing import ClassVar, Self, cast
 
 from redraft.errors import CorruptDataError
 from redraft.values import codec, slices
-from redraft.values.field_times import MAX_DEADLINE_MS, NO_DEADLINE, TIME_BYTES, FieldTimes, little_endian
+from redraft.values.field_times import MAX_DEADLINE_MS, NO_DEADLINE, TIME_BYTES, FieldTimes, little_endian, summarize
 from redraft.values.hash import Hash
 from redraft.values.thresholds import Thresholds
 
@@ -97,10 +97,6 @@ class ExpiringHash(Hash):
         """Remove up to `limit` expired fields in (deadline, field) order, as every version must. Returns the count."""
         return sum(map(self.remove, self.ttls.fields_between(0, min(limit, self.ttls.count_due(now_ms)))))
 
-    def shift(self, offset_ms: int) -> None:
-        """Add an offset to all deadlines of a hash that is not stored yet."""
-        self.of(self, [time_ms and max(1, min(time_ms + offset_ms, MAX_DEADLINE_MS)) for time_ms in self.times])
-
     def release(self, count: int) -> int:
         """Like `Hash.release`, but also frees the deadlines."""
         self.ttls.release(count)
@@ -159,3 +155,26 @@ def decode_times(payload: bytes) -> array[int]:
     if start < 0:
         raise CorruptDataError("a hash has truncated field expiry times")
     return little_endian(array("q", payload[start:]))
+
+
+def without_expired_fields(record: bytes, now_ms: int) -> bytes:
+    """A record of any type as active expiry will leave it at `now_ms`; empty for a hash that has no field left."""
+    if record[0] & codec.TYPE_MASK != ExpiringHash.tag:
+        return record
+    summary = summarize(decode_times(codec.with_deadline(record, None)[1:]))
+    if summary is None or summary.first_ms > now_ms:
+        return record
+    if summary.covers_all and summary.last_ms <= now_ms:
+        return b""
+    value, deadline_ms = codec.decode(record)
+    cast(ExpiringHash, value).remove_expired(now_ms, summary.fields)
+    return codec.encode(value, deadline_ms)
+
+
+def with_shifted_fields(record: bytes, offset_ms: int) -> bytes:
+    """A record of any type with an offset added to its field deadlines. Raises CorruptDataError."""
+    if not offset_ms or record[0] & codec.TYPE_MASK != ExpiringHash.tag:
+        return record
+    times = decode_times(codec.with_deadline(record, None)[1:])
+    shifted = array("q", [time_ms and max(1, min(time_ms + offset_ms, MAX_DEADLINE_MS)) for time_ms in times])
+    return record[: len(record) - TIME_BYTES * len(times)] + little_endian(shifted).tobytes()

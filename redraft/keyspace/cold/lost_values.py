@@ -7,17 +7,23 @@ fail in the same way during a replay, in a restored backup and on a replica that
 
 from __future__ import annotations
 
+import struct
 from collections.abc import Callable
 
 from redraft.error_codes import REPLICA_CORRUPT, VALUE_LOST
+from redraft.keyspace.cold.marker import Cold, cold_marker
 from redraft.values import codec
+from redraft.values.field_times import TtlSummary
 
 SHOWN_KEY_BYTES = 128
+_FIELD_TTLS = struct.Struct("<qqI?")
+"""The `TtlSummary` of a lost hash. It follows the type and a space."""
 
 
-def loss_record(type_name: bytes) -> bytes:
+def loss_record(marker: Cold) -> bytes:
     """The image record of a lost value, without a deadline."""
-    return bytes((codec.TAG_LOST,)) + type_name
+    field_ttls = b"" if marker.field_ttls is None else b" " + _FIELD_TTLS.pack(*marker.field_ttls)
+    return bytes((codec.TAG_LOST,)) + marker.type_name + field_ttls
 
 
 def is_loss_record(record: bytes) -> bool:
@@ -25,9 +31,11 @@ def is_loss_record(record: bytes) -> bool:
     return bool(record) and record[0] & codec.TYPE_MASK == codec.TAG_LOST
 
 
-def lost_type_name(record: bytes) -> bytes:
-    """The type in a loss record."""
-    return codec.with_deadline(record, None)[1:]
+def lost_marker(record: bytes) -> Cold:
+    """The marker for a loss record."""
+    type_name, _, field_ttls = codec.with_deadline(record, None)[1:].partition(b" ")
+    has_ttls = len(field_ttls) == _FIELD_TTLS.size
+    return cold_marker(type_name, 0, TtlSummary(*_FIELD_TTLS.unpack(field_ttls)) if has_ttls else None)
 
 
 def loss_message(key: bytes) -> str:

@@ -77,7 +77,7 @@ class ColdStore:
                 raise
         if (generation, key) in self.failures.lost:
             self.failures.recorded.add((generation, key))
-        return loss_record(marker.type_name)
+        return loss_record(marker)
 
     def read(self, generation: int, key: bytes) -> bytes:
         """The record of a cold key. Raises ColdReadError, StorageError."""

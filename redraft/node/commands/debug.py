@@ -40,6 +40,7 @@ from redraft.resp.reply import (
 )
 from redraft.slots import key_slot
 from redraft.values import codec
+from redraft.values.expiring_hash import without_expired_fields
 from redraft.values.packed import canonical
 from redraft.values.value import AnyValue
 
@@ -208,7 +209,7 @@ def digest(context: SessionContext, argv: list[bytes]) -> Any:
         for number, database in shard_ctx.shard.keyspace.databases.items():
             for key in database.keys_from(b""):
                 if database.exists(key, shard_ctx.state_ms):
-                    whole.update(b"%d %d " % (number, len(key)) + key + _record(database, key))
+                    whole.update(b"%d %d " % (number, len(key)) + key + _record(database, key, shard_ctx.state_ms))
                     is_empty = False
     return Status(b"0" * 40 if is_empty else whole.hexdigest().encode())
 
@@ -222,11 +223,11 @@ def _digest_value(context: SessionContext, key: bytes) -> Status:
     database, now_ms = _locate(context, key)
     if not database.exists(key, now_ms):
         return Status(b"0" * 40)
-    return Status(hashlib.sha1(_record(database, key), usedforsecurity=False).hexdigest().encode())
+    return Status(hashlib.sha1(_record(database, key, now_ms), usedforsecurity=False).hexdigest().encode())
 
 
-def _record(database: Database, key: bytes) -> bytes:
-    record = canonical(database.record(key))
+def _record(database: Database, key: bytes, now_ms: int) -> bytes:
+    record = without_expired_fields(canonical(database.record(key)), now_ms)
     if record[0] & codec.TYPE_MASK == codec.TAG_STRING_RAW:
         return bytes([record[0] & ~codec.TYPE_MASK | codec.TAG_STRING]) + record[1:]
     return record

@@ -29,7 +29,16 @@ from redraft.node.node import Node, SessionContext
 from redraft.node.stats.command_stats import CommandCounts, command_counts, commandstats, latencystats, merge_counts
 from redraft.node.stats.counters import TICK_BUCKETS
 from redraft.node.status import info_sections, replication, totals, value_cache
-from redraft.node.status.info_merge import Lines, ReplicaKeys, database_totals, expired_keys, merge_fields, replica_keys
+from redraft.node.status.info_merge import (
+    Lines,
+    ReplicaKeys,
+    database_totals,
+    expired_fields,
+    expired_keys,
+    merge_fields,
+    replica_keys,
+    subexpiry,
+)
 from redraft.node.status.memory_fields import DERIVED, derive_fields
 from redraft.node.status.transactions import transactions_section
 from redraft.resp.reply import Verbatim
@@ -288,6 +297,7 @@ def _stats(node: Node) -> Lines:
         "rejected_connections": counts.connections_rejected,
         **_zeros("sync_full sync_partial_ok sync_partial_err"),
         "expired_keys": sum(shard_ctx.shard.keyspace.statistics()["expired"] for shard_ctx in node.shards),
+        "expired_subkeys": sum(shard_ctx.shard.keyspace.expired_fields() for shard_ctx in node.shards),
         "expired_stale_perc": "0.00",
         "expired_time_cap_reached_count": 0,
         "expire_cycle_cpu_milliseconds": reap.nanoseconds // 1_000_000 if reap is not None else 0,
@@ -378,7 +388,7 @@ def _latencystats(node: Node, counts: list[CommandCounts]) -> Lines:
 
 def _keyspace(replicas: list[ReplicaKeys]) -> Lines:
     return {
-        f"db{number}": f"keys={keys},expires={expires},avg_ttl={ttl_ms // (expires or 1)}"
+        f"db{number}": f"keys={keys},expires={expires},avg_ttl={ttl_ms // (expires or 1)}{subexpiry(replicas, number)}"
         for number, (keys, expires, ttl_ms) in sorted(database_totals(replicas).items())
         if keys
     }
@@ -451,6 +461,7 @@ def _combine_fields(name: str, node: Node, reports: list[_ProcessReport]) -> Lin
 def _combine_stats(node: Node, reports: list[_ProcessReport]) -> Lines:
     return _combine_fields("stats", node, reports) | {
         "expired_keys": expired_keys(each for report in reports for each in report.replicas),
+        "expired_subkeys": expired_fields(each for report in reports for each in report.replicas),
         "processes": len(node.siblings.nodes()) + 1,
         "processes_responding": len(reports),
     }

@@ -27,6 +27,7 @@ from typing import Protocol
 
 from redraft.ids import NO_NODE, NodeId
 from redraft.keyspace.database import Database
+from redraft.keyspace.expiry_index import NEVER_MS
 from redraft.levels import FULL_QUIESCENCE, QUIESCENCE
 from redraft.node.base.state import NodeState
 from redraft.node.base.timers import Timer
@@ -282,11 +283,9 @@ class Quiescence:
         if shard_ctx.shard_index:  # the first shard keeps receiving ticks
             self._liveness.on_quiesce(shard_ctx.shard.group)
             self._quiesced_at[shard_ctx.shard.group] = self._ticks
-        due_ms = [
-            database.expiry_index.first_ms() for database in self._actively_expired(shard_ctx) if database.expiry_index
-        ]
-        if due_ms and shard_ctx.shard.raft.leader is not None:
-            left_ms = max(0, min(due_ms) - shard_ctx.clocks.now_ms())
+        due_ms = self._next_expiry_ms(shard_ctx)
+        if due_ms < NEVER_MS and shard_ctx.shard.raft.leader is not None:
+            left_ms = max(0, due_ms - shard_ctx.clocks.now_ms())
             deadline_ns = self._node.clock.monotonic_ns() + left_ms * 1_000_000
             self._expiry_timers[shard_ctx.shard.group] = self._registry.timers.at(deadline_ns, shard_ctx.activate)
 
@@ -309,7 +308,7 @@ class Quiescence:
             if (
                 shard_ctx.is_quiesced
                 and shard_ctx.shard.raft.leader is not None
-                and any(each.expiry_index for each in self._actively_expired(shard_ctx))
+                and self._next_expiry_ms(shard_ctx) < NEVER_MS
             ):
                 shard_ctx.activate()
 
@@ -402,13 +401,18 @@ class Quiescence:
         keyspace = shard_ctx.shard.keyspace
         return keyspace.parts() if self._node.settings.active_expire else [keyspace.idempotency_records]
 
+    def _next_expiry_ms(self, shard_ctx: ShardContext) -> int:
+        """Return the first deadline of a key or hash field that is subject to active expiry, or `NEVER_MS`."""
+        databases = self._actively_expired(shard_ctx)
+        return min([min(each.expiry_index.first_ms(), each.field_deadlines.first_ms()) for each in databases])
+
     def _has_work(self, shard_ctx: ShardContext, soon_ms: int) -> bool:
         """Whether a locally led shard has pending work, or a key that expires within `soon_ms`."""
         by_ms = shard_ctx.clocks.now_ms() + soon_ms
         return (
             shard_ctx.shard.has_writes()
             or shard_ctx.ready_loop.wants_tick()
-            or any(database.has_expired(by_ms) for database in self._actively_expired(shard_ctx))
+            or any(database.needs_expiry(by_ms) for database in self._actively_expired(shard_ctx))
         )
 
 

@@ -22,6 +22,7 @@ from redraft.keyspace.keyspace import Keyspace
 from redraft.keyspace.scan_index import CRC_BITS, POSITIONS, scan_position
 from redraft.slots import SlotRanges
 from redraft.values import codec
+from redraft.values.expiring_hash import without_expired_fields
 from redraft.values.packed import Packed
 from redraft.values.value import AnyValue
 
@@ -139,15 +140,16 @@ def _records(
 ) -> Iterator[tuple[bytes, bytes, bytes]]:
     number, key = named
     database = _database(keyspace, number)
-    deadline_ms = database.deadline(key)
     is_whole = not splits_values or number == IDEMPOTENCY_DB
-    if key not in database or (deadline_ms is not None and deadline_ms <= now_ms):
+    if not database.exists(key, now_ms):
         yield number, key, b""
     elif is_whole or bulk.estimated_bytes(database, key) <= CHUNK_BYTES:
-        yield number, key, database.record(key)
+        yield number, key, without_expired_fields(database.record(key), now_ms)
     else:
         for _, each in _portions(database, named, changed):
-            yield each.database, key, each.records[0]
+            record = without_expired_fields(each.records[0], now_ms)
+            if record or each.database == number:  # an empty first portion deletes the earlier copy
+                yield each.database, key, record
 
 
 def _portions(database: Database, named: NamedKey, changed: Collection[NamedKey]) -> Iterator[tuple[Portion, Bulk]]:

@@ -410,7 +410,7 @@ class MigrationTask:
         self._check_not_aborted()
         yield from self._seal()
         last: list[bytes] = []
-        for chunk in self._chunks([*self._expired_keys(), *self._take_changes()]):
+        for chunk in self._chunks(dict.fromkeys([*self._expired_keys(), *self._take_changes()])):
             if last:
                 yield self._bring(last)
             last = chunk
@@ -542,10 +542,10 @@ class MigrationTask:
         return changed
 
     def _expired_keys(self) -> Iterator[tuple[bytes, bytes]]:
-        """Yield keys that are expired but not yet deleted at the seal; the destination may consider them live."""
+        """Yield keys that are expired, or have expired fields, at the seal; the destination may consider them live."""
         now_ms = self._shard_ctx.shard.applied.time_ms
         for number, database in self._keyspace.databases.items():
-            for key in database.expiry_index.due(now_ms):
+            for key in (*database.expiry_index.due(now_ms), *database.field_deadlines.firsts.index.due(now_ms)):
                 if key_slot(key) in self._slots:
                     yield b"%d" % number, key
 

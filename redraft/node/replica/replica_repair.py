@@ -192,7 +192,7 @@ class ReplicaRepair:
         for database in self._shard.keyspace.parts():
             if database.generation == generation and isinstance(marker := database.stored(key), Cold):
                 name = image_key(generation, key, has_slots=database.cold_store.has_slots)
-                self._unjournaled[name] = codec.with_deadline(loss_record(marker.type_name), database.deadline(key))
+                self._unjournaled[name] = codec.with_deadline(loss_record(marker), database.deadline(key))
                 return True
         return False
 

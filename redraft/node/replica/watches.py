@@ -8,7 +8,8 @@ no cost without watchers.
 
 An expired key counts as absent. Deleting a key that had expired before WATCH is no change, and neither is FLUSHDB or
 SWAPDB for an absent key, unless the key exists at EXEC. So a key that SWAPDB brought in and that has expired by then is
-no change either. A key that expires before the entry gets its timestamp does abort EXEC (`until_ms`).
+no change either. A key that expires before the entry gets its timestamp does abort EXEC (`until_ms`). So does a
+hash field that expires after WATCH.
 
 A script's writes are known exactly after speculative execution (`on_speculated`). An EXEC that arrives earlier and
 follows the script in the same batch is decided during that execution (`shard.batch.Transaction.watched`).
@@ -21,6 +22,7 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
@@ -28,6 +30,7 @@ from redraft.commands import errors
 from redraft.commands.command import Command, Kind
 from redraft.commands.table import CommandTable
 from redraft.errors import CommandError
+from redraft.keyspace.cold.store import ColdReadError
 from redraft.keyspace.database import Database
 from redraft.node.base.events import Event
 from redraft.shard import entry
@@ -56,6 +59,7 @@ class Watch:
     generation: int
     """The generation of the database when the watch began."""
     key: KeyState
+    began_ms: int
 
 
 class Watches:
@@ -90,7 +94,7 @@ class Watches:
             self._keyspace.observe(self)
         session.watched.add(db_key)
         self.sessions[session.id] = session
-        self.watchers.setdefault(db_key, {})[session] = Watch(db.generation, state)
+        self.watchers.setdefault(db_key, {})[session] = Watch(db.generation, state, now_ms)
         for batch in unapplied:
             # A write that was proposed before and is not applied yet may change the key after the client has read it.
             if self._may_change(batch, db_key):
@@ -197,17 +201,21 @@ class Watches:
             if db.exists(key, now_ms):
                 if watch.key is not KeyState.NORMAL or watch.generation != db.generation:
                     return True
+                if db.field_deadlines.size and _next_field_deadline(db, key, watch.began_ms) <= now_ms:
+                    return True
             elif watch.key is KeyState.NORMAL and watch.generation == db.generation:
                 return True  # otherwise SWAPDB brought in an already expired key
         return False
 
     def until_ms(self, session: Session, now_ms: int) -> int:
-        """The earliest deadline of the session's watched keys that exist now; NEVER_MS if none expires."""
+        """The earliest deadline of the session's watched keys and their fields after now; NEVER_MS if none expires."""
         found = NEVER_MS
         for database, key in session.watched:
             db = self._keyspace.database(database)
             if (deadline_ms := db.deadline(key)) is not None and deadline_ms > now_ms:
                 found = min(found, deadline_ms)
+            if db.field_deadlines.size and db.exists(key, now_ms):
+                found = min(found, _next_field_deadline(db, key, now_ms))
         return found
 
     def on_write(self, database: Database, key: bytes, told: bool) -> None:
@@ -239,10 +247,18 @@ class Watches:
         assert (self in self._keyspace.observers) == bool(self.watchers)
 
 
+def _next_field_deadline(database: Database, key: bytes, after_ms: int) -> int:
+    """Like `FieldDeadlines.next_ms`, but reads a cold hash if that is needed for an exact answer."""
+    if database.field_deadlines.firsts.get(key, NEVER_MS) <= after_ms:
+        with suppress(ColdReadError):
+            database.peek(key)
+    return database.field_deadlines.next_ms(key, after_ms)
+
+
 def _target_keys(command: Command, argv: list[bytes], database: int) -> list[DbKey] | None:
     """The keys that a write may change; None means any key.
 
-    Internal commands without keys never conflict with a watch. REAP deletes only expired keys, which
+    Internal commands without keys never conflict with a watch. REAP deletes only expired keys and fields, which
     `Watches.must_abort` detects by the clock, and the others concern waits, scripts and slots of other shards. This
     matters because a REAP is almost always in flight when many keys expire.
     """

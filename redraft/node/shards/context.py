@@ -81,7 +81,7 @@ class ShardContext(ShardState):
         self.leadership = Leadership(node, self, self.clocks, node.registry, node.peers, node.clock_offsets)
         self.watches = Watches(shard.keyspace, node.table)
         self.proxies = ProxySessions(node, self, node.registry, node.peers)
-        self.active_expiry = ActiveExpiry(node, self, node.pause)
+        self.active_expiry = ActiveExpiry(node, self, node.pause, node.prefetcher)
         self.prepared_keys = PreparedKeys(shard, self.watches)
         shard.raft.apply_gate = ApplyPrefetch(node, self, node.prefetcher).admit
         prefetch = SessionPrefetch(shard, node.table, node.registry, node.prefetcher)

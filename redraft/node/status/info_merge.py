@@ -73,6 +73,9 @@ class ReplicaKeys(msgspec.Struct, frozen=True, array_like=True):
     expired: int
     databases: dict[int, tuple[int, int, int]]
     """For each database: its keys, those with a TTL, and an estimate of their mean TTL in ms."""
+    expired_fields: int = 0
+    expiring_hashes: dict[int, int] = {}
+    """For each database, the number of hashes with field TTLs."""
 
 
 def replica_keys(node: Node) -> list[ReplicaKeys]:
@@ -84,7 +87,11 @@ def replica_keys(node: Node) -> list[ReplicaKeys]:
             volatile = len(database.deadlines)
             mean_ttl_ms = max(0, database.expiry_index.mean_ms() - shard_ctx.clocks.now_ms()) if volatile else 0
             databases[number] = keyspace.count_visible(database, is_exact=False), volatile, mean_ttl_ms
-        found.append(ReplicaKeys(shard.group, shard.applied.index, keyspace.statistics()["expired"], databases))
+        hashes = {number: database.field_deadlines.size for number, database in keyspace.databases.items()}
+        expired = keyspace.statistics()["expired"]
+        found.append(
+            ReplicaKeys(shard.group, shard.applied.index, expired, databases, keyspace.expired_fields(), hashes)
+        )
     return found
 
 
@@ -93,11 +100,25 @@ def expired_keys(replicas: Iterable[ReplicaKeys]) -> int:
     return sum({each.shard: each.expired for each in sorted(replicas, key=lambda each: each.expired)}.values())
 
 
+def expired_fields(replicas: Iterable[ReplicaKeys]) -> int:
+    """Like `expired_keys`, for hash fields."""
+    return sum(dict(sorted((each.shard, each.expired_fields) for each in replicas)).values())
+
+
+def _most_advanced(replicas: Iterable[ReplicaKeys]) -> Iterable[ReplicaKeys]:
+    return {each.shard: each for each in sorted(replicas, key=lambda each: each.applied_index)}.values()
+
+
+def subexpiry(replicas: Iterable[ReplicaKeys], number: int) -> str:
+    """The end of a database's line in INFO keyspace. Empty without field TTLs, for parsers of Redis 7.0's line."""
+    hashes = sum(each.expiring_hashes.get(number, 0) for each in _most_advanced(replicas))
+    return f",subexpiry={hashes}" if hashes else ""
+
+
 def database_totals(replicas: Iterable[ReplicaKeys]) -> dict[int, list[int]]:
     """Each database's keys, keys with a TTL and sum of TTLs in ms, from the most advanced replica of each shard."""
-    newest = {each.shard: each for each in sorted(replicas, key=lambda each: each.applied_index)}
     totals: dict[int, list[int]] = {}
-    for replica in newest.values():
+    for replica in _most_advanced(replicas):
         for number, (keys, volatile, mean_ttl_ms) in replica.databases.items():
             counts = keys, volatile, volatile * mean_ttl_ms
             totals[number] = [sum(pair) for pair in zip(totals.get(number, (0, 0, 0)), counts, strict=True)]
