@@ -17,6 +17,7 @@ SUBCOMMANDS = {
     "forwarding": "CPU cost of a forwarded command, compared with a local one",
     "heavy": "expensive commands on large collections",
     "cold": "more data than the value cache: random GETs, memory, load and restart time",
+    "field-expiry": "latency while a million expired hash fields are reclaimed",
     "channels": "Pub/Sub fan-out",
     "transactions": "cross-shard transactions and ordered pipelines, against their single-shard forms",
     "moves": "slot migration, shard split and merge",
@@ -59,4 +60,4 @@ def main(argv: list[str]) -> None:
     """Run the selected benchmark in .venv."""
     name, arguments = select_subcommand(argv)
     enter()
-    import_module(f"benchmarks.{name}").main(arguments)
+    import_module(f"benchmarks.{name.replace('-', '_')}").main(arguments)
