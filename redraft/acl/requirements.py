@@ -61,7 +61,7 @@ class Requirements:
         finder = command.find_keys
         if self.has_keys and finder is None:
             self.key_span = slice(command.first_key, command.last_key + 1 or None, command.key_step)
-        elif isinstance(finder, NumkeysFinder) and finder.first is None:
+        elif isinstance(finder, NumkeysFinder) and finder.first is None and finder.step == 1:
             self.numkeys_at = at = finder.position
             self.key_spans = {b"%d" % count: slice(at + 1, at + 1 + count) for count in range(16)}
 

@@ -18,6 +18,7 @@ from redraft.commands.strings import MAX_STRING_BYTES, mutable_buffer
 from redraft.commands.table import command
 from redraft.common.integers import parse_int64
 from redraft.errors import CommandError
+from redraft.levels import REDIS_8
 from redraft.values.value import StringValue
 
 SLICE_BYTES = 16 * 1024
@@ -124,15 +125,15 @@ def _edges(value: StringValue, bits: range) -> tuple[int, int]:
 @_bitmap(
     "BITCOUNT", -2, "readonly", since="2.6.0", summary="Count the set bits in a string or range",
     complexity="O(N) where N is the number of bytes examined.", access="RO access",
-    syntax="key index=[start end index_unit=[BYTE|BIT]^7.0.0]",
+    syntax="key index=[start end_index=[end index_unit=[BYTE|BIT]^7.0.0]]", history="8.0.0 Makes `end` optional",
 )  # fmt: skip
 def bitcount(context: Context, argv: list[bytes]) -> Any:
     value = context.string(argv[1])
     if value is None:
         return 0
     bits = range(len(value) * 8)
-    if len(argv) in (4, 5):
-        start, end = parse.integer(argv[2]), parse.integer(argv[3])
+    if len(argv) in (3, 4, 5):
+        start, end = parse.integer(argv[2]), parse.integer(argv[3]) if len(argv) > 3 else -1
         if start < 0 and end < 0 and start > end:
             return 0
         bits = _bit_range(len(value), start, end, len(argv) == 5 and _is_in_bits(argv[4]))
@@ -188,13 +189,36 @@ def _first(value: StringValue, bits: range, bit: int) -> int:
 
 # Combining.
 
-_OPERATIONS: dict[bytes, Callable[[int, int], int]] = {b"and": and_, b"or": or_, b"xor": xor}
+Operation = Callable[[Iterator[int]], int]
+
+
+def _in_exactly_one(parts: Iterator[int]) -> int:
+    seen = repeated = 0
+    for part in parts:
+        repeated |= seen & part
+        seen |= part
+    return seen ^ repeated
+
+
+_FIRST_AGAINST_REST: dict[bytes, Operation] = {
+    b"diff": lambda parts: next(parts) & ~reduce(or_, parts),
+    b"diff1": lambda parts: ~next(parts) & reduce(or_, parts),
+    b"andor": lambda parts: next(parts) & reduce(or_, parts),
+}
+_REDIS_8_OPERATIONS: dict[bytes, Operation] = {**_FIRST_AGAINST_REST, b"one": _in_exactly_one}
+_OPERATIONS: dict[bytes, Operation] = {
+    b"and": partial(reduce, and_),
+    b"or": partial(reduce, or_),
+    b"xor": partial(reduce, xor),
+    **_REDIS_8_OPERATIONS,
+}
 
 
 @_bitmap(
     "BITOP", -4, "write denyoom", since="2.6.0", keys=(2, -1, 1), access="OW update; RO access",
     summary="Combine strings bit by bit and store the result",
-    complexity="O(N) where N is the number of bytes of the longest string.", syntax="operation destkey key...",
+    complexity="O(N) where N is the number of bytes of the longest string.",
+    syntax="operation=(AND|OR|XOR|NOT|DIFF^8.2.0|DIFF1^8.2.0|ANDOR^8.2.0|ONE^8.2.0) destkey key...",
     events="$ set|del", traits="walks_values",
 )  # fmt: skip
 def bitop(context: Context, argv: list[bytes]) -> Any:
@@ -203,6 +227,11 @@ def bitop(context: Context, argv: list[bytes]) -> Any:
         raise CommandError(errors.SYNTAX)
     if name == b"not" and len(argv) != 4:
         raise CommandError(_NOT_OF_SEVERAL)
+    if name in _REDIS_8_OPERATIONS:
+        feature = f"BITOP {name.decode().upper()}"
+        context.require_level(REDIS_8, feature)
+        if name in _FIRST_AGAINST_REST and len(argv) < 5:
+            raise CommandError(f"ERR {feature} must be called with at least two source keys.")
     sources = [context.string(key) or b"" for key in argv[3:]]
     size = max(map(len, sources))
     if not size:
@@ -216,12 +245,12 @@ def bitop(context: Context, argv: list[bytes]) -> Any:
     return size
 
 
-def _combined(operation: Callable[[int, int], int], sources: list[StringValue], size: int) -> bytearray:
+def _combined(operation: Operation, sources: list[StringValue], size: int) -> bytearray:
     """Combine strings bitwise, zero-padding each to `size` bytes."""
     result = bytearray(size)
     for start in range(0, size, SLICE_BYTES):
         stop = min(start + SLICE_BYTES, size)
         # In little-endian order, the bytes that a shorter string lacks are the leading zeros of its integer.
         parts = (int.from_bytes(source[start:stop], "little") for source in sources)
-        result[start:stop] = reduce(operation, parts).to_bytes(stop - start, "little")
+        result[start:stop] = operation(parts).to_bytes(stop - start, "little")
     return result

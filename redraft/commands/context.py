@@ -117,7 +117,7 @@ class Context:
     def require_level(self, level: int, feature: str) -> None:
         """Raise CommandError if a feature, such as `SET IFEQ`, is newer than the current entry."""
         if self.level < level:
-            raise CommandError(f"ERR {feature} needs feature level {level}; finish upgrading all nodes first")
+            raise errors.newer_option(feature, level)
 
     def begin_reads(self, random: Random) -> None:
         """Use the node's own random generator. This is safe for reads, which are not replicated."""

@@ -38,10 +38,9 @@ def entry(declared: Command) -> list[Any]:
 
 # Key specifications.
 
-_KEYS_COUNTED = [
-    (b"type", b"keynum"),
-    (b"spec", Map([(b"keynumidx", 0), (b"firstkey", 1), (b"keystep", 1)])),
-]
+
+def _keys_counted(step: int) -> list[Any]:
+    return [(b"type", b"keynum"), (b"spec", Map([(b"keynumidx", 0), (b"firstkey", 1), (b"keystep", step)]))]
 
 
 def _key_index(position: int | None) -> list[Any]:
@@ -65,7 +64,7 @@ def _key_specs(declared: Command) -> list[Any]:
         if isinstance(finder, NumkeysFinder):
             before = finder.first is not None and number == 0
             search = _key_index(finder.first if before else finder.position)
-            find = _key_range(0, 1) if before else _KEYS_COUNTED
+            find = _key_range(0, 1) if before else _keys_counted(finder.step)
         elif isinstance(finder, KeywordFinder) and not (finder.anywhere and number):
             search = _key_keyword(finder.keywords[number - 1], finder.start) if number else _key_index(1)
             find = _key_range(0, 1)

@@ -70,6 +70,11 @@ def wrong_arity_text(command_name: str) -> str:
     return f"ERR wrong number of arguments for '{command_name}' command"
 
 
+def newer_option(feature: str, level: int) -> CommandError:
+    """Like `newer_command`, while applying an entry, which does not record the cluster's exact level."""
+    return CommandError(f"ERR {LEVEL_TOO_LOW.message(command=feature, level=level, current='a lower level')}")
+
+
 def newer_command(name: str, level: int, cluster_level: int) -> CommandError:
     """The error for a command above the cluster's feature level."""
     return CommandError(f"ERR {LEVEL_TOO_LOW.message(command=name, level=level, current=cluster_level)}")

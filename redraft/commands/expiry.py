@@ -17,7 +17,10 @@ from redraft.errors import CommandError
 SECOND_MS = 1000
 
 NX, XX, GET, KEEPTTL, PERSIST, EX, PX, EXAT, PXAT = 1, 2, 4, 8, 16, 32, 64, 128, 256
+IFEQ, IFNE, IFDEQ, IFDNE = 512, 1024, 2048, 4096
 """The options of SET and GETEX, as bits."""
+COMPARED = IFEQ | IFNE | IFDEQ | IFDNE
+_CONDITIONS = COMPARED | NX | XX
 TIMED = EX | PX | EXAT | PXAT
 _TTL_OPTIONS = TIMED | KEEPTTL | PERSIST
 UNITS = {EX: (SECOND_MS, True), PX: (1, True), EXAT: (SECOND_MS, False), PXAT: (1, False)}
@@ -30,6 +33,9 @@ _TIMES = {
 }  # fmt: skip
 SET_OPTIONS = _TIMES | {
     b"nx": (NX, NX | XX), b"xx": (XX, NX | XX), b"get": (GET, GET), b"keepttl": (KEEPTTL, _TTL_OPTIONS),
+    # As in Redis, NX and XX may follow a comparison but not precede it.
+    b"ifeq": (IFEQ, _CONDITIONS), b"ifne": (IFNE, _CONDITIONS),
+    b"ifdeq": (IFDEQ, _CONDITIONS), b"ifdne": (IFDNE, _CONDITIONS),
 }  # fmt: skip
 GETEX_OPTIONS = _TIMES | {b"persist": (PERSIST, _TTL_OPTIONS)}
 
@@ -50,6 +56,8 @@ def parse_options(argv: list[bytes], position: int, table: OptionTable) -> tuple
             if option & TIMED:
                 position += 1
                 time = argv[position]
+            elif option >= IFEQ and (position := position + 1) == len(argv):
+                raise CommandError(errors.SYNTAX)
             position += 1
     except LookupError:
         raise CommandError(errors.SYNTAX) from None

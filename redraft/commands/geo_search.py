@@ -16,8 +16,11 @@ from redraft.commands.geo import format_position, length_of, member_position, po
 from redraft.commands.key_finders import KeywordFinder
 from redraft.commands.sorted_set_ranges import store
 from redraft.commands.table import command
+from redraft.common.integers import INT64_MAX, INT64_MIN
 from redraft.errors import CommandError
+from redraft.levels import REDIS_8
 from redraft.values import geohash
+from redraft.values.geo_polygon import Polygon
 from redraft.values.geohash import ROUNDING, Area, Position
 from redraft.values.sorted_set import ScoreBound, SortedSet
 
@@ -179,6 +182,14 @@ class _Search:
         return shown if len(shown) > 1 else each.member
 
 
+def _vertices(argv: list[bytes], at: int) -> list[Position]:
+    """Parse the vertex count at `argv[at]` and the positions after it."""
+    count = parse.integer_in(argv[at], INT64_MIN, INT64_MAX, "ERR invalid number of vertices")
+    if count < 3 or at + 2 * count >= len(argv):
+        raise CommandError("ERR GEOSEARCH BYPOLYGON must have at least 3 vertices")
+    return [position_of(argv[each], argv[each + 1]) for each in range(at + 1, at + 2 * count, 2)]
+
+
 def _geosearch(context: Context, argv: list[bytes], first: int, target: bytes | None) -> Any:
     """GEOSEARCH and GEOSEARCHSTORE; the source is `argv[first - 1]`."""
     held = context.collection(argv[first - 1], SortedSet)
@@ -191,6 +202,16 @@ def _geosearch(context: Context, argv: list[bytes], first: int, target: bytes | 
         word, left = argv[at].lower(), len(argv) - at - 1
         if taken := search.parse_common_option(argv, at):
             at += taken
+        elif word == b"storedist" and target is not None:
+            search.store_distances = True
+            at += 1
+        elif word == b"bypolygon" and left >= 2 and not (by_member or by_position or shape):
+            context.require_level(REDIS_8, "BYPOLYGON")
+            vertices = _vertices(argv, at + 1)
+            search.area = Polygon(vertices)
+            at += 2 + 2 * len(vertices)
+        elif search.area is not None:  # a polygon excludes the options below
+            raise CommandError(errors.SYNTAX)
         elif word == b"frommember" and left >= 1 and not by_position:
             by_member = True
             if held is not None:
@@ -211,27 +232,25 @@ def _geosearch(context: Context, argv: list[bytes], first: int, target: bytes | 
                 raise CommandError("ERR height or width cannot be negative")
             shape = (unit_in_m(argv[at + 3]), None, width, height)
             at += 4
-        elif word == b"storedist" and target is not None:
-            search.store_distances = True
-            at += 1
         else:
             raise CommandError(errors.SYNTAX)
     search.check()
     name = argv[0].decode("latin-1")
-    if not (by_member or by_position):
+    if not (by_member or by_position or search.area):
         raise CommandError(f"ERR exactly one of FROMMEMBER or FROMLONLAT can be specified for {name}")
-    if shape is None:
+    if not (shape or search.area):
         raise CommandError(f"ERR exactly one of BYRADIUS and BYBOX can be specified for {name}")
     search.check_any()
-    if centre is not None:
+    if centre is not None and shape is not None:
         search.area = Area(centre, *shape)
     return search.run(context)
 
 
 @_read(
-    "GEOSEARCH", -7, "readonly", since="6.2.0", complexity=_SEARCH, summary="Find members inside a circle or a box",
-    syntax="key from=(FROMMEMBER member|FROMLONLAT {longitude latitude}) by=(circle={BYRADIUS radius "
-    "unit=(M|KM|FT|MI)}|box={BYBOX width height unit=(M|KM|FT|MI)}) order=[ASC|DESC] count=[COUNT count [ANY]] "
+    "GEOSEARCH", -7, "readonly", since="6.2.0", complexity=_SEARCH, summary="Find members inside an area",
+    syntax="key from=[FROMMEMBER member|FROMLONLAT {longitude latitude}] by=(circle={BYRADIUS radius "
+    "unit=(M|KM|FT|MI)}|box={BYBOX width height unit=(M|KM|FT|MI)}|polygon={BYPOLYGON num-vertices:integer "
+    "vertices={longitude latitude}...}^9.0.0) order=[ASC|DESC] count=[COUNT count [ANY]] "
     "[WITHCOORD] [WITHDIST] [WITHHASH]", history="7.0.0 Accepts upper-case units",
 )  # fmt: skip
 def geosearch(context: Context, argv: list[bytes]) -> Any:
@@ -240,9 +259,10 @@ def geosearch(context: Context, argv: list[bytes]) -> Any:
 
 @_geo(
     "GEOSEARCHSTORE", -8, "write denyoom", since="6.2.0", keys=(1, 2, 1), access="OW update; RO access",
-    complexity=_SEARCH, summary="Find members inside a circle or a box, and store them",
-    syntax="destination source from=(FROMMEMBER member|FROMLONLAT {longitude latitude}) by=(circle={BYRADIUS radius "
-    "unit=(M|KM|FT|MI)}|box={BYBOX width height unit=(M|KM|FT|MI)}) order=[ASC|DESC] count=[COUNT count [ANY]] "
+    complexity=_SEARCH, summary="Find members inside an area, and store them",
+    syntax="destination source from=[FROMMEMBER member|FROMLONLAT {longitude latitude}] by=(circle={BYRADIUS radius "
+    "unit=(M|KM|FT|MI)}|box={BYBOX width height unit=(M|KM|FT|MI)}|polygon={BYPOLYGON num-vertices:integer "
+    "vertices={longitude latitude}...}^9.0.0) order=[ASC|DESC] count=[COUNT count [ANY]] "
     "[STOREDIST]", history="7.0.0 Accepts upper-case units", events="z geosearchstore|del",
     traits="walks_values",
 )  # fmt: skip

@@ -19,15 +19,17 @@ class NumkeysFinder:
     first: int | None
     least: int = 1
     """The minimum number of keys."""
+    step: int = 1
+    """The number of arguments per key."""
 
     def __call__(self, argv: list[bytes]) -> list[int]:
         position = self.position
         if position >= len(argv) or not argv[position].isdigit() or len(argv[position]) > MAX_DIGITS:
             raise CommandError("ERR Invalid arguments specified for command")
         count = int(argv[position])
-        if count < self.least or position + count >= len(argv):
+        if count < self.least or position + count * self.step >= len(argv):
             raise CommandError("ERR Invalid arguments specified for command")
-        found = list(range(position + 1, position + 1 + count))
+        found = list(range(position + 1, position + 1 + count * self.step, self.step))
         return found if self.first is None else [self.first, *found]
 
 

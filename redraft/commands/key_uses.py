@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from redraft.commands.command import Command, Kind
+from redraft.commands.conditions import CONDITIONS, set_options
 from redraft.commands.traits import MISSES
 from redraft.errors import CommandError
 
@@ -15,14 +16,18 @@ _VARIABLE = "variable_flags"
 
 
 def uses(declared: Command, words: list[bytes]) -> list[list[str]]:
-    """The flags of each key of a call, in order; the last flags hold for all further keys. SET and BITFIELD read,
-    write or both (`variable_flags`)."""
+    """The flags of each key of a call, in order; the last flags hold for all further keys. Those of SET, DELEX and
+    BITFIELD depend on the options (`variable_flags`)."""
     found = [[flag for flag in access.flags if flag != "incomplete"] for access in declared.accesses()]
     if _VARIABLE not in found[0]:
         return found
     options = [word.lower() for word in words[2:]]
     if declared.name == "set":
-        return [["RW", "access", "update"] if b"get" in options[1:] else ["OW", "update"]]
+        if b"get" in options[1:]:
+            return [["RW", "access", "update"]]
+        return [["OW" if CONDITIONS.isdisjoint(options[1:]) else "RW", "update"]]
+    if declared.name == "delex":
+        return [["RM" if CONDITIONS.isdisjoint(options) else "RW", "delete"]]
     position = 0
     while position < len(options):
         taken = {b"get": 3, b"overflow": 2}.get(options[position])
@@ -40,7 +45,11 @@ def maybe_finder(command: Command) -> Finder | None:
     looks = MISSES in command.traits
     if command.name == "set":
         # SET is frequent enough to get a fast path.
-        return lambda argv: [argv[1]] if len(argv) > 3 and b"get" in map(bytes.lower, argv[3:]) else []
+        return lambda argv: (
+            [argv[1]] if len(argv) > 3 and b"get" in map(bytes.lower, argv[3:]) and b"get" in set_options(argv) else []
+        )
+    if command.name == "delex":
+        return lambda argv: [argv[1]] if len(argv) == 4 else []
     if _VARIABLE in accesses[0].flags:
 
         def find_by_options(argv: list[bytes]) -> list[bytes]:

@@ -20,6 +20,7 @@ from redraft.commands.sorted_set_ranges import store
 from redraft.commands.table import command
 from redraft.common.integers import INT64_MAX
 from redraft.errors import CommandError
+from redraft.levels import REDIS_8
 from redraft.resp.reply import Pairs
 from redraft.values.set import Set
 from redraft.values.sorted_set import Pair, SortedSet
@@ -41,6 +42,7 @@ def _sum(first: float, second: float) -> float:
 
 _AGGREGATES: dict[bytes, Aggregate] = {
     b"sum": _sum,
+    b"count": _sum,
     # Given 0 and -0, min and max return the first, as Redis does.
     b"min": min,
     b"max": max,
@@ -53,6 +55,8 @@ class _Input:
     def __init__(self, value: Set | SortedSet | None) -> None:
         self._value = value
         self.weight = 1.0
+        self.scored = value if isinstance(value, SortedSet) else None
+        """The source of the scores; None if each member counts as 1."""
 
     def __len__(self) -> int:
         return 0 if self._value is None else len(self._value)
@@ -65,8 +69,8 @@ class _Input:
 
     def scores(self) -> list[float]:
         """The scores of `members`, weighted."""
-        value, weight = self._value, self.weight
-        if not isinstance(value, SortedSet):
+        value, weight = self.scored, self.weight
+        if value is None:
             return [weight] * len(self)
         if weight == 1:
             return value.scores
@@ -74,7 +78,7 @@ class _Input:
 
     def weighted(self, member: bytes) -> float:
         """The score of a member, weighted."""
-        score = self._value.maybe_score(member) if isinstance(self._value, SortedSet) else 1.0
+        score = 1.0 if self.scored is None else self.scored.maybe_score(member)
         assert score is not None
         return score * self.weight
 
@@ -99,6 +103,7 @@ def _parsed(context: Context, argv: list[bytes], position: int, options: frozens
     if at > len(argv):
         raise CommandError(errors.SYNTAX)
     request = _Inputs([_Input(_input(context, key)) for key in argv[position + 1 : at]])
+    is_counting = False
     while at < len(argv):
         word = argv[at].lower()
         left = len(argv) - at - 1
@@ -110,6 +115,8 @@ def _parsed(context: Context, argv: list[bytes], position: int, options: frozens
             at += numkeys
         elif word == b"aggregate" and left >= 1 and argv[at + 1].lower() in _AGGREGATES:
             request.aggregate = _AGGREGATES[argv[at + 1].lower()]
+            if is_counting := argv[at + 1].lower() == b"count":
+                context.require_level(REDIS_8, "AGGREGATE COUNT")
             at += 1
         elif word == b"limit" and left >= 1:
             request.limit = parse.integer_in(argv[at + 1], 0, INT64_MAX, _LIMIT_NEGATIVE)
@@ -119,6 +126,9 @@ def _parsed(context: Context, argv: list[bytes], position: int, options: frozens
         else:
             raise CommandError(errors.SYNTAX)
         at += 1
+    if is_counting:
+        for each in request.inputs:
+            each.scored = None
     return request
 
 
@@ -191,7 +201,7 @@ _store = partial(
 
 @_get(
     "ZUNION", -3, since="6.2.0", complexity=_UNION, summary="Get the union of sorted sets",
-    syntax="numkeys key... [WEIGHTS weight...] aggregate=[AGGREGATE (SUM|MIN|MAX)] [WITHSCORES]",
+    syntax="numkeys key... [WEIGHTS weight...] aggregate=[AGGREGATE (SUM|MIN|MAX|COUNT^8.8.0)] [WITHSCORES]",
 )  # fmt: skip
 def zunion(context: Context, argv: list[bytes]) -> Any:
     request = _parsed(context, argv, 1, _AGGREGATED | _WITH_SCORES)
@@ -200,7 +210,7 @@ def zunion(context: Context, argv: list[bytes]) -> Any:
 
 @_store(
     "ZUNIONSTORE", since="2.0.0", complexity=_UNION, summary="Store the union of sorted sets",
-    syntax="destination numkeys key... [WEIGHTS weight...] aggregate=[AGGREGATE (SUM|MIN|MAX)]",
+    syntax="destination numkeys key... [WEIGHTS weight...] aggregate=[AGGREGATE (SUM|MIN|MAX|COUNT^8.8.0)]",
     events="z zunionstore|del", traits="walks_values",
 )  # fmt: skip
 def zunionstore(context: Context, argv: list[bytes]) -> Any:
@@ -209,7 +219,7 @@ def zunionstore(context: Context, argv: list[bytes]) -> Any:
 
 @_get(
     "ZINTER", -3, since="6.2.0", complexity=_INTERSECTION, summary="Get the intersection of sorted sets",
-    syntax="numkeys key... [WEIGHTS weight...] aggregate=[AGGREGATE (SUM|MIN|MAX)] [WITHSCORES]",
+    syntax="numkeys key... [WEIGHTS weight...] aggregate=[AGGREGATE (SUM|MIN|MAX|COUNT^8.8.0)] [WITHSCORES]",
 )  # fmt: skip
 def zinter(context: Context, argv: list[bytes]) -> Any:
     request = _parsed(context, argv, 1, _AGGREGATED | _WITH_SCORES)
@@ -218,7 +228,7 @@ def zinter(context: Context, argv: list[bytes]) -> Any:
 
 @_store(
     "ZINTERSTORE", since="2.0.0", complexity=_INTERSECTION, summary="Store the intersection of sorted sets",
-    syntax="destination numkeys key... [WEIGHTS weight...] aggregate=[AGGREGATE (SUM|MIN|MAX)]",
+    syntax="destination numkeys key... [WEIGHTS weight...] aggregate=[AGGREGATE (SUM|MIN|MAX|COUNT^8.8.0)]",
     events="z zinterstore|del", traits="walks_values",
 )  # fmt: skip
 def zinterstore(context: Context, argv: list[bytes]) -> Any:

@@ -11,14 +11,15 @@ from itertools import takewhile
 from typing import Any
 
 from redraft.commands import errors, parse
+from redraft.commands.command import Handler
 from redraft.commands.context import Context
 from redraft.commands.events import Call
-from redraft.commands.members import draw, draw_count, scan_options, scanned
+from redraft.commands.members import draw, draw_count, scan_options_with_flag, scanned
 from redraft.commands.table import command
 from redraft.common.integers import INT64_MAX
 from redraft.errors import CommandError
 from redraft.resp.encoder import format_double
-from redraft.resp.reply import Pairs
+from redraft.resp.reply import NIL_ARRAY, Pairs
 from redraft.values.sorted_set import SortedSet
 
 _NX_AND_XX = "ERR XX and NX options at the same time are not compatible"
@@ -187,22 +188,35 @@ _rank = partial(_zset, complexity="O(log(N)) where N is the number of members.",
 
 
 @_rank(
-    "ZRANK", 3, "readonly fast", since="2.0.0", summary="Get a member's zero-based rank by ascending score",
-    syntax="key member",
+    "ZRANK", -3, "readonly fast", since="2.0.0", summary="Get a member's zero-based rank by ascending score",
+    syntax="key member [WITHSCORE]^7.2.0",
 )  # fmt: skip
 def zrank(context: Context, argv: list[bytes]) -> Any:
+    if len(argv) > 3:
+        return _rank_with_score(context, argv, zrank)
     held = context.collection(argv[1], SortedSet)
     return None if held is None else held.maybe_rank(argv[2])
 
 
 @_rank(
-    "ZREVRANK", 3, "readonly fast", since="2.0.0", summary="Get a member's zero-based rank by descending score",
-    syntax="key member",
+    "ZREVRANK", -3, "readonly fast", since="2.0.0", summary="Get a member's zero-based rank by descending score",
+    syntax="key member [WITHSCORE]^7.2.0",
 )  # fmt: skip
 def zrevrank(context: Context, argv: list[bytes]) -> Any:
+    if len(argv) > 3:
+        return _rank_with_score(context, argv, zrevrank)
     held = context.collection(argv[1], SortedSet)
     rank = None if held is None else held.maybe_rank(argv[2])
     return None if held is None or rank is None else len(held.members) - 1 - rank
+
+
+def _rank_with_score(context: Context, argv: list[bytes], rank_of: Handler) -> Any:
+    if len(argv) > 4:
+        raise errors.wrong_arity(argv[0].decode().lower())
+    if argv[3].lower() != b"withscore":
+        raise CommandError(errors.SYNTAX)
+    rank = rank_of(context, argv[:3])
+    return NIL_ARRAY if rank is None else [rank, zscore(context, argv[:3])]
 
 
 @_zset(
@@ -236,20 +250,22 @@ def zrandmember(context: Context, argv: list[bytes]) -> Any:
 @_zset(
     "ZSCAN", -3, "readonly", since="2.8.0", summary="Iterate over a sorted set with a cursor",
     complexity="O(COUNT) per call, O(N) for a full scan.", access="RO access", tips=_RANDOM,
-    syntax="key cursor [MATCH pattern] [COUNT count]", traits="opaque_reply",
+    syntax="key cursor [MATCH pattern] [COUNT count] [NOSCORES]^8.0.0", traits="opaque_reply",
 )  # fmt: skip
 def zscan(context: Context, argv: list[bytes]) -> Any:
     cursor = parse.cursor(argv[2])
     held = context.collection(argv[1], SortedSet)
     if held is None:
         return [b"0", []]
-    matches, count = scan_options(argv)
+    matches, count, omits_scores = scan_options_with_flag(argv, b"noscores")
     small = held.encoding() == b"listpack"
     if small:
         following, pairs = b"0", list(held.walk(range(len(held))))
     else:
         following, positions = scanned(held, cursor, count, whole=False)
         pairs = [(held.scores[position], held.members[position]) for position in positions]
+    if omits_scores:
+        return [following, [member for _, member in pairs if matches is None or matches(member)]]
     found: list[bytes] = []
     for score, member in pairs:
         if matches is None or matches(member):

@@ -9,11 +9,13 @@ from __future__ import annotations
 from typing import Any
 
 from redraft.commands import errors, expiry, parse
+from redraft.commands.conditions import CONDITIONS, Condition, set_options
 from redraft.commands.context import Context
 from redraft.commands.events import Call
 from redraft.commands.joined import Joined
 from redraft.commands.table import command
 from redraft.errors import CommandError
+from redraft.levels import REDIS_8
 from redraft.resp.budget import collect
 from redraft.resp.reply import OK
 from redraft.values.value import StringValue
@@ -52,8 +54,8 @@ def get(context: Context, argv: list[bytes]) -> Any:
 
 def _set_events(call: Call) -> None:
     for _, key in call.changed:
-        call.emit("$ set", key)
-        if {b"ex", b"px", b"exat", b"pxat"}.intersection(word.lower() for word in call.argv[3:]):
+        call.emit("$ set|del", key)
+        if len(call.argv) > 4 and set_options(call.argv).keys() & (b"ex", b"px", b"exat", b"pxat") and call.exists(key):
             call.emit("g expire", key)
 
 
@@ -70,7 +72,8 @@ def set_run(context: Context, argvs: list[list[bytes]]) -> list[Any] | None:
     "SET", -3, "write denyoom", group="string", since="1.0.0", summary="Set a key to a string",
     keys=(1, 1, 1), access="RW access update variable_flags: it is read with `GET`", acl="string", run=set_run,
     joined=Joined(b"SET", b"MSET", 3), blind_argc=3,
-    syntax="key value condition=[NX|XX]^2.6.12 [GET]^6.2.0 expiration=[EX seconds^2.6.12|PX milliseconds^2.6.12|EXAT "
+    syntax="key value condition=[NX|XX|IFEQ ifeq-value^8.4.0|IFNE ifne-value^8.4.0|IFDEQ ifdeq-digest^8.4.0|"
+    "IFDNE ifdne-digest^8.4.0]^2.6.12 [GET]^6.2.0 expiration=[EX seconds^2.6.12|PX milliseconds^2.6.12|EXAT "
     "unix-time-seconds^6.2.0|PXAT unix-time-milliseconds^6.2.0|KEEPTTL^6.0.0]", history="7.0.0 Allows `GET` with `NX`",
     events=_set_events, traits="misses",
 )  # fmt: skip
@@ -78,21 +81,43 @@ def set_(context: Context, argv: list[bytes]) -> Any:
     if len(argv) == 3:
         context.db.put(argv[1], argv[2], keeps_deadline=False)
         return OK
-    key, db = argv[1], context.db
+    key = argv[1]
     options, time = expiry.parse_options(argv, 3, expiry.SET_OPTIONS)
     deadline_ms = expiry.parse_deadline(context, argv[0], options, time) if options & expiry.TIMED else None
+    if options >= expiry.IFEQ:
+        return _compare_and_set(context, argv, options, deadline_ms)
     old = _immutable(context.string_for_write(key)) if options & expiry.GET else None
     if (options & expiry.NX and context.exists(key)) or (options & expiry.XX and not context.exists(key)):
         return old
+    store_string(context, key, argv[2], options, deadline_ms)
+    return old if options & expiry.GET else OK
+
+
+def _compare_and_set(context: Context, argv: list[bytes], options: int, deadline_ms: int | None) -> Any:
+    (condition,) = (Condition(name, argv[at + 1]) for name, at in set_options(argv).items() if name in CONDITIONS)
+    context.require_level(REDIS_8, f"SET {condition.name.decode().upper()}")
+    key = argv[1]
+    old = _immutable(context.string(key)) if options & expiry.GET else None
+    if options & (expiry.NX if context.exists(key) else expiry.XX) or not condition.holds(context.string(key)):
+        return old
+    if deadline_ms is not None and deadline_ms <= context.now_ms:
+        context.delete(key)
+    else:
+        store_string(context, key, argv[2], options, deadline_ms)
+    return old if options & expiry.GET else OK
+
+
+def store_string(context: Context, key: bytes, value: bytes, options: int, deadline_ms: int | None) -> None:
+    """Overwrite a key, with the time to live that SET's options ask for."""
+    db = context.db
     if deadline_ms is not None:
-        db.put(key, argv[2])
+        db.put(key, value)
         db.set_deadline(key, deadline_ms)
     elif options & expiry.KEEPTTL:
         db.delete_if_expired(key, context.now_ms)
-        db.put(key, argv[2])
+        db.put(key, value)
     else:
-        db.put(key, argv[2], keeps_deadline=False)
-    return old if options & expiry.GET else OK
+        db.put(key, value, keeps_deadline=False)
 
 
 @command(

@@ -242,10 +242,7 @@ class Area:
     def cells(self) -> Iterator[Cell]:
         """The cells that cover the area, in the order in which Redis searches them."""
         west, south, east, north = self._bounds()
-        radius = self._radius
-        if radius is None:
-            radius = math.sqrt((self._width / 2) * (self._width / 2) + (self._height / 2) * (self._height / 2))
-        step = _estimate_step(radius * self.unit_m, self.centre[1])
+        step = _estimate_step(self._outer_radius() * self.unit_m, self.centre[1])
         middle = cell_of(self.centre, step)
         if step > 1 and (
             middle.moved(0, 1).bounds()[3] < north
@@ -275,6 +272,12 @@ class Area:
                 yield cell
             if (columns, rows) != (0, 0):
                 last = cell
+
+    def _outer_radius(self) -> float:
+        """The distance from the centre to the farthest corner, in the area's unit."""
+        if self._radius is not None:
+            return self._radius
+        return math.sqrt((self._width / 2) * (self._width / 2) + (self._height / 2) * (self._height / 2))
 
     def _bounds(self) -> tuple[float, float, float, float]:
         """West, south, east, north of a box around the area, in degrees."""

@@ -96,7 +96,8 @@ def is_splittable(command: Command) -> bool:
     if not command.has_keys:
         return all_shards_merger(command) is not None
     is_merged = policy_of(command, "response_policy") in ("", "agg_sum", "all_succeeded")
-    return is_merged and policy_of(command, "request_policy") == "multi_shard"
+    # MSETEX has the tips of MSET, but its condition covers all keys.
+    return is_merged and command.find_keys is None and policy_of(command, "request_policy") == "multi_shard"
 
 
 def split_by_keys(

@@ -18,6 +18,7 @@ _STRATEGIES: dict[str, Strategy] = {
     **dict.fromkeys(("xread", "xreadgroup"), streams.read_streams),
     "smove": elements.move_member,
     "msetnx": fan_out.msetnx,
+    "msetex": fan_out.msetex,
     "scan": fan_out.scan,
     "randomkey": fan_out.random_key,
 }

@@ -6,8 +6,9 @@ from collections.abc import Iterable
 from itertools import chain
 from random import Random
 
-from redraft.commands import errors, parse
+from redraft.commands import errors, expiry, parse
 from redraft.commands.command import Command, Reply
+from redraft.commands.conditional_strings import parse_msetex
 from redraft.commands.context import Context
 from redraft.commands.keys import dbsize, randomkey
 from redraft.errors import CommandError
@@ -52,6 +53,26 @@ def msetnx(calls: ShardCalls, command: Command, argv: list[bytes], database: int
     if split(calls, calls.table.lookup_logged(exists), exists, database):
         return 0
     split(calls, calls.table.lookup_logged(mset), mset, database)
+    return 1
+
+
+def msetex(calls: ShardCalls, command: Command, argv: list[bytes], database: int) -> Reply:
+    """Execute one MSETEX per shard, if the condition holds in all of them."""
+    keys, values, options, _ = parse_msetex(argv)
+    parts: dict[int, list[bytes]] = {}
+    for key, value in zip(keys, values, strict=True):
+        parts.setdefault(calls.shard_of(key), []).extend((key, value))
+
+    def write(shard: int) -> Reply:
+        pairs = parts[shard]
+        return calls.call(shard, database, [argv[0], b"%d" % (len(pairs) // 2), *pairs, *argv[2 + 2 * len(keys) :]])
+
+    if options & (expiry.NX | expiry.XX):
+        counts = checked(calls, [calls.call(shard, database, [b"EXISTS", *parts[shard][::2]]) for shard in parts])
+        for shard, count in zip(parts, counts, strict=True):
+            if count != (0 if options & expiry.NX else len(parts[shard]) // 2):
+                return write(shard)  # it changes nothing, but reports an invalid time
+    checked(calls, [write(shard) for shard in parts])
     return 1
 
 
