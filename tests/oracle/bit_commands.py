@@ -54,7 +54,7 @@ command: st.SearchStrategy[Command] = st.one_of(
     words("RPUSH", st.just(b"list"), content), words("SET", key, content, "EX", st.just(b"100")),
     words("SETBIT", key, offset, bit), words("SETBIT", key, offset, bit), words("SETBIT", key, offset),
     words("GETBIT", key, offset), words("GETBIT", key, offset), words("GETBIT", key),
-    words("BITCOUNT", key), words("BITCOUNT", key, edge), words("BITCOUNT", key, edge, edge),
+    words("BITCOUNT", key), words("BITCOUNT", key, edge, st.just(b"-1")), words("BITCOUNT", key, edge, edge),
     words("BITCOUNT", key, edge, edge, unit), words("BITCOUNT", key, edge, edge, cased("BIT")),
     words("BITCOUNT", key, edge, edge, unit, edge), words("BITCOUNT"),
     words("BITPOS", key), words("BITPOS", key, bit), words("BITPOS", key, bit, edge),

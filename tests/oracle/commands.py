@@ -91,13 +91,20 @@ def log_throttle(times: int, usual: st.SearchStrategy[T], *others: st.SearchStra
     return st.sampled_from([0] * times + list(range(1, len(rows)))).flatmap(lambda number: rows[number])
 
 
+def has_newer_arity(command: Command) -> bool:
+    """Whether only releases after Redis 7.0 accept this number of arguments."""
+    name = command[0].upper()
+    return (name == b"BITCOUNT" and len(command) == 3) or (name in (b"ZRANK", b"ZREVRANK") and len(command) > 3)
+
+
 def slipping(command: st.SearchStrategy[Command]) -> st.SearchStrategy[Command]:
     """Occasionally drop or add an argument. SPOP is exempt because its random result would differ."""
 
     def slip(whole: Command, change: int) -> Command:
         if whole[0].upper() == b"SPOP" or not change:
             return whole
-        return whole[:-1] if change < 0 and len(whole) > 1 else (*whole, b"x")
+        changed = whole[:-1] if change < 0 and len(whole) > 1 else (*whole, b"x")
+        return whole if has_newer_arity(changed) else changed
 
     return st.builds(slip, command, st.sampled_from([0] * 30 + [-1, 1]))
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from oracle.commands import Command
+from oracle.commands import Command, has_newer_arity
 from oracle.comparing import Typed, TypedConnection, connect
 from support.processes import RedisServer, ReplyError, Server
 
@@ -48,6 +48,8 @@ def test_invalid_arguments_get_the_same_errors_as_in_redis(server: Server, redis
         head = tuple(name.encode().split(b"|"))
         commands: list[Command] = [(b"FLUSHALL",)]
         for arguments in ARGUMENTS:
+            if has_newer_arity(head + arguments):
+                continue
             if name == "acl|setuser" and arguments[:1] == (b"",):
                 continue  # Redis accepts an empty name, which an ACL file cannot hold
             commands += [(b"MULTI",), head + arguments, (b"EXEC",), (b"RESET",)]
