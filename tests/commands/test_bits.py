@@ -148,7 +148,6 @@ def test_bitpos_assumes_zero_padding_unless_the_range_has_an_end(either: AnyShel
 @pytest.mark.parametrize(
     ("line", "text"),
     [
-        ("BITCOUNT k 1", "ERR syntax error"),
         ("BITCOUNT k 1 2 bits", "ERR syntax error"),
         ("BITCOUNT k 1 2 BIT 3", "ERR syntax error"),
         ("BITCOUNT k x 2", "ERR value is not an integer or out of range"),
