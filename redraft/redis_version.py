@@ -28,8 +28,8 @@ class RedisVersion(NamedTuple):
 
 
 REDIS_7_0 = RedisVersion(7, 0, 15)
-NEWEST_REDIS = RedisVersion(8, 8, 0)
-"""The highest version whose core commands and options all work. A test derives it from Redis's COMMAND DOCS."""
+NEWEST_REDIS = RedisVersion(8, 6, 0)
+"""The highest version whose core commands and options all work; 8.8 adds arrays. A test derives it."""
 
 
 @lru_cache(maxsize=8)

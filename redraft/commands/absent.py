@@ -1,4 +1,4 @@
-"""Unsupported Redis 7.0 commands, with the reason given to clients.
+"""Unsupported commands of Redis, its modules and Valkey, with the reason given to clients.
 
 The error starts like Redis's unknown-command error, which client libraries use for feature detection. A test checks
 that docs/compatibility.md gives the same reasons.
@@ -6,18 +6,31 @@ that docs/compatibility.md gives the same reasons.
 
 from __future__ import annotations
 
-CLUSTER = "join a Raft cluster instead"
+_NAMES_BY_REASON = {
+    "join a Raft cluster instead": "replicaof slaveof",
+    "redraft has no array type": "arcount ardel ardelrange arget argetrange argrep arinfo arinsert arlastitems arlen "
+    "armget armset arnext arop arring arscan arseek arset",
+    "redraft has no vector set type": "vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem "
+    "vsetattr vsim",
+    "it is internal to Redis's slot migration": "trimslots cluster|syncslots",
+    "use CLUSTER MIGRATION": "cluster|migrateslots cluster|getslotmigrations cluster|cancelslotmigrations",
+    "use CLUSTER GETKEYSINSLOT and UNLINK": "cluster|flushslot",
+    "use SCAN, which covers all shards after CLIENT REDIRECT PROXY": "clusterscan",
+}
+REASONS = {name.encode(): reason for reason, names in _NAMES_BY_REASON.items() for name in names.split()}
+"""By the command's full lower-case name (`replicaof`, `cluster|flushslot`)."""
 
-NOT_YET: dict[str, str] = {
-    "failover": "use CLUSTER FAILOVER or REDRAFT TRANSFER",
-    "pfselftest": "it tests Redis internals",
+_MODULE_REASONS = {
+    b"json": "redraft has no JSON type",
+    b"ft": "redraft has no search indexes",
+    b"ts": "redraft has no time series type",
+    **dict.fromkeys((b"bf", b"cf", b"cms", b"topk", b"tdigest"), "redraft has no Bloom filters or sketches"),
 }
-NOT_OFFERED: dict[str, str] = {
-    "replicaof": CLUSTER,
-    "slaveof": CLUSTER,
-}
-REASONS = {
-    **{name.encode(): f"not offered yet: {reason}" for name, reason in NOT_YET.items()},
-    **{name.encode(): f"not offered: {reason}" for name, reason in NOT_OFFERED.items()},
-}
-"""The reason that ends the error text, by the command's full lower-case name (`failover`, `acl|load`)."""
+"""By the prefix of the module's commands."""
+
+
+def explain(name: bytes) -> str | None:
+    """The end of the error text for a full lower-case command name, or None if the name is simply unknown."""
+    prefix, _, rest = name.partition(b".")
+    reason = _MODULE_REASONS.get(prefix) if rest else REASONS.get(name)
+    return reason and f"unsupported: {reason}"

@@ -102,7 +102,7 @@ def unknown_command_text(argv: list[bytes]) -> str:
     """The text of `unknown_command`. It shows the beginning of the arguments (server.c, processCommand), or says why
     one of Redis's commands is missing."""
     name = printable(argv[0], 128)
-    if (reason := absent.REASONS.get(argv[0].lower())) is not None:
+    if (reason := absent.explain(argv[0].lower())) is not None:
         return f"ERR unknown command '{name}': {reason}"
     shown = ""
     for arg in argv[1:]:
@@ -114,7 +114,7 @@ def unknown_command_text(argv: list[bytes]) -> str:
 
 def unknown_subcommand_text(container: str, argv: list[bytes]) -> str:
     """The error for a sub-command that its container, given by its lower-case name, does not have."""
-    if (reason := absent.REASONS.get(b"|".join(argv[:2]).lower())) is not None:
+    if (reason := absent.explain(b"|".join(argv[:2]).lower())) is not None:
         return f"ERR unknown subcommand '{printable(argv[1], 128)}': {reason}"
     return f"ERR unknown subcommand '{printable(argv[1], 128)}'. Try {container.upper()} HELP."
 

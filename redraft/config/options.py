@@ -34,6 +34,7 @@ from redraft.config.scalar_types import (
     OptionType,
     Secret,
     Text,
+    VersionOrAuto,
 )
 from redraft.ids import MAX_SHARDS
 
@@ -233,13 +234,16 @@ _EFFECTIVE = (
     _row(GENERAL, "dir", Directory(), "./redraft-data",
          "Data directory. It is created if missing, and only one process can use it at a time.", mutable=False),
     _row(GENERAL, "databases", Int(1), "16", "Number of databases.", mutable=False),
+    _row(GENERAL, "redis-version", VersionOrAuto(), "auto",
+         "The Redis version reported to clients and scripts. auto: the highest whose core commands all work, or "
+         "7.0.15 until all nodes are upgraded. A lower version disables no commands."),
     _row(GENERAL, "scan-order", Enum(("slot", "key")), "slot",
          "The order of SCAN across calls. slot: a cursor is valid at every node and after a restart. key: ascending "
          "keys, but only the node that issued a cursor knows it, and an unknown cursor restarts the scan. A cluster "
          "that has or had several shards always scans by slot."),
 
-    _row(LOG, "loglevel", Enum(("debug", "verbose", "notice", "warning")), "notice",
-         "Log verbosity, from most to least detailed: debug, verbose, notice, warning."),
+    _row(LOG, "loglevel", Enum(("debug", "verbose", "notice", "warning", "nothing")), "notice",
+         "Log verbosity, from most to least detailed: debug, verbose, notice, warning, nothing."),
     _row(LOG, "logfile", _TEXT, "", "Log file; empty logs to standard output.", mutable=False),
     _row(LOG, "log-format", Enum(("human", "json")), "human",
          "Log format: human (Redis-style lines) or json (one object per line).", is_fixed=True),

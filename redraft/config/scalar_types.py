@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from redraft.errors import RedraftError
+from redraft.redis_version import AUTO, parse_version
 
 INT_MAX = 2**31 - 1
 UINT_MAX = 2**32 - 1
@@ -61,6 +62,16 @@ class OptionType:
 
 class Text(OptionType):
     """An arbitrary string."""
+
+
+class VersionOrAuto(OptionType):
+    """A Redis version, or `auto`."""
+
+    def parse_word(self, word: str) -> str:
+        try:
+            return AUTO if word.lower() == AUTO else str(parse_version(word))
+        except ValueError:
+            raise OptionError("argument must be auto or a version such as 7.0.15") from None
 
 
 class Secret(OptionType):

@@ -152,6 +152,7 @@ class Settings:
     read_consistency: str
     pipeline_order: str
     redirect: str
+    redis_version: str
     rename_command: tuple[tuple[str, str], ...]
     requirepass: bytes
     scan_order: str

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import Any
 
 from redraft.errors import CommandError
+from redraft.redis_version import NEWEST_REDIS, RedisVersion
 from redraft.scripting.host import Host, LoadingHost
 from redraft.scripting.library import Function, Library, name_of
 from redraft.scripting.script import Script, body, flags_of, sha1
@@ -20,7 +21,16 @@ class Interpreter:
     new 32-bit seed, or None to continue the sequence.
     """
 
-    def __init__(self, *, memory_limit: int, seed: int = 0, take_seed: Callable[[], int | None] = lambda: None) -> None:
+    def __init__(
+        self,
+        *,
+        memory_limit: int,
+        seed: int = 0,
+        take_seed: Callable[[], int | None] = lambda: None,
+        version: RedisVersion = NEWEST_REDIS,
+    ) -> None:
+        self.version = version
+        """The Redis version that scripts see."""
         self._take_seed = take_seed
         self._memory_limit = memory_limit
         self._seed = seed
@@ -131,7 +141,7 @@ class Interpreter:
         if self._state is not None and self._state.is_half_full():
             self.reset()
         if self._state is None:
-            self._state = State(self._memory_limit, self._seed, self._take_seed)
+            self._state = State(self._memory_limit, self._seed, self._take_seed, self.version)
             self._seed += 1  # give each Lua state a different random sequence
         return self._state
 

@@ -13,7 +13,7 @@ local MAX_BLIND_BYTES = 4096 -- a larger write goes to the host, which may refus
 local redis = private.add('redis', {
   LOG_DEBUG = 0, LOG_VERBOSE = 1, LOG_NOTICE = 2, LOG_WARNING = 3,
   REPL_NONE = 0, REPL_AOF = 1, REPL_SLAVE = 2, REPL_REPLICA = 2, REPL_ALL = 3,
-  REDIS_VERSION = '7.0.15', REDIS_VERSION_NUM = 0x0007000f,
+  REDIS_VERSION = private.REDIS_VERSION, REDIS_VERSION_NUM = private.REDIS_VERSION_NUM,
 })
 
 -- Converts a command's arguments to strings and passes them to the host.

@@ -22,7 +22,8 @@ from typing import Any, NamedTuple
 import msgspec
 from lupa.lua51 import LuaMemoryError, LuaRuntime
 
-from redraft.errors import CommandError, UncatchableError
+from redraft.errors import CommandError
+from redraft.redis_version import RedisVersion, UncatchableError
 from redraft.resp.budget import reply_bytes
 from redraft.resp.reply import OK, Status
 from redraft.scripting.bytecode import TooComplex, patch_bytecode
@@ -86,7 +87,9 @@ class Series(msgspec.Struct, frozen=True):
 class State:
     """A Lua state with Redis's globals."""
 
-    def __init__(self, memory_limit: int, seed: int, take_seed: Callable[[], int | None]) -> None:
+    def __init__(
+        self, memory_limit: int, seed: int, take_seed: Callable[[], int | None], version: RedisVersion
+    ) -> None:
         self.exhausted = False
         """Whether memory ran out. Such a state must not be used again."""
         self._memory_limit = memory_limit
@@ -115,6 +118,8 @@ class State:
                 b"HERE": CHUNK_NAME,
                 b"INTERVAL": INTERVAL,
                 b"MAX_EXPORT_BYTES": memory_limit // 2,
+                b"REDIS_VERSION": str(version).encode(),
+                b"REDIS_VERSION_NUM": version.number,
                 b"STEPS": PATTERN_STEPS,
                 b"STOP": _STOP,
                 b"step": self._step,

@@ -228,6 +228,7 @@ class Speculator:
         if executor.keyspace is not self._apply_executor.keyspace:
             executor.install_keyspace(self._apply_executor.keyspace)
         executor.read_context.scripts = self.services
+        executor.read_context.redis_version = self._apply_executor.read_context.redis_version
         executor.read_context.uses = self._apply_executor.uses
         executor.read_context.key_cursors = self._apply_executor.read_context.key_cursors
         executor.limit_replies(self._apply_executor.read_context.replies)

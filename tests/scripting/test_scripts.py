@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from redraft.errors import CommandError
-from redraft.node.commands.connection import REDIS_VERSION
+from redraft.redis_version import NEWEST_REDIS
 from redraft.resp.encoder import encode
 from redraft.resp.reply import Map, SetReply, Status
 from redraft.scripting.interpreter import Interpreter
@@ -205,9 +205,9 @@ def test_compiled_scripts_do_not_reduce_the_memory_of_others() -> None:
 
 
 def test_scripts_and_clients_see_the_same_version(lua: Interpreter) -> None:
-    major, minor, patch = map(int, REDIS_VERSION.split("."))
+    major, minor, patch = NEWEST_REDIS
     numbers = evaluate(lua, "return {redis.REDIS_VERSION, redis.REDIS_VERSION_NUM}")
-    assert numbers == [REDIS_VERSION.encode(), major << 16 | minor << 8 | patch]
+    assert numbers == [str(NEWEST_REDIS).encode(), major << 16 | minor << 8 | patch]
 
 
 def test_a_new_lua_state_does_not_repeat_earlier_random_numbers() -> None:

@@ -19,6 +19,7 @@ from redraft.node.base.credentials import Cluster
 from redraft.node.base.events import Event
 from redraft.node.base.process_info import NoProcess, ProcessInfo
 from redraft.node.base.user_directory import UserDirectory
+from redraft.redis_version import RedisVersion, reported_version
 from redraft.shard.shard import Shard
 
 S_co = TypeVar("S_co", bound="ShardState", covariant=True)
@@ -105,6 +106,10 @@ class NodeState(Generic[S_co]):
     def listed_shards(self) -> list[S_co]:
         """Return the shards that clients and operators see, which are those not retired. Never empty."""
         return [each for each in self.shards if each.shard_index not in self.retired] if self.retired else self.shards
+
+    def redis_version(self) -> RedisVersion:
+        """Return the Redis version to report."""
+        return reported_version(self.settings.redis_version, self.table.level)
 
     def is_sharded(self) -> bool:
         """Whether more than one shard is listed."""

@@ -12,8 +12,8 @@ SESSION_BYTES = 3700
 """The memory used by an idle connection (measured with CPython 3.11)."""
 
 
-def describe(session: Session, steady_ms: int, argv: Sequence[bytes] = ()) -> str:
-    """A session as CLIENT LIST shows it; `argv` is the command that it has executed just now."""
+def flag_letters(session: Session) -> str:
+    """The value of the `flags` field."""
     tracking = session.tracking
     flags = "".join(
         letter
@@ -34,6 +34,12 @@ def describe(session: Session, steady_ms: int, argv: Sequence[bytes] = ()) -> st
         )
         if holds
     )
+    return flags or "N"
+
+
+def describe(session: Session, steady_ms: int, argv: Sequence[bytes] = ()) -> str:
+    """A session as CLIENT LIST shows it; `argv` is the command that it has executed just now."""
+    tracking = session.tracking
     sizes = session.statistics()
     subscriptions = session.subscriptions or Subscriptions()
     unsent = sum(map(len, session.out)) + (session.transport.unsent_bytes if session.transport is not None else 0)
@@ -45,7 +51,7 @@ def describe(session: Session, steady_ms: int, argv: Sequence[bytes] = ()) -> st
         "name": session.name.decode("latin-1"),
         "age": (steady_ms - session.connected_ms) // 1000,
         "idle": (steady_ms - session.last_active_ms) // 1000,
-        "flags": flags or "N",
+        "flags": flag_letters(session),
         "db": session.database,
         "sub": subscriptions.count(NAMED),
         "psub": subscriptions.count(PATTERN),

@@ -124,7 +124,7 @@ def genpass(context: SessionContext, argv: list[bytes]) -> Any:
 
 @_admin(
     "ACL LOG", -2, summary="List or clear the denied commands and failed logins", complexity=_LOG_COMPLEXITY,
-    syntax="operation=[count|RESET]",
+    syntax="operation=[count|RESET]", history="7.2.0 Reports the id and timestamps of each entry",
 )  # fmt: skip
 def log(context: SessionContext, argv: list[bytes]) -> Any:
     if len(argv) > 3:
@@ -147,6 +147,14 @@ def _log_entries(node: Node, request: None) -> list[Denial]:
     return list(map(copy, node.recorder.acl_log.entries))
 
 
+def _identity_fields(entry: Denial) -> list[tuple[bytes, int]]:
+    return [
+        (b"entry-id", entry.id),
+        (b"timestamp-created", entry.created_unix_ms),
+        (b"timestamp-last-updated", entry.updated_unix_ms),
+    ]
+
+
 def _format_log(node: Node, count: int, parts: list[list[Denial]]) -> Any:
     entries = parts[0]
     if len(parts) > 1:  # the processes of a machine share the monotonic clock
@@ -164,6 +172,7 @@ def _format_log(node: Node, count: int, parts: list[list[Denial]]) -> Any:
                 (b"username", entry.user),
                 (b"age-seconds", DoubleText(b"%.3f" % ((node.steady_ms - entry.time_ms) / 1000))),
                 (b"client-info", entry.client.encode("latin-1")),
+                *(_identity_fields(entry) if node.redis_version() >= (7, 2) else ()),
             ]
         )
         for entry in entries[:count]

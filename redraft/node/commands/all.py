@@ -16,6 +16,7 @@ from redraft.node.commands import (
     config,
     connection,
     debug,
+    failover,
     functions,
     info,
     membership,
@@ -40,7 +41,7 @@ COMMAND_MODULES = (
     acl_changes,
     acl, changes, client, membership, cluster, cluster_migration, cluster_slots, config, connection, sync, debug,
     functions, info, command, memory, migrate, moves, slowlog_latency, once, peers, pubsub, replicas, scripting,
-    sentinel, server, transactions, wait,
+    sentinel, server, transactions, wait, failover,
 )  # fmt: skip
 
 __all__ = ["COMMAND_MODULES", "TABLE"]

@@ -7,13 +7,13 @@ from functools import partial
 from types import NoneType
 from typing import Any
 
-import msgspec
-
 from redraft.commands import errors, parse
 from redraft.commands.table import command, container
 from redraft.errors import CommandError
 from redraft.ids import NodeId
+from redraft.levels import REDIS_8
 from redraft.node.base.shared_config import PauseChange
+from redraft.node.clients.client_filter import CAN_REDIRECT, ClientFilter, parse_filter
 from redraft.node.clients.client_info import describe
 from redraft.node.clients.gather import CHANGE, INSPECTION, acknowledge, async_node_operation, node_operation
 from redraft.node.clients.hello import checked_name
@@ -23,7 +23,15 @@ from redraft.node.node import Node, SessionContext
 from redraft.node.replica.blocking import end_early
 from redraft.resp.reply import OK, Verbatim
 
-CLIENT_TYPES = (b"normal", b"master", b"replica", b"slave", b"pubsub")
+_VALKEY_FILTERS = [
+    f"[{each}]^9.0.0"
+    for each in (
+        "NAME name", "IDLE seconds", "FLAGS flags", "LIB-NAME libname", "LIB-VER libver", "DB db", "CAPA capa", "IP ip",
+        "NOT-ID {client-id...}", "NOT-TYPE type", "NOT-USER username", "NOT-ADDR ip:port", "NOT-LADDR ip:port",
+        "NOT-NAME name", "NOT-FLAGS flags", "NOT-LIB-NAME libname", "NOT-LIB-VER libver", "NOT-DB db", "NOT-CAPA capa",
+        "NOT-IP ip",
+    )
+]  # fmt: skip
 
 _user_command = partial(command, flags="noscript loading stale", group="connection", acl="connection")
 _admin = partial(command, flags="admin noscript loading stale", group="connection", acl="connection")
@@ -34,32 +42,14 @@ container(
 )  # fmt: skip
 
 
-class _Filter(msgspec.Struct):
-    """Selects the clients that meet all conditions."""
-
-    ids: list[int] | None = None
-    attributes: list[tuple[bytes, bytes]] = []
-    """Keys of `_ATTRIBUTES`, with the required values."""
-    caller: int = 0
-    skips_caller: bool = False
-
-    def select(self, node: Node) -> list[Session]:
-        clients = node.registry.clients
-        return [
-            session
-            for session in filter(None, map(clients.get, clients if self.ids is None else self.ids))
-            if session.link is None
-            and not (self.skips_caller and session.id == self.caller)
-            and all(_ATTRIBUTES[name](session) == value for name, value in self.attributes)
-        ]
-
-
-_ATTRIBUTES: dict[bytes, Callable[[Session], bytes]] = {
-    b"type": lambda session: b"normal" if session.subscriptions is None else b"pubsub",  # peers are not clients
-    b"addr": lambda session: session.address.encode(),
-    b"laddr": lambda session: session.local_address.encode(),
-    b"user": lambda session: session.user,
-}
+def _parse_filter(context: SessionContext, argv: list[bytes], *, kills: bool) -> tuple[ClientFilter, list[NodeId]]:
+    """Return a call's filter and the nodes that must evaluate it. Raises CommandError."""
+    node = context.node
+    wanted = parse_filter(argv[2:], context.session.id, node.users, node.settings.databases, kills=kills)
+    nodes = _nodes_with(context, wanted.ids)
+    if node.table.level < REDIS_8 and wanted.has_newer_filters() and set(nodes) - {node.id, *node.siblings.nodes()}:
+        raise CommandError(f"ERR this filter needs feature level {REDIS_8} for the clients of other nodes")
+    return wanted, nodes
 
 
 def _nodes_with(context: SessionContext, ids: list[int] | None) -> list[NodeId]:
@@ -68,17 +58,17 @@ def _nodes_with(context: SessionContext, ids: list[int] | None) -> list[NodeId]:
     return siblings.of(context.session) if ids is None else sorted({*filter(None, map(siblings.owner_of, ids))})
 
 
-def _describe_steps(node: Node, wanted: _Filter, caller_line: str) -> Steps:
+def _describe_steps(node: Node, wanted: ClientFilter, caller_line: str) -> Steps:
     lines = []
-    for session in wanted.select(node):
+    for session in wanted.select(node.registry.clients, node.steady_ms):
         if not session.closed:
             lines.append(caller_line if session.id == wanted.caller else describe(session, node.steady_ms))
         yield
     return Verbatim("txt", "".join(lines).encode("latin-1"))
 
 
-@async_node_operation("client-list", tuple[_Filter, str], bytes, INSPECTION._replace(timeout_ms=3000))
-def _list_clients(node: Node, request: tuple[_Filter, str], respond: Callable[[bytes], None]) -> None:
+@async_node_operation("client-list", tuple[ClientFilter, str], bytes, INSPECTION._replace(timeout_ms=3000))
+def _list_clients(node: Node, request: tuple[ClientFilter, str], respond: Callable[[bytes], None]) -> None:
     steps = _describe_steps(node, *request)
     node.incremental.start(steps, lambda reply: respond(reply.text if isinstance(reply, Verbatim) else b""))
 
@@ -127,64 +117,39 @@ def client_info(context: SessionContext, argv: list[bytes]) -> Any:
 
 @_admin(
     "CLIENT LIST", -2, since="2.4.0", summary="Describe all connections", tips=("nondeterministic_output",),
-    syntax="[TYPE (NORMAL|MASTER|REPLICA|PUBSUB)]^5.0.0 id=[ID {client-id...}]^6.2.0",
+    syntax="[TYPE (NORMAL|MASTER|REPLICA|PUBSUB)]^5.0.0 id=[ID {client-id...}]^6.2.0 [USER username]^8.1.0 "
+    "[ADDR ip:port]^8.1.0 [LADDR ip:port]^8.1.0 [SKIPME (YES|NO)]^8.1.0 [MAXAGE seconds]^8.1.0 "
+    + " ".join(_VALKEY_FILTERS),
     history="2.8.12 Shows `id`; 6.0.0 Shows `user`; 7.0.0 Shows `resp`, `multi-mem`, `rbs` and `rbp`; 7.0.3 Shows "
-    "`ssub`",
+    "`ssub`; 7.2.0 Shows `lib-name` and `lib-ver`; 7.4.0 Shows `watch`",
 )  # fmt: skip
 def client_list(context: SessionContext, argv: list[bytes]) -> Any:
-    node, wanted = context.node, _Filter(caller=context.session.id)
-    if len(argv) == 4 and argv[2].lower() == b"type":
-        wanted.attributes.append((b"type", _client_type(argv[3])))
-    elif len(argv) > 3 and argv[2].lower() == b"id":
-        wanted.ids = [parse.integer(word, "ERR Invalid client ID") for word in argv[3:]]
-    elif len(argv) != 2:
-        raise CommandError(errors.SYNTAX)
-    caller_line, nodes = describe(context.session, node.steady_ms, argv), _nodes_with(context, wanted.ids)
+    node = context.node
+    wanted, nodes = _parse_filter(context, argv, kills=False)
+    caller_line = describe(context.session, node.steady_ms, argv)
     if nodes in ([], [node.id]):
         return context.answer(_describe_steps(node, wanted, caller_line))
     return context.gather(_list_clients, (wanted, caller_line), lambda parts: Verbatim("txt", b"".join(parts)), nodes)
 
 
-def _client_type(word: bytes) -> bytes:
-    if word.lower() not in CLIENT_TYPES:
-        raise CommandError(f"ERR Unknown client type '{errors.printable(word)}'")
-    return word.lower()
-
-
 @_admin(
     "CLIENT KILL", -3, since="2.4.0", summary="Close connections",
     syntax="filter=(ip:port!2.8.12|new-format=([ID client-id]^2.8.12|normal_master_slave_pubsub=[TYPE "
-    "(NORMAL|MASTER^3.2.0|SLAVE|REPLICA^5.0.0|PUBSUB)]^2.8.12|[USER username]|[ADDR ip:port]|[LADDR "
-    "ip:port]^6.2.0|[SKIPME yes/no])...)",
+    "(NORMAL|MASTER^3.2.0|PRIMARY^9.0.0|SLAVE|REPLICA^5.0.0|PUBSUB)]^2.8.12|[USER username]|[ADDR ip:port]|[LADDR "
+    f"ip:port]^6.2.0|[SKIPME (YES|NO)]|[MAXAGE seconds]^7.4.0|{'|'.join(_VALKEY_FILTERS)})...)",
 )  # fmt: skip
 def client_kill(context: SessionContext, argv: list[bytes]) -> Any:
-    wanted = _Filter(caller=context.session.id)
     if len(argv) == 3:
-        wanted.attributes.append((b"addr", argv[2]))
+        wanted = ClientFilter(attributes=[(b"addr", argv[2])], caller=context.session.id)
         return context.gather(_kill, wanted, lambda counts: OK if any(counts) else CommandError("ERR No such client"))
-    if len(argv) % 2:
-        raise CommandError(errors.SYNTAX)
-    wanted.skips_caller = True
-    for word, value in zip(argv[2::2], argv[3::2], strict=True):
-        option = word.lower()
-        if option == b"id":
-            number = parse.integer_in(value, 1, (1 << 63) - 1, "ERR client-id should be greater than 0")
-            wanted.ids = [number] if wanted.ids in (None, [number]) else []
-        elif option == b"user" and context.node.users.get(value) is None:
-            raise CommandError(f"ERR No such user '{errors.printable(value)}'")
-        elif option in _ATTRIBUTES:
-            wanted.attributes.append((option, _client_type(value) if option == b"type" else value))
-        elif option == b"skipme" and value.lower() in (b"yes", b"no"):
-            wanted.skips_caller = value.lower() == b"yes"
-        else:
-            raise CommandError(errors.SYNTAX)
-    return context.gather(_kill, wanted, sum, _nodes_with(context, wanted.ids))
+    wanted, nodes = _parse_filter(context, argv, kills=True)
+    return context.gather(_kill, wanted, sum, nodes)
 
 
-@node_operation("client-kill", _Filter, int, CHANGE)
-def _kill(node: Node, wanted: _Filter) -> int:
+@node_operation("client-kill", ClientFilter, int, CHANGE)
+def _kill(node: Node, wanted: ClientFilter) -> int:
     """Close the sessions and count them. The caller's own is closed after its reply, the others immediately."""
-    victims = wanted.select(node)
+    victims = wanted.select(node.registry.clients, node.steady_ms)
     for session in victims:
         if session.id == wanted.caller:
             session.close_when_answered()
@@ -308,6 +273,27 @@ def client_no_evict(context: SessionContext, argv: list[bytes]) -> Any:
 )
 def client_no_touch(context: SessionContext, argv: list[bytes]) -> Any:
     return _set_flag(context.session, "no-touch", argv[2])
+
+
+@command(
+    "CLIENT CAPA", -3, "noscript loading stale allow_busy", group="connection", acl="connection", since="8.0.0",
+    summary="Declare the client's capabilities; unknown ones are ignored", syntax="capability...",
+)  # fmt: skip
+def client_capa(context: SessionContext, argv: list[bytes]) -> Any:
+    """Only the CAPA filter uses this. Followers forward writes, so they have no need for -REDIRECT."""
+    if b"redirect" in map(bytes.lower, argv[2:]):
+        context.session.flags.add(CAN_REDIRECT)
+    return OK
+
+
+@_user_command(
+    "CLIENT IMPORT-SOURCE", 3, since="8.1.0", summary="Accept only OFF, since there is no import mode",
+    syntax="enabled=(ON|OFF)",
+)  # fmt: skip
+def client_import_source(context: SessionContext, argv: list[bytes]) -> Any:
+    if argv[2].lower() != b"off":
+        raise CommandError("ERR Server is not in import mode, which is not supported: use redraft import")
+    return OK
 
 
 def _set_flag(session: Session, flag: str, word: bytes) -> Any:

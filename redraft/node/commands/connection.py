@@ -114,7 +114,7 @@ def hello(context: SessionContext, argv: list[bytes]) -> Any:
     return Map(
         [
             (b"server", b"redis"),
-            (b"version", REDIS_VERSION.encode()),
+            (b"version", str(context.node.redis_version()).encode()),
             (b"proto", request.protocol),
             (b"id", session.id),
             (b"mode", server_mode(context.node).encode()),

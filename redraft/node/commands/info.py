@@ -24,7 +24,6 @@ from redraft.node.clients.client_info import SESSION_BYTES
 from redraft.node.clients.gather import node_operation
 from redraft.node.clients.session import Session
 from redraft.node.clients.subscriptions import NAMED, PATTERN, SHARD
-from redraft.node.commands.connection import REDIS_VERSION
 from redraft.node.node import Node, SessionContext
 from redraft.node.stats.command_stats import CommandCounts, command_counts, commandstats, latencystats, merge_counts
 from redraft.node.stats.counters import TICK_BUCKETS
@@ -115,7 +114,7 @@ def _server(node: Node) -> Lines:
     uptime_s = (node.clock.monotonic_ns() - node.started_ns) // 1_000_000_000
     now_us = node.shards[0].clocks.now_us()  # every frame carries this clock, so nodes without a replica have it too
     return {
-        "redis_version": REDIS_VERSION,
+        "redis_version": str(node.redis_version()),
         "redis_git_sha1": "00000000",
         "redis_git_dirty": 0,
         "redis_build_id": f"redraft-{__version__}",
@@ -157,6 +156,7 @@ def _clients(node: Node) -> Lines:
         "clients_in_timeout_table": sum(
             client.blocked is not None and client.blocked.deadline_ns is not None for client in clients
         ),
+        "pubsub_clients": sum(client.subscriptions is not None for client in clients),
         "watching_clients": sum(bool(session.watched) for session in node.registry.clients.values()),
         "monitors": sum(not each.is_internal for each in node.recorder.monitors.values()),
     }
@@ -300,6 +300,7 @@ def _stats(node: Node) -> Lines:
         "expired_subkeys": sum(shard_ctx.shard.keyspace.expired_fields() for shard_ctx in node.shards),
         "expired_stale_perc": "0.00",
         "expired_time_cap_reached_count": 0,
+        **node.recorder.acl_log.statistics(),
         "expire_cycle_cpu_milliseconds": reap.nanoseconds // 1_000_000 if reap is not None else 0,
         "evicted_keys": sum(shard_ctx.evictor.evicted_keys for shard_ctx in node.shards),
         "evicted_clients": 0,

@@ -202,7 +202,7 @@ def transfer(context: SessionContext, argv: list[bytes]) -> Any:
 def transfer_shard(context: SessionContext, argv: list[bytes]) -> Any:
     group = parse.integer_in(argv[2], 1, (1 << 63) - 1, "ERR shard id must be a positive integer")
     target, transfers = _node_id(argv[3]), context.node.leader_transfers
-    return _reply_later(
+    return reply_later(
         context, partial(transfers.transfer, group, target), lambda error: CommandError(error) if error else OK
     )
 
@@ -212,7 +212,7 @@ def transfer_shard(context: SessionContext, argv: list[bytes]) -> Any:
     summary="Describe all shards and nodes as JSON, from the reports of all reachable nodes; works without a leader",
 )  # fmt: skip
 def overview(context: SessionContext, argv: list[bytes]) -> Any:
-    return _reply_later(context, partial(gather_view, context.node), msgspec.json.encode)
+    return reply_later(context, partial(gather_view, context.node), msgspec.json.encode)
 
 
 @command(
@@ -223,7 +223,7 @@ def report(context: SessionContext, argv: list[bytes]) -> Any:
     return msgspec.json.encode(node_report(context.node))
 
 
-def _reply_later(
+def reply_later(
     context: SessionContext, start: Callable[[Callable[[T], None]], None], reply: Callable[[T], Any]
 ) -> Any:
     """Call `start` with a callback for its result, and block the session unless the result is there at once."""
@@ -250,7 +250,7 @@ def members(context: SessionContext, argv: list[bytes]) -> Any:
     node = context.node
     if len(node.shards) == 1 and not node.config.table.copies:  # this leader knows everything
         return _member_rows(member_statuses(node))
-    return _reply_later(
+    return reply_later(
         context, partial(gather_view, node), lambda view: _member_rows(each.member for each in view.nodes)
     )
 

@@ -12,13 +12,13 @@ from typing import Any
 
 from redraft import __version__
 from redraft.commands import errors
+from redraft.commands.context import Context
 from redraft.commands.table import command, container
 from redraft.errors import CommandError
 from redraft.node.admission.redirect import host_and_port
 from redraft.node.base.state import ShutdownRequest
 from redraft.node.clients.gather import CHANGE, DISK_WORK, acknowledge, async_node_operation, node_operation
 from redraft.node.clients.session import NO_REPLY, Blocked
-from redraft.node.commands.connection import REDIS_VERSION
 from redraft.node.node import Node, SessionContext
 from redraft.node.status import replication, totals
 from redraft.resp.reply import Status, Verbatim
@@ -63,6 +63,10 @@ def _start_flush(node: Node, request: None) -> bool:
     summary="Flush the memtable to disk in the background", complexity="O(1)", syntax="[SCHEDULE]^3.2.2",
 )  # fmt: skip
 def bgsave(context: SessionContext, argv: list[bytes]) -> Any:
+    if len(argv) == 2 and argv[1].lower() == b"cancel":
+        if totals.flushes(context.node).in_progress:
+            raise CommandError("ERR BGSAVE CANCEL is not supported: a flush always runs to completion")
+        raise CommandError("ERR Background saving is currently not in progress or scheduled")
     scheduled = len(argv) == 2 and argv[1].lower() == b"schedule"
     if len(argv) > 1 and not scheduled:
         raise CommandError(errors.SYNTAX)
@@ -100,11 +104,16 @@ def _last_save_s(node: Node, request: None) -> int:
     "SHUTDOWN", -1, "admin noscript loading stale no_multi allow_busy", group="server", since="1.0.0",
     summary="Stop the node; NOSAVE skips the final flush, so the next startup replays the log",
     complexity="O(N) where N is the number of changed keys",
-    syntax="[NOSAVE|SAVE] [NOW]^7.0.0 [FORCE]^7.0.0 [ABORT]^7.0.0", traits="after_replies saves_first",
+    syntax="[NOSAVE|SAVE] [NOW]^7.0.0 [FORCE]^7.0.0 [ABORT]^7.0.0 [FAILOVER]^9.0.0", traits="after_replies saves_first",
 )  # fmt: skip
 def shutdown(context: SessionContext, argv: list[bytes]) -> Any:
     words = [word.lower() for word in argv[1:]]
-    if len(words) > 4 or any(word not in (b"save", b"nosave", b"now", b"force", b"abort") for word in words):
+    if b"safe" in words:
+        raise CommandError("ERR SHUTDOWN SAFE is not supported: check the other nodes with redraft status first")
+    # FAILOVER asks for the leadership transfer that every shutdown attempts.
+    if len(words) > 4 or any(
+        word not in (b"save", b"nosave", b"now", b"force", b"abort", b"failover") for word in words
+    ):
         raise CommandError(errors.SYNTAX)
     if (b"abort" in words and len(words) > 1) or {b"save", b"nosave"} <= set(words):
         raise CommandError(errors.SYNTAX)
@@ -172,8 +181,9 @@ _RAFT = r"""
     "LOLWUT", -1, "readonly fast", group="server", since="5.0.0", acl="read",
     summary="Draw a raft and show the version", syntax="[VERSION version]",
 )  # fmt: skip
-def lolwut(context: Any, argv: list[bytes]) -> Any:
-    return Verbatim("txt", f"{_RAFT.lstrip(chr(10))}\nredraft {__version__}\nRedis ver. {REDIS_VERSION}\n".encode())
+def lolwut(context: Context, argv: list[bytes]) -> Any:
+    version = context.redis_version()
+    return Verbatim("txt", f"{_RAFT.lstrip(chr(10))}\nredraft {__version__}\nRedis ver. {version}\n".encode())
 
 
 container("MODULE", -2, group="server", since="4.0.0", summary="Module commands; modules are not supported")

@@ -1,4 +1,4 @@
-"""The SLOWLOG and LATENCY subcommands (Redis: slowlog.c, latency.c)."""
+"""The SLOWLOG, COMMANDLOG and LATENCY subcommands (Redis: slowlog.c, latency.c)."""
 
 from __future__ import annotations
 
@@ -89,6 +89,45 @@ def slowlog_len(context: SessionContext, argv: list[bytes]) -> Any:
 )  # fmt: skip
 def slowlog_reset(context: SessionContext, argv: list[bytes]) -> Any:
     return context.gather(_reset_slowlog, None, acknowledge)
+
+
+container("COMMANDLOG", -2, group="server", since="8.1.0", summary="Inspect the slow log", help_since="8.1.0")
+
+_LOG_TYPE = "type=(SLOW|LARGE-REQUEST|LARGE-REPLY)"
+
+
+def _require_slow_type(word: bytes) -> None:
+    if word.lower() in (b"large-request", b"large-reply"):
+        raise CommandError(f"ERR the {word.lower().decode()} log is not supported: use HOTKEYS START METRICS 1 NET")
+    if word.lower() != b"slow":
+        raise CommandError("ERR type should be one of the following: slow, large-request, large-reply")
+
+
+@_slowlog(
+    "COMMANDLOG GET", 4, since="8.1.0", summary="Show the newest slow log entries (-1 for all)",
+    tips=("request_policy:all_nodes", "nondeterministic_output"), syntax=f"count {_LOG_TYPE}",
+)  # fmt: skip
+def commandlog_get(context: SessionContext, argv: list[bytes]) -> Any:
+    _require_slow_type(argv[3])
+    return slowlog_get(context, argv[:3])
+
+
+@_slowlog(
+    "COMMANDLOG LEN", 3, since="8.1.0", summary="Count the slow log entries",
+    tips=("request_policy:all_nodes", "response_policy:agg_sum", "nondeterministic_output"), syntax=_LOG_TYPE,
+)  # fmt: skip
+def commandlog_len(context: SessionContext, argv: list[bytes]) -> Any:
+    _require_slow_type(argv[2])
+    return slowlog_len(context, argv[:2])
+
+
+@_slowlog(
+    "COMMANDLOG RESET", 3, since="8.1.0", summary="Clear the slow log",
+    tips=("request_policy:all_nodes", "response_policy:all_succeeded"), syntax=_LOG_TYPE,
+)  # fmt: skip
+def commandlog_reset(context: SessionContext, argv: list[bytes]) -> Any:
+    _require_slow_type(argv[2])
+    return slowlog_reset(context, argv[:2])
 
 
 container("LATENCY", -2, group="server", since="2.8.13", summary="Inspect latency spikes", help_since="2.8.13")

@@ -138,7 +138,9 @@ class Scripts:
         self.settings = node.settings
         self.busy = busy
         self._interpreter = self._new_interpreter()
-        node.settings.on_change("lua-memory-limit", self._on_limit_changed)
+        node.settings.on_change("lua-memory-limit", self._replace_interpreter)
+        node.settings.on_change("redis-version", self._follow_version)
+        node.slots_changed.subscribe(self._follow_version)  # also emitted for a new feature level
         self._compiled: dict[bytes, Script] = {}
         """Compiled scripts, by source."""
         self._compiled_bytes = 0
@@ -181,13 +183,20 @@ class Scripts:
         node-specific, because scripts use random numbers as ids."""
         node = self._node
         return Interpreter(
-            memory_limit=node.settings.lua_memory_limit, seed=node.clock.monotonic_ns(), take_seed=self._take_seed
+            memory_limit=node.settings.lua_memory_limit,
+            seed=node.clock.monotonic_ns(),
+            take_seed=self._take_seed,
+            version=node.redis_version(),
         )
 
     def _take_seed(self) -> int | None:
         return self._shard.speculator.take_seed()
 
-    def _on_limit_changed(self) -> None:
+    def _follow_version(self) -> None:
+        if self._interpreter.version != self._node.redis_version():
+            self._replace_interpreter()
+
+    def _replace_interpreter(self) -> None:
         self._interpreter = self._new_interpreter()
         self._compiled, self._compiled_bytes = {}, 0
 

@@ -278,6 +278,7 @@ class StatsRecorder:
         self._statistics.reset()
         self.duplicates.reset()
         self._remote_duplicates.reset()
+        self.acl_log.totals.clear()
         self.reset_slot_stats()
         for shard_ctx in self._node.shards:
             shard_ctx.shard.executor.errors.clear()

@@ -20,13 +20,14 @@ from redraft.cluster.invitation import SHARED_PORT, Invitation, JoinInvitation, 
 from redraft.commands import errors
 from redraft.config.settings import Settings
 from redraft.errors import CommandError
+from redraft.levels import FIRST
 from redraft.node.base.user_directory import UserDirectory
 from redraft.node.commands.all import TABLE
-from redraft.node.commands.connection import REDIS_VERSION
 from redraft.node.transport.handshake import NONCE_BYTES
 from redraft.node.transport.login import LOGIN, is_valid_login
 from redraft.node.users.definitions import UserDefinitions
 from redraft.node.users.node_logins import NODE_USER
+from redraft.redis_version import reported_version
 from redraft.resp.encoder import encode
 from redraft.resp.parser import AUTH_COMMANDS, Limits, RequestParser
 from redraft.resp.reply import OK, Map, Status
@@ -166,7 +167,8 @@ class _StubServer:
         if name == b"AUTH":
             return _Answer(OK)
         if name == b"HELLO":
-            return _Answer(Map([(b"server", b"redis"), (b"version", REDIS_VERSION.encode()), (b"proto", protocol)]))
+            version = str(reported_version(self._settings.redis_version, FIRST))
+            return _Answer(Map([(b"server", b"redis"), (b"version", version.encode()), (b"proto", protocol)]))
         if name == b"PING":
             return _Answer(argv[1] if len(argv) > 1 else PONG)
         read = _READ.get(b" ".join(argv[:2]).upper())

@@ -25,7 +25,13 @@ RETRY_SECONDS = 60
 """Interval between reports of failed log writes, and between retries of a failed rotation."""
 VERBOSE = 15
 """Between debug (10) and notice (20, the standard library's INFO)."""
-LEVELS = {"debug": logging.DEBUG, "verbose": VERBOSE, "notice": logging.INFO, "warning": logging.WARNING}
+LEVELS = {
+    "debug": logging.DEBUG,
+    "verbose": VERBOSE,
+    "notice": logging.INFO,
+    "warning": logging.WARNING,
+    "nothing": logging.CRITICAL,
+}
 _MARKS = {logging.DEBUG: ".", VERBOSE: "-", logging.INFO: "*", logging.WARNING: "#"}
 _NAMES = {number: name for name, number in LEVELS.items()}
 

@@ -115,7 +115,7 @@ def test_clients_counts_connections(world: World, client: Client, other: Client)
 def test_server_reports_time_and_version(world: World, client: Client) -> None:
     world.advance(90_000_000)
     fields = info(client, "server")
-    assert fields["redis_version"].startswith("7.")
+    assert fields["redis_version"].startswith("8.")
     assert (fields["uptime_in_seconds"], fields["uptime_in_days"]) == ("90000", "1")
     assert len(fields["run_id"]) == 40
     assert int(fields["server_time_usec"]) == world.clock.now_us()

@@ -31,7 +31,7 @@ def test_access_to_debug_is_restricted() -> None:
 
 
 def test_lolwut_ends_with_the_version_as_redis_does(client: Client) -> None:
-    assert client("LOLWUT").endswith(b"\nRedis ver. 7.0.15\n")
+    assert client("LOLWUT").endswith(b"\nRedis ver. 8.6.0\n")
 
 
 def test_there_are_no_modules(client: Client) -> None:
@@ -87,8 +87,8 @@ def test_memory_subcommands_reply(client: Client) -> None:
 @pytest.mark.parametrize(
     ("line", "text"),
     [
-        ("PFSELFTEST", "ERR unknown command 'PFSELFTEST': not offered yet: it tests Redis internals"),
-        ("REPLICAOF no one", "ERR unknown command 'REPLICAOF': not offered: join a Raft cluster instead"),
+        ("JSON.GET k", "ERR unknown command 'JSON.GET': unsupported: redraft has no JSON type"),
+        ("REPLICAOF no one", "ERR unknown command 'REPLICAOF': unsupported: join a Raft cluster instead"),
         ("acl nosuch x", "ERR unknown subcommand 'nosuch'. Try ACL HELP."),
         ("NOSUCH x", "ERR unknown command 'NOSUCH', with args beginning with: 'x' "),
     ],
