@@ -4,7 +4,7 @@ As in Redis, a single-key PFCOUNT caches the cardinality in the value. It theref
 is stale, although it is flagged read-only. A corrupt value is rejected before any change, whereas Redis keeps the
 changes made before it detects the corruption.
 
-PFSELFTEST is not supported, since it tests Redis's own implementation.
+PFSELFTEST uses no keys, and is in `node.commands.self_test`.
 """
 
 from __future__ import annotations

@@ -22,8 +22,8 @@ from typing import Any, NamedTuple
 import msgspec
 from lupa.lua51 import LuaMemoryError, LuaRuntime
 
-from redraft.errors import CommandError
-from redraft.redis_version import RedisVersion, UncatchableError
+from redraft.errors import CommandError, UncatchableError
+from redraft.redis_version import RedisVersion
 from redraft.resp.budget import reply_bytes
 from redraft.resp.reply import OK, Status
 from redraft.scripting.bytecode import TooComplex, patch_bytecode

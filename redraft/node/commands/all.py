@@ -18,6 +18,7 @@ from redraft.node.commands import (
     debug,
     failover,
     functions,
+    hot_keys,
     info,
     membership,
     memory,
@@ -28,6 +29,7 @@ from redraft.node.commands import (
     pubsub,
     replicas,
     scripting,
+    self_test,
     sentinel,
     server,
     slowlog_latency,
@@ -41,7 +43,7 @@ COMMAND_MODULES = (
     acl_changes,
     acl, changes, client, membership, cluster, cluster_migration, cluster_slots, config, connection, sync, debug,
     functions, info, command, memory, migrate, moves, slowlog_latency, once, peers, pubsub, replicas, scripting,
-    sentinel, server, transactions, wait, failover,
+    sentinel, server, transactions, wait, failover, hot_keys, self_test,
 )  # fmt: skip
 
 __all__ = ["COMMAND_MODULES", "TABLE"]

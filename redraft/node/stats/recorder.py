@@ -17,6 +17,7 @@ from redraft.node.clients.siblings import Siblings
 from redraft.node.stats.acl_log import AclLog
 from redraft.node.stats.command_stats import public
 from redraft.node.stats.counters import NodeStatistics
+from redraft.node.stats.hot_key_tracker import HotKeyTracker
 from redraft.node.stats.latency import LatencyMonitor
 from redraft.node.stats.remote_slowlog import RemoteSlowlog
 from redraft.node.stats.slowlog import SlowLog, shortened
@@ -59,6 +60,7 @@ class StatsRecorder:
         self.slowlog: SlowLog = SlowLog(node.clock.monotonic_ns if node.settings.shared_port else None)
         self.remote_slowlog = RemoteSlowlog(node, registry, peers, self.slowlog, self.refresh_slow_threshold)
         self.acl_log = AclLog()
+        self.hot_keys = HotKeyTracker(node, registry.timers)
         self.latency = LatencyMonitor()
         self.monitors: dict[int, Session] = {}
         """The sessions that called MONITOR, and the proxy sessions of `sibling_monitors`, by id."""
@@ -140,6 +142,7 @@ class StatsRecorder:
         """Apply the current statistics settings to a shard, and reset its per-slot statistics."""
         shard_ctx.shard.executor.slow_ns = self.slow_ns
         shard_ctx.shard.executor.slots = SlotStats() if self._node.settings.cluster_slot_stats_enabled else None
+        self.hot_keys.attach(shard_ctx)
 
     def on_slow(self, owner: object, command: Command, argv: list[bytes], took_ns: int) -> None:
         """Record a command that took at least `slow_ns`. In a cross-shard batch, `owner` is (node id, session id)."""
