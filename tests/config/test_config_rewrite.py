@@ -25,6 +25,7 @@ from redraft.config.scalar_types import (
     Octal,
     Secret,
     Text,
+    VersionOrAuto,
 )
 from redraft.config.settings import SIGNATURE, Settings
 from redraft.errors import CommandError
@@ -149,6 +150,7 @@ SAMPLES: dict[type, list[str]] = {
     MemoryOrAuto: ["auto", "3kb"],
     MemoryOrPercent: ["5%", "3kb"],
     Octal: ["700"],
+    VersionOrAuto: ["auto", "7.0.15"],
     Text: ["", "a b", "'\"\\\t\r\n\x00 ü"],
     Secret: ["", "p w", "#", "\x01\x7f"],
     Words: ["a b", ""],

@@ -27,6 +27,7 @@ from redraft.config.scalar_types import (
     OptionError,
     Secret,
     Text,
+    VersionOrAuto,
 )
 from redraft.config.settings import Settings, help_text
 
@@ -46,6 +47,7 @@ def test_settings_annotations_match_the_options() -> None:
         Enum: "str",
         OptionalEnum: "str",
         Text: "str",
+        VersionOrAuto: "str",
         ArchiveLocation: "str",
         Directory: "str",
         EventClasses: "str",

@@ -31,6 +31,8 @@ FILES = sorted(
     if path.parent.name not in ("commands", "multikey")  # these implement particular commands
 )
 ALLOWED_NAMES = {
+    "node/clients/client_filter.py": "pubsub type",  # a client type and a filter
+    "node/stats/acl_log.py": "auth command",  # reasons for a denial
     # Commands that the node composes itself, for the log or for the leader.
     "node/transactions/blocking/operation.py": "blpop",
     "node/transactions/cut.py": "dbsize",

@@ -42,6 +42,7 @@ class Both:
     """One connection to each server."""
 
     def __init__(self, place: Place, redis: RedisServer) -> None:
+        place.run(place.admin, "CONFIG SET redis-version 7.0.15")  # ACL LOG gained fields in 7.2
         self._place = place
         self._ours = place.world.connect()
         self.theirs = Connection(redis.port)

@@ -59,7 +59,7 @@ def filter_results(port: int) -> list[Any]:
     ]
     for line in (*lines, "KILL NAME c0", "KILL DB 3", "KILL ID {2} {3} {4} NOT-CAPA r", "KILL FLAGS P", "LIST"):
         reply = clients[0]("CLIENT", *line.format(*ids).split(" "))
-        results.append((line, re.findall(rb" name=(c\d)", reply) if isinstance(reply, bytes) else reply))
+        results.append((line, sorted(re.findall(rb" name=(c\d)", reply)) if isinstance(reply, bytes) else reply))
     return results
 
 

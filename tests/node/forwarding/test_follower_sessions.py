@@ -42,7 +42,7 @@ OF_THE_NODE = {
 ONLY_OF_THE_NODE = {
     "shutdown", "redraft|join", "redraft|leave", "redraft|peer", "redraft|proof", "redraft|promote", "redraft|remove",
     "redraft|replace", "redraft|transfer", "redraft|digest", "cluster|failover", "client|pause", "save", "debug|reload",
-    "debug|loadaof", "wait", "waitaof", "monitor", "quit",
+    "debug|loadaof", "wait", "waitaof", "monitor", "quit", "failover",
 }  # fmt: skip
 """Commands tested elsewhere, because they stop, pause, reconfigure or wait for nodes."""
 BY_CHANCE = {
