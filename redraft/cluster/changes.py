@@ -95,8 +95,13 @@ class ConfirmEviction(msgspec.Struct, frozen=True, array_like=True, tag="confirm
     `EVICTION_HOLD`."""
 
 
+class ConfirmMinReplicas(msgspec.Struct, frozen=True, array_like=True, tag="confirm-min-replicas"):
+    """An operator has set `min-replicas-to-write`, which lifts `ClusterMetadata.min_replicas_hold`. Needs level
+    `REDIS_8`."""
+
+
 Change = (
     BootstrapCluster | Announce | Admit | Retire | Left | Place | ReplicaDeleted | Drop | ForceNewCluster
-    | RaiseLevel | ConfirmEviction | ChangeUsers
+    | RaiseLevel | ConfirmEviction | ConfirmMinReplicas | ChangeUsers
     | MoveSlots | SplitShard | CancelMove | EndMove | RecoverSlots | SlotsRecovered
 )  # fmt: skip

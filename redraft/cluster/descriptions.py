@@ -8,6 +8,7 @@ from redraft.cluster.changes import (
     BootstrapCluster,
     Change,
     ConfirmEviction,
+    ConfirmMinReplicas,
     Drop,
     ForceNewCluster,
     Left,
@@ -55,6 +56,8 @@ def describe_change(change: Change) -> str:
             return f"node {change.node} continues as a single-node cluster"
         case ConfirmEviction():
             return "eviction is enabled"
+        case ConfirmMinReplicas():
+            return "min-replicas-to-write is enforced"
         case ChangeUsers():
             return ", ".join(
                 f"user {name.decode(errors='replace')!r} is {'deleted' if rules is None else 'set'}"

@@ -30,6 +30,7 @@ from redraft.cluster.changes import (
     BootstrapCluster,
     Change,
     ConfirmEviction,
+    ConfirmMinReplicas,
     Drop,
     ForceNewCluster,
     Left,
@@ -54,7 +55,7 @@ from redraft.cluster.slot_moves import (
 from redraft.cluster.users import ChangeUsers
 from redraft.error_codes import CHANGE_IN_PROGRESS, MOVE_FINISHED, NOT_A_MEMBER, NOT_BOOTSTRAPPED, STALE_SPLIT
 from redraft.ids import FIRST_SHARD_GROUP, MAX_SHARDS, NO_NODE, GroupId, NodeId
-from redraft.levels import EVICTION_HOLD, EVICTIONS, FIRST, FRESH_PLANS, MOVES, REPLICAS, SHARDS, TRANSACTIONS
+from redraft.levels import EVICTION_HOLD, EVICTIONS, FIRST, FRESH_PLANS, MOVES, REDIS_8, REPLICAS, SHARDS, TRANSACTIONS
 from redraft.slots import SlotRanges, in_ranges, ranges_of
 
 MAX_ENDED = 16
@@ -85,6 +86,8 @@ class ClusterMetadata(msgspec.Struct, frozen=True, array_like=True):
     eviction_hold: bool = False
     """Whether the cluster ran a version that never evicted, and eviction has not been enabled since. Older versions
     lack this field, so it must not affect which of their changes make a new version of the table."""
+    min_replicas_hold: bool = False
+    """Like `eviction_hold`, for a version that ignored `min-replicas-to-write`."""
 
     def after(self, change: Change) -> ClusterMetadata:
         """Return the version after `change`, or `self` if it has no effect. Raises RefusedError."""
@@ -116,6 +119,9 @@ class ClusterMetadata(msgspec.Struct, frozen=True, array_like=True):
                 return self._raise_level(change)
             case ConfirmEviction():
                 return structs.replace(self._next(self.nodes), eviction_hold=False) if self.eviction_hold else self
+            case ConfirmMinReplicas():
+                lifted = structs.replace(self._next(self.nodes), min_replicas_hold=False)
+                return lifted if self.min_replicas_hold else self
             case ChangeUsers():
                 return self  # applied to the `UserTable`
             case MoveSlots():
@@ -178,8 +184,11 @@ class ClusterMetadata(msgspec.Struct, frozen=True, array_like=True):
         )
         if announced == record:
             return self
-        hold = self.eviction_hold or change.level < EVICTIONS
-        return structs.replace(self._next({**self.nodes, change.node: announced}), eviction_hold=hold)
+        return structs.replace(
+            self._next({**self.nodes, change.node: announced}),
+            eviction_hold=self.eviction_hold or change.level < EVICTIONS,
+            min_replicas_hold=self.min_replicas_hold or change.level < REDIS_8,
+        )
 
     def _admit(self, change: Admit) -> ClusterMetadata:
         if not self.version:

@@ -117,7 +117,7 @@ TRAITS = {
     IN_ANY_SHARD: "Tests whether things exist. For clients that see one server, it is enough that one shard has them.",
     SAVES_FIRST: "It saves unless it has the option NOSAVE, so only that form is allowed while a script is busy.",
     RETURNS_TIME: "Returns the time, which is frozen while a script runs.",
-    BLOCKS_BY_OPTION: "It blocks only with the option BLOCK, which scripts may not use.",
+    BLOCKS_BY_OPTION: "It blocks only with the option BLOCK.",
     TO_SHARD_CHANNEL: "It publishes to a shard channel, which no pattern matches.",
     STATELESS: "A session command without side effects or data access, so one admission check covers a run.",
 }

@@ -132,8 +132,6 @@ IGNORED_OPTIONS = (
         _row("replica-announced", _YES_NO, "yes"),
         _row("replica-announce-ip", _TEXT, "", "slave-announce-ip"),
         _row("replica-announce-port", _PORT, "0", "slave-announce-port"),
-        _row("min-replicas-to-write", _INT, "0", "min-slaves-to-write"),
-        _row("min-replicas-max-lag", _INT, "10", "min-slaves-max-lag"),
         _row("repl-diskless-sync", _YES_NO, "yes"),
         _row("repl-diskless-sync-delay", _INT, "5"),
         _row("repl-diskless-sync-max-replicas", _INT, "0"),

@@ -370,6 +370,13 @@ _EFFECTIVE = (
     _row(RAFT, "max-uncommitted-bytes", Memory(1 << 20), "64mb",
          "Maximum size of a node's uncommitted proposals. It is divided equally among the shards; while any shard "
          "is at its limit, the node stops reading from clients."),
+    _row(RAFT, "min-replicas-to-write", Int(), "0",
+         "Refuse writes with NOREPLICAS while a shard has fewer good followers than this. The value at the shard's "
+         "leader applies; 0 disables the check. A write needs a majority of replicas in any case.",
+         alias="min-slaves-to-write"),
+    _row(RAFT, "min-replicas-max-lag", Int(), "10",
+         "Seconds a follower may be silent or make no progress and still count for min-replicas-to-write. 0 disables "
+         "that check.", alias="min-slaves-max-lag"),
     _row(RAFT, "read-consistency", Enum(("linearizable", "stale")), "linearizable",
          "Consistency level of reads. linearizable: a read on any node sees every write acknowledged before it "
          "began. stale: any replica answers immediately from local data, though a connection still sees its own "

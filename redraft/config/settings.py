@@ -112,6 +112,8 @@ class Settings:
     join: str
     rejoin: str
     disk_reserve: int
+    min_replicas_to_write: int
+    min_replicas_max_lag: int
     latency_monitor_threshold: int
     latency_tracking: bool
     latency_tracking_info_percentiles: tuple[float, ...]
@@ -231,6 +233,11 @@ class Settings:
     def peer_key(self) -> bytes:
         """The secret that authenticates peers; empty if there is none."""
         return self.cluster_secret or self.requirepass
+
+    @property
+    def required_followers(self) -> int:
+        """The number of good followers that a shard needs to accept writes."""
+        return self.min_replicas_to_write if self.min_replicas_max_lag else 0
 
     def value(self, option: Option) -> Any:
         """Return the current value of an option."""

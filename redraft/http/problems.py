@@ -31,6 +31,7 @@ STATUS_BY_PREFIX = {
     "LOADING": 503,
     "MASTERDOWN": 503,
     "MISCONF": 503,
+    "NOREPLICAS": 503,
     "TRYAGAIN": 503,
     "MOVED": 421,
     "UNKNOWN": 504,

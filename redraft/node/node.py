@@ -228,7 +228,7 @@ class Node(NodeServices[ShardContext]):
         self.link_opened.subscribe(self.peer_sync.on_link_opened)
         self.link_lost.subscribe(self.peer_sync.on_link_lost)
         self.inbound.opened.subscribe(self.peer_sync.on_inbound_opened)
-        self.proposals.applied.subscribe(self.peer_sync.on_metadata_changed)
+        self.proposals.applied.subscribe(self.peer_sync.on_metadata_changed, self.min_replicas.hold.refresh)
         self.inbound.frame_received.subscribe(self.peer_input.receive_frame)
         self.inbound.bytes_received.subscribe(self.quiescence.on_bytes)
         self.inbound.accepted.subscribe(self.statistics.record_peer_connection)
@@ -579,6 +579,7 @@ class Node(NodeServices[ShardContext]):
                 self.migrations.tick()
             self.out_of_memory.tick()
             self.write_stall.tick()
+            self.min_replicas.refresh()
             for follower in (self.fencing, self.state_loss, self.disk_quota, self.liveness):
                 follower.tick()
             self.sentinel.tick()

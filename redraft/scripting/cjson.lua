@@ -8,6 +8,8 @@ local raise, shown = private.raise, private.shown
 local null = private.null
 
 local INT_MAX = 2 ^ 31 - 1
+local getmetatable, setmetatable = debug.getmetatable, setmetatable
+local ARRAY = private.readonly({__is_cjson_array = true}) -- the metatable that marks a table as an array
 
 -- Writing --------------------------------------------------------------------------------------------------------------
 
@@ -68,6 +70,17 @@ local function length_of(value, options)
   return maximum > 0 and maximum or nil
 end
 
+-- Follows `__index` tables but calls no function, which could reenter the encoder and replace its buffer.
+local function is_array_marker(metatable)
+  for _ = 1, 100 do
+    local mark = rawget(metatable, '__is_cjson_array')
+    if mark ~= nil then return mark end
+    local parent = getmetatable(metatable)
+    metatable = parent and rawget(parent, '__index')
+    if type(metatable) ~= 'table' then return false end
+  end
+end
+
 local function put(value, depth, options)
   local kind = type(value)
   if kind == 'string' then
@@ -88,9 +101,13 @@ local function put(value, depth, options)
     depth = depth + 1
     if depth > options.encode_depth then raise('Cannot serialise, excessive nesting (%d)', depth) end
     value = shown(value)
-    local length = length_of(value, options)
+    local metatable = getmetatable(value)
+    local length = metatable and is_array_marker(metatable) and #value or length_of(value, options)
     count = count + 1
-    if length then
+    if length == 0 then
+      parts[count] = '[]'
+      return
+    elseif length then
       parts[count] = '['
       for i = 1, length do
         put(rawget(value, i), depth, options)
@@ -299,6 +316,7 @@ local function read(text, at, depth, options)
     depth = depth + 1
     if depth > options.decode_depth then deeper(depth, at, options) end
     local array, size = {}, 0
+    if options.marks_arrays then setmetatable(array, ARRAY) end
     local behind = match(text, '^[ \t\n\r]*%]()', at + 1)
     if behind then return array, behind end
     at = at + 1
@@ -351,7 +369,7 @@ local SWITCH = {on = true, off = false}
 local function new()
   local options = {
     convert = false, ratio = 2, safe = 10, encode_depth = 1000, decode_depth = 1000, precision = 14,
-    encode_invalid = false, decode_invalid = true, keep = true,
+    encode_invalid = false, decode_invalid = true, keep = true, marks_arrays = false,
   }
 
   local function setting(name, maximum, set)
@@ -411,6 +429,9 @@ local function new()
     end),
     encode_invalid_numbers = setting('encode_invalid_numbers', 1, function(name, size, how)
       return choice(options, 'encode_invalid', name, how, size, {on = true, off = false, null = 'null'})
+    end),
+    decode_array_with_array_mt = setting('decode_array_with_array_mt', 1, function(name, size, how)
+      return choice(options, 'marks_arrays', name, how, size, SWITCH)
     end),
     decode_invalid_numbers = setting('decode_invalid_numbers', 1, function(name, size, how)
       return choice(options, 'decode_invalid', name, how, size, SWITCH)

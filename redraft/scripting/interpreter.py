@@ -55,12 +55,13 @@ class Interpreter:
         result = state.run(sha, None, keys, argv, host)
         return self._answer(state, result, script.sha) if state.exhausted or type(result) is Failed else result
 
-    def load(self, source: bytes, host: Host) -> Library:
+    def load(self, source: bytes, host: Host, *, has_alias: bool = True) -> Library:
         """Load a library and register its functions. Commands cannot be called during loading.
 
         `host` receives log messages and can abort the load from `step`. Raises CommandError with Redis's text.
+        Without `has_alias`, the name `server` is undefined during the load, as in older versions.
         """
-        return self._load(name_of(source), source, host)
+        return self._load(name_of(source), source, host, has_alias)
 
     def call(self, library: Library, function: str, keys: list[bytes], argv: list[bytes], host: Host) -> Any:
         """Call a library function, like `run`. The library's local variables are shared by its functions and last as
@@ -117,9 +118,9 @@ class Interpreter:
             self._compiled[script.sha] = script.sha.encode()
         return state
 
-    def _load(self, name: str, source: bytes, host: Host) -> Library:
+    def _load(self, name: str, source: bytes, host: Host, has_alias: bool = True) -> Library:
         state, sha = self._ensure_state(), sha1(source)
-        found = state.load(sha.encode(), body(source), LoadingHost(host))
+        found = state.load(sha.encode(), body(source), LoadingHost(host), has_alias)
         if state.exhausted:
             self.reset()
         if isinstance(found, bytes):

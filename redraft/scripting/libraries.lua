@@ -22,6 +22,7 @@ end
 local redis = private.shown(globals.redis)
 local when_called = private.strict(without(globals, '__redis__err__handler'))
 when_called.redis = readonly(without(redis, 'breakpoint', 'debug', 'replicate_commands'))
+when_called.server = when_called.redis
 local when_loaded = private.strict({})
 local environment, show = private.changing()
 when_called._G = environment
@@ -103,11 +104,12 @@ when_loaded.redis = readonly(redis_when_loaded, private.meta_of_globals)
 local libraries = {} -- SHA-1 -> function name -> callback
 
 -- Returns an error message, or nil followed by each function's name, space-separated flags and description.
-function private.load_library(sha, source)
+function private.load_library(sha, source, has_alias)
   private.begin()
   local chunk, problem = private.compile(source, '@user_function', environment)
   if not chunk then return 'Error compiling function: ' .. problem end
   loading = {}
+  when_loaded.server = has_alias and when_loaded.redis or nil
   show(when_loaded)
   local ok, err = xpcall(chunk, private.explain)
   show(when_called)

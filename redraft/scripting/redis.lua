@@ -16,6 +16,8 @@ local redis = private.add('redis', {
   REDIS_VERSION = private.REDIS_VERSION, REDIS_VERSION_NUM = private.REDIS_VERSION_NUM,
 })
 
+private.globals.server = private.globals.redis -- Valkey's name
+
 -- Converts a command's arguments to strings and passes them to the host.
 local function ask(one, many, count, ...)
   if count == 0 then return 'ERR Please specify at least one argument for this redis lib call', OWN_ERROR end

@@ -1,4 +1,4 @@
--- The sandbox, which exposes exactly the globals of Redis 7.0.
+-- The sandbox, which exposes the globals of Redis 8 and Valkey's `server`.
 --
 -- Lua 5.1 has no read-only tables, so scripts get empty proxy tables that forward reads and reject writes. Every
 -- function that could bypass a proxy is replaced here.
@@ -246,6 +246,8 @@ function coroutines.wrap(...)
 end
 
 -- Standard libraries ---------------------------------------------------------------------------------------------------
+
+add('os', {clock = os.clock})
 
 local tables = add('table', table)
 

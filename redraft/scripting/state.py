@@ -167,7 +167,7 @@ class State:
             return OUT_OF_MEMORY
         return problem
 
-    def load(self, sha: bytes, source: bytes, host: Host) -> bytes | list[Any]:
+    def load(self, sha: bytes, source: bytes, host: Host, has_alias: bool) -> bytes | list[Any]:
         """Load a library and cache it by SHA-1.
 
         Returns an error message, or a flat list of each function's name, space-separated flags, and description or
@@ -177,7 +177,7 @@ class State:
             return OUT_OF_MEMORY
         self._host, self._failure, self._protocol = host, None, 2
         try:
-            result = self._load(sha, source)
+            result = self._load(sha, source, has_alias)
         except LuaMemoryError:
             self.exhausted = True
             result = OUT_OF_MEMORY

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Sequence
 from redraft.commands.command import Command, Kind, Reply
 from redraft.commands.context import Context
 from redraft.commands.key_uses import Finder, maybe_finder
-from redraft.commands.traits import NO_LOOKUP
+from redraft.commands.traits import BLOCKS_BY_OPTION, NO_LOOKUP
 from redraft.keyspace.database import Database
 
 
@@ -66,6 +66,8 @@ class Lookups:
             return
         for argv in argvs:
             if keys := find(argv):
+                if BLOCKS_BY_OPTION in command.traits:
+                    keys = keys * 2  # Redis looks up a stream to resolve its ID, and again to read it
                 found = sum([db.exists(key, now_ms) for key in keys])
                 self._found += found
                 self._missed += len(keys) - found

@@ -151,7 +151,7 @@ ZSCAN none 0 | GEOPOS none a | GEOHASH none a | GEOHASH sorted none | XINFO STRE
 HGETALL text | TTL none | EVAL_RO return{redis.call('MGET','text','none')} 0
 EVAL return{redis.call('GET','text'),redis.call('HMGET','none','a')} 0
 EVAL return{redis.call('GETDEL','text')} 0
-BITFIELD_RO none GET u8 0 | BITFIELD_RO text GET u8 0
+BITFIELD_RO none GET u8 0 | BITFIELD_RO text GET u8 0 | XREAD STREAMS stream none 0 0
 """
 SOME_KEYS = "SET text 5 | RPUSH list 1 2 | HSET hash a 1 | SADD set 1 2 | ZADD sorted 1 a | XADD stream 1-1 a b"
 

@@ -49,6 +49,12 @@ def report(settings: Settings) -> None:
         print(f"{name} has no effect: {reason}")
     for warning in settings.durability_warnings():
         print(f"warning: {warning}")
+    if required := settings.required_followers:
+        print(
+            f"warning: min-replicas-to-write {required} refuses writes to a shard with fewer than {required + 1}"
+            " working replicas, counting its leader; in a cluster created by a version that ignored the option, it is"
+            f" suspended until CONFIG SET min-replicas-to-write {required}"
+        )
     if unwritable:
         print(f"the configuration is valid, but the current user cannot write to {', '.join(unwritable)}")
     else:

@@ -26,7 +26,7 @@ READ_BYTES = 1 << 16
 RETRYABLE_ERRORS = ("MOVED", "ASK", "CLUSTERDOWN", "UNKNOWN", "LOADING", "TRYAGAIN", "MASTERDOWN", "BUSY ")
 """Retryable error codes: the node cannot execute the command now, or the outcome is unknown."""
 
-FATAL_ERRORS = ("OOM", "NOPERM", "NOAUTH", "READONLY", "MISCONF")
+FATAL_ERRORS = ("OOM", "NOPERM", "NOAUTH", "READONLY", "MISCONF", "NOREPLICAS")
 """Fatal error codes, which all further commands would also get."""
 
 

@@ -95,15 +95,20 @@ class Pause:
         if self._until_ns and self._clock.monotonic_ns() >= self._until_ns:
             self._end()
 
-    def defers(self, command: Command, session: Session) -> bool:
-        """Whether an active pause or write stall defers this command."""
+    def defers(
+        self,
+        session: Session,
+        command: Command,
+        argv: list[bytes],
+        declares_no_writes: Callable[[Command, list[bytes]], bool],
+    ) -> bool:
+        """Whether an active pause or write stall defers a call. `declares_no_writes` recognizes read-only scripts."""
         if not (self._until_ns or self._is_stalled) or DURING_PAUSE in command.traits:
             return False
         if self._until_ns and not self._writes_only:
             return True
-        if EXECUTES_QUEUE in command.traits:
-            return any(self._is_write(queued) for queued, _ in session.multi or ())
-        return self._is_write(command)
+        calls = (session.multi or []) if EXECUTES_QUEUE in command.traits else [(command, argv)]
+        return any(self._is_write(each) and not declares_no_writes(each, words) for each, words in calls)
 
     def defer(self, session: Session) -> None:
         """Block a session until the pause ends; its command stays in its backlog."""

@@ -198,7 +198,9 @@ class Channels:
             data = encoded.get(session.protocol)
             if data is None:
                 data = encoded[session.protocol] = encode(message, session.protocol)
-            if session.segments:
+            if session.held_messages is not None:
+                session.held_messages.append(data)
+            elif session.segments:
                 session.answer_encoded(data)
             else:
                 session.out.append(data)

@@ -239,6 +239,8 @@ class SessionRegistry:
             self.disconnect(session)
         elif reply is not NO_REPLY:
             session.reply(reply)
+        elif session.held_messages is not None:
+            session.release_messages()
         self.outgoing[session] = None
         self.woken[session] = None
 

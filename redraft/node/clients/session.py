@@ -138,6 +138,7 @@ class Session:
         "fast_path",
         "flags",
         "forwarded_shards",
+        "held_messages",
         "hello",
         "id",
         "is_internal",
@@ -229,6 +230,8 @@ class Session:
         self.monitor = False
         self.subscriptions: Subscriptions | None = None
         """The session's Pub/Sub subscriptions, if any."""
+        self.held_messages: list[bytes] | None = None
+        """Encoded Pub/Sub messages that follow the reply to the running EXEC; None if messages are sent at once."""
         self.reports_reads = False
         """Whether the keys that its scripts read are reported for tracking (`script_reads`)."""
         self.tracking: TrackingMode | None = None
@@ -453,6 +456,19 @@ class Session:
             self.answer_encoded(encode(reply, self.protocol))
         elif self.reply_mode is ReplyMode.SKIP_NEXT:
             self.set_reply_mode(ReplyMode.ON)
+        if self.held_messages is not None:
+            self.release_messages()
+
+    def hold_messages(self) -> None:
+        """Delay Pub/Sub messages until after the current reply, unless its position is reserved already."""
+        if self.subscriptions is not None and self.held_messages is None and not self.segments:
+            self.held_messages = []
+
+    def release_messages(self) -> None:
+        """Send the messages that `hold_messages` delayed."""
+        held, self.held_messages = self.held_messages, None
+        if held:
+            self.answer_encoded(b"".join(held))
 
     def reply_segment(self, batch: Batch) -> Segment:
         """The segment that receives the current command's reply when `batch` is applied. If replies are off, its

@@ -23,11 +23,13 @@ from redraft.node.admission.redirect import host_and_port
 from redraft.node.clients.session import NO_REPLY
 from redraft.node.dispatch.forward_request import ForwardedRequest
 from redraft.node.node import Node, SessionContext
+from redraft.node.peers.fencing import PING_INTERVAL_MS
 from redraft.node.placement.membership import LEADERS_ARE_BALANCED
 from redraft.node.shards.context import ShardContext
 from redraft.node.status.replication import followed_shard
 from redraft.resp.reply import OK, Map, Verbatim
 
+_NO_TAKEOVER = "ERR TAKEOVER is not supported: an election needs a majority; without one, see redraft recover"
 _EPOCH_HINT = "epochs are managed automatically; see redraft table"
 _SLOTS_HINT = "use redraft move (REDRAFT MOVE) to migrate slots, or redraft rebalance to even them out"
 _UNSUPPORTED_HINTS = {
@@ -126,8 +128,8 @@ def links(context: SessionContext, argv: list[bytes]) -> Any:
     node = context.node
     peers, inbound = node.peers, node.inbound
     began_ms = node.now_ms - node.steady_ms
-    found = [(b"from", peer, began_ms + since_ms, b"r") for peer, since_ms in inbound.linked_since_ms().items()]
-    found += [(b"to", peer, peers.linked_since_ms(peer), b"w") for peer in peers.linked_to()]
+    found = [(b"from", peer, began_ms + since_ms, b"r", 0) for peer, since_ms in inbound.linked_since_ms().items()]
+    found += [(b"to", peer, peers.linked_since_ms(peer), b"w", peers.unsent_bytes(peer)) for peer in peers.linked_to()]
     return [
         Map(
             [
@@ -135,11 +137,11 @@ def links(context: SessionContext, argv: list[bytes]) -> Any:
                 (b"node", name_of(node, peer)),
                 (b"create-time", since_ms),
                 (b"events", events),
-                (b"send-buffer-allocated", 0),
-                (b"send-buffer-used", 0),
+                (b"send-buffer-allocated", unsent),
+                (b"send-buffer-used", unsent),
             ]
         )
-        for direction, peer, since_ms, events in sorted(found, key=lambda link: link[1])
+        for direction, peer, since_ms, events, unsent in sorted(found, key=lambda link: link[1])
     ]
 
 
@@ -162,8 +164,8 @@ def info(context: SessionContext, argv: list[bytes]) -> Any:
         "cluster_size": max(1, len({*leaders} - {NO_NODE})),
         "cluster_current_epoch": epoch,
         "cluster_my_epoch": epoch,
-        "cluster_stats_messages_sent": 0,
-        "cluster_stats_messages_received": 0,
+        "cluster_stats_messages_sent": node.peers.frames_sent,
+        "cluster_stats_messages_received": node.liveness.frames_received,
         "total_cluster_links_buffer_limit_exceeded": 0,
     }
     return Verbatim("txt", "".join(f"{name}:{value}\r\n" for name, value in lines.items()).encode())
@@ -228,6 +230,15 @@ def _shard_node(node: Node, shard_ctx: ShardContext, member: NodeId) -> Map:
     )
 
 
+def _ping_times_ms(node: Node, member: NodeId) -> tuple[int, int]:
+    """The Unix times at which a member's first unanswered ping was due and at which it last responded; 0 for none."""
+    silence_ms = None if member == node.id else node.liveness.silence_ms(member)
+    if silence_ms is None:
+        return 0, 0
+    heard_ms = node.now_ms - silence_ms
+    return heard_ms + PING_INTERVAL_MS if silence_ms > 2 * PING_INTERVAL_MS else 0, heard_ms
+
+
 def _line(node: Node, member: NodeId) -> str:
     """Format a CLUSTER NODES line. A node that leads no shard appears as a replica of one of its shards' leaders."""
     raft = followed_shard(node, member).shard.raft
@@ -240,7 +251,8 @@ def _line(node: Node, member: NodeId) -> str:
     master = "-" if leads or raft.leader_id == NO_NODE else name_of(node, raft.leader_id).decode()
     link = "connected" if _is_online(node, member) else "disconnected"
     where = f"{host.decode()}:{port}@{port}"
-    fields = [name_of(node, member).decode(), where, ",".join(flags), master, "0", "0", str(_epoch(node)), link]
+    times = map(str, _ping_times_ms(node, member))
+    fields = [name_of(node, member).decode(), where, ",".join(flags), master, *times, str(_epoch(node)), link]
     return " ".join([*fields, *(f"{first}-{last}" for first, last in leads)])
 
 
@@ -293,8 +305,11 @@ def failover(context: SessionContext, argv: list[bytes]) -> Any:
     node = context.node
     if context.in_transaction:
         raise CommandError(errors.NOT_IN_MULTI)
-    if len(argv) > 2:
-        raise CommandError("ERR forced failover is not supported: a new leader is elected automatically")
+    if len(argv) > 3:
+        raise errors.wrong_subcommand(argv)
+    # FORCE needs no handling: if the leader is down, the request waits for the election.
+    if len(argv) == 3 and argv[2].lower() != b"force":
+        raise CommandError(_NO_TAKEOVER if argv[2].lower() == b"takeover" else errors.SYNTAX)
     if node.is_sharded():
         raise CommandError(LEADERS_ARE_BALANCED)
     if context.shard_ctx.shard.raft.leader is not None:

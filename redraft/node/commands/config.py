@@ -105,7 +105,9 @@ def _succeeded(node: Node, request: ConfigRequest) -> Edit | None:
     if isinstance(request, SetConfig):
         named = {name.decode("latin-1").lower() for name, _ in request.pairs}
         if "maxmemory-policy" in named:
-            node.eviction_hold.on_policy_set()
+            node.eviction_hold.on_option_set()
+        if named & {"min-replicas-to-write", "min-slaves-to-write"}:
+            node.min_replicas.hold.on_option_set()
         for name, reason in node.settings.ignored():
             if name in named:
                 log.warning("%s has no effect: %s", name, reason)

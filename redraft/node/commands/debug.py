@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import hashlib
 import logging
+import sys
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -15,8 +16,10 @@ from types import NoneType
 from typing import Any
 
 from redraft.commands import errors, objects, parse
-from redraft.commands.table import command, container
+from redraft.commands.strings import MAX_STRING_BYTES
+from redraft.commands.table import CanonicalName, command, container
 from redraft.common import glob
+from redraft.common.integers import INT64_MAX
 from redraft.config import scalar_types
 from redraft.errors import CommandError
 from redraft.keyspace.database import Database
@@ -25,6 +28,7 @@ from redraft.node.clients.gather import CHANGE, DISK_WORK, acknowledge, async_no
 from redraft.node.clients.session import NO_REPLY, Blocked, Session
 from redraft.node.commands.client import pause_clients
 from redraft.node.node import Node, SessionContext
+from redraft.node.routing.bulk_writer import BulkWriter
 from redraft.node.shards.context import ShardContext
 from redraft.resp.reply import (
     NIL_ARRAY,
@@ -155,6 +159,52 @@ def object_(context: SessionContext, argv: list[bytes]) -> Any:
     )
 
 
+@_sub("DEBUG SDSLEN", 3, summary="Show the length and allocated size of a string and its key")
+def sdslen(context: SessionContext, argv: list[bytes]) -> Any:
+    key, value = argv[2], _value(context, argv[2])
+    if objects.encoding(value) not in (b"raw", b"embstr"):
+        raise CommandError("ERR Not an sds encoded string.")
+    return Status(
+        b"key_sds_len:%d, key_sds_avail:0, key_zmalloc: %d, val_sds_len:%d, val_sds_avail:0, val_zmalloc: %d"
+        % (len(key), sys.getsizeof(key), len(value), sys.getsizeof(value))
+    )
+
+
+@_sub("DEBUG HTSTATS-KEY", -3, summary="Count the members of a value that Redis would store in a hash table")
+def htstats_key(context: SessionContext, argv: list[bytes]) -> Any:
+    value = _value(context, argv[2])
+    if objects.encoding(value) not in (b"hashtable", b"skiplist"):
+        raise CommandError("ERR The value stored at the specified key is not represented using an hash table")
+    return Verbatim("txt", b"Hash table 0 stats (main hash table):\n number of elements: %d\n" % len(value))
+
+
+@_sub("DEBUG STRUCTSIZE", 2, summary="Show the word size and the sizes of empty Python objects")
+def structsize(context: SessionContext, argv: list[bytes]) -> Any:
+    sizes = "".join(f"{kind.__name__}:{sys.getsizeof(kind())} " for kind in (object, bytes, bytearray, list, dict))
+    return f"bits:{sys.maxsize.bit_length() + 1} {sizes}".encode()
+
+
+@_blocking("DEBUG POPULATE", -3, summary="Create a number of string keys, with an optional prefix and value size")
+def populate(context: SessionContext, argv: list[bytes]) -> Any:
+    if len(argv) > 5:
+        raise errors.wrong_subcommand(argv)
+    if context.in_transaction:
+        raise CommandError(errors.NOT_IN_MULTI)
+    count = parse.integer_in(argv[2], 0, INT64_MAX, errors.MUST_BE_POSITIVE)
+    prefix = argv[3] if len(argv) > 3 else b"key"
+    size = parse.integer_in(argv[4], 0, INT64_MAX, errors.MUST_BE_POSITIVE) if len(argv) > 4 else 0
+    if size > min(context.node.settings.proto_max_bulk_len, MAX_STRING_BYTES):
+        raise CommandError(errors.STRING_TOO_LONG)
+    name = CanonicalName(b"SETNX")
+
+    def call(number: int) -> list[bytes]:
+        value = b"value:%d" % number
+        return [name, b"%b:%d" % (prefix, number), value[:size].ljust(size, b"\0") if size else value]
+
+    BulkWriter(context.node, context.session, map(call, range(count))).start()
+    return NO_REPLY
+
+
 @_blocking("DEBUG RELOAD", -2, summary="Write the memtable to disk and read it back")
 def reload(context: SessionContext, argv: list[bytes]) -> Any:
     if any(word.lower() not in (b"nosave", b"noflush", b"merge") for word in argv[2:]):
@@ -267,6 +317,8 @@ def set_disable_deny_scripts(context: SessionContext, argv: list[bytes]) -> Any:
 # These tune Redis internals that redraft lacks. They are accepted as no-ops because test suites call them.
 
 
+@_sub("DEBUG PAUSE-CRON", 3, summary="No-op: Raft's timers must keep running")
+@_sub("DEBUG DICT-RESIZING", 3, summary="No-op: Python resizes the hash tables")
 @_sub("DEBUG JMAP", 2, summary="No-op: there is no memory map to dump")
 @_sub("DEBUG CHANGE-REPL-ID", 2, summary="No-op: Raft does not use replication ids")
 def accept(context: SessionContext, argv: list[bytes]) -> Any:

@@ -355,11 +355,14 @@ def _replication(node: Node, role: str = "") -> Lines:
     followers = replication.followers(node)
     linked = [peer for peer in followers if node.peers.linked(peer)]
     lines["connected_slaves"] = len(linked)
+    if node.settings.required_followers:
+        lines["min_slaves_good_slaves"] = min(node.min_replicas.good_followers.values(), default=0)
     for number, peer in enumerate(linked):
         host, port = host_and_port(node.members.address(peer))
         follower = followers[peer]
         state = "send_bulk" if follower.needs_snapshot else "online"
-        lines[f"slave{number}"] = f"ip={host},port={port},state={state},offset={follower.offset},lag=0"
+        lag = (node.liveness.silence_ms(peer) or 0) // 1000
+        lines[f"slave{number}"] = f"ip={host},port={port},state={state},offset={follower.offset},lag={lag}"
     return lines | {
         "master_failover_state": "no-failover",
         "master_replid": node.run_id,

@@ -20,6 +20,7 @@ from redraft.levels import IDEMPOTENT_WRITES
 from redraft.node.clients.session import Session
 from redraft.node.commands.acl import wrapped_secrets
 from redraft.node.commands.scripting import scripts_of
+from redraft.node.replica.min_replicas import needs_replicas
 from redraft.resp.encoder import encode
 from redraft.shard.script_context import ScriptContext
 from redraft.slots import key_slot
@@ -61,6 +62,8 @@ def once(speculation: ScriptContext, argv: list[bytes]) -> Any:
         raise CommandError(TOO_MANY.format(limit=scripts.settings.once_limit))
     if called.denies_oom and scripts.is_full():
         raise CommandError(scripts.refusal)
+    if needs_replicas(called):
+        scripts.check_replicas()
     reply = speculation.attempt(called, call) if called.is_speculative else speculation.write(called, call)
     reply = speculation.storable(called, reply)
     if isinstance(reply, CommandError) and not speculation.has_written():

@@ -51,6 +51,8 @@ def _unsubscribe(kind: ChannelKind) -> Callable[[SessionContext, list[bytes]], A
 
 def _publish(kind: ChannelKind) -> Callable[[SessionContext, list[bytes]], Any]:
     def publish(context: SessionContext, argv: list[bytes]) -> Any:
+        if context.in_transaction:
+            context.session.hold_messages()
         return context.node.channels.publish(kind, argv[1], argv[2], context.session)
 
     return publish

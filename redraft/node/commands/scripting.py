@@ -9,7 +9,7 @@ from redraft.commands.context import Context
 from redraft.commands.key_finders import numkeys_at
 from redraft.commands.table import command, container
 from redraft.errors import CommandError
-from redraft.levels import SCRIPTS, TRANSACTIONS
+from redraft.levels import REDIS_8, SCRIPTS, TRANSACTIONS
 from redraft.node.clients.session import NO_REPLY
 from redraft.node.node import SessionContext
 from redraft.node.scripts.runner import Scripts
@@ -116,7 +116,18 @@ def script_flush(speculation: ScriptContext, argv: list[bytes]) -> Any:
     tips=("request_policy:all_shards", "response_policy:agg_logical_and"), syntax="sha1...",
 )  # fmt: skip
 def script_exists(context: SessionContext, argv: list[bytes]) -> Any:
-    return [int(runner_of(context).knows(name)) for name in argv[2:]]
+    return [int(runner_of(context).source_of(name) is not None) for name in argv[2:]]
+
+
+@_script(
+    "SCRIPT SHOW", 3, "noscript stale", since="8.0.0", summary="Return the source of a cached script", syntax="sha1",
+    traits="for_leader reads_library in_any_shard", level=REDIS_8,
+)  # fmt: skip
+def script_show(context: SessionContext, argv: list[bytes]) -> Any:
+    source = runner_of(context).source_of(argv[2])
+    if source is None:
+        raise CommandError("NOSCRIPT No matching script.")
+    return source
 
 
 @_script(
@@ -126,6 +137,8 @@ def script_exists(context: SessionContext, argv: list[bytes]) -> Any:
 def script_debug(context: SessionContext, argv: list[bytes]) -> Any:
     if argv[2].lower() == b"no":
         return OK
+    if argv[2].lower() not in (b"yes", b"sync"):
+        raise CommandError("ERR Use SCRIPT DEBUG YES/SYNC/NO")
     raise CommandError("ERR the Lua debugger is not supported: debug the script against Redis with redis-cli --ldb")
 
 

@@ -6,7 +6,7 @@ row applies:
 | outcome | condition |
 |---|---|
 | `IGNORED`  | the session is closing |
-| `REFUSED`  | an admission check fails; the reply is an error |
+| `REFUSED`  | an admission check or `min-replicas-to-write` fails; the reply is an error |
 | `LEVEL_UNKNOWN` | it needs a feature level that the cluster may turn out to have (`level_wait`) |
 | `PAUSED`   | CLIENT PAUSE or a write stall applies |
 | `LATER`    | an earlier command of the session must finish first |
@@ -47,6 +47,7 @@ from redraft.node.clients.session import Session
 from redraft.node.dispatch.transaction_plan import Queued
 from redraft.node.peers.bootstrap import Bootstrap
 from redraft.node.replica.memory_quota import MemoryQuota
+from redraft.node.replica.min_replicas import TOO_FEW_REPLICAS, MinReplicas, needs_replicas
 from redraft.node.scripts.runner import Scripts
 from redraft.node.transport.outbox import Outbox
 from redraft.slots import key_slot
@@ -99,6 +100,7 @@ class Resolver:
         memory_quota: MemoryQuota,
         scripts: Scripts,
         slot_map: SlotMap,
+        min_replicas: MinReplicas,
     ) -> None:
         self._node = node
         self._state = state
@@ -112,9 +114,11 @@ class Resolver:
         self._memory_quota = memory_quota
         self._scripts = scripts
         self._slot_map = slot_map
+        self._min_replicas = min_replicas
 
-    def resolve(self, session: Session, argv: list[bytes], *, may_serve: bool) -> Resolved:
-        """Decide where a command executes. `may_serve` says whether this node holds a read permit."""
+    def resolve(self, session: Session, argv: list[bytes], *, may_serve: bool, in_shard: bool = True) -> Resolved:
+        """Decide where a command executes. `may_serve` says whether this node holds a read permit. `in_shard` is
+        false if the command may belong to other shards."""
         node = self._node
         if session.close_after_reply or session.closed:
             return IGNORED
@@ -132,7 +136,9 @@ class Resolver:
             return Resolved(Destination.REFUSED, None, error.with_traceback(None))  # avoids a reference cycle
         if command.handler is None:  # a container named without a sub-command
             return Resolved(Destination.REFUSED, command, errors.wrong_arity(command.name))
-        if self._pause.defers(command, session):
+        if self._min_replicas.refusing and in_shard and self._lacks_replicas([(command, argv)]):
+            return Resolved(Destination.REFUSED, command, CommandError(TOO_FEW_REPLICAS))
+        if self._pause.defers_writes and self._pause.defers(session, command, argv, self._scripts.declares_no_writes):
             return Resolved(Destination.PAUSED, command)
         if session.segments and _waits_for_replies(session, command, argv):
             return LATER
@@ -141,6 +147,12 @@ class Resolver:
         if may_serve or node.loading:
             return Resolved(Destination.HERE, command)
         return self._resolve_without_permit(session, command, argv)
+
+    def _lacks_replicas(self, calls: Queued) -> bool:
+        """Whether `min-replicas-to-write` refuses any of these calls before it runs."""
+        return self._min_replicas.refuses(self._shard) and any(
+            needs_replicas(command) or self._scripts.declares_writes(command, argv) for command, argv in calls
+        )
 
     def _resolve_without_permit(self, session: Session, command: Command, argv: list[bytes]) -> Resolved:
         """Continue `resolve` without a read permit: this node is not the leader, or cannot confirm that it is."""
@@ -171,6 +183,8 @@ class Resolver:
 
     def resolve_queue(self, session: Session, queued: Queued, *, may_serve: bool) -> Resolved:
         """Like `resolve`, for a whole transaction at its EXEC."""
+        if self._min_replicas.refusing and self._lacks_replicas(queued):
+            return Resolved(Destination.REFUSED, None, errors.exec_aborted_by(CommandError(TOO_FEW_REPLICAS)))
         if may_serve:
             return Resolved(Destination.HERE)
         leader_commands = [(command, argv) for command, argv in queued if command.needs_leader]

@@ -87,14 +87,14 @@ class Transactions:
         if failed or spoiled:
             self._registry.unwatching.emit(session)
             return CommandError(errors.EXEC_ABORT) if failed else NIL_ARRAY
-        where, _, moved = self._resolver.resolve_queue(session, queued, may_serve=permit is not None)
+        where, _, error = self._resolver.resolve_queue(session, queued, may_serve=permit is not None)
         if where is Destination.LEADER:
             self._forward(session, queued)
             return NO_REPLY
         watched, until_ms = sorted(session.watched), self._watches.until_ms(session, self._state.state_ms)
         self._watches.unwatch(session)
-        if moved is not None:
-            return moved
+        if error is not None:
+            return error
         if where is Destination.STALE_READ:
             with self._shard.read_clock.as_of(self._state.state_ms):
                 return self._execute_locally(session, queued)

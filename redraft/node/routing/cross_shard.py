@@ -6,6 +6,7 @@ A pipeline over several shards becomes one operation too. That keeps its order w
 from __future__ import annotations
 
 from bisect import bisect_left
+from collections.abc import Sequence
 from functools import partial
 from itertools import accumulate, chain
 from typing import NamedTuple
@@ -22,7 +23,14 @@ from redraft.node.routing.scatter_gather import join_replies
 from redraft.node.routing.spanning_watches import watchers_of
 from redraft.node.shards.context import ShardContext
 from redraft.node.shards.services import NodeServices
-from redraft.node.transactions.client_operations import CommandPipeline, Pipeline, Step, Unit, needs_speculation
+from redraft.node.transactions.client_operations import (
+    CommandPipeline,
+    Pipeline,
+    Respond,
+    Step,
+    Unit,
+    needs_speculation,
+)
 from redraft.node.transactions.footprint import is_script, shards_of
 from redraft.node.transactions.merged_reads import MAX_OPERATION_KEYS, MergeableReads, is_mergeable
 from redraft.node.transactions.operation import Operation
@@ -171,7 +179,7 @@ class CrossShardRequests:
     def submit_prefix(self, session: Session, prefix: Prefix) -> None:
         """Submit the commands that `scan` found."""
         session.last_command = prefix.units[-1].steps[-1].command
-        self._submit(Pipeline(session, self._respond, self._node.recorder, self._predict_shards(prefix.units)))
+        self._submit_units(session, self._respond, prefix.units)
 
     # Commands that the resolver has admitted.
 
@@ -181,8 +189,7 @@ class CrossShardRequests:
         if command.blocks(argv):
             self._service.waits.start(session, command, step.argv)
         else:
-            units = self._predict_shards([Unit([step], sum(map(len, argv)))])
-            self._submit(Pipeline(session, self._respond, self._node.recorder, units))
+            self._submit_units(session, self._respond, [Unit([step], sum(map(len, argv)))])
 
     def submit_queue(self, session: Session) -> None:
         """Execute EXEC. Its session commands run on this node after the commit."""
@@ -200,8 +207,14 @@ class CrossShardRequests:
                 database = database_after(argv, self._node.shards[0].databases(), database)
             steps.append(self._step(session, command, argv, database))
         unit = Unit(steps, sum([sum(map(len, argv)) for _, argv in queued]), is_transaction=True)
-        self._predict_shards([unit])
-        self._submit(Pipeline(session, self._respond_to_exec, self._node.recorder, [unit], watchers_of(session)))
+        self._submit_units(session, self._respond_to_exec, [unit], watchers_of(session))
+
+    def _submit_units(
+        self, session: Session, respond: Respond, units: list[Unit], watchers: Sequence[Session] = ()
+    ) -> None:
+        operation = Pipeline(session, respond, self._node.recorder, self._predict_shards(units), watchers)
+        operation.check_script_flags(self._node.shards[self._node.default_index].scripts.declares_no_writes)
+        self._submit(operation)
 
     def _step(self, session: Session, command: Command, argv: list[bytes], database: int) -> Step:
         shard_ctx = self._node.shards[session.shard_index]
@@ -225,3 +238,4 @@ class CrossShardRequests:
     def _respond_to_exec(self, session: Session, replies: list[bytes]) -> None:
         self._registry.unwatching.emit(session)
         self._respond(session, replies)
+        session.release_messages()

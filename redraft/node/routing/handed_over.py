@@ -32,7 +32,9 @@ def submit_handed_over(
         aborted = encode(NIL_ARRAY, session.protocol)
         finish([aborted if _is_aborted(call) else reply for call, reply in zip(calls, replies, strict=True)])
 
-    service.submit(Pipeline(session, respond, node.recorder, units))
+    operation = Pipeline(session, respond, node.recorder, units)
+    operation.check_script_flags(node.shards[node.default_index].scripts.declares_no_writes)
+    service.submit(operation)
 
 
 def _is_aborted(call: WithdrawnCall) -> bool:

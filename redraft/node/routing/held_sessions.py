@@ -86,7 +86,7 @@ class HeldSessions:
             elif is_late:
                 del self._held_until_ms[session]
                 argv = session.backlog.popleft()
-                found = self._node.shards[0].resolver.resolve(session, argv, may_serve=True)
+                found = self._node.shards[0].resolver.resolve(session, argv, may_serve=True, in_shard=False)
                 if found.error is not None:
                     registry.unblock(session, NO_REPLY)
                     dispatcher.dispatch_resolved(session, found, argv, None)

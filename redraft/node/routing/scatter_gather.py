@@ -10,7 +10,7 @@ An all-shard command is repeated if slots moved meanwhile, since the destination
 libraries that no sub-request covered. If the repeat would be rejected (FUNCTION LOAD), the client gets the first reply.
 
 The first error becomes the reply. However, a write that may have been applied to some shards returns UNKNOWN if another
-shard has no leader or is blocked by a script.
+shard has no leader, has too few replicas or is blocked by a script.
 
 Transactions and commands that depend on all their keys at once (MSETNX) cannot be split. See `scan` for SCAN, and
 `pipeline_batcher` for pipelines of single-key commands.
@@ -40,9 +40,11 @@ from redraft.resp.encoder import encode
 from redraft.shard.entry import pack_all
 
 BUSY = b"-BUSY "
-NOT_EXECUTED = (b"-CLUSTERDOWN ", BUSY)
-"""Error prefixes of a sub-request that did not execute, for lack of a leader or because of a busy script."""
+NO_REPLICAS = b"-NOREPLICAS "
+NOT_EXECUTED = (b"-CLUSTERDOWN ", BUSY, NO_REPLICAS)
+"""Error prefixes of a sub-request that did not execute."""
 NOT_BUSY = b"-NOTBUSY "
+PARTLY_REFUSED = b"-UNKNOWN a shard has too few good replicas: the write may have been applied to other shards\r\n"
 PARTLY_BUSY = b"-UNKNOWN a shard is busy running a script: the write may have been applied to other shards\r\n"
 
 
@@ -98,6 +100,8 @@ class ScatterGather:
             is_done_in_part = any(not each.startswith(NOT_EXECUTED) for each in replies)
             if command.kind is Kind.DATA_WRITE and is_done_in_part and error.startswith(BUSY):
                 return PARTLY_BUSY
+            if is_done_in_part and error.startswith(NO_REPLICAS):
+                return PARTLY_REFUSED
             if command.kind is Kind.DATA_WRITE and is_done_in_part and ends_with_lost_leader(error):
                 return encode(CommandError(UNKNOWN_OUTCOME), 2)
             return error

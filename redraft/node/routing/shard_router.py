@@ -477,7 +477,7 @@ class ShardRouter:
     def _scatter(self, session: Session, argv: list[bytes]) -> bool:
         """Scatter a multi-shard command, or reject it. Returns False if it must wait."""
         shard_ctx = self._node.shards[0]
-        found = shard_ctx.resolver.resolve(session, argv, may_serve=True)  # each shard gets its own read permit
+        found = shard_ctx.resolver.resolve(session, argv, may_serve=True, in_shard=False)  # each gets its own permit
         if found.where is Destination.HERE:
             assert found.command is not None
             if session.multi is None and not found.command.has_keys and self._slot_map.is_any_frozen():

@@ -13,6 +13,7 @@ from redraft.commands import parse
 from redraft.commands.command import Command, Kind
 from redraft.commands.traits import PUBLISHES, REPORTS_DATA, RETURNS_TIME, SELECTS
 from redraft.errors import CommandError
+from redraft.node.replica.min_replicas import needs_replicas
 from redraft.resp.reply import OK
 
 if TYPE_CHECKING:
@@ -49,7 +50,10 @@ class ScriptEnvironment(Protocol):
         """Predict the receiver count of a script's PUBLISH."""
 
     def can_skip_quota_check(self) -> bool:
-        """Whether `is_full` checks can be skipped during this speculative execution."""
+        """Whether `is_full` and `check_replicas` can be skipped during this speculative execution."""
+
+    def check_replicas(self) -> None:
+        """Raise CommandError if `min-replicas-to-write` refuses the shard's writes."""
 
     def is_full(self) -> bool:
         """Whether the memory or disk quota is exceeded."""
@@ -154,6 +158,8 @@ class WritingCall(Call):
                     return self._speculation.apply_blind_writes(command, argv)
             elif command.denies_oom and self._scripts.is_full() and self._quota_applies():
                 raise CommandError(self._scripts.refusal)
+            elif needs_replicas(command):
+                self._scripts.check_replicas()
             return self._speculation.write(command, argv)
         if SELECTS in command.traits:
             self._speculation.select(argv[1])

@@ -10,6 +10,7 @@ from collections.abc import Callable
 
 from redraft.errors import CommandError
 from redraft.keyspace.library import Library
+from redraft.levels import REDIS_8
 from redraft.scripting.library import Function
 from redraft.scripting.library import Library as Functions
 from redraft.shard.script_context import ScriptContext
@@ -18,8 +19,8 @@ from redraft.shard.script_context import ScriptContext
 class FunctionLibraries:
     """Finds functions by name, and checks libraries before they are logged."""
 
-    def __init__(self, run_source: Callable[[bytes], Functions]) -> None:
-        """`run_source` loads a library's source in Lua; it raises CommandError."""
+    def __init__(self, run_source: Callable[[bytes, bool], Functions]) -> None:
+        """`run_source` loads a library's source in Lua, with or without the alias `server`; it raises CommandError."""
         self._run_source = run_source
         self._libraries: dict[str, Functions] = {}
         """The loaded libraries by name; `_loaded_sources` has the sources that they were loaded from."""
@@ -35,7 +36,7 @@ class FunctionLibraries:
         if self._loaded_sources is not sources:
             known = {each.source: each for each in self._libraries.values()}
             self._libraries = {
-                name: known.get(code) or self._run_source(code) for name, code in sorted(sources.items())
+                name: known.get(code) or self._run_source(code, True) for name, code in sorted(sources.items())
             }
             exact = {
                 function.name: (each, function) for each in self._libraries.values() for function in each.functions
@@ -53,9 +54,13 @@ class FunctionLibraries:
             raise CommandError("ERR Function not found")
         return found
 
+    def _run_new(self, speculation: ScriptContext, code: bytes) -> Functions:
+        """Load a library before it is logged. One that an older node cannot load would fail every FCALL there."""
+        return self._run_source(code, speculation.table.level >= REDIS_8)
+
     def load(self, speculation: ScriptContext, code: bytes, *, replaces: bool) -> str:
         """Load a library of functions. Returns its name. Raises CommandError."""
-        loaded = self._run_source(code)
+        loaded = self._run_new(speculation, code)
         others = {each.name: each for each in self.loaded(speculation.function_sources())}
         if others.pop(loaded.name, None) is not None and not replaces:
             raise CommandError(f"ERR Library '{loaded.name}' already exists")
@@ -66,7 +71,7 @@ class FunctionLibraries:
     def restore(self, speculation: ScriptContext, codes: list[bytes], *, flushes: bool, replaces: bool) -> None:
         """Load several function libraries atomically. Raises CommandError."""
         held = {} if flushes else {each.name: each for each in self.loaded(speculation.function_sources())}
-        loaded = [self._run_source(code) for code in codes]
+        loaded = [self._run_new(speculation, code) for code in codes]
         for library in loaded:
             if library.name in held and not replaces:
                 raise CommandError(f"ERR Library {library.name} already exists")

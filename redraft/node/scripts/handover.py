@@ -130,6 +130,7 @@ class Handover:
                     break
                 successors[call.owner].parts.append(reply)
             session.drain()
+            session.release_messages()
             if is_held and session.blocked is HELD:
                 self._registry.release(session)
             if is_lost:

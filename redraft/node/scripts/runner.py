@@ -27,9 +27,10 @@ from redraft.acl.permissions import Permissions
 from redraft.commands import errors, parse
 from redraft.commands.command import Command
 from redraft.commands.context import Context
-from redraft.commands.traits import BLOCKS_BY_OPTION, CARRIES_SCRIPT, NAMES_SCRIPT, PICKS
+from redraft.commands.traits import BLOCKS_BY_OPTION, CARRIES_SCRIPT, MAY_WAIT, NAMES_SCRIPT, PICKS
 from redraft.errors import CommandError
 from redraft.keyspace.library import MAX_SCRIPT_BYTES
+from redraft.levels import REDIS_8
 from redraft.node.admission.access_control import AccessControl
 from redraft.node.admission.redirect import Redirect
 from redraft.node.admission.session_commands import CallContext, SessionCommands
@@ -41,6 +42,7 @@ from redraft.node.clients.scheduler import TIME_SLICE_NS, Scheduler
 from redraft.node.clients.script_reads import ScriptReads
 from redraft.node.clients.session import Origin, Segment, Session, SessionKind
 from redraft.node.replica.memory_quota import MemoryQuota
+from redraft.node.replica.min_replicas import TOO_FEW_REPLICAS, MinReplicas
 from redraft.node.replica.shard_clock import ShardClock
 from redraft.node.replica.watches import Watches
 from redraft.node.scripts.busy_script import BusyScript
@@ -64,7 +66,7 @@ from redraft.node.scripts.tracked_call import TrackedCall
 from redraft.node.stats.recorder import StatsRecorder
 from redraft.scripting.interpreter import Interpreter
 from redraft.scripting.library import Library as Functions
-from redraft.scripting.script import Script
+from redraft.scripting.script import Script, flags_of
 from redraft.scripting.state import VALUES_PER_CALL, Series
 from redraft.shard.batch import Batch
 from redraft.shard.executor import RUN_NS
@@ -116,8 +118,10 @@ class Scripts:
         handover: Handover,
         access: AccessControl,
         script_reads: ScriptReads,
+        min_replicas: MinReplicas,
     ) -> None:
         self._access = access
+        self._min_replicas = min_replicas
         self._script_reads = script_reads
         self._permissions: Permissions | None = None
         """The permissions of the running script; None if it is unrestricted."""
@@ -202,8 +206,8 @@ class Scripts:
 
     # Sources.
 
-    def _run_source(self, code: bytes) -> Functions:
-        return self._interpreter.load(code, Call(self))
+    def _run_source(self, code: bytes, has_alias: bool) -> Functions:
+        return self._interpreter.load(code, Call(self), has_alias=has_alias)
 
     def compile(self, source: bytes) -> Script:
         """Compile a script's source. Raises CommandError."""
@@ -216,9 +220,37 @@ class Scripts:
             self._compiled_bytes += len(source)
         return script
 
-    def knows(self, sha: bytes) -> bool:
-        """Whether a script can be called by its SHA-1."""
-        return self._maybe_source(sha) is not None
+    def source_of(self, sha: bytes) -> bytes | None:
+        """The source of a script that can be called by its SHA-1."""
+        return self._maybe_source(sha)
+
+    def declares_no_writes(self, command: Command, argv: list[bytes]) -> bool:
+        """Whether a call runs a script or function that this node knows to be flagged `no-writes`."""
+        return "no-writes" in (self._declared_flags(command, argv) or NO_FLAGS)
+
+    def declares_writes(self, command: Command, argv: list[bytes]) -> bool:
+        """Whether a call runs a function or `#!lua` script that this node knows to lack that flag."""
+        flags = self._declared_flags(command, argv)
+        return flags is not None and "no-writes" not in flags
+
+    def _declared_flags(self, command: Command, argv: list[bytes]) -> frozenset[str] | None:
+        """Look up flags without running the call. Loading reaches all shards, so any local replica can stand in for a
+        shard that this node lacks."""
+        if command.group != "scripting" or not command.has_keys:
+            return None
+        shards = chain([self._shard], (each.shard for each in self._node.shards))
+        libraries = (shard.keyspace.library for shard in shards if shard.is_held)
+        try:
+            if CARRIES_SCRIPT in command.traits:
+                return flags_of(argv[1])
+            if NAMES_SCRIPT in command.traits:
+                sha = argv[1].lower().decode("latin-1")
+                logged = next(filter(None, (each.scripts.get(sha) for each in libraries)), None)
+                return flags_of(logged or self._seen_scripts.maybe_get(sha) or b"")
+            sources = next((each.functions for each in libraries if each.functions), {})
+            return self.functions.find(sources, argv[1])[1].flags
+        except CommandError:
+            return None  # the call itself reports the error
 
     def function_sources(self) -> dict[str, bytes]:
         """The code of each function library, by name."""
@@ -285,9 +317,11 @@ class Scripts:
 
     def _admit(self, flags: frozenset[str]) -> None:
         """Check a script's flags before it starts. Raises CommandError for `no-cluster` in cluster mode, or for a
-        script that may write while the quota is exceeded."""
+        script that may write while the quota is exceeded or replicas are lacking."""
         if "no-cluster" in flags and self._redirect.mode == "cluster":
             raise CommandError(NO_CLUSTER)
+        if self._min_replicas.refusing and "no-writes" not in flags:
+            self.check_replicas()
         if flags.isdisjoint(QUOTA_EXEMPT_FLAGS) and self.is_full():
             raise CommandError(self.refusal)
 
@@ -468,9 +502,10 @@ class Scripts:
         command = self.look_up(argv)
         if not command.accepts(len(argv)):
             raise CommandError(WRONG_ARITY)
-        if "noscript" in command.flags and not (self.allows_admin and command.flags >= ADMIN):
+        is_exempt = MAY_WAIT in command.traits or (self.allows_admin and command.flags >= ADMIN)
+        if "noscript" in command.flags and not is_exempt:
             raise CommandError(NOT_ALLOWED)
-        if BLOCKS_BY_OPTION in command.traits:
+        if BLOCKS_BY_OPTION in command.traits and self._node.table.level < REDIS_8:
             if _has_block_option(argv):
                 name = argv[0].decode("latin-1")
                 raise CommandError(f"ERR {name} command is not allowed with BLOCK option from scripts")
@@ -486,6 +521,8 @@ class Scripts:
             try:
                 self.check_keys(command, argv)
             except CommandError:
+                if MAY_WAIT in command.traits:
+                    return  # in a script, WAIT asks no other shard
                 self.handover.leave()
                 raise
             if PICKS in command.traits:
@@ -531,8 +568,13 @@ class Scripts:
         self.busy.step()
 
     def can_skip_quota_check(self) -> bool:
-        """Whether `is_full` checks can be skipped during this speculative execution."""
-        return not self._memory_quota.may_be_full()
+        """Whether `is_full` and `check_replicas` can be skipped during this speculative execution."""
+        return not (self._memory_quota.may_be_full() or self._min_replicas.refusing)
+
+    def check_replicas(self) -> None:
+        """Raise CommandError if `min-replicas-to-write` refuses the shard's writes."""
+        if self._min_replicas.refuses(self._shard):
+            raise CommandError(TOO_FEW_REPLICAS)
 
     def is_full(self) -> bool:
         """Whether the memory or disk quota is exceeded."""

@@ -134,6 +134,7 @@ class ShardContext(ShardState):
             self.handover,
             node.access,
             node.script_reads,
+            node.min_replicas,
         )
         self.resolver = Resolver(
             node,
@@ -147,6 +148,7 @@ class ShardContext(ShardState):
             self.memory_quota,
             self.scripts,
             node.slot_map,
+            node.min_replicas,
         )
         self.read_batcher = ReadBatcher(node, self, self.access, node.registry, self.leadership, node.scheduler)
         self.dispatcher = Dispatcher(
@@ -320,6 +322,7 @@ class ShardContext(ShardState):
         node.event_feed.source.attach(self)
         node.key_feed.source.attach(self)
         self.leadership.won.subscribe(partial(node.notifications.on_elected, self))
+        self.leadership.won.subscribe(node.min_replicas.refresh)
         node.unpaused.subscribe(self._expire_overdue_keys)
         self.shard.executor.on_slow = node.recorder.on_slow
         for name in Thresholds.__struct_fields__:

@@ -54,6 +54,7 @@ from redraft.node.replica.flusher import Flusher, FlushQueue
 from redraft.node.replica.log_retention import LogRetention
 from redraft.node.replica.memory_guard import MemoryGuard
 from redraft.node.replica.memory_quota import MemoryQuota
+from redraft.node.replica.min_replicas import MinReplicas
 from redraft.node.replica.node_eviction import NodeEviction
 from redraft.node.replica.prefetcher import Prefetcher
 from redraft.node.replica.shard_clock import ShardClock
@@ -148,6 +149,7 @@ class NodeServices(NodeState[S_co]):
         self.state_loss = StateLossDetector(self, self.members, self.peers)
         self.clock_offsets = factories.clock_offsets(self, self.members)
         self.proposals = MetadataProposals(config, self.peers, clock, random)
+        self.min_replicas = MinReplicas(self, self.peers, self.liveness, self.proposals, self.on_mode_changed)
 
         # Memory and disk, which the shards share.
         self.value_cache = ValueCache()
@@ -175,7 +177,8 @@ class NodeServices(NodeState[S_co]):
 
     def allows_fast_path(self) -> bool:
         """Return whether the node's mode allows the fast path. The field `fast_path` caches the result."""
-        return not (self.loading or self.recorder.monitors or self.pause.defers_writes or self.is_apply_behind)
+        restricts_writes = self.pause.defers_writes or self.min_replicas.refusing
+        return not (self.loading or self.recorder.monitors or restricts_writes or self.is_apply_behind)
 
     def on_mode_changed(self) -> None:
         """Update `fast_path` after loading has ended, or a pause or a monitor has started or ended."""

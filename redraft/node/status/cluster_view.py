@@ -98,5 +98,7 @@ def _problems(node: Node) -> Iterator[str]:
         yield f"archiving is failing: {error}"
     if node.eviction_hold.warning:
         yield node.eviction_hold.warning
+    if node.min_replicas.warning:
+        yield node.min_replicas.warning
     if (age_ms := oldest_undecided_ms(node)) > MAX_UNDECIDED_MS:
         yield f"a cross-shard transaction has been undecided for {age_ms // 1000} s"

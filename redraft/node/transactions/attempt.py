@@ -6,11 +6,13 @@ from collections.abc import Callable, Generator, Iterator
 from contextlib import closing
 from typing import NamedTuple
 
+from redraft.commands.command import Command
 from redraft.error_codes import UNKNOWN_OUTCOME
 from redraft.keyspace.transactions import TransactionHeader
 from redraft.node.base.slot_map import SlotMap, shard_index_of
 from redraft.node.base.state import NodeState
 from redraft.node.forwarding.forwarder import HOLD_MS
+from redraft.node.replica.min_replicas import TOO_FEW_REPLICAS, needs_replicas
 from redraft.node.shards.context import ShardContext
 from redraft.node.transactions.availability import Availability
 from redraft.node.transactions.ballot import Ballot
@@ -158,9 +160,14 @@ class Attempt:
         for operation in self.operations:
             operation.on_locked(grants)
         if full := {shard: grant.refusal for shard, grant in grants.items() if grant.refusal}:
-            for operation in self.operations:
-                operation.refuse(full, only_growth=True)
-                operation.plan(self._env.slot_map)
+            self._refuse(full, lambda command: command.denies_oom)
+        if lacking := {shard: TOO_FEW_REPLICAS for shard, grant in grants.items() if grant.lacks_replicas}:
+            self._refuse(lacking, needs_replicas)
+
+    def _refuse(self, errors: dict[int, str], only: Callable[[Command], bool]) -> None:
+        for operation in self.operations:
+            operation.refuse(errors, only)
+            operation.plan(self._env.slot_map)
 
     # Speculative execution.
 

@@ -84,6 +84,11 @@ class Pipeline(Operation):
         self._units = units
         self.watchers = watchers
 
+    def check_script_flags(self, declares_no_writes: Callable[[Command, list[bytes]], bool]) -> None:
+        """Set `declares_no_writes`, given that test for one call."""
+        writes = (step for unit in self._units for step in unit.steps if step.command.kind is Kind.DATA_WRITE)
+        self.declares_no_writes = all(declares_no_writes(step.command, step.argv) for step in writes)
+
     def plan(self, slot_map: SlotMap) -> None:
         self.shards, self.commands, self.targets, self.weight = set(), [], [], 0
         self.is_read_only, self.is_speculative = True, bool(self.watchers)
@@ -155,10 +160,10 @@ class Pipeline(Operation):
                 replies.append(None)
         return replies if unit.is_transaction else replies[0]
 
-    def refuse(self, errors: Mapping[int, str], *, only_growth: bool) -> None:
+    def refuse(self, errors: Mapping[int, str], only: Callable[[Command], bool] | None = None) -> None:
         for unit in self._units:
             text = next((errors[shard] for shard in unit.shards if shard in errors), None)
-            if text is not None and (not only_growth or any(step.command.denies_oom for step in unit.steps)):
+            if text is not None and (only is None or any(only(step.command) for step in unit.steps)):
                 unit.refusal = unit.refusal or CommandError(text)
 
     def complete(self, replies: list[bytes]) -> None:
@@ -231,9 +236,9 @@ class CommandPipeline(Pipeline):
         self._build_units()
         super().plan(slot_map)
 
-    def refuse(self, errors: Mapping[int, str], *, only_growth: bool) -> None:
+    def refuse(self, errors: Mapping[int, str], only: Callable[[Command], bool] | None = None) -> None:
         self._build_units()
-        super().refuse(errors, only_growth=only_growth)
+        super().refuse(errors, only)
 
     def complete(self, replies: list[bytes]) -> None:
         if self._units:

@@ -88,7 +88,7 @@ class Coordinator:
         if errors := self._env.availability.tick({shard for each in self.queue for shard in each.shards}):
             for operation in self.queue:
                 if not operation.shards.isdisjoint(errors):
-                    operation.refuse(errors, only_growth=False)
+                    operation.refuse(errors)
                     operation.map_version = 0
 
     def fail_all(self) -> None:

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
+from redraft.commands.command import Command
 from redraft.errors import CommandError
 from redraft.ids import GroupId, Index, NodeId
 from redraft.node.base.slot_map import SlotMap
@@ -66,8 +67,8 @@ class CutOperation(Operation):
     def run(self, execution: Execution) -> None:
         raise AssertionError("a cut is never speculative")
 
-    def refuse(self, errors: Mapping[int, str], *, only_growth: bool) -> None:
-        if not only_growth:
+    def refuse(self, errors: Mapping[int, str], only: Callable[[Command], bool] | None = None) -> None:
+        if only is None:
             self._refusal = errors[min(errors)]
 
     def complete(self, replies: list[bytes]) -> None:

@@ -13,6 +13,7 @@ from redraft.error_codes import REPLICA_CORRUPT, REPLY_TOO_LARGE, VALUE_LOST
 from redraft.errors import CommandError
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.clients.session import Session
+from redraft.node.replica.min_replicas import TOO_FEW_REPLICAS, needs_replicas
 from redraft.node.transactions.calls import RunAborted, ShardCalls
 from redraft.node.transactions.footprint import is_script, shards_of
 from redraft.node.transactions.multikey.dispatch import execute_spanning
@@ -212,6 +213,10 @@ class Execution:
             if isinstance(reply, CommandError) and reply.text.startswith("OOM"):
                 raise _Refused(reply.text)
             if is_logged:
+                if self._grants[shard].lacks_replicas and (
+                    command.has_keys if command.internal else needs_replicas(command)
+                ):
+                    raise _Refused(TOO_FEW_REPLICAS)
                 effects.append((database, argv))
                 self._effect_count += command.has_keys or not command.internal
                 self._unit_bytes += sum(map(len, argv))

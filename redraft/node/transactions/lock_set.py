@@ -37,7 +37,7 @@ class LockSet:
         self._availability = availability
         self._tickets = tickets
         self._is_speculative = any(each.is_speculative for each in operations)
-        self._is_read_only = all(each.is_read_only for each in operations)
+        self._is_read_only = all(each.is_read_only or each.declares_no_writes for each in operations)
         self.is_shared = self._is_read_only and not self._is_speculative
         self._watchers = [watcher for each in operations for watcher in each.watchers]
         self._wanted: set[int] = set()
@@ -50,7 +50,7 @@ class LockSet:
         """Whether a further operation can use locks of the kind already requested."""
         if operation.is_speculative and (operation.watchers or not self._is_speculative):
             return False
-        return operation.is_read_only or not self._is_read_only
+        return operation.is_read_only or operation.declares_no_writes or not self._is_read_only
 
     def want(self, shards: Iterable[int]) -> None:
         """Request further locks."""

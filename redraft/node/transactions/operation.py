@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 
+from redraft.commands.command import Command
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.clients.session import Session
 from redraft.node.transactions.execution import Execution
@@ -23,6 +24,9 @@ class Operation(ABC):
         self.shards: set[int] = set()
         """The shards to lock."""
         self.is_read_only = False
+        self.declares_no_writes = False
+        """Whether it would be read-only but for scripts flagged `no-writes`. That exempts it from pauses. It does not
+        make a retry safe, because a function can be replaced before it runs."""
         self.needs_locks = False
         """Whether `on_locked` must be called even if the commands could be read without locks."""
         self.is_speculative = False
@@ -54,9 +58,9 @@ class Operation(ABC):
         """Execute speculatively, through `Execution.run_unit`. May be called many times."""
 
     @abstractmethod
-    def refuse(self, errors: Mapping[int, str], *, only_growth: bool) -> None:
-        """Give up the work that needs one of these shards, each with its error text; with `only_growth`, just the work
-        that needs memory. `plan` is called next, and must leave that work out."""
+    def refuse(self, errors: Mapping[int, str], only: Callable[[Command], bool] | None = None) -> None:
+        """Give up the work that needs one of these shards, each with its error text; with `only`, just the work with
+        a command for which it holds. `plan` is called next, and must leave that work out."""
 
     @abstractmethod
     def complete(self, replies: list[bytes]) -> None:

@@ -261,6 +261,7 @@ class Participant:
             self._slots(),
             refusal,
             watches,
+            self._node.min_replicas.refuses(shard),
         )
         self._messenger.send(request.sender, grant)
 

@@ -36,7 +36,7 @@ class CoordinatorRunner(Scripts):
         super().__init__(
             node, first, node.registry, node.channels, first.clocks, node.recorder, first.redirect, first.memory_quota,
             node.script_cache, first.session_commands, node.scheduler, first.watches, node.busy, first.handover,
-            node.access, node.script_reads,
+            node.access, node.script_reads, node.min_replicas,
         )  # fmt: skip
         self._available_shards = available_shards
         self._context: CrossShardContext
@@ -115,6 +115,9 @@ class CoordinatorRunner(Scripts):
 
     def can_skip_quota_check(self) -> bool:
         return not self.refusal
+
+    def check_replicas(self) -> None:
+        """Do nothing: `Execution` checks the shard of each write."""
 
     def is_full(self) -> bool:
         return bool(self.refusal)

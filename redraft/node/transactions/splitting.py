@@ -18,7 +18,7 @@ from typing import NamedTuple
 
 from redraft.commands import errors
 from redraft.commands.command import Command, Kind
-from redraft.commands.traits import FOR_LEADER, IN_ONE_SHARD, MAY_WAIT, SCANS
+from redraft.commands.traits import FOR_LEADER, IN_ANY_SHARD, IN_ONE_SHARD, MAY_WAIT, SCANS
 from redraft.resp import elements
 
 ReplyMerger = Callable[[list[bytes]], bytes]
@@ -65,6 +65,7 @@ def concatenated(replies: list[bytes]) -> bytes:
     return elements.array([each for reply in replies for each in elements.elements(reply)])
 
 
+_ASKS_EVERY_SHARD = ("request_policy:all_shards", "response_policy:one_succeeded")
 POLICIES: dict[str, ReplyMerger] = {
     "agg_sum": total, "agg_min": least, "agg_logical_and": least, "all_succeeded": any_of
 }  # fmt: skip
@@ -72,7 +73,8 @@ POLICIES: dict[str, ReplyMerger] = {
 
 def policy_of(command: Command, kind: str) -> str:
     """The value of a command's `request_policy` or `response_policy` tip; empty if it has none."""
-    return next((tip.partition(":")[2] for tip in command.tips if tip.startswith(kind)), "")
+    tips = command.tips or (_ASKS_EVERY_SHARD if IN_ANY_SHARD in command.traits else ())
+    return next((tip.partition(":")[2] for tip in tips if tip.startswith(kind)), "")
 
 
 def all_shards_merger(command: Command) -> ReplyMerger | None:

@@ -30,7 +30,7 @@ from redraft.raft.member import RaftNode
 class PeerLiveness:
     """The liveness state of one peer."""
 
-    __slots__ = ("counted", "frame_began_ns", "grace_began_ns", "progress", "rounds")
+    __slots__ = ("counted", "frame_began_ns", "grace_began_ns", "heard_ns", "progress", "rounds")
 
     def __init__(self) -> None:
         self.progress = 0
@@ -39,6 +39,8 @@ class PeerLiveness:
         """The last progress mark that was counted in `rounds`."""
         self.rounds = 0
         """The number of local ticks in which the peer showed progress since it last sent anything but keepalives."""
+        self.heard_ns: int | None = None
+        """When its last frame arrived."""
         self.grace_began_ns = 0
         """When the peer's grace period was last renewed."""
         self.frame_began_ns = 0
@@ -57,6 +59,7 @@ class Liveness:
         self._awake = dict(rafts)
         """The non-quiescent groups, whose term or leader may change."""
         self._states: dict[NodeId, PeerLiveness] = {}
+        self.frames_received = 0
         self._leader_views: dict[GroupId, tuple[Term, NodeId]] = {}
         self._shared_status = SharedStatus([0] * WORDS)
         settings.on_change("heartbeat-interval", self._apply_interval)
@@ -119,7 +122,14 @@ class Liveness:
 
     def on_frame(self, peer: NodeId) -> None:
         """Record that a frame has arrived from a peer."""
-        self._state_of(peer).rounds = 0
+        known = self._states.get(peer) or self._state_of(peer)
+        known.rounds, known.heard_ns = 0, self._clock.monotonic_ns()
+        self.frames_received += 1
+
+    def silence_ms(self, peer: NodeId) -> int | None:
+        """The time since a peer's last frame; None if it has sent none."""
+        heard_ns = self._state_of(peer).heard_ns
+        return None if heard_ns is None else (self._clock.monotonic_ns() - heard_ns) // 1_000_000
 
     def on_bytes(self, peer: NodeId) -> None:
         """Record that part of a frame has arrived from a peer.

@@ -209,6 +209,9 @@ class Outbox:
         """Peers whose inbound link was lost and that have sent no frame since."""
         self.busy: dict[NodeId, str] = {}
         """The BUSY error of each node whose last frame was sent from within a long script."""
+        self.frames_sent = 0
+        self.unsent_bytes: Callable[[NodeId], int] = lambda _: 0
+        """The size of a link's send buffer; set by the server."""
         self._is_busy_announced = False
         self._frames: dict[NodeId, Frame] = {}
         """The frame being built for each peer in this tick."""
@@ -439,4 +442,5 @@ class Outbox:
                 frame = structs.replace(frame, clocks=report())
             frames.append((peer, _encode(frame if self._elide is None else self._elide(peer, frame))))
         self._run_ids, self._ping = None, 0
+        self.frames_sent += len(frames)
         return frames

@@ -137,6 +137,8 @@ class Granted(_LockMessage, frozen=True):
     refusal: str
     """The error for writes that need memory or disk space; empty if they are accepted."""
     watches: dict[int, WatchState]
+    lacks_replicas: bool = False
+    """Whether `min-replicas-to-write` refuses writes."""
 
 
 class Contended(_LockMessage, frozen=True):

@@ -47,6 +47,11 @@ class OutgoingLink:
         """The epoll events currently registered."""
 
     @property
+    def unsent_bytes(self) -> int:
+        """The size of the send buffer."""
+        return self._unsent_bytes
+
+    @property
     def events(self) -> int:
         """The epoll events that the link needs now."""
         return select.EPOLLIN | (select.EPOLLOUT if self._unsent else 0)
@@ -105,6 +110,10 @@ class PeerSockets:
         self._by_peer: dict[NodeId, OutgoingLink] = {}
         self._broken: set[OutgoingLink] = set()
         """Links that failed during a script. The node is notified when the script ends."""
+        node.peers.unsent_bytes = self._unsent_bytes
+
+    def _unsent_bytes(self, peer: NodeId) -> int:
+        return self._by_peer[peer].unsent_bytes if peer in self._by_peer else 0
 
     def __contains__(self, fd: int) -> bool:
         return fd in self._links

@@ -147,8 +147,8 @@ class TryOperation(Operation):
         argv = [b"REDRAFT", subcommand, b"%d" % wait.token, b"%d" % wait.began_ms, *arguments]
         return calls.call(shard, wait.database, argv)
 
-    def refuse(self, errors: Mapping[int, str], *, only_growth: bool) -> None:
-        if only_growth and (self._wait.began_ms or not self._wait.command.denies_oom):
+    def refuse(self, errors: Mapping[int, str], only: Callable[[Command], bool] | None = None) -> None:
+        if only is not None and (self._wait.began_ms or not only(self._wait.command)):
             return
         if refusing := self.shards & errors.keys():
             self._state.refusal = CommandError(errors[min(refusing)])

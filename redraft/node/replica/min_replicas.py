@@ -1,0 +1,139 @@
+"""`min-replicas-to-write`: a shard's leader refuses client writes while too few followers keep up.
+
+A follower is good if it is connected, needs no snapshot, and lags by at most `min-replicas-max-lag` whole seconds. Its
+lag is the time since its node sent anything or, if longer, the time for which it has acknowledged none of the entries
+that it lacks. Nodes ping each other regardless of their shards, so a quiesced shard is judged without waking it.
+
+The resolver, the script runner and the cross-shard participant enforce the result. The node's fast path is off while
+any shard is refusing writes, so the option costs nothing otherwise. Expiry, eviction and migration are never refused.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+
+from redraft.cluster.changes import ConfirmMinReplicas
+from redraft.cluster.table import ClusterMetadata
+from redraft.commands.command import Command
+from redraft.ids import GroupId, Index, NodeId, Term
+from redraft.levels import REDIS_8
+from redraft.node.base.slot_map import shard_index_of
+from redraft.node.base.state import NodeState, ShardState
+from redraft.node.peers.metadata_proposals import MetadataProposals
+from redraft.node.replica.upgrade_hold import UpgradeHold
+from redraft.node.transport.liveness import Liveness
+from redraft.node.transport.outbox import Outbox
+from redraft.raft.progress import SNAPSHOT
+from redraft.shard.shard import Shard
+
+log = logging.getLogger("redraft.node")
+
+TOO_FEW_REPLICAS = "NOREPLICAS Not enough good replicas to write."
+
+_Position = tuple[GroupId, Term, NodeId, Index]
+"""A follower's match index under one leader."""
+
+
+def needs_replicas(command: Command) -> bool:
+    """Whether the option refuses every call of a command. REDRAFT ONCE decides as it runs, like a script, so that a
+    retry still gets its recorded reply."""
+    return "write" in command.flags and not (command.is_speculative and command.has_keys)
+
+
+class MinReplicasHold(UpgradeHold):
+    """The hold on `min-replicas-to-write`."""
+
+    options = ("min-replicas-to-write", "min-replicas-max-lag")
+    enforced_level = confirmation_level = REDIS_8
+    confirmation = ConfirmMinReplicas()
+
+    def _is_held(self, table: ClusterMetadata) -> bool:
+        return table.min_replicas_hold
+
+    def _is_enabled(self) -> bool:
+        return self._settings.min_replicas_to_write > 0
+
+    def _has_limit(self) -> bool:
+        return self._settings.min_replicas_max_lag > 0
+
+    def _suspended_message(self) -> str:
+        return (
+            "min-replicas-to-write is suspended because the cluster was created by a version that ignored it; to"
+            f" enforce it, run CONFIG SET min-replicas-to-write {self._settings.min_replicas_to_write}"
+        )
+
+    def _lifted_message(self) -> str:
+        return f"min-replicas-to-write {self._settings.min_replicas_to_write} is enforced"
+
+
+class MinReplicas:
+    """Counts the good followers of the shards that this node leads."""
+
+    def __init__(
+        self,
+        node: NodeState[ShardState],
+        peers: Outbox,
+        liveness: Liveness,
+        proposals: MetadataProposals,
+        on_change: Callable[[], None],
+    ) -> None:
+        """`on_change` is called when `refusing` changes."""
+        self._node = node
+        self._peers = peers
+        self._liveness = liveness
+        self._on_change = on_change
+        self._behind_since_ns: dict[_Position, int] = {}
+        self.good_followers: dict[GroupId, int] = {}
+        """The count for each shard led here; empty while the option is off."""
+        self.refusing: set[GroupId] = set()
+        """The shards that have too few."""
+        self.hold = MinReplicasHold(node.settings, node.config, proposals, self.refresh)
+        for name in self.hold.options:
+            node.settings.on_change(name, self.refresh)
+        node.link_lost.subscribe(lambda _: self.refresh())
+
+    def refuses(self, shard: Shard) -> bool:
+        """Whether this node leads a shard and must refuse its writes."""
+        return shard.group in self.refusing and shard.raft.leader is not None
+
+    @property
+    def warning(self) -> str:
+        """What an operator needs to know; empty if nothing."""
+        if not self.refusing:
+            return self.hold.warning
+        shards = ", ".join(str(shard_index_of(group) + 1) for group in sorted(self.refusing))
+        return (
+            f"writes to {'shards' if len(self.refusing) > 1 else 'shard'} {shards} are refused: too few good followers"
+            f" for min-replicas-to-write {self._node.settings.min_replicas_to_write}"
+        )
+
+    def refresh(self) -> None:
+        """Count again. Called every Raft tick, and when leadership, a link or a setting changes."""
+        required = self._node.settings.required_followers
+        if not (required or self.good_followers):
+            return
+        earlier, self._behind_since_ns = self._behind_since_ns, {}
+        led = [each.shard for each in self._node.listed_shards() if required and each.shard.raft.leader is not None]
+        self.good_followers = {shard.group: self._count_good(shard, earlier) for shard in led}
+        refusing = {
+            group for group, count in self.good_followers.items() if count < required and not self.hold.is_active
+        }
+        if refusing != self.refusing:
+            self.refusing = refusing
+            log.warning("%s", self.warning or "min-replicas-to-write no longer refuses writes at this node")
+            self._on_change()
+
+    def _count_good(self, shard: Shard, earlier: dict[_Position, int]) -> int:
+        raft, now_ns, count = shard.raft, self._node.clock.monotonic_ns(), 0
+        assert raft.leader is not None
+        for peer, progress in raft.leader.followers.items():
+            lag_ms = self._liveness.silence_ms(peer)
+            if lag_ms is None or not self._peers.can_answer(peer) or progress.state is SNAPSHOT:
+                continue
+            if progress.match < raft.last_index:
+                position = shard.group, raft.term, peer, progress.match
+                since_ns = self._behind_since_ns[position] = earlier.get(position, now_ns)
+                lag_ms = max(lag_ms, (now_ns - since_ns) // 1_000_000)
+            count += lag_ms // 1000 <= self._node.settings.min_replicas_max_lag
+        return count
