@@ -97,7 +97,9 @@ def writable_hash(context: Context, key: bytes, found: AnyHash | None) -> Hash |
         context.db.begin_change(key, found)
         return found
     if found is None:
-        return context.modify_or_create(key, None, Hash)
+        context.db.delete_if_expired(key, context.now_ms)
+        context.db.put(key, created := Hash())
+        return created
     context.db.begin_change(key, found.value)
     editor = HashEditor(context, key, found.value)
     editor.remove_expired(RECLAIMED_PER_WRITE)

@@ -42,7 +42,7 @@ class Hash(Members):
         self, fields: list[bytes] | None = None, values: list[bytes] | None = None, limits: Thresholds = DEFAULT
     ) -> None:
         """Takes ownership of both lists."""
-        super().__init__(fields)
+        Members.__init__(self, fields)  # faster than super()
         self.values: list[bytes] = [] if values is None else values
         """The values, parallel to `members`. Read-only."""
         if fields:

@@ -6,8 +6,8 @@
     small-whole   hashes of ten fields that all expire
 
 From the deadline until the fields are freed, one client reads and writes the expiring hashes and checks that it sees no
-expired field. The last column is the most CPU time that the server used during one request. Unlike the latency, it
-excludes fsyncs and other programs on the machine.
+expired field. It starts with BGSAVE, so that a flush runs at the same time. The last column is the most CPU time that
+all server threads used during one request. Unlike the latency, it excludes fsyncs and other programs on the machine.
 """
 
 from __future__ import annotations
@@ -86,6 +86,7 @@ def measure(system: System, case: str, fields: int, ttl_seconds: float) -> dict[
 
         while timed("HEXISTS", "hash:0", "field:0") == 1:
             pass
+        timed("BGSAVE")
         for number in count():
             for words, expected in probes(case, f"hash:{number * 7919 % hashes}"):
                 if (reply := timed(*words)) != expected:
