@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
+from redraft.commands.command import Command
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.base.timers import Timer, Timers
 from redraft.shard.hot_keys import HotKeyOptions, HotKeys, Metric, merge_metrics
@@ -71,6 +72,13 @@ class HotKeyTracker:
             executor.slots = None if self._run is None else SlotStats()
         if executor.slots is not None:
             executor.slots.hot_keys = self._run
+
+    def note_coordinated(self, command: Command, argv: list[bytes], took_ns: int) -> None:
+        """Record a call that ran in the cross-shard coordinator, which no shard measures. Its reply counts as nil."""
+        if self._run is not None:
+            stats = SlotStats()
+            stats.hot_keys = self._run
+            stats.note(command, [argv], took_ns, [None])
 
     def _finish(self) -> None:
         assert self._run is not None

@@ -181,6 +181,7 @@ class StatsRecorder:
 
     def record_speculated(self, session: Session, command: Command, argv: list[bytes], took_ns: int) -> None:
         """Record the duration of a command that the coordinator executed, without counting it again."""
+        self.hot_keys.note_coordinated(command, argv, took_ns)
         command.forwarded_calls -= 1
         command.calls += 1
         command.nanoseconds += took_ns

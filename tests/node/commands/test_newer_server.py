@@ -105,10 +105,12 @@ def test_hot_keys_are_charged_where_commands_execute(layout: str) -> None:
     say(fleet, fleet[1].connect(), f"BLPOP {d} 0")
     say(fleet, fleet[1].connect(), "XREAD BLOCK 0 STREAMS stream $")
     say(fleet, admins[0], f"SET {a} 1", f"MSET {b} 1 {c} 1", f"RPUSH {d} 1", "EVAL return 1 script")
+    say(fleet, admins[0], "EVAL_RO return 1 ro")
     fleet.pass_time(1100)
     say(fleet, admins[0], "SET late 1")
     reports = [fields(admin("HOTKEYS GET")[0]) for admin in admins]
-    assert {key.decode() for each in reports for key in each[b"by-net-bytes"][::2]} == {a, b, c, d, "stream", "script"}
+    keys = {key.decode() for each in reports for key in each[b"by-net-bytes"][::2]}
+    assert keys == {a, b, c, d, "stream", "script", "ro"}
     assert not any(each[b"tracking-active"] for each in reports)
     assert all(each.shard.executor.slots is None for each in fleet[1].node.shards)
 

@@ -316,3 +316,13 @@ def test_the_acl_log_groups_the_denials_of_all_processes(server: Server) -> None
         server.say(server.connect(node), f"AUTH {user} wrong")
     entries, *rest = server.say(server.connect(1), "ACL LOG", "ACL LOG RESET", "ACL LOG")
     assert ([(each[9], each[1]) for each in entries], rest) == ([(b"other", 1), (b"app", 3)], [b"OK", []])
+    assert [each[14:16] for each in entries] == [[b"entry-id", 2], [b"entry-id", 0]]
+
+
+def test_hot_keys_and_client_filters_cover_all_processes(server: Server) -> None:
+    admin = server.connect(1)
+    server.say(admin, "HOTKEYS START METRICS 1 NET")
+    for node in (2, 3):
+        server.say(server.connect(node), "CLIENT SETNAME reader", "GET a")
+    stopped, (report,), killed = server.say(admin, "HOTKEYS STOP", "HOTKEYS GET", "CLIENT KILL NAME reader")
+    assert (stopped, report[-1], killed) == (b"OK", [b"a", 50], 2)
