@@ -29,6 +29,8 @@ class BlockingCall(NamedTuple):
     demand: int = 1
     """The maximum number of elements that it returns from one key."""
     group: bytes | None = None
+    claim_ms: int | None = None
+    """The minimum idle time of XREADGROUP CLAIM."""
     has_numkeys: bool = False
     has_destination: bool = False
 
@@ -55,6 +57,15 @@ class BlockingCall(NamedTuple):
             tail = [tail[index] for index in indexes]
         return [*head, *[self.keys[index] for index in indexes], *tail]
 
+    def as_placeholder(self, indexes: Sequence[int]) -> list[bytes]:
+        """The command that stands for this one in the queues of some of its `keys`."""
+        if self.has_destination:
+            return [b"BLPOP", *self.keys, b"0"]
+        argv = self.restricted_to(indexes)
+        if self.reads_streams:  # `+` waits for any entry, and older nodes cannot parse it
+            argv[-len(indexes) :] = [b"0-0" if word == b"+" else word for word in argv[-len(indexes) :]]
+        return argv
+
     def as_blocked(self) -> BlockingCall:
         """The call after it has blocked, when a stream read has a default COUNT."""
         if not self.reads_streams or self.demand != UNLIMITED:
@@ -69,7 +80,9 @@ def parse_blocking(argv: list[bytes]) -> BlockingCall:
     if name.startswith(b"x"):
         read = parse_read_options(argv, in_group=name == b"xreadgroup")
         demand = read.max_count or UNLIMITED
-        return BlockingCall(argv, read.first_key, read.keys, Stream.type_name, read.block_ms or 0, demand, read.group)
+        return BlockingCall(
+            argv, read.first_key, read.keys, Stream.type_name, read.block_ms or 0, demand, read.group, read.claim_ms
+        )
     type_name = SortedSet.type_name if name.startswith(b"bz") else List.type_name
     if name.endswith(b"mpop"):
         keys, count, _ = lists.parse_mpop(argv, 2) if name == b"blmpop" else sorted_set_pops.parse_mpop(argv, 2)

@@ -16,9 +16,9 @@ from redraft.commands.context import Context
 from redraft.commands.field_expiry import remove_expired_fields
 from redraft.commands.table import command, container
 from redraft.errors import CommandError
-from redraft.levels import EVICTIONS, IDEMPOTENT_WRITES, SCRIPTS
+from redraft.levels import EVICTIONS, IDEMPOTENT_WRITES, SCRIPTS, STREAM_NODES
 from redraft.resp.reply import NIL_ARRAY, OK, Status
-from redraft.values.thresholds import FIRST_FIELDS, Thresholds
+from redraft.values.thresholds import FIRST_FIELDS, Thresholds, fields_at
 
 MAX_DATABASES = 1 << 20
 
@@ -109,6 +109,8 @@ def databases(context: Context, argv: list[bytes]) -> Status:
     summary="Set the size limits of the compact encodings (logged by the leader when its configuration differs)",
 )  # fmt: skip
 def thresholds(context: Context, argv: list[bytes]) -> Status:
+    if len(argv) - 2 > len(fields_at(max(context.level, STREAM_NODES))):
+        raise errors.wrong_arity("redraft|thresholds")
     context.keyspace.thresholds = Thresholds(*map(parse.positive, argv[2:]))
     return OK
 

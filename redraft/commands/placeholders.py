@@ -17,7 +17,7 @@ from redraft.commands.stream_groups import GROUP_GONE
 from redraft.commands.table import command
 from redraft.errors import CommandError
 from redraft.keyspace.waiters import Waiter
-from redraft.levels import TRANSACTIONS
+from redraft.levels import REDIS_8, TRANSACTIONS
 from redraft.resp.reply import OK, Status
 from redraft.values.stream import Stream
 
@@ -63,6 +63,8 @@ def wait_add(context: Context, argv: list[bytes]) -> list[bytes]:
         keyspace.add_waiter(
             Waiter(token, context.database, call.keys, resolved, call.type_name, 0, in_group, False, began_ms, node)
         )
+    if call.claim_ms is not None:
+        keyspace.waiters.watch_claims(keyspace.waiters.by_token[token])
     context.served.append((token, REGISTERED))
     return resolved[call.id_position(0) :] if call.reads_streams else []
 
@@ -76,6 +78,15 @@ def wait_remove(context: Context, argv: list[bytes]) -> Status:
     waiter = context.keyspace.remove_waiter(parse.positive(argv[2]))
     if waiter is not None and argv[3] == b"RETRY":
         context.served.append((waiter.token, waiter))
+    return OK
+
+
+@_internal(
+    "REDRAFT WAIT-RETRY", 3, "write admin", keys=(2, 2, 1), access="RW update", level=REDIS_8,
+    summary="Retry the waiters of a stream and wake its placeholders: <key>",
+)  # fmt: skip
+def wait_retry(context: Context, argv: list[bytes]) -> Status:
+    context.keyspace.waiters.touch(context.database, argv[2])
     return OK
 
 

@@ -13,7 +13,7 @@ Each consumer group of a stream has its own order. XREAD neither delays others n
 from __future__ import annotations
 
 import enum
-from itertools import islice
+from itertools import chain, islice
 
 from redraft.commands.blocking_calls import BlockingCall, parse_blocking
 from redraft.commands.context import Context
@@ -60,12 +60,16 @@ class QueueScan:
         call = parse_blocking(waiter.argv)
         if isinstance(value, Stream):
             if call.group is None:
-                return proceed if value.top_id > strict_id(_id_for(call, self._key)) else Action.SKIP
+                after = _id_for(call, self._key)
+                return proceed if value.top_id > (0 if after == b"+" else strict_id(after)) else Action.SKIP
             if call.group not in value.groups:
                 return proceed
         node, reserved = self._woken.get(call.group, (waiter.node, 0))
-        if call.group in self._stopped or node != waiter.node or not _can_supply(value, call, reserved):
-            self._stopped.add(call.group)
+        if call.group in self._stopped:
+            return Action.SKIP
+        if node != waiter.node or not _can_supply(self._context, value, call, reserved):
+            if reserved or call.group is None:  # otherwise a later waiter may still be able to claim
+                self._stopped.add(call.group)
             return Action.SKIP
         if waiter.node:
             self._woken[call.group] = node, reserved + call.demand
@@ -93,8 +97,10 @@ def is_reserved(context: Context, key: bytes, call: BlockingCall, token: int, be
             break
         if (waiter.node or reserved) and waiter.type_name == call.type_name:
             ahead = parse_blocking(waiter.argv)
+            if call.claim_ms is not None and (ahead.group != call.group or not _can_supply(context, value, ahead, 0)):
+                continue  # it does not compete for the entries that this call can claim
             reserved += ahead.demand if ahead.group == call.group else 0
-            if reserved and not _can_supply(value, call, reserved):
+            if reserved and not _can_supply(context, value, call, reserved):
                 return True
     return False
 
@@ -112,7 +118,7 @@ def _id_for(call: BlockingCall, key: bytes) -> bytes:
     return call.argv[call.id_position(call.keys.index(key))]
 
 
-def _can_supply(value: AnyValue, call: BlockingCall, reserved: int) -> bool:
+def _can_supply(context: Context, value: AnyValue, call: BlockingCall, reserved: int) -> bool:
     """Whether a call would get something, and leave at least `reserved` elements."""
     assert isinstance(value, List | SortedSet | Stream)
     needed = reserved + call.demand if reserved else 1
@@ -121,5 +127,8 @@ def _can_supply(value: AnyValue, call: BlockingCall, reserved: int) -> bool:
     if not isinstance(value, Stream):
         return True
     assert call.group is not None
-    last_id = value.groups[call.group].last_id
-    return value.top_id > last_id and any(islice(value.walk(last_id + 1, MAX_ID), needed - 1, needed))
+    group = value.groups[call.group]
+    entries = value.walk(group.last_id + 1, MAX_ID)
+    if call.claim_ms is not None:
+        entries = chain(entries, value.claimable(group, context.now_ms - call.claim_ms))
+    return any(islice(entries, needed - 1, needed))

@@ -10,13 +10,18 @@ import msgspec
 from redraft.commands import errors, parse
 from redraft.commands.context import Context
 from redraft.errors import CommandError
+from redraft.levels import REDIS_8
 from redraft.values.stream import Stream
 from redraft.values.stream_groups import Group
 from redraft.values.stream_node import MASK64, MAX_ID, format_id
-from redraft.values.thresholds import Thresholds
 
 NEW = MAX_ID + 1
 """XREADGROUP's `>`: entries that were never delivered."""
+LAST = MAX_ID + 2
+"""XREAD's `+`: the last entry."""
+KEEPREF, DELREF, ACKED = POLICIES = b"keepref", b"delref", b"acked"
+"""How deleting an entry treats consumer groups: keep their pending entries, delete those too, or delete the entry only
+if all groups have acknowledged it."""
 TRIMMED_NODES = 100
 MIN_TRIM_LIMIT, MAX_TRIM_LIMIT = 10_000, 1_000_000
 """A trim with `~` and no LIMIT deletes at most as many entries as `TRIMMED_NODES` nodes hold, and never more than
@@ -26,6 +31,8 @@ BLOCKED_COUNT = 1000
 
 INVALID_ID = "ERR Invalid stream ID specified as stream command argument"
 _ID_CHARACTERS = 127
+_IDMP_ARGUMENTS = {b"idmp": 2, b"idmpauto": 1}
+_SPECIAL_IDS = {NEW: b">", LAST: b"+"}
 _UNSIGNED = re.compile(rb"[ \t\n\v\f\r]*\+?([0-9]+)\Z")
 _MEANINGLESS = (
     "ERR The $ ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer by "
@@ -36,8 +43,7 @@ _ONLY_GROUPS = "ERR The > ID can be specified only when calling XREADGROUP using
 
 
 def _unsigned(word: bytes) -> int:
-    match = _UNSIGNED.match(word)
-    if match is None or (number := int(match[1])) > MASK64:
+    if not (word.isdigit() or _UNSIGNED.match(word)) or (number := int(word)) > MASK64:
         raise CommandError(INVALID_ID)
     return number
 
@@ -84,10 +90,17 @@ class Trim(msgspec.Struct, frozen=True):
     min_id: int | None
     whole_nodes: bool
     limit: int
+    policy: bytes
 
     def apply(self, stream: Stream) -> int:
         """Trim the stream and return the number of entries deleted."""
-        return stream.trim(self.max_length, self.min_id, whole_nodes=self.whole_nodes, limit=self.limit)
+        if self.policy == KEEPREF:
+            return stream.trim(self.max_length, self.min_id, whole_nodes=self.whole_nodes, limit=self.limit)
+        deleted = stream.trim_entries(self.max_length, self.min_id, self.limit, only_acked=self.policy == ACKED)
+        if self.policy == DELREF:
+            for number in deleted:
+                stream.delete_references(number)
+        return len(deleted)
 
 
 class NewId(msgspec.Struct, frozen=True):
@@ -119,11 +132,16 @@ class AddOptions(msgspec.Struct, frozen=True):
     new_id: NewId
     only_if_exists: bool
     end: int
+    producer: bytes
+    """Empty without IDMP or IDMPAUTO."""
+    idempotent_id: bytes
+    """Empty without IDMP."""
 
 
-def parse_add_options(argv: list[bytes], limits: Thresholds, *, adds: bool) -> AddOptions:
+def parse_add_options(context: Context, argv: list[bytes], *, adds: bool) -> AddOptions:
     """Parse XADD up to its id, or all of XTRIM (t_stream.c, streamParseAddOrTrimArgsOrReply)."""
-    max_length = min_id = limit = None
+    max_length = min_id = limit = policy = None
+    producer = idempotent_id = b""
     whole_nodes = only_if_exists = False
     new_id = _AUTOMATIC_ID
     at = 2
@@ -153,8 +171,19 @@ def parse_add_options(argv: list[bytes], limits: Thresholds, *, adds: bool) -> A
         elif adds and word == b"nomkstream":
             only_if_exists = True
             at += 1
+        elif word in POLICIES and policy is None:
+            context.require_level(REDIS_8, word.decode().upper())
+            policy = word
+            at += 1
+        elif adds and word in _IDMP_ARGUMENTS and left >= _IDMP_ARGUMENTS[word]:
+            if producer:
+                raise CommandError("ERR syntax error, IDMP/IDMPAUTO specified multiple times")
+            producer, idempotent_id = _parse_idempotence(context, argv, at)
+            at += 1 + _IDMP_ARGUMENTS[word]
         elif adds:
             new_id = _new_id(argv[at])
+            if producer:
+                raise CommandError("ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs")
             break
         else:
             raise CommandError(errors.SYNTAX)
@@ -165,11 +194,23 @@ def parse_add_options(argv: list[bytes], limits: Thresholds, *, adds: bool) -> A
         raise CommandError("ERR syntax error, XTRIM must be called with a trimming strategy")
     if limit is not None and not whole_nodes:
         raise CommandError("ERR syntax error, LIMIT cannot be used without the special ~ option")
-    if limit is None:
-        limit = min(TRIMMED_NODES * limits.stream_node_max_entries, MAX_TRIM_LIMIT) or MIN_TRIM_LIMIT
-    max_count = limit if whole_nodes else 0
-    trim = Trim(max_length, min_id, whole_nodes, max_count) if trims else None
-    return AddOptions(trim, new_id, only_if_exists, at)
+    if whole_nodes and limit is None:
+        node_entries = context.keyspace.thresholds.stream_node_max_entries
+        limit = min(TRIMMED_NODES * node_entries, MAX_TRIM_LIMIT) or MIN_TRIM_LIMIT
+    trim = Trim(max_length, min_id, whole_nodes, limit or 0, policy or KEEPREF) if trims else None
+    return AddOptions(trim, new_id, only_if_exists, at, producer, idempotent_id)
+
+
+def _parse_idempotence(context: Context, argv: list[bytes], at: int) -> tuple[bytes, bytes]:
+    option = argv[at].decode().upper()
+    context.require_level(REDIS_8, f"XADD {option}")
+    if not argv[at + 1]:
+        raise CommandError(f"ERR syntax error, {option} requires a non-empty producer ID")
+    if option == "IDMPAUTO":
+        return argv[at + 1], b""
+    if not argv[at + 2]:
+        raise CommandError("ERR syntax error, IDMP requires a non-empty idempotent ID")
+    return argv[at + 1], argv[at + 2]
 
 
 def _new_id(word: bytes) -> NewId:
@@ -182,18 +223,20 @@ def _new_id(word: bytes) -> NewId:
 # XREAD and XREADGROUP.
 
 
-class ReadRequest(NamedTuple):
+class ReadRequest(msgspec.Struct, frozen=True):
     """The parsed arguments of XREAD or XREADGROUP."""
 
     keys: list[bytes]
     after: list[int]
-    """For each key, the id after which to read, or `NEW`."""
+    """For each key, the id after which to read, `NEW` or `LAST`."""
     max_count: int
     """The maximum number of entries per stream; 0 means unlimited."""
     block_ms: int | None
     group: bytes | None
     consumer: bytes
     no_acknowledgement: bool
+    claim_ms: int | None
+    """The minimum idle time of the pending entries to claim."""
     argv: list[bytes]
     """The command with `$` resolved to concrete ids, for retrying after it blocks."""
 
@@ -208,6 +251,7 @@ class ReadOptions(NamedTuple):
     group: bytes | None
     consumer: bytes
     no_acknowledgement: bool
+    claim_ms: int | None
 
 
 def parse_read_options(argv: list[bytes], *, in_group: bool) -> ReadOptions:
@@ -217,6 +261,7 @@ def parse_read_options(argv: list[bytes], *, in_group: bool) -> ReadOptions:
     group: bytes | None = None
     consumer = b""
     no_acknowledgement = False
+    claim_ms = None
     first = 0
     at = 1
     while at < len(argv):
@@ -237,6 +282,13 @@ def parse_read_options(argv: list[bytes], *, in_group: bool) -> ReadOptions:
                 raise CommandError("ERR The GROUP option is only supported by XREADGROUP. You called XREAD instead.")
             group, consumer = argv[at + 1], argv[at + 2]
             at += 3
+        elif word == b"claim" and left:
+            if not in_group:
+                raise CommandError("ERR The CLAIM option is only supported by XREADGROUP. You called XREAD instead.")
+            claim_ms = parse.integer(argv[at + 1], "ERR min-idle-time is not an integer or out of range")
+            if claim_ms < 0:
+                raise CommandError("ERR min-idle-time must be a positive integer")
+            at += 2
         elif word == b"noack":
             if not in_group:
                 raise CommandError("ERR The NOACK option is only supported by XREADGROUP. You called XREAD instead.")
@@ -251,21 +303,25 @@ def parse_read_options(argv: list[bytes], *, in_group: bool) -> ReadOptions:
     if in_group and group is None:
         raise CommandError("ERR Missing GROUP option for XREADGROUP")
     keys = argv[first : (first + len(argv)) // 2]
-    return ReadOptions(first, keys, count, block_ms, group, consumer, no_acknowledgement)
+    return ReadOptions(first, keys, count, block_ms, group, consumer, no_acknowledgement, claim_ms)
 
 
 def parse_read(context: Context, argv: list[bytes], *, in_group: bool) -> ReadRequest:
     """Parse XREAD or XREADGROUP and resolve `$`. Errors are checked in the same order as in Redis."""
-    first, keys, count, block_ms, group, consumer, no_acknowledgement = parse_read_options(argv, in_group=in_group)
+    first, keys, count, block_ms, group, consumer, no_ack, claim_ms = parse_read_options(argv, in_group=in_group)
+    if claim_ms is not None and context.serving is None:
+        context.require_level(REDIS_8, "XREADGROUP CLAIM")
     half = len(keys)
     ids = argv[first + half :]
     if context.serving is not None:  # a retry reads only the served key, with its first id
         served = keys.index(context.serving)
         keys, ids = keys[served : served + 1], ids[served : served + 1]
     after = [_read_after(context, key, word, group) for key, word in zip(keys, ids, strict=True)]
-    definite = [b">" if number == NEW else format_id(number) for number in after]
-    again = [*argv[: first + half], *definite]
-    return ReadRequest(keys, after, count, block_ms, group, consumer, no_acknowledgement, again)
+    again = argv
+    if block_ms is not None:
+        definite = [_SPECIAL_IDS[number] if number > MAX_ID else format_id(number) for number in after]
+        again = [*argv[: first + half], *definite]
+    return ReadRequest(keys, after, count, block_ms, group, consumer, no_ack, claim_ms, again)
 
 
 def _read_after(context: Context, key: bytes, word: bytes, group: bytes | None) -> int:
@@ -283,9 +339,19 @@ def _read_after(context: Context, key: bytes, word: bytes, group: bytes | None) 
         if group is None:
             raise CommandError(_ONLY_GROUPS)
         return NEW
+    if word == b"+" and group is None:
+        return LAST
     after = strict_id(word)
     # Redis represents `>` as the maximum id, so that id also requests new entries.
     return NEW if group is not None and after == MAX_ID else after
+
+
+def existing_stream(context: Context, key: bytes) -> Stream:
+    """The stream at a key. Raises CommandError if it is missing or has another type."""
+    stream = context.collection(key, Stream)
+    if stream is None:
+        raise CommandError(errors.NO_SUCH_KEY)
+    return stream
 
 
 def group_of(context: Context, key: bytes, name: bytes) -> tuple[Stream, Group]:

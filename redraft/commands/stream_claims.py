@@ -1,4 +1,4 @@
-"""Commands for a consumer group's pending entries: XPENDING, XCLAIM and XAUTOCLAIM (Redis: t_stream.c)."""
+"""Commands for a consumer group's pending entries: XPENDING, XCLAIM, XAUTOCLAIM and XNACK (Redis: t_stream.c)."""
 
 from __future__ import annotations
 
@@ -8,16 +8,17 @@ from typing import Any
 
 from redraft.commands import errors, parse
 from redraft.commands.context import Context
+from redraft.commands.stream_access import mutable_group, next_delivery_count, next_order, record_poll, touch_consumer
 from redraft.commands.stream_arguments import (
     group_of,
     interval,
     strict_id,
 )
-from redraft.commands.stream_groups import mutable_group, touch_consumer
 from redraft.commands.streams import format_entry
 from redraft.commands.table import command
 from redraft.common.integers import INT64_MAX
 from redraft.errors import CommandError
+from redraft.levels import REDIS_8
 from redraft.resp.budget import TOO_LARGE_AFTER_WRITE, ReplyBuilder
 from redraft.resp.reply import NIL_ARRAY
 from redraft.values.pending import Pending
@@ -26,6 +27,7 @@ from redraft.values.stream_node import MAX_ID, format_id
 
 _RANDOM = ("nondeterministic_output",)
 _PER_ENTRY = "O(log(N)) for each entry, where N is the number of pending entries of the group."
+MAX_NACKED_IDS = 2**31 - 1
 CLAIM_ATTEMPTS = 10
 """XAUTOCLAIM looks at this many pending entries for each one that it may return."""
 
@@ -62,7 +64,9 @@ def xpending(context: Context, argv: list[bytes]) -> Any:
             break
         pending = group.pending[number]
         idle_ms = context.clock_ms - pending.delivered_ms
-        if not min_idle_ms or idle_ms >= min_idle_ms:
+        if pending.consumer is None:
+            found.append([format_id(number), b"", -1, pending.deliveries])
+        elif not min_idle_ms or idle_ms >= min_idle_ms:
             found.append([format_id(number), pending.consumer, max(0, idle_ms), pending.deliveries])
     return found
 
@@ -133,15 +137,16 @@ def xclaim(context: Context, argv: list[bytes]) -> Any:
             if b"force" not in words:
                 continue
             pending = Pending(consumer, now_ms, 1)
-        elif min_idle_ms and now_ms - pending.delivered_ms < min_idle_ms:
+        elif min_idle_ms and pending.consumer is not None and now_ms - pending.delivered_ms < min_idle_ms:
             continue
         if deliveries >= 0:
             count = deliveries
         else:
-            count = pending.deliveries if b"justid" in words else pending.next_delivery_count()
+            count = pending.deliveries if b"justid" in words else next_delivery_count(context, pending)
         touch_consumer(context, argv[1], group, consumer)
-        group.assign(number, Pending(consumer, delivered_ms, count))
+        group.assign(number, Pending(consumer, delivered_ms, count, next_order(context, group)))
         claimed.append(format_id(number) if b"justid" in words else format_entry((number, fields)))
+    record_poll(context, argv[1], argv[2], group, consumer)
     context.db.changes += bool(claimed) or (group.last_id, len(group.pending)) != before
     return claimed.finish(TOO_LARGE_AFTER_WRITE)
 
@@ -185,13 +190,67 @@ def xautoclaim(context: Context, argv: list[bytes]) -> Any:
             group.forget(number)
             deleted.append(format_id(number))
             continue
-        if min_idle_ms and now_ms - pending.delivered_ms < min_idle_ms:
+        if min_idle_ms and pending.consumer is not None and now_ms - pending.delivered_ms < min_idle_ms:
             continue
-        deliveries = pending.deliveries if just_ids else pending.next_delivery_count()
+        deliveries = pending.deliveries if just_ids else next_delivery_count(context, pending)
         touch_consumer(context, argv[1], group, consumer)
-        group.assign(number, Pending(consumer, now_ms, deliveries))
+        group.assign(number, Pending(consumer, now_ms, deliveries, next_order(context, group)))
         claimed.append(format_id(number) if just_ids else format_entry((number, fields)))
     if not following and examined:
         following = next(group.pending.irange(examined[-1] + 1, MAX_ID), 0)
+    record_poll(context, argv[1], argv[2], group, consumer)
     context.db.changes += bool(claimed or deleted)
     return [format_id(following), claimed, deleted]
+
+
+def _parse_nack(argv: list[bytes]) -> tuple[list[int], int | None, bool]:
+    """Parse XNACK after its mode. Returns the ids, RETRYCOUNT and FORCE."""
+    ids, retry_count, is_forced = [], None, False
+    at = 4
+    while at < len(argv):
+        word, left = argv[at].lower(), len(argv) - at - 1
+        if word == b"ids" and left:
+            count = parse.integer_in(argv[at + 1], 1, MAX_NACKED_IDS, "ERR numids must be a positive integer")
+            if count >= left:
+                raise CommandError("ERR number of IDs doesn't match numids")
+            at += 2 + count
+            ids = argv[at - count : at]
+        elif word == b"retrycount" and left:
+            retry_count = parse.integer(argv[at + 1])
+            if retry_count < 0:
+                raise CommandError("ERR Invalid RETRYCOUNT value, must be >= 0")
+            at += 2
+        elif word == b"force":
+            is_forced = True
+            at += 1
+        else:
+            raise CommandError(f"ERR Unrecognized XNACK option '{errors.printable(argv[at])}'")
+    if not ids:
+        raise CommandError("ERR syntax error, expected IDS keyword")
+    return list(map(strict_id, ids)), retry_count, is_forced
+
+
+@_single_key(
+    "XNACK", -7, "write fast", since="8.8.0", level=REDIS_8, access="RW update", complexity=_PER_ENTRY,
+    summary="Release pending entries from their consumers, so that they can be claimed immediately",
+    syntax="key group mode=(SILENT|FAIL|FATAL) ids=IDS {numids:integer id...} [RETRYCOUNT count] [FORCE]",
+)  # fmt: skip
+def xnack(context: Context, argv: list[bytes]) -> int:
+    group_of(context, argv[1], argv[2])
+    mode = argv[3].lower()
+    if mode not in (b"silent", b"fail", b"fatal"):
+        raise CommandError("ERR mode must be SILENT, FAIL, or FATAL")
+    numbers, retry_count, is_forced = _parse_nack(argv)
+    if mode == b"fatal" and retry_count is None:
+        retry_count = INT64_MAX
+    stream, group = mutable_group(context, argv[1], argv[2], changes=0, wakes=True)
+    released = 0
+    for number in numbers:
+        pending = group.pending.get(number)
+        if pending is None and (not is_forced or stream.maybe_entry(number) is None):
+            continue
+        deliveries = 0 if pending is None else max(0, pending.deliveries - (mode == b"silent"))
+        group.nack(number, deliveries if retry_count is None else retry_count)
+        released += 1
+    context.db.changes += bool(released)
+    return released

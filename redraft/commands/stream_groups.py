@@ -11,6 +11,14 @@ from redraft.commands.context import Context
 from redraft.commands.events import for_written_keys
 from redraft.commands.key_finders import StreamsFinder
 from redraft.commands.reservations import must_queue
+from redraft.commands.stream_access import (
+    mutable_group,
+    mutable_stream,
+    next_delivery_count,
+    next_order,
+    record_poll,
+    touch_consumer,
+)
 from redraft.commands.stream_arguments import (
     BLOCKED_COUNT,
     NEW,
@@ -19,13 +27,16 @@ from redraft.commands.stream_arguments import (
     parse_read,
     strict_id,
 )
+from redraft.commands.stream_idempotence import apply_defaults
 from redraft.commands.streams import format_entry
 from redraft.commands.table import command, container
+from redraft.common.integers import INT64_MAX
 from redraft.errors import CommandError
+from redraft.keyspace.waiters import Waiter
 from redraft.resp.budget import TOO_LARGE_AFTER_WRITE, ReplyBuilder
 from redraft.resp.reply import NIL_ARRAY, OK, PairMap
 from redraft.values.pending import Pending
-from redraft.values.stream import Stream
+from redraft.values.stream import Entry, Stream
 from redraft.values.stream_groups import Group
 from redraft.values.stream_node import MAX_ID, format_id
 
@@ -40,21 +51,6 @@ _PER_ENTRY = "O(log(N)) for each entry, where N is the number of pending entries
 _stream = partial(command, group="stream", acl="stream")
 _single_key = partial(_stream, keys=(1, 1, 1), since="5.0.0")
 _xgroup = partial(_stream, keys=(2, 2, 1), since="5.0.0")
-
-
-def mutable_group(context: Context, key: bytes, name: bytes, *, changes: int = 1) -> tuple[Stream, Group]:
-    """Get an existing stream and group for modification. As in Redis, watchers are not signaled. `changes` is added to
-    the database's change counter."""
-    stream = context.mutable(key, Stream, notify=False)
-    assert stream is not None
-    context.db.changes += changes
-    return stream, stream.groups[name]
-
-
-def touch_consumer(context: Context, key: bytes, group: Group, consumer: bytes) -> None:
-    """Note the time at which a consumer was seen, and emit the event if it is new."""
-    if group.touch_consumer(consumer, context.now_ms) and context.call is not None:
-        context.call.emit("t xgroup-createconsumer", key)
 
 
 # XGROUP.
@@ -113,11 +109,11 @@ def xgroup_create(context: Context, argv: list[bytes]) -> Any:
         last_id = strict_id(argv[4])
     if stream is not None and argv[3] in stream.groups:
         raise CommandError("BUSYGROUP Consumer Group name already exists")
-    stream = context.mutable(argv[2], Stream, notify=False)
     if stream is None:
-        stream = Stream()
-        context.db.put(argv[2], stream)
+        stream = context.modify_or_create(argv[2], None, Stream)
+        apply_defaults(context, stream)
     else:
+        stream = mutable_stream(context, argv[2])
         context.db.changes += 1
     stream.groups[argv[3]] = Group(last_id, entries_read)
     return OK
@@ -145,7 +141,7 @@ def xgroup_setid(context: Context, argv: list[bytes]) -> Any:
 def xgroup_destroy(context: Context, argv: list[bytes]) -> Any:
     if argv[3] not in _with_key(context, argv).groups:
         return 0
-    stream, _ = mutable_group(context, argv[2], argv[3])
+    stream, _ = mutable_group(context, argv[2], argv[3], wakes=True)
     del stream.groups[argv[3]]
     return 1
 
@@ -153,13 +149,13 @@ def xgroup_destroy(context: Context, argv: list[bytes]) -> Any:
 @_xgroup(
     "XGROUP CREATECONSUMER", 5, "write denyoom", since="6.2.0", access="RW insert",
     summary="Create a consumer of a group", syntax="key groupname consumername",
-    events=for_written_keys("t xgroup-createconsumer"),
 )  # fmt: skip
 def xgroup_createconsumer(context: Context, argv: list[bytes]) -> Any:
     if argv[4] in _with_group(context, argv).groups[argv[3]].seen_ms:
         return 0
     _, group = mutable_group(context, argv[2], argv[3])
-    return int(group.touch_consumer(argv[4], context.now_ms))
+    touch_consumer(context, argv[2], group, argv[4], is_active=False)
+    return 1
 
 
 @_xgroup(
@@ -180,12 +176,14 @@ def xgroup_delconsumer(context: Context, argv: list[bytes]) -> Any:
     "XREADGROUP", -7, "write blocking movablekeys", since="5.0.0", find_keys=StreamsFinder(4), access="RO access",
     complexity="O(M*log(N)) where M is the number of entries returned and N that of pending entries.",
     summary="Read a group's undelivered entries, optionally blocking, or reread a consumer's pending entries",
-    syntax="GROUP {group consumer} [COUNT count] [BLOCK milliseconds] [NOACK] streams=STREAMS {key... id...}",
+    syntax="GROUP {group consumer} [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time:integer]^8.4.0 [NOACK] "
+    "streams=STREAMS {key... id...}",
     traits="blocks_by_option",
 )  # fmt: skip
 def xreadgroup(context: Context, argv: list[bytes]) -> Any:
     request = parse_read(context, argv, in_group=True)
     assert request.group is not None
+    count = request.max_count or (None if context.serving is None else BLOCKED_COUNT)
     found = ReplyBuilder(context.replies, is_measured=len(request.keys) > 1)
     for key, after in zip(request.keys, request.after, strict=True):
         stream = context.collection(key, Stream)
@@ -194,28 +192,52 @@ def xreadgroup(context: Context, argv: list[bytes]) -> Any:
         group = stream.groups.get(request.group)
         if group is None:
             raise CommandError(GROUP_GONE)
-        has_new = stream.top_id > group.last_id
-        if after == NEW and (not has_new or must_queue(context, key, argv)):
-            continue
-        stream, group = mutable_group(context, key, request.group)
-        touch_consumer(context, key, group, request.consumer)
-        if after == NEW:
-            found.append((key, _deliver(context, stream, group, request)))
-        else:
+        if after != NEW:
+            stream, group = mutable_group(context, key, request.group)
+            touch_consumer(context, key, group, request.consumer, is_active=False)
             found.append((key, _deliver_again(context, stream, group, request, after)))
+            continue
+        idle: list[Entry] = []
+        if request.claim_ms is not None:
+            idle += islice(stream.claimable(group, context.now_ms - request.claim_ms), count)
+        if (idle or stream.top_id > group.last_id) and not must_queue(context, key, argv):
+            stream, group = mutable_group(context, key, request.group)
+            touch_consumer(
+                context, key, group, request.consumer, is_active=not request.no_acknowledgement or bool(idle)
+            )
+            entries = _claim(context, group, request.consumer, idle) if idle else []
+            entries += _deliver(context, stream, group, request, count and count - len(idle))
+            found.append((key, entries))
+        elif request.claim_ms is not None and request.consumer not in group.seen_ms:
+            _, group = mutable_group(context, key, request.group)
+            touch_consumer(context, key, group, request.consumer, is_active=False)
+        elif context.serving is None:
+            record_poll(context, key, request.group, group, request.consumer)
     if streams := found.finish(TOO_LARGE_AFTER_WRITE):
         return PairMap(streams)
     if request.block_ms is None:
         return NIL_ARRAY
-    return context.wait(request.keys, request.argv, Stream.type_name, request.block_ms, needs_key=True)
+    waiter = context.wait(request.keys, request.argv, Stream.type_name, request.block_ms, needs_key=True)
+    if request.claim_ms is not None and isinstance(waiter, Waiter):
+        context.keyspace.waiters.watch_claims(waiter)
+    return waiter
 
 
-def _deliver(context: Context, stream: Stream, group: Group, request: ReadRequest) -> list[Any]:
-    """Deliver new entries to a consumer."""
-    count = request.max_count or (0 if context.serving is None else BLOCKED_COUNT)
-    entries = stream.walk(group.last_id + 1, MAX_ID)
+def _claim(context: Context, group: Group, consumer: bytes, entries: list[Entry]) -> list[Any]:
+    """Transfer pending entries to a consumer. Each is returned with its previous idle time and delivery count."""
+    claimed = []
+    for entry in entries:
+        old = group.pending[entry[0]]
+        claimed.append([*format_entry(entry), min(context.now_ms - old.delivered_ms, INT64_MAX), old.deliveries])
+        group.assign(entry[0], Pending(consumer, context.now_ms, next_delivery_count(context, old), group.next_order()))
+    return claimed
+
+
+def _deliver(context: Context, stream: Stream, group: Group, request: ReadRequest, count: int | None) -> list[Any]:
+    """Deliver up to `count` new entries to a consumer."""
+    pending = Pending(request.consumer, context.now_ms, 1, next_order(context, group))
     delivered = []
-    for number, fields in islice(entries, count) if count else entries:
+    for number, fields in islice(stream.walk(group.last_id + 1, MAX_ID), count):
         if group.entries_read is not None and stream.is_gapless_after(number):
             group.entries_read += 1
         elif stream.entries_added:
@@ -223,22 +245,22 @@ def _deliver(context: Context, stream: Stream, group: Group, request: ReadReques
         group.last_id = number
         delivered.append(format_entry((number, fields)))
         if not request.no_acknowledgement:
-            group.assign(number, Pending(request.consumer, context.now_ms, 1))
-    return delivered
+            group.assign(number, pending)
+    return delivered if request.claim_ms is None else [[*entry, 0, 0] for entry in delivered]
 
 
 def _deliver_again(context: Context, stream: Stream, group: Group, request: ReadRequest, after: int) -> list[Any]:
     """Deliver a consumer's own pending entries with ids above `after` once more."""
     delivered: list[Any] = []
-    owned = group.owned_by(request.consumer)
+    owned, order = group.owned_by(request.consumer), next_order(context, group)
     for number in islice(list(owned.irange(after + 1)), request.max_count or None):
         fields = stream.maybe_entry(number)
         if fields is None:
             delivered.append([format_id(number), NIL_ARRAY])
             continue
         delivered.append(format_entry((number, fields)))
-        again = group.pending[number].next_delivery_count()
-        group.assign(number, Pending(request.consumer, context.now_ms, again))
+        again = next_delivery_count(context, group.pending[number])
+        group.assign(number, Pending(request.consumer, context.now_ms, again, order))
     return delivered
 
 

@@ -1,4 +1,9 @@
-"""XINFO: introspection of streams, consumer groups and consumers (Redis: t_stream.c)."""
+"""XINFO: introspection of streams, consumer groups and consumers (Redis: t_stream.c).
+
+Fields newer than Redis 7.0 follow the older ones, which some clients read by position, and are omitted while the node
+reports version 7.0. go-redis rejects fields that it does not know, so those of Redis 8.6 and 8.8 appear only once their
+feature is used, unless the node is configured to report 8.8.
+"""
 
 from __future__ import annotations
 
@@ -8,13 +13,14 @@ from typing import Any
 
 from redraft.commands import errors, parse
 from redraft.commands.context import Context
+from redraft.commands.stream_arguments import existing_stream
 from redraft.commands.streams import format_entries, format_entry
 from redraft.commands.table import command, container
-from redraft.errors import CommandError
 from redraft.resp.reply import Map
 from redraft.values.stream import Stream
-from redraft.values.stream_groups import Group
+from redraft.values.stream_groups import NEVER, Group
 from redraft.values.stream_node import MAX_ID, format_id
+from redraft.values.stream_producers import Producers
 
 FULL_COUNT = 10
 
@@ -25,11 +31,28 @@ _xinfo = partial(
 )
 
 
-def _stream(context: Context, key: bytes) -> Stream:
-    stream = context.collection(key, Stream)
-    if stream is None:
-        raise CommandError(errors.NO_SUCH_KEY)
-    return stream
+def _reports_activity(context: Context) -> bool:
+    return context.redis_version() >= (7, 2)
+
+
+def _reports_feature(context: Context, *, is_used: bool) -> bool:
+    return context.redis_version() >= ((7, 2) if is_used else (8, 8))
+
+
+def _seen_ms(context: Context, group: Group, consumer: bytes) -> int:
+    return group.last_attempt_ms(consumer) if _reports_activity(context) else group.seen_ms[consumer]
+
+
+def _idempotence_fields(context: Context, stream: Stream) -> list[tuple[bytes, int]]:
+    if not _reports_feature(context, is_used=stream.producers is not None):
+        return []
+    producers = Producers() if stream.producers is None else stream.producers
+    tracked = producers.unexpired(context.clock_ms)
+    return [
+        (b"idmp-duration", producers.duration_s), (b"idmp-maxsize", producers.max_size),
+        (b"pids-tracked", len(tracked)), (b"iids-tracked", sum(map(len, tracked.values()))),
+        (b"iids-added", producers.added), (b"iids-duplicates", producers.duplicates),
+    ]  # fmt: skip
 
 
 @_xinfo(
@@ -39,7 +62,7 @@ def _stream(context: Context, key: bytes) -> Stream:
     "`entries-read` and `lag`", traits="opaque_reply",
 )  # fmt: skip
 def xinfo_stream(context: Context, argv: list[bytes]) -> Any:
-    stream = _stream(context, argv[2])
+    stream = existing_stream(context, argv[2])
     count = FULL_COUNT
     if len(argv) not in (3, 4, 6) or (len(argv) > 3 and argv[3].lower() != b"full"):
         raise errors.wrong_subcommand(argv)
@@ -58,13 +81,14 @@ def xinfo_stream(context: Context, argv: list[bytes]) -> Any:
         (b"entries-added", stream.entries_added),
         (b"recorded-first-entry-id", format_id(stream.first_id)),
     ]
+    newer = _idempotence_fields(context, stream)
     if len(argv) > 3:
-        groups = [_group_in_full(stream, name, stream.groups[name], count) for name in sorted(stream.groups)]
-        return Map([*fields, (b"entries", format_entries(stream.walk(0, MAX_ID), count)), (b"groups", groups)])
+        groups = [_group_in_full(context, stream, name, stream.groups[name], count) for name in sorted(stream.groups)]
+        return Map([*fields, (b"entries", format_entries(stream.walk(0, MAX_ID), count)), (b"groups", groups), *newer])
     first = next(stream.walk(0, MAX_ID), None)
     last = next(stream.walk(0, MAX_ID, backwards=True), None)
     edges = [(b"first-entry", first and format_entry(first)), (b"last-entry", last and format_entry(last))]
-    return Map([*fields, (b"groups", len(stream.groups)), *edges])
+    return Map([*fields, (b"groups", len(stream.groups)), *edges, *newer])
 
 
 def _lag(stream: Stream, group: Group) -> int | None:
@@ -77,25 +101,28 @@ def _lag(stream: Stream, group: Group) -> int | None:
     return None if read is None else stream.entries_added - read
 
 
-def _group_in_full(stream: Stream, name: bytes, group: Group, count: int) -> Map:
+def _group_in_full(context: Context, stream: Stream, name: bytes, group: Group, count: int) -> Map:
     max_count = count or None
-    pending = [[format_id(number), *group.pending[number][:3]] for number in islice(group.pending, max_count)]
+    pending = []
+    for number in islice(group.pending, max_count):
+        state = group.pending[number]
+        pending.append([format_id(number), state.consumer or b"", state.delivered_ms, state.deliveries])
     consumers = []
     for consumer in group.consumers():
         owned = group.owned_by(consumer)
         own = [[format_id(number), *group.pending[number][1:3]] for number in islice(owned, max_count)]
-        consumers.append(
-            Map(
-                [
-                    (b"name", consumer), (b"seen-time", group.seen_ms[consumer]), (b"pel-count", len(owned)),
-                    (b"pending", own),
-                ]
-            )
-        )  # fmt: skip
+        seen_ms = _seen_ms(context, group, consumer)
+        fields = Map([(b"name", consumer), (b"seen-time", seen_ms), (b"pel-count", len(owned)), (b"pending", own)])
+        if _reports_activity(context):
+            fields.append((b"active-time", group.last_active_ms(consumer)))
+        consumers.append(fields)
+    nacked = len(group.owned_by(None))
+    newer = [(b"nacked-count", nacked)] if _reports_feature(context, is_used=nacked > 0) else []
     return Map(
         [
             (b"name", name), (b"last-delivered-id", format_id(group.last_id)), (b"entries-read", group.entries_read),
             (b"lag", _lag(stream, group)), (b"pel-count", len(group)), (b"pending", pending), (b"consumers", consumers),
+            *newer,
         ]
     )  # fmt: skip
 
@@ -105,7 +132,7 @@ def _group_in_full(stream: Stream, name: bytes, group: Group, count: int) -> Map
     history="7.0.0 Added `entries-read` and `lag`", traits="opaque_reply",
 )  # fmt: skip
 def xinfo_groups(context: Context, argv: list[bytes]) -> Any:
-    stream = _stream(context, argv[2])
+    stream = existing_stream(context, argv[2])
     return [
         Map(
             [
@@ -123,15 +150,16 @@ def xinfo_groups(context: Context, argv: list[bytes]) -> Any:
     syntax="key groupname", traits="opaque_reply",
 )  # fmt: skip
 def xinfo_consumers(context: Context, argv: list[bytes]) -> Any:
-    group = _stream(context, argv[2]).groups.get(argv[3])
+    group = existing_stream(context, argv[2]).groups.get(argv[3])
     if group is None:
         raise errors.no_group(argv[3], argv[2])
-    return [
-        Map(
-            [
-                (b"name", name), (b"pending", len(group.owned_by(name))),
-                (b"idle", max(0, context.clock_ms - group.seen_ms[name])),
-            ]
-        )
-        for name in group.consumers()
-    ]  # fmt: skip
+    return [_consumer(context, group, name) for name in group.consumers()]
+
+
+def _consumer(context: Context, group: Group, name: bytes) -> Map:
+    idle_ms = max(0, context.clock_ms - _seen_ms(context, group, name))
+    fields = Map([(b"name", name), (b"pending", len(group.owned_by(name))), (b"idle", idle_ms)])
+    if _reports_activity(context):
+        active_ms = group.last_active_ms(name)
+        fields.append((b"inactive", NEVER if active_ms == NEVER else max(0, context.clock_ms - active_ms)))
+    return fields

@@ -11,13 +11,16 @@ from redraft.commands import errors, parse
 from redraft.commands.context import Context
 from redraft.commands.events import for_written_keys
 from redraft.commands.key_finders import StreamsFinder
-from redraft.commands.stream_arguments import BLOCKED_COUNT, interval, parse_add_options, parse_read, strict_id
+from redraft.commands.stream_access import mutable_stream
+from redraft.commands.stream_arguments import BLOCKED_COUNT, LAST, interval, parse_add_options, parse_read, strict_id
+from redraft.commands.stream_idempotence import apply_defaults, maybe_original, producers_of
 from redraft.commands.table import command
 from redraft.errors import CommandError
 from redraft.resp.budget import TOO_LARGE, ReplyBuilder
 from redraft.resp.reply import NIL_ARRAY, OK, PairMap
 from redraft.values.stream import Entry, Stream
 from redraft.values.stream_node import MAX_ID, format_id
+from redraft.values.stream_producers import content_id
 
 _ZERO_ID = "ERR The ID specified in XADD must be greater than 0-0"
 _NOT_ABOVE = "ERR The ID specified in XADD is equal or smaller than the target stream top item"
@@ -47,12 +50,13 @@ def format_entries(entries: Iterable[Entry], count: int) -> list[Any]:
 @_single_key(
     "XADD", -5, "write denyoom fast", since="5.0.0", access="RW update: it may be trimmed", tips=_RANDOM,
     complexity="O(1), and O(N) more when it trims N entries.", summary="Append an entry to a stream",
-    syntax="key [NOMKSTREAM]^6.2.0 trim=[strategy=(MAXLEN|MINID^6.2.0) operator=[equal==|approximately=~] threshold "
+    syntax="key [NOMKSTREAM]^6.2.0 condition=[KEEPREF|DELREF|ACKED]^8.2.0 idmp=[IDMPAUTO pid|IDMP {pid iid}]^8.6.0 "
+    "trim=[strategy=(MAXLEN|MINID^6.2.0) operator=[equal==|approximately=~] threshold "
     "[LIMIT count]^6.2.0] id_or_auto=(auto_id=*|id) {field value}...", history="7.0.0 An id may be `<ms>-*`",
     events="t xadd",
 )  # fmt: skip
 def xadd(context: Context, argv: list[bytes]) -> Any:
-    request = parse_add_options(argv, context.keyspace.thresholds, adds=True)
+    request = parse_add_options(context, argv, adds=True)
     fields = tuple(argv[request.end + 1 :])
     if not fields or len(fields) % 2:
         raise errors.wrong_arity("xadd")
@@ -61,25 +65,29 @@ def xadd(context: Context, argv: list[bytes]) -> Any:
     stream = context.collection(argv[1], Stream)
     if stream is None and request.only_if_exists:
         return None
+    if request.producer:
+        idempotent_id = request.idempotent_id or content_id(fields)
+        if (original := maybe_original(context, stream, request.producer, idempotent_id)) is not None:
+            producers_of(mutable_stream(context, argv[1])).duplicates += 1
+            return format_id(original)
     last_id = 0 if stream is None else stream.last_id
     if last_id == MAX_ID:
         raise CommandError(_EXHAUSTED)
     number = request.new_id.after(last_id, context.now_ms)
     if number <= last_id:
         raise CommandError(_NOT_ABOVE)
+    is_new = stream is None
     stream = context.modify_or_create(argv[1], stream, Stream)
+    if is_new:
+        apply_defaults(context, stream)
+    if stream.producers is not None:
+        stream.producers.reclaim(context.now_ms)
+    if request.producer:
+        producers_of(stream).record(request.producer, idempotent_id, number)
     stream.append(number, fields, context.keyspace.thresholds)
     if request.trim is not None and request.trim.apply(stream) and context.call is not None:
         context.call.later.append(("t xtrim", argv[1]))
     return format_id(number)
-
-
-def _mutable_stream(context: Context, key: bytes, *, notify: bool = True) -> Stream:
-    stream = context.mutable(key, Stream, notify=notify)
-    if stream is None:
-        stream = Stream()
-        context.db.put(key, stream)
-    return stream
 
 
 @_single_key(
@@ -93,7 +101,7 @@ def xdel(context: Context, argv: list[bytes]) -> Any:
     numbers = [strict_id(word) for word in argv[2:]]
     if all(stream.maybe_entry(number) is None for number in numbers):
         return 0
-    stream = _mutable_stream(context, argv[1])
+    stream = mutable_stream(context, argv[1], notify=True)
     return sum([stream.delete(number) for number in numbers])
 
 
@@ -101,16 +109,16 @@ def xdel(context: Context, argv: list[bytes]) -> Any:
     "XTRIM", -4, "write", since="5.0.0", access="RW delete", complexity=_TRIMMED, tips=_RANDOM,
     summary="Delete entries from the beginning of a stream",
     syntax="key trim={strategy=(MAXLEN|MINID^6.2.0) operator=[equal==|approximately=~] threshold [LIMIT "
-    "count]^6.2.0}", events="t xtrim",
+    "count]^6.2.0 condition=[KEEPREF|DELREF|ACKED]^8.2.0}", events="t xtrim",
 )  # fmt: skip
 def xtrim(context: Context, argv: list[bytes]) -> Any:
-    trim = parse_add_options(argv, context.keyspace.thresholds, adds=False).trim
+    trim = parse_add_options(context, argv, adds=False).trim
     assert trim is not None
     if context.collection(argv[1], Stream) is None:
         return 0
-    trimmed = trim.apply(_mutable_stream(context, argv[1], notify=False))
+    trimmed = trim.apply(mutable_stream(context, argv[1]))
     if trimmed:
-        context.db.signal_change(argv[1])
+        mutable_stream(context, argv[1], notify=True)
     return trimmed
 
 
@@ -144,7 +152,7 @@ def xsetid(context: Context, argv: list[bytes]) -> Any:
             raise CommandError("ERR The ID specified in XSETID is smaller than the target stream top item")
         if entries_added is not None and entries_added < stream.size:
             raise CommandError("ERR The entries_added specified in XSETID is smaller than the target stream length")
-    stream = _mutable_stream(context, argv[1], notify=False)
+    stream = mutable_stream(context, argv[1])
     context.db.changes += 1
     stream.last_id = last_id
     if entries_added is not None:
@@ -209,10 +217,11 @@ def xread(context: Context, argv: list[bytes]) -> Any:
     reply = ReplyBuilder(context.replies, is_measured=len(request.keys) > 1)
     for key, after in zip(request.keys, request.after, strict=True):
         stream = context.collection(key, Stream)
-        if stream is None or stream.top_id <= after:
+        if stream is None or stream.top_id <= (0 if after == LAST else after):
             continue
+        start = stream.top_id if after == LAST else after + 1
         count = request.max_count or (0 if context.serving is None else BLOCKED_COUNT)
-        if not reply.append((key, format_entries(stream.walk(after + 1, MAX_ID), count))):
+        if not reply.append((key, format_entries(stream.walk(start, MAX_ID), count))):
             break
     if found := reply.finish(TOO_LARGE):
         return PairMap(found)

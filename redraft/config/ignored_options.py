@@ -269,7 +269,7 @@ IGNORED_OPTIONS = (
         "These tune features of other Redis and Valkey versions that redraft does not have.",
         *_newer(_LONG, {
             "set-max-listpack-entries": "128", "array-slice-size": "4096", "array-sparse-kmax": "10",
-            "array-sparse-kmin": "5", "stream-idmp-duration": "100", "stream-idmp-maxsize": "100",
+            "array-sparse-kmin": "5",
             "max-new-connections-per-cycle": "10", "max-new-tls-connections-per-cycle": "1",
             "slowlog-entry-max-argc": "32", "commandlog-large-reply-max-len": "128",
             "commandlog-large-request-max-len": "128", "rdma-port": "0",

@@ -163,6 +163,8 @@ class Settings:
     slowlog_log_slower_than: int
     slowlog_max_len: int
     acllog_max_len: int
+    stream_idmp_duration: int
+    stream_idmp_maxsize: int
     stream_node_max_bytes: int
     stream_node_max_entries: int
     tcp_backlog: int

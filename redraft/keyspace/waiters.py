@@ -54,7 +54,7 @@ class Waiter(msgspec.Struct, array_like=True):
 class Waiters:
     """The waiters of one shard."""
 
-    __slots__ = ("_touched", "by_key", "by_token", "placeholders")
+    __slots__ = ("_claim_keys", "_touched", "by_key", "by_token", "claim_changes", "placeholders")
 
     def __init__(self) -> None:
         self.by_token: dict[int, Waiter] = {}
@@ -62,6 +62,9 @@ class Waiters:
         self.placeholders: dict[int, Waiter] = {}
         """The placeholders by token, in no particular order."""
         self._touched: dict[DbKey, None] = {}
+        self._claim_keys: set[DbKey] = set()
+        self.claim_changes: dict[DbKey, None] = {}
+        """The keys given to `watch_claims` whose value or waiters have changed. This is not replicated state."""
 
     def __len__(self) -> int:
         return len(self.by_token)
@@ -91,7 +94,10 @@ class Waiters:
             db_key = (waiter.database, key)
             others = self.by_key[db_key]
             del others[token]
+            if db_key in self._claim_keys:
+                self.claim_changes[db_key] = None
             if not others:
+                self._claim_keys.discard(db_key)
                 del self.by_key[db_key]
                 self._touched.pop(db_key, None)
             elif waiter.node:
@@ -105,6 +111,8 @@ class Waiters:
             clone.by_token = self.by_token.copy()
             clone.placeholders = self.placeholders.copy()
             clone.by_key = {db_key: waiters.copy() for db_key, waiters in self.by_key.items()}
+            clone._claim_keys = self._claim_keys.copy()
+            clone.claim_changes = self.claim_changes.copy()
         return clone
 
     def at(self, db_key: DbKey) -> list[Waiter]:
@@ -116,13 +124,36 @@ class Waiters:
         db_key = (database, key)
         if db_key in self.by_key:
             self._touched[db_key] = None
+            if db_key in self._claim_keys:
+                self.claim_changes[db_key] = None
+
+    def may_untouch(self, database: int, key: bytes) -> bool:
+        """Whether a key is untouched so far, and has no placeholder."""
+        queue = self.by_key.get((database, key), {})
+        return (database, key) not in self._touched and self.placeholders.keys().isdisjoint(queue.keys())
+
+    def untouch(self, database: int, key: bytes) -> None:
+        """Cancel the retry of a key's waiters."""
+        self._touched.pop((database, key), None)
+
+    def watch_claims(self, waiter: Waiter) -> None:
+        """Report the keys of a blocked XREADGROUP CLAIM in `claim_changes`, for as long as they have waiters."""
+        for key in waiter.keys:
+            self._claim_keys.add((waiter.database, key))
+            self.claim_changes[waiter.database, key] = None
+
+    def take_claim_changes(self) -> dict[DbKey, None]:
+        """Return and reset `claim_changes`."""
+        changes, self.claim_changes = self.claim_changes, {}
+        return changes
 
     def touch_database(self, database: int) -> None:
         """Touch all awaited keys of a database. To be deterministic, the order depends only on the current waiters, and
         local waiters come last because other replicas do not have them."""
         for waiter in sorted(self.by_token.values(), key=lambda waiter: waiter.local):
             if waiter.database == database:
-                self._touched.update(dict.fromkeys((database, key) for key in waiter.keys))
+                for key in waiter.keys:
+                    self.touch(database, key)
 
     def take_touched(self) -> list[DbKey]:
         """Return and reset the awaited keys touched since the last call, in order."""

@@ -124,14 +124,14 @@ class PendingEntries:
                 return
             yield from ids[bisect_left(ids, minimum) : bisect_right(ids, maximum)]
 
-    def delivered_by(self, time_ms: int) -> Iterator[int]:
+    def delivered_by(self, time_ms: int, min_id: int) -> Iterator[int]:
         """Iterate over the ids last delivered at or before `time_ms`, oldest delivery first. Chunks are sorted only as
-        the iteration reaches them. Any change invalidates the iterator."""
+        the iteration reaches them, and skipped if they end below `min_id`. Any change invalidates the iterator."""
         heap = []
         for index, chunk in enumerate(self._chunks):
             if chunk.oldest is None:
                 chunk.oldest = min(map(_delivery, chunk.states))
-            if chunk.oldest[0] <= time_ms:
+            if chunk.oldest[0] <= time_ms and chunk.ids[-1] >= min_id:
                 heap.append((chunk.oldest, index))
         heapify(heap)
         remaining: dict[int, list[tuple[tuple[int, int], int]]] = {}

@@ -11,13 +11,14 @@ used only for streams with state that needs it, which cannot arise below feature
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from itertools import chain, islice
 from operator import attrgetter
 from typing import Any, ClassVar, Self
 
 import msgspec
 
+from redraft.common.integers import INT64_MAX
 from redraft.errors import CorruptDataError
 from redraft.values import codec
 from redraft.values.parts import part, parts
@@ -186,25 +187,18 @@ class Stream:
         self.size -= deleted
         return deleted
 
-    def trim_if(
-        self,
-        accepts: Callable[[int], bool],
-        max_length: int | None,
-        min_id: int | None,
-        *,
-        whole_nodes: bool,
-        limit: int,
-    ) -> list[int]:
-        """Like `trim`, but skips the entries whose id `accepts` rejects. Returns the deleted ids."""
+    def trim_entries(self, max_length: int | None, min_id: int | None, limit: int, *, only_acked: bool) -> list[int]:
+        """Like an exact `trim`, but returns the deleted ids, and can skip the entries that groups refer to."""
+        last_id = self._read_by_all() if only_acked else MAX_ID
         deleted: list[int] = []
         visited = 0
         for index, node in enumerate(self.nodes):
             excess = self.size - len(deleted) - (max_length or 0)
             is_whole = self._can_trim_node(node, len(deleted) + len(node), max_length, min_id)
-            if excess <= 0 or (limit and len(deleted) + len(node) > limit) or (whole_nodes and not is_whole):
+            if excess <= 0 or node.first > last_id or (limit and len(deleted) + len(node) > limit):
                 break
             candidates = node.ids if min_id is None else node.ids[: bisect_left(node.ids, min_id)]
-            for number in list(islice(filter(accepts, candidates), excess)):
+            for number in (self.unreferenced(candidates) if only_acked else candidates)[:excess]:
                 owned = self._own(index)
                 position = owned.position(number)
                 owned.remove(position, position + 1)
@@ -216,9 +210,16 @@ class Stream:
         self.size -= len(deleted)
         return deleted
 
-    def is_referenced(self, number: int) -> bool:
-        """Whether any group has yet to read or acknowledge an id."""
-        return any(number > group.last_id or number in group.pending for group in self.groups.values())
+    def _read_by_all(self) -> int:
+        return min((group.last_id for group in self.groups.values()), default=MAX_ID)
+
+    def unreferenced(self, ids: list[int]) -> list[int]:
+        """Those of some ascending ids that every group has read and acknowledged."""
+        ids = ids[: bisect_right(ids, self._read_by_all())]
+        for group in self.groups.values():
+            if ids:
+                ids = sorted(set(ids).difference(group.pending.irange(ids[0], ids[-1])))
+        return ids
 
     def delete_references(self, number: int) -> None:
         """Remove an id from the pending entries of all groups."""
@@ -227,9 +228,16 @@ class Stream:
 
     def claimable(self, group: Group, delivered_by_ms: int) -> Iterator[Entry]:
         """A group's pending entries that still exist and were last delivered by a given time, oldest delivery first."""
-        for number in group.pending.delivered_by(delivered_by_ms):
+        for number in group.pending.delivered_by(delivered_by_ms, self.first_id) if self.nodes else ():
             if (fields := self.maybe_entry(number)) is not None:
                 yield number, fields
+
+    def maybe_oldest_delivery_ms(self, name: bytes) -> int | None:
+        """The earliest delivery time among a group's pending entries that still exist."""
+        group = self.groups.get(name)
+        if group is None:
+            return None
+        return next((group.pending[number].delivered_ms for number, _ in self.claimable(group, INT64_MAX)), None)
 
     def _can_trim_node(self, node: Node, deleted: int, max_length: int | None, min_id: int | None) -> bool:
         if max_length is not None:

@@ -10,14 +10,17 @@ Invariant (`check`): every producer has between 1 and `max_size` records, which 
 
 from __future__ import annotations
 
+import struct
 from collections import OrderedDict
 from collections.abc import Iterator
 from itertools import islice, takewhile
 
-from redraft.values.sizes import SAMPLE, string_bytes
+from xxhash import xxh3_128_intdigest
 
-DEFAULT_DURATION_S, MAX_DURATION_S = 100, 86_400
-DEFAULT_SIZE, MAX_SIZE = 100, 10_000
+from redraft.values.sizes import SAMPLE, string_bytes
+from redraft.values.stream_node import MASK64, Fields
+from redraft.values.thresholds import DEFAULT_DURATION_S, DEFAULT_SIZE
+
 RECLAIMED_PRODUCERS = 4
 """The maximum number of inactive producers that one write frees."""
 PRODUCER_BYTES = 340
@@ -25,6 +28,20 @@ RECORD_BYTES = 50
 
 Records = dict[bytes, int]
 """Entry ids by idempotent id, oldest first."""
+
+
+def content_id(fields: Fields) -> bytes:
+    """The idempotent id for IDMPAUTO, which ignores the order of the field-value pairs. It equals that of Redis, so
+    imported and exported records stay effective."""
+    low = high = mixed = 0
+    for name, value in zip(fields[::2], fields[1::2], strict=True):
+        digest = xxh3_128_intdigest(name + len(name).to_bytes(8, "little") + value)
+        low, high, mixed = low + digest & MASK64, high + (digest >> 64) & MASK64, mixed ^ digest
+    return struct.pack("<2Q", low ^ _rotated(mixed >> 64), high ^ _rotated(mixed & MASK64))
+
+
+def _rotated(word: int) -> int:
+    return (word << 1 & MASK64) | word >> 63
 
 
 class Producers:

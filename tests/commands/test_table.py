@@ -105,7 +105,8 @@ def test_key_positions_fit_the_minimum_arity_and_have_access_flags(declared: Com
 INTERNAL = (
     "reap", "evict", "databases", "thresholds", "waiter", "unblock", "script", "forget", "functions", "unload",
     "receipt", "seal", "unseal", "give", "receive", "bulk", "bring", "own", "decline", "clear", "settle",
-    "generations", "usage", "prepare", "commit", "abort", "store", "wait-add", "wait-remove", "pin-script",
+    "generations", "usage", "prepare", "commit", "abort", "store", "wait-add", "wait-remove", "wait-retry",
+    "pin-script",
     "clear-library",
 )  # fmt: skip
 INTERNAL_READS = (
@@ -117,7 +118,7 @@ INTERNAL_READS = (
 def test_writes_declare_their_keys_unless_listed_as_exceptions() -> None:
     """Routing and WATCH use key positions. Only whole-database writes and scripts may have none."""
     writes = [each for each in EVERY if each.kind is Kind.DATA_WRITE and SPECULATIVE not in each.traits]
-    internal = {f"redraft|{name}" for name in INTERNAL if name not in ("evict", "store", "wait-remove")}
+    internal = {f"redraft|{name}" for name in INTERNAL if name not in ("evict", "store", "wait-remove", "wait-retry")}
     assert {each.name for each in writes if each not in WITH_KEYS} == {"flushall", "flushdb", "swapdb", *internal}
 
 

@@ -79,6 +79,12 @@ crowd = st.builds(
 """Enough entries to overflow a Redis stream node, by count or size."""
 added = extended(words("XADD", key, new, field, field), st.tuples(field, field), 2)
 
+
+def without_last_id(call: Command) -> Command:
+    """Replace XREAD's `+`, which Redis 7.0 rejects."""
+    return tuple(b"-" if word == b"+" else word for word in call) if call[0].upper() == b"XREAD" else call
+
+
 command: st.SearchStrategy[Command] = st.one_of(
     added,
     added,
@@ -92,9 +98,9 @@ command: st.SearchStrategy[Command] = st.one_of(
     words("XREVRANGE", key, number, number),
     words("XRANGE", key, st.just(b"-"), st.just(b"+"), "COUNT", count),
     words("XREVRANGE", key, st.just(b"+"), st.just(b"-"), "COUNT", count),
-    joined(words("XREAD"), one_stream),
+    joined(words("XREAD"), one_stream).map(without_last_id),
     with_options(words("XREAD"), words("COUNT", count), block).flatmap(
-        lambda head: two_streams.map(lambda tail: head + tail)
+        lambda head: two_streams.map(lambda tail: without_last_id(head + tail))
     ),
     extended(words("XDEL", key), st.tuples(number)),
     extended(words("XDEL", key, near), st.tuples(near)),
@@ -162,5 +168,5 @@ command: st.SearchStrategy[Command] = st.one_of(
 
 def sequence(most: int) -> st.SearchStrategy[list[Command]]:
     """Generate between `most` / 2 and `most` steps, each a command or a batch of entries."""
-    step = log_throttle(30, slipping(command).map(lambda each: [each]), crowd)
+    step = log_throttle(30, slipping(command).map(lambda each: [without_last_id(each)]), crowd)
     return long_lists(step, most // 2, most).map(lambda taken: [each for step in taken for each in step])

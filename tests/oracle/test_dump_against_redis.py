@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 
 from oracle.commands import Command
 from oracle.comparing import CONTENTS, TypedConnection, connect, same_examples
+from oracle.test_streams_against_redis import without_newer_fields
 from redraft.rdb import payload, types
 from redraft.rdb.contents import Content, HashContent, ListContent, SetContent, SortedSetContent, StringContent
 from redraft.rdb.encode import encode
@@ -95,7 +96,8 @@ def assert_stream_is_kept(ours: TypedConnection, theirs: TypedConnection) -> Non
 
 def all_of_stream(connection: TypedConnection, key: str) -> Any:
     """Return Redis's full stream information, without the radix tree shape."""
-    whole = connection("XINFO", "STREAM", key, "FULL", "COUNT", 0)[1]
+    whole = connection("XINFO", "STREAM", key, "FULL", "COUNT", 0)
+    whole = without_newer_fields(whole)[1]
     assert whole[2:6:2] == [b"radix-tree-keys", b"radix-tree-nodes"]
     return whole[:2] + whole[6:]
 

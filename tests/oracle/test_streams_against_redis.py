@@ -17,12 +17,20 @@ from support.tries import tries
 pytestmark = pytest.mark.redis_server
 
 
+def without_newer_fields(reply: Typed) -> Typed:
+    """Remove the field that XINFO appends to each consumer since Redis 7.2."""
+    if not isinstance(reply, tuple) or not isinstance(reply[1], list):
+        return reply
+    elements = reply[1][:-2] if reply[1][-2:-1] in ([b"inactive"], [b"active-time"]) else reply[1]
+    return reply[0], list(map(without_newer_fields, elements))
+
+
 def without_times(reply: Typed) -> Typed:
     """Remove times and the radix tree shape from an XINFO reply."""
     if not isinstance(reply, tuple) or not isinstance(reply[1], list):
         return reply
     kept: list[Any] = []
-    elements = [without_times(each) for each in reply[1]]
+    elements = [without_times(each) for each in without_newer_fields(reply)[1]]
     for position, element in enumerate(elements):
         before = elements[position - 1] if position else None
         if before in (b"idle", b"seen-time", b"radix-tree-nodes", b"radix-tree-keys"):

@@ -46,6 +46,7 @@ from redraft.node.base.timers import Timer
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import NO_REPLY, Blocked, Session, SessionKind
 from redraft.node.replica.access import LoggedWait, ShardAccess, WaitReceiver
+from redraft.node.replica.claim_timers import ClaimTimers
 from redraft.node.replica.proxy_sessions import ProxySessions
 from redraft.node.stats.recorder import StatsRecorder
 from redraft.resp.reply import NIL_ARRAY
@@ -81,6 +82,7 @@ class Blocking:
         registry: SessionRegistry,
         recorder: StatsRecorder,
         proxies: ProxySessions,
+        claim_timers: ClaimTimers,
     ) -> None:
         self._node = node
         self._state = state
@@ -89,6 +91,7 @@ class Blocking:
         self._registry = registry
         self._recorder = recorder
         self._proxies = proxies
+        self._claim_timers = claim_timers
         self._sessions: dict[int, Session] = {}
         self._calls: dict[int, BlockedCall] = {}
         """The command of each wait, as the client sent it: SLOWLOG shows it when the wait is over."""
@@ -209,6 +212,8 @@ class Blocking:
                 self._retry(token)
             else:
                 self._finish(token, reply)
+        if self._shard.keyspace.waiters.claim_changes:
+            self._claim_timers.update()
         if self._deferred_reads:
             self._start_deferred_reads()
         if not self._keeps_positions and self._state.is_ready_leader:

@@ -29,10 +29,7 @@ from __future__ import annotations
 import logging
 from contextlib import suppress
 
-from msgspec import structs
-
 from redraft.ids import NO_NODE, NodeId, Term
-from redraft.levels import STREAM_NODES
 from redraft.node.base.events import Event
 from redraft.node.base.read_permit import ALWAYS, PermitKind, ReadPermit
 from redraft.node.base.state import NodeState, ShardState
@@ -46,7 +43,7 @@ from redraft.raft.errors import RaftError
 from redraft.raft.member import RaftNode
 from redraft.raft.progress import ProgressState
 from redraft.raft.status import Role
-from redraft.values.thresholds import FIRST_FIELDS, Thresholds
+from redraft.values.thresholds import Thresholds, fields_at
 
 log = logging.getLogger("redraft.node")
 
@@ -299,7 +296,7 @@ class Leadership:
 
     def refresh_thresholds(self) -> None:
         """Replicate this node's encoding thresholds if they differ; called on a leader or feature level change."""
-        if self._thresholds() != self._shard.keyspace.thresholds:
+        if Thresholds(*self._thresholds()) != self._shard.keyspace.thresholds:
             self.replicate_thresholds()
 
     def replicate_thresholds(self) -> None:
@@ -308,16 +305,11 @@ class Leadership:
         if self._leader_and_term[0] == node.id:
             command = node.table.find(b"redraft|thresholds")
             assert command is not None
-            limits = structs.astuple(self._thresholds())
-            if node.config.table.level < STREAM_NODES:
-                limits = limits[:FIRST_FIELDS]
-            argv = [b"REDRAFT", b"THRESHOLDS", *(b"%d" % limit for limit in limits)]
+            argv = [b"REDRAFT", b"THRESHOLDS", *(b"%d" % limit for limit in self._thresholds())]
             self._shard.add_write(None, command, argv, 0)
 
-    def _thresholds(self) -> Thresholds:
-        settings = self._node.settings
-        found = Thresholds(*(getattr(settings, name) for name in Thresholds.__struct_fields__))
-        return found if self._node.config.table.level >= STREAM_NODES else found.without_stream_nodes()
+    def _thresholds(self) -> list[int]:
+        return [getattr(self._node.settings, name) for name in fields_at(self._node.config.table.level)]
 
     def _replicate_databases(self) -> None:
         """Replicate this leader's `databases` setting if it differs from the keyspace's."""

@@ -29,6 +29,7 @@ from redraft.node.forwarding.write_batcher import WriteBatcher
 from redraft.node.replica.access import ShardAccess
 from redraft.node.replica.apply_prefetch import ApplyPrefetch
 from redraft.node.replica.blocking import Blocking
+from redraft.node.replica.claim_timers import ClaimTimers
 from redraft.node.replica.durability_waits import DurabilityWaits
 from redraft.node.replica.eviction import Evictor
 from redraft.node.replica.eviction_candidates import EvictionCandidates
@@ -86,7 +87,8 @@ class ShardContext(ShardState):
         shard.raft.apply_gate = ApplyPrefetch(node, self, node.prefetcher).admit
         prefetch = SessionPrefetch(shard, node.table, node.registry, node.prefetcher)
         self.access = ShardAccess(shard, self.active_expiry, self.watches, self.prepared_keys, prefetch)
-        self.blocking = Blocking(node, self, self.access, node.registry, node.recorder, self.proxies)
+        claim_timers = ClaimTimers(node, self, node.registry.timers, node.pause, self.clocks.now_ms)
+        self.blocking = Blocking(node, self, self.access, node.registry, node.recorder, self.proxies, claim_timers)
         self.durability_waits = DurabilityWaits(node.registry, node.clock, shard.raft)
         self.flusher = Flusher(
             node,

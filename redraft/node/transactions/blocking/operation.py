@@ -135,11 +135,12 @@ class TryOperation(Operation):
         call = self._wait.call.as_blocked()
         resolved = call.argv.copy()
         for shard, indexes in by_shard.items():
-            local = [b"BLPOP", *call.keys, b"0"] if call.has_destination else call.restricted_to(indexes)
+            local = call.as_placeholder(indexes)
             ids = self._call(calls, shard, b"WAIT-ADD", [b"%d" % self._node, *local])
             if call.reads_streams and not calls.is_predicting:
                 for index, stream_id in zip(indexes, ids, strict=True):
-                    resolved[call.id_position(index)] = stream_id
+                    if resolved[at := call.id_position(index)] != b"+":
+                        resolved[at] = stream_id
         self._registration = call._replace(argv=resolved), calls.time_ms, {*by_shard}
 
     def _call(self, calls: ShardCalls, shard: int, subcommand: bytes, arguments: list[bytes]) -> Reply:

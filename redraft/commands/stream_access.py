@@ -1,0 +1,63 @@
+"""Write access to existing streams, groups and consumers, shared by the stream commands."""
+
+from __future__ import annotations
+
+from redraft.commands.context import Context
+from redraft.levels import REDIS_8
+from redraft.values.pending import Pending
+from redraft.values.stream import Stream
+from redraft.values.stream_groups import Group
+
+POLL_RESOLUTION_MS = 50
+"""A consumer's attempts that find nothing are recorded at most this often, so that polling rarely changes the key."""
+
+
+def mutable_stream(context: Context, key: bytes, *, notify: bool = False, wakes: bool = False) -> Stream:
+    """Get an existing stream for modification. `notify` signals its watchers, and `wakes` retries its blocked readers.
+
+    Every change retries them below feature level 22, and if one of them spans shards: unread entries are reserved for
+    its placeholder (`commands.reservations`), so new readers would be stuck behind it.
+    """
+    waiters = context.keyspace.waiters
+    is_quiet = waiters.by_key and not wakes and context.level >= REDIS_8 and waiters.may_untouch(context.database, key)
+    stream = context.mutable(key, Stream, notify=notify)
+    assert stream is not None
+    if is_quiet:
+        waiters.untouch(context.database, key)
+    return stream
+
+
+def mutable_group(
+    context: Context, key: bytes, name: bytes, *, changes: int = 1, wakes: bool = False
+) -> tuple[Stream, Group]:
+    """Get an existing stream and group for modification. As in Redis, watchers are not signaled. `changes` is added to
+    the database's change counter."""
+    stream = mutable_stream(context, key, wakes=wakes)
+    context.db.changes += changes
+    return stream, stream.groups[name]
+
+
+def touch_consumer(context: Context, key: bytes, group: Group, consumer: bytes, *, is_active: bool = True) -> None:
+    """Record that a consumer was seen, and emit the event if it is new. It `is_active` if it is assigned an entry."""
+    is_new = group.touch_consumer(consumer, context.now_ms, is_active=is_active or context.level < REDIS_8)
+    if is_new and context.call is not None:
+        context.call.emit("t xgroup-createconsumer", key)
+
+
+def record_poll(context: Context, key: bytes, name: bytes, group: Group, consumer: bytes) -> None:
+    """Record an existing consumer's attempt to read or claim, in case it finds nothing."""
+    if context.level < REDIS_8 or consumer not in group.seen_ms:
+        return
+    if context.now_ms - group.last_attempt_ms(consumer) >= POLL_RESOLUTION_MS:
+        _, group = mutable_group(context, key, name, changes=0)
+        group.polled_ms[consumer] = context.now_ms
+
+
+def next_order(context: Context, group: Group) -> int:
+    """The `Pending.order` of a new delivery. It cannot be stored below feature level 22."""
+    return group.next_order() if context.level >= REDIS_8 else 0
+
+
+def next_delivery_count(context: Context, pending: Pending) -> int:
+    """An entry's delivery count after one more delivery."""
+    return pending.next_delivery_count(saturates=context.level >= REDIS_8)

@@ -1,0 +1,95 @@
+"""XDELEX and XACKDEL: deleting stream entries with a policy for the consumer groups that refer to them."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from redraft.commands import errors, parse
+from redraft.commands.context import Context
+from redraft.commands.stream_access import mutable_stream
+from redraft.commands.stream_arguments import ACKED, DELREF, POLICIES, strict_id
+from redraft.commands.table import command
+from redraft.common.integers import INT64_MAX
+from redraft.errors import CommandError
+from redraft.levels import REDIS_8
+from redraft.values.stream import Stream
+
+NOT_FOUND, DELETED, STILL_REFERENCED = -1, 1, 2
+_OPTIONS = "condition=[KEEPREF|DELREF|ACKED] ids=IDS {numids:integer id...}"
+
+_deletion = partial(
+    command, flags="write fast", group="stream", acl="stream", keys=(1, 1, 1), since="8.2.0", level=REDIS_8,
+    events="t xdel", complexity="O(G) for each entry, where G is the number of consumer groups.",
+)  # fmt: skip
+
+
+def _parse(argv: list[bytes], at: int) -> tuple[bytes | None, list[bytes]]:
+    """Return the policy and the unparsed ids, which start at position `at` in either order."""
+    policy, ids = None, []
+    while at < len(argv):
+        word = argv[at].lower()
+        if word in POLICIES and policy is None:
+            policy = word
+            at += 1
+        elif word == b"ids" and at + 1 < len(argv):
+            count = parse.integer_in(argv[at + 1], 1, INT64_MAX, "ERR Number of IDs must be a positive integer")
+            at += 2 + count
+            if at > len(argv):
+                raise CommandError("ERR The `numids` parameter must match the number of arguments")
+            ids = argv[at - count : at]
+        else:
+            raise CommandError(errors.SYNTAX)
+    return policy, ids
+
+
+def _delete(stream: Stream, number: int, policy: bytes | None) -> int:
+    if policy == ACKED and not stream.unreferenced([number]):
+        return STILL_REFERENCED
+    if policy == DELREF:
+        stream.delete_references(number)
+    return DELETED if stream.delete(number) else NOT_FOUND
+
+
+def _report_changes(context: Context, key: bytes, stream: Stream, old_size: int, old_length: int) -> None:
+    """Signal watchers if entries were deleted. A change of only the pending entries is just counted."""
+    if stream.size != old_size:
+        mutable_stream(context, key, notify=True)
+    elif len(stream) != old_length:
+        context.db.changes += 1
+
+
+@_deletion(
+    "XDELEX", -5, access="RW delete", syntax=f"key {_OPTIONS}",
+    summary="Delete stream entries, with a policy for those that consumer groups still refer to",
+)  # fmt: skip
+def xdelex(context: Context, argv: list[bytes]) -> list[int]:
+    stream = context.collection(argv[1], Stream)
+    policy, ids = _parse(argv, 2)
+    if stream is None:
+        return [NOT_FOUND] * len(ids)
+    numbers = list(map(strict_id, ids))
+    stream = mutable_stream(context, argv[1])
+    before = stream.size, len(stream)
+    results = [_delete(stream, number, policy) for number in numbers]
+    _report_changes(context, argv[1], stream, *before)
+    return results
+
+
+@_deletion(
+    "XACKDEL", -6, access="RW update delete", syntax=f"key group {_OPTIONS}", traits="misses",
+    summary="Acknowledge pending entries of a group and delete them from the stream",
+)  # fmt: skip
+def xackdel(context: Context, argv: list[bytes]) -> list[int]:
+    stream = context.collection(argv[1], Stream)
+    policy, ids = _parse(argv, 3)
+    if stream is None or argv[2] not in stream.groups:
+        return [NOT_FOUND] * len(ids)
+    numbers = list(map(strict_id, ids))
+    stream = mutable_stream(context, argv[1])
+    group, before = stream.groups[argv[2]], (stream.size, len(stream))
+    # A pending entry that was already deleted from the stream counts as deleted.
+    results = [
+        max(DELETED, _delete(stream, number, policy)) if group.forget(number) else NOT_FOUND for number in numbers
+    ]
+    _report_changes(context, argv[1], stream, *before)
+    return results

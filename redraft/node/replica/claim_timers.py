@@ -1,0 +1,85 @@
+"""Wakes blocked XREADGROUP CLAIM calls when a pending entry has been idle for long enough.
+
+Only a log entry can serve a waiter, so the leader logs REDRAFT WAIT-RETRY for the stream at that time. This also wakes
+the placeholders of cross-shard calls. A superfluous retry has no effect. A new leader restarts all waits, and thereby
+sets its own timers.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+
+from redraft.commands.blocking_calls import parse_blocking
+from redraft.commands.reservations import value_of_type
+from redraft.keyspace.waiters import DbKey
+from redraft.node.base.state import NodeState, ShardState
+from redraft.node.base.timers import Timer, Timers
+from redraft.node.clients.pause import Pause
+from redraft.values.stream import Stream
+
+RETRY_INTERVAL_MS = 50
+"""The minimum time between two retries of one stream. A retry is repeated until it is applied."""
+MAX_DELAY_MS = 60_000
+"""Longer timers are split, because the replicated clock can be adjusted."""
+
+
+class ClaimTimers:
+    """One timer for each stream of a shard that has both a blocked CLAIM call and an entry that it could claim."""
+
+    def __init__(
+        self, node: NodeState[ShardState], state: ShardState, timers: Timers, pause: Pause, now_ms: Callable[[], int]
+    ) -> None:
+        self._node = node
+        self._state = state
+        self._shard = state.shard
+        self._timers = timers
+        self._pause = pause
+        self._now_ms = now_ms
+        """Reads the replicated clock."""
+        self._scheduled: dict[DbKey, tuple[Timer, int]] = {}
+        """Each stream's timer, and the earliest time for its next retry."""
+
+    def update(self) -> None:
+        """Reset the timers of the streams whose entries or waiters have changed."""
+        for db_key in self._shard.keyspace.waiters.take_claim_changes():
+            timer, earliest_ms = self._scheduled.pop(db_key, (None, 0))
+            if timer is not None:
+                timer.cancel()
+            if self._shard.raft.leader is not None and (due_ms := self._maybe_due_ms(db_key)) is not None:
+                self._schedule(db_key, max(due_ms, earliest_ms), earliest_ms)
+
+    def _maybe_due_ms(self, db_key: DbKey) -> int | None:
+        """When the first of a stream's waiters can claim an entry."""
+        min_idle_ms: dict[bytes, int] = {}
+        for waiter in self._shard.keyspace.waiters.at(db_key):
+            if waiter.needs_key and (call := parse_blocking(waiter.argv)).claim_ms is not None:
+                assert call.group is not None
+                min_idle_ms[call.group] = min(call.claim_ms, min_idle_ms.get(call.group, call.claim_ms))
+        if not min_idle_ms:
+            return None
+        context = self._shard.executor.read_context
+        context.select(db_key[0])
+        stream = value_of_type(context, db_key[1], Stream.type_name)
+        if not isinstance(stream, Stream):
+            return None
+        times = [(stream.maybe_oldest_delivery_ms(name), idle_ms) for name, idle_ms in min_idle_ms.items()]
+        return min((oldest_ms + idle_ms for oldest_ms, idle_ms in times if oldest_ms is not None), default=None)
+
+    def _schedule(self, db_key: DbKey, due_ms: int, earliest_ms: int) -> None:
+        delay_ms = min(max(due_ms - self._now_ms(), 0), MAX_DELAY_MS)
+        deadline_ns = self._node.clock.monotonic_ns() + delay_ms * 1_000_000
+        self._scheduled[db_key] = self._timers.at(deadline_ns, partial(self._fire, db_key, due_ms)), earliest_ms
+
+    def _fire(self, db_key: DbKey, due_ms: int) -> None:
+        _, earliest_ms = self._scheduled.pop(db_key)
+        if self._shard.raft.leader is None or db_key not in self._shard.keyspace.waiters.by_key:
+            return
+        now_ms = self._now_ms()
+        if now_ms >= due_ms:
+            due_ms = earliest_ms = now_ms + RETRY_INTERVAL_MS
+            if not self._pause.is_active:
+                argv = [b"REDRAFT", b"WAIT-RETRY", db_key[1]]
+                self._shard.add_write(None, self._node.table.lookup_logged(argv), argv, db_key[0])
+                self._state.activate()
+        self._schedule(db_key, due_ms, earliest_ms)

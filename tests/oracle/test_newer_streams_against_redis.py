@@ -1,0 +1,49 @@
+"""Differential test of the stream features that are newer than Redis 7.0."""
+
+from __future__ import annotations
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from oracle import newer_stream_commands
+from oracle.commands import Command
+from oracle.comparing import Allowances, Typed
+from oracle.newer_servers import agree, few_examples
+
+ORACLE = "redis8"
+IGNORED = (b"idle", b"seen-time", b"radix-tree-keys", b"radix-tree-nodes", b"entries-read", b"lag")
+"""The last two are estimates, which follow Redis 7.0."""
+UNUSED = {
+    b"idmp-duration": 100, b"idmp-maxsize": 100, b"pids-tracked": 0, b"iids-tracked": 0, b"iids-added": 0,
+    b"iids-duplicates": 0, b"nacked-count": 0,
+}  # fmt: skip
+"""The fields that redraft omits until their feature is used."""
+
+
+def comparable(reply: Typed) -> Typed:
+    """Ignore the order of XINFO's fields, and keep only the special values of times."""
+    if not isinstance(reply, tuple) or not isinstance(reply[1], list):
+        return reply
+    elements = list(map(comparable, reply[1]))
+    if elements[:1] in ([b"length"], [b"name"]):
+        fields = {name: value for name, value in zip(elements[::2], elements[1::2], strict=True) if name not in IGNORED}
+        times = {name: min(fields[name], 0) for name in fields.keys() & {b"inactive", b"active-time"}}
+        return reply[0], UNUSED | fields | times
+    if len(elements) in (3, 4) and isinstance(elements[-1], int):
+        elements[-2] = elements[-2] < 0, elements[-2] > 1_000_000
+    return reply[0], elements
+
+
+ALLOWANCES: Allowances = dict.fromkeys([b"xinfo", b"xpending", b"xreadgroup"], comparable)
+
+
+def sequence(most: int) -> st.SearchStrategy[list[Command]]:
+    """Sequences with small stream nodes, so that trims cross their boundaries."""
+    small, default = ((b"CONFIG", b"SET", b"stream-node-max-entries", size) for size in (b"3", b"100"))
+    return newer_stream_commands.sequence(most).map(lambda commands: [small, *commands, default])
+
+
+@given(protocol=st.sampled_from([2, 3]), commands=sequence(60))
+@few_examples
+def test_newer_stream_commands_match_redis(each_server, redis8, protocol, commands):
+    agree(each_server.port, redis8.port, protocol, commands, ALLOWANCES)
