@@ -73,8 +73,6 @@ class Denials:
     def _add(self, reason: str, context: str, name: bytes, user: bytes, client: str) -> None:
         text = name[:MAX_OBJECT_BYTES].decode("latin-1")
         denial = Denial(reason, context, text, user[:MAX_OBJECT_BYTES], client, self._node.steady_ms)
-        # The processes of a shared port merge their logs, so their entry ids must not collide.
-        processes = sorted({int(self._node.id), *map(int, self._node.settings.shared_port_nodes)})
-        denial.id = self._log.next_id * len(processes) + processes.index(self._node.id)
+        denial.id = self._log.next_id
         denial.created_unix_ms = denial.updated_unix_ms = self._node.now_ms
         self._log.add(denial, self._node.settings.acllog_max_len)

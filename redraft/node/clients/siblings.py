@@ -23,6 +23,11 @@ class Siblings:
         self._nodes: list[NodeId] = []
         """The siblings according to `_table`."""
 
+    def unique_id(self, number: int) -> int:
+        """Map this process's serial number to one that no sibling produces."""
+        rank = sum(each < self._node.id for each in self.nodes())
+        return number * max(1, len(self._node.settings.shared_port_nodes)) + rank
+
     def is_shared(self, session: Session) -> bool:
         """Whether a client connected to all processes' common endpoint: the shared port or the Unix socket."""
         settings = self._node.settings

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from copy import copy
+from dataclasses import replace
 from functools import partial
 from types import NoneType
 from typing import Any
@@ -144,7 +144,7 @@ def _clear_log(node: Node, request: None) -> None:
 
 @node_operation("acl-log", NoneType, list[Denial])
 def _log_entries(node: Node, request: None) -> list[Denial]:
-    return list(map(copy, node.recorder.acl_log.entries))
+    return [replace(each, id=node.siblings.unique_id(each.id)) for each in node.recorder.acl_log.entries]
 
 
 def _identity_fields(entry: Denial) -> list[tuple[bytes, int]]:

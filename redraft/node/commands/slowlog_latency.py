@@ -34,9 +34,8 @@ container("SLOWLOG", -2, group="server", since="2.2.12", summary="Inspect the sl
 @node_operation("slowlog-entries", int, list[SlowEntry])
 def _shared_entries(node: Node, count: int) -> list[SlowEntry]:
     """Return the newest entries with ids that are unique among the processes and increase with time."""
-    processes, rank = len(node.settings.shared_port_nodes), sum(each < node.id for each in node.siblings.nodes())
     entries = node.recorder.slowlog.distinct_entries(count)
-    return [each._replace(id=(each.sequence * processes + rank) % ID_LIMIT) for each in entries]
+    return [each._replace(id=node.siblings.unique_id(each.sequence) % ID_LIMIT) for each in entries]
 
 
 def _gather_entries(context: SessionContext, count: int, reply: Callable[[list[SlowEntry]], Any]) -> Any:

@@ -74,8 +74,11 @@ class HotKeyTracker:
             executor.slots.hot_keys = self._run
 
     def note_coordinated(self, command: Command, argv: list[bytes], took_ns: int) -> None:
-        """Record a call that ran in the cross-shard coordinator, which no shard measures. Its reply counts as nil."""
-        if self._run is not None:
+        """Record a call that ran in the cross-shard coordinator. Its reply counts as nil."""
+        if self._run is None:
+            return
+        is_measured_by_shard = "write" in command.flags and command.first_key == command.last_key > 0
+        if not is_measured_by_shard:
             stats = SlotStats()
             stats.hot_keys = self._run
             stats.note(command, [argv], took_ns, [None])
