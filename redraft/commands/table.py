@@ -35,13 +35,16 @@ class CanonicalName(bytes):
 class CommandTable:
     """Commands by name. Each node has its own copy (`CommandTable(TABLE)`), so that statistics are per node.
 
-    Invariant: `by_name` has only commands at or below the feature `level`.
+    Invariant: `by_name` has only commands at or below `log_level`.
     """
 
     def __init__(self, source: CommandTable | None = None) -> None:
         self._commands: dict[str, Command] = {}
         self.level = NEWEST
         """The feature level up to which commands may be called."""
+        self.log_level = NEWEST
+        """The level of new log entries: `level`, or a higher one that a peer has learned of first."""
+        self._peer_level = FIRST
         self.by_name: dict[bytes, Command] = {}
         """The callable commands, by lower-case and by upper-case name."""
         self.calls: dict[tuple[bytes, int], Command] = {}
@@ -68,8 +71,17 @@ class CommandTable:
 
     def allow(self, level: int) -> None:
         """Allow clients to call the commands of all feature levels up to this one."""
-        if level != self.level:
-            self.level = level
+        self.level = level
+        self._refresh()
+
+    def note_peer_level(self, level: int) -> None:
+        """Record the feature level that a peer knows. All nodes support it, since a level never falls."""
+        self._peer_level = max(self._peer_level, level)
+        self._refresh()
+
+    def _refresh(self) -> None:
+        if (level := max(self.level, self._peer_level)) != self.log_level:
+            self.log_level = level
             self.by_name.clear()
             self.calls.clear()
             for command in self._commands.values():
@@ -101,7 +113,7 @@ class CommandTable:
             raise errors.unknown_command(argv)
 
     def _allow(self, command: Command) -> None:
-        if command.level <= self.level and command.name not in self._hidden:
+        if command.level <= self.log_level and command.name not in self._hidden:
             self.by_name[command.name.encode()] = command
             self.by_name[command.name.upper().encode()] = command
 
@@ -122,7 +134,7 @@ class CommandTable:
     def lookup(self, argv: list[bytes]) -> Command:
         """Resolve a client's call and check its arity. Raises CommandError with Redis's message."""
         command = self.lookup_any_level(argv)
-        if command.level > self.level:
+        if command.level > self.log_level:
             raise errors.newer_command(command.name, command.level, self.level)
         return command
 

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import re
 import time
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
 from redraft import __version__
 from redraft.cli.common.client import pairs
+from redraft.errors import UserError
 from redraft.levels import NEWEST
 from upgrade.dataset import Writer, assert_contents, populate, read_all
 from upgrade.releases import CURRENT, Build, Node, Release, wait_for
@@ -37,9 +39,12 @@ class Upgrade:
             populate(node, f"{name}-image")
             node("SAVE")
             populate(node, f"{name}-log")
+            results = _log_changed_commands(node, name)
+            assert results == ((b"before", False) if name == "old" else (b"after", True)), results
             expected = read_all(node)
             node.kill()
             assert_contents(node.start(CURRENT).wait_ready(), expected)
+            assert _changed_results(node, name) == results
             _wait_for_level([node])
 
     def rolling(self) -> None:
@@ -60,6 +65,7 @@ class Upgrade:
                 self._choose_leaders(nodes, upgraded)
                 self._check_tools(nodes, upgraded)
                 populate(nodes[0], f"mixed-{upgraded}")
+                assert _log_changed_commands(nodes[0], f"mixed-{upgraded}") == (b"before", False)
                 if self._release.has_shards:
                     assert nodes[0]("EVAL", SCRIPT, 1, f"data:script:{upgraded}") == 1
                 expected = read_all(nodes[-1]) | expected
@@ -71,6 +77,7 @@ class Upgrade:
         for node in nodes:
             assert_contents(node, expected)
             writer.assert_applied_once(node)
+            assert _log_changed_commands(node, node.address) == (b"after", True)
         for shard in range(1, len(nodes[0]("REDRAFT", "SHARDS")) + 1):
             wait_for(f"equal replicas of shard {shard}", partial(_have_equal_digests, nodes, shard))
         self._old.run("status", "-a", nodes[0].address)
@@ -118,6 +125,23 @@ class Upgrade:
             else:
                 output = run(*export, status=4)
                 assert f"node 3 at {nodes[-1].address}" in output.partition("upgrade")[2], output
+
+
+def _log_changed_commands(node: Node, name: str) -> tuple[bytes, bool]:
+    """Send writes whose effects depend on the entry format, and return `_changed_results`."""
+    string, queue = f"format:{name}:string", f"format:{name}:list"
+    node("SET", string, "before")
+    with suppress(UserError):
+        node("SET", string, "after", "IFEQ", "before")
+    node("RPUSH", queue, "only")
+    node("EXPIRE", queue, 100_000)
+    node("LMOVE", queue, queue, "LEFT", "RIGHT")
+    return _changed_results(node, name)
+
+
+def _changed_results(node: Node, name: str) -> tuple[bytes, bool]:
+    """The string, and whether the list has kept its TTL."""
+    return node("GET", f"format:{name}:string"), node("TTL", f"format:{name}:list") > 0
 
 
 def _run_at(node: Node, *words: object, status: int = 0) -> str:

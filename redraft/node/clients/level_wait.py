@@ -1,21 +1,26 @@
-"""Defers newer commands while a node does not know the cluster's feature level yet.
+"""Defers newer commands and options while a node does not know the cluster's feature level yet.
 
 A node accepts clients before it has applied the metadata that sets the level: during bootstrap, and after a join or
 restart. A command above the local level waits for that metadata, as other commands wait for a leader. It is rejected
 without waiting once a member is known not to support it.
+
+Newer options of old commands are found by a request check, which is removed once the level is reached. It only delays
+calls and leaves rejection to the handler, so a value that is spelled like an option never causes an error.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable, Mapping
 from functools import partial
 
-from redraft.cluster.metadata_group import MetadataGroup
 from redraft.commands import errors
 from redraft.commands.command import Command
-from redraft.common.clock import Clock
+from redraft.commands.newer_options import may_have_newer_option
 from redraft.error_codes import NO_LEADER
 from redraft.errors import CommandError
-from redraft.levels import REPLICAS
+from redraft.ids import NO_NODE, NodeId
+from redraft.levels import REDIS_8, REPLICAS
+from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import NO_REPLY, Blocked, Session
 
@@ -23,16 +28,31 @@ TIMEOUT_MS = 5000
 """How long commands wait without a metadata change."""
 
 
+class LevelPendingError(CommandError):
+    """A call must wait for the feature level."""
+
+
 class LevelWait:
     """The sessions whose next command waits for the cluster's feature level."""
 
-    def __init__(self, config: MetadataGroup, registry: SessionRegistry, clock: Clock) -> None:
-        self._config = config
+    def __init__(
+        self,
+        node: NodeState[ShardState],
+        registry: SessionRegistry,
+        handshake_levels: Mapping[NodeId, int],
+        checks: list[Callable[[Session, Command, list[bytes]], None]],
+    ) -> None:
+        self._node = node
+        self._config = node.config
         self._registry = registry
-        self._clock = clock
+        self._clock = node.clock
+        self._handshake_levels = handshake_levels
+        self._checks = checks
         self._sessions: dict[Session, None] = {}
         self._timed_out_at: tuple[int, int] | None = None
         """The `_progress` at the last timeout. Commands fail immediately until it changes."""
+        if self._config.table.level < REDIS_8 <= self._config.supported_level:
+            checks.append(self._check_options)
 
     def expects(self, level: int) -> bool:
         """Whether the cluster has reached a feature level, or may turn out to have."""
@@ -47,8 +67,32 @@ class LevelWait:
     def check_may_wait(self, command: Command, level: int) -> None:
         """Raise CommandError unless a command above the local feature `level` should wait."""
         table = self._config.table
-        if not self.may_have(command.level) or self._timed_out_at == self._progress():
+        if not self._should_wait(command.level):
             raise errors.newer_command(command.name, command.level, level) if table.version else CommandError(NO_LEADER)
+
+    def _check_options(self, session: Session, command: Command, argv: list[bytes]) -> None:
+        """Raise LevelPendingError if a call may need `REDIS_8` and should wait for it."""
+        if command.has_keys and (command.is_speculative or command.group == "scripting" or command.name == "restore"):
+            # The arguments do not show what a script or a payload needs. These wait only in a new cluster, whose
+            # level is about to be set.
+            may_need = self.may_have(REDIS_8) and self._all_support(REDIS_8)
+        else:
+            may_need = may_have_newer_option(command, argv)
+        if may_need and self._should_wait(REDIS_8) and not self._node.loading:
+            raise LevelPendingError(errors.newer_option(command.name, REDIS_8).text)
+
+    def _should_wait(self, level: int) -> bool:
+        return (self.may_have(level) or self._all_support(level)) and self._timed_out_at != self._progress()
+
+    def _all_support(self, level: int) -> bool:
+        """Whether all members run a version with a level that the local metadata lacks, because it is stale or about
+        to change. After a restart that is assumed of each peer, until its handshake or a metadata leader is known."""
+        config = self._config
+        known = {**self._handshake_levels, self._node.id: config.supported_level}
+        is_isolated = config.raft.leader_id == NO_NODE
+        return config.table.level < level and all(
+            known.get(node, level if is_isolated else each.level) >= level for node, each in config.table.nodes.items()
+        )
 
     def defer(self, session: Session) -> None:
         """Block a session until the metadata changes or the wait times out; its command stays in its backlog."""
@@ -61,6 +105,8 @@ class LevelWait:
 
     def resume(self) -> None:
         """Retry the waiting commands."""
+        if self._config.table.level >= REDIS_8 and self._check_options in self._checks:
+            self._checks.remove(self._check_options)
         sessions, self._sessions = self._sessions, {}
         for session in sessions:
             self._registry.unblock(session, NO_REPLY)

@@ -40,7 +40,7 @@ from redraft.node.admission.checks import Admission
 from redraft.node.admission.redirect import Redirect
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.base.state import NodeState, ShardState
-from redraft.node.clients.level_wait import LevelWait
+from redraft.node.clients.level_wait import LevelPendingError, LevelWait
 from redraft.node.clients.pause import Pause
 from redraft.node.clients.scheduler import CHECK_INTERVAL_NS, walk_ns
 from redraft.node.clients.session import Session
@@ -132,6 +132,8 @@ class Resolver:
             if command.level > node.table.level and not session.is_internal:
                 self._level_wait.check_may_wait(command, node.table.level)
                 return LATER if session.segments else Resolved(Destination.LEVEL_UNKNOWN, command)
+        except LevelPendingError:
+            return LATER if session.segments else Resolved(Destination.LEVEL_UNKNOWN, command)
         except CommandError as error:
             return Resolved(Destination.REFUSED, None, error.with_traceback(None))  # avoids a reference cycle
         if command.handler is None:  # a container named without a sub-command

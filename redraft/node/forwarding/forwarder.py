@@ -379,7 +379,7 @@ class Forwarder:
                 request.split is not None,
                 session.written.get(group, 0), request.token, term if request.token or request.watches else 0,
                 group, request.began_ms, epoch, request.is_internal, self._redirect.applies_to(session),
-                session.user, permissions, session.reports_reads,
+                session.user, permissions, session.reports_reads, self._node.table.log_level,
             ),
         )  # fmt: skip
 

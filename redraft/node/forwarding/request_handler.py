@@ -112,6 +112,8 @@ class RequestHandler:
             return
         if request.database < 0 or request.protocol not in (2, 3):
             raise FrameError("forwarded request has an invalid database or protocol version")
+        if self._node.table.log_level < request.level <= self._node.config.supported_level:
+            self._node.table.note_peer_level(request.level)
         proxy = self._proxies.sessions.get((sender, request.session))
         if proxy in self._proxies.unanswered:
             # The sender abandoned its previous request, which the network had delayed; discard that reply.

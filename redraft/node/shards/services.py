@@ -112,7 +112,6 @@ class NodeServices(NodeState[S_co]):
         self.scheduler = Scheduler(settings, clock, self.registry, self.log_throttle)
         self.incremental = IncrementalRunner(clock, self.registry)
         self.pause = Pause(self.registry, clock, self._on_pause_changed)
-        self.level_wait = LevelWait(config, self.registry, clock)
         self.limits = MemoryLimits(settings, self.registry)
         self.peer_sync = PeerSync(self.peers, self.queries)
         self.peer_barrier = PeerBarrier(self.registry, self.peers, self.queries, clock)
@@ -142,6 +141,7 @@ class NodeServices(NodeState[S_co]):
         self.bootstrap = Bootstrap()
         self.inbound = InboundLinks(self, self.registry)
         self.members = Members(self, self.inbound, self.peers)
+        self.level_wait = LevelWait(self, self.registry, self.members.supported_levels, self.request_checks)
         self.fencing = Fencing(
             self, self.registry, self.bootstrap, self.inbound, self.liveness, self.members, self.peers
         )

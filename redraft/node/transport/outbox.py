@@ -59,6 +59,8 @@ class Request(msgspec.Struct, frozen=True, array_like=True):
     """The user's ACL rules, for the commands that its scripts call; empty if it is unrestricted."""
     reports_reads: bool = False
     """Whether the client has tracking on, so that its node needs the keys that its scripts read."""
+    level: int = 0
+    """The feature level at which the sender admitted the commands. The leader may not have learned of it yet."""
 
 
 class Answer(msgspec.Struct, frozen=True, array_like=True):
