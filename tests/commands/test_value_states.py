@@ -8,6 +8,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from oracle import conditional_commands, option_commands
 from oracle.drawing import long_lists
 from oracle.families import FAMILIES, PLAIN
 from redraft.commands.all import TABLE
@@ -70,6 +71,12 @@ def assert_same_replies(commands: Iterable[Sequence[bytes]]) -> list[bytes | Non
 @settings(max_examples=tries(3), deadline=None, derandomize=True, suppress_health_check=list(HealthCheck))
 def test_generated_commands_reply_alike(family: str, data: st.DataObject) -> None:
     assert_same_replies(data.draw(long_lists(FAMILIES.get(family, PLAIN), 30, 60)))
+
+
+@given(commands=long_lists(conditional_commands.command | option_commands.command, 100, 150))
+@settings(max_examples=tries(3))
+def test_conditional_writes_and_newer_options_reply_alike(commands: list[Sequence[bytes]]) -> None:
+    assert_same_replies(commands)
 
 
 SCRIPTS = {

@@ -26,6 +26,8 @@ from redraft.node.clients.session import NO_REPLY, Blocked, Session
 
 TIMEOUT_MS = 5000
 """How long commands wait without a metadata change."""
+CATCH_UP_MS = 1000
+"""How long the metadata may be stale after this node has been without a metadata leader."""
 
 
 class LevelPendingError(CommandError):
@@ -48,6 +50,7 @@ class LevelWait:
         self._clock = node.clock
         self._handshake_levels = handshake_levels
         self._checks = checks
+        self._stale_until_ns = 0
         self._sessions: dict[Session, None] = {}
         self._timed_out_at: tuple[int, int] | None = None
         """The `_progress` at the last timeout. Commands fail immediately until it changes."""
@@ -86,13 +89,18 @@ class LevelWait:
 
     def _all_support(self, level: int) -> bool:
         """Whether all members run a version with a level that the local metadata lacks, because it is stale or about
-        to change. After a restart that is assumed of each peer, until its handshake or a metadata leader is known."""
+        to change. While this node catches up, that is assumed of peers whose handshake it lacks."""
         config = self._config
         known = {**self._handshake_levels, self._node.id: config.supported_level}
-        is_isolated = config.raft.leader_id == NO_NODE
+        self._note_missing_leader()
+        is_stale = self._clock.monotonic_ns() < self._stale_until_ns
         return config.table.level < level and all(
-            known.get(node, level if is_isolated else each.level) >= level for node, each in config.table.nodes.items()
+            known.get(node, level if is_stale else each.level) >= level for node, each in config.table.nodes.items()
         )
+
+    def _note_missing_leader(self) -> None:
+        if self._config.raft.leader_id == NO_NODE:
+            self._stale_until_ns = self._clock.monotonic_ns() + CATCH_UP_MS * 1_000_000
 
     def defer(self, session: Session) -> None:
         """Block a session until the metadata changes or the wait times out; its command stays in its backlog."""
@@ -105,6 +113,7 @@ class LevelWait:
 
     def resume(self) -> None:
         """Retry the waiting commands."""
+        self._note_missing_leader()
         if self._config.table.level >= REDIS_8 and self._check_options in self._checks:
             self._checks.remove(self._check_options)
         sessions, self._sessions = self._sessions, {}
