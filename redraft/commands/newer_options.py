@@ -30,3 +30,8 @@ def may_have_newer_option(command: Command, argv: list[bytes]) -> bool:
         return False
     tokens = _tokens_of(command.syntax)
     return bool(tokens) and any(len(word) <= _MAX_TOKEN_BYTES and word.upper() in tokens for word in argv)
+
+
+def is_opaque(command: Command) -> bool:
+    """Whether a command takes a script or a payload, so that its arguments do not show which level it needs."""
+    return command.has_keys and (command.is_speculative or command.group == "scripting" or command.name == "restore")

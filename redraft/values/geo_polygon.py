@@ -28,7 +28,7 @@ class Polygon(Area):
     def __init__(self, vertices: list[Position]) -> None:
         super().__init__(_centroid(vertices), 1.0, None)
         self._edges = list(pairwise([vertices[-1], *vertices]))
-        longitudes, latitudes = zip(*vertices, strict=True)
+        longitudes, latitudes = [x for x, _ in vertices], [y for _, y in vertices]
         self._box = min(longitudes), min(latitudes), max(longitudes), max(latitudes)
 
     def maybe_distance_m(self, position: Position) -> float | None:

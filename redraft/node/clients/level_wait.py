@@ -15,7 +15,7 @@ from functools import partial
 
 from redraft.commands import errors
 from redraft.commands.command import Command
-from redraft.commands.newer_options import may_have_newer_option
+from redraft.commands.newer_options import is_opaque, may_have_newer_option
 from redraft.error_codes import NO_LEADER
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE, NodeId
@@ -75,9 +75,7 @@ class LevelWait:
 
     def _check_options(self, session: Session, command: Command, argv: list[bytes]) -> None:
         """Raise LevelPendingError if a call may need `REDIS_8` and should wait for it."""
-        if command.has_keys and (command.is_speculative or command.group == "scripting" or command.name == "restore"):
-            # The arguments do not show what a script or a payload needs. These wait only in a new cluster, whose
-            # level is about to be set.
+        if is_opaque(command):  # most need nothing, so they wait only in a new cluster whose level is about to be set
             may_need = self.may_have(REDIS_8) and self._all_support(REDIS_8)
         else:
             may_need = may_have_newer_option(command, argv)
