@@ -16,6 +16,7 @@ from redraft.commands.key_finders import numkeys_at
 from redraft.commands.table import command
 from redraft.common.integers import INT64_MAX
 from redraft.errors import CommandError
+from redraft.levels import REDIS_8
 from redraft.resp.reply import NIL_ARRAY, OK
 from redraft.values.list import List
 
@@ -25,6 +26,7 @@ _RANK_ZERO = (
     "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... or use negative to start from "
     "the end of the list"
 )
+_RANK_OUT_OF_RANGE = f"ERR value is out of range, value must between {-INT64_MAX} and {INT64_MAX}"
 _COUNT_NEGATIVE = "ERR COUNT can't be negative"
 _MAXLEN_NEGATIVE = "ERR MAXLEN can't be negative"
 
@@ -142,8 +144,12 @@ def take(context: Context, key: bytes, count: int, *, left: bool) -> list[bytes]
 def move(context: Context, source: bytes, target: bytes, *, from_left: bool, to_left: bool) -> bytes | None:
     """Pop an element from one list and push it onto another. Returns None if the source is missing. Raises
     WRONGTYPE."""
-    if context.collection(source, List) is None:
+    held = context.collection(source, List)
+    if held is None:
         return None
+    if held.size == 1 and source == target and context.level >= REDIS_8:
+        context.db.begin_change(source, held)  # popping would delete the key and its TTL
+        return held.get(0)
     context.collection(target, List)
     (element,) = take(context, source, 1, left=from_left)
     _push(context, target, [element], left=to_left)
@@ -370,6 +376,8 @@ def lpos(context: Context, argv: list[bytes]) -> Any:
             raise CommandError(errors.SYNTAX)
         if option == b"rank":
             rank = parse.integer(argv[at + 1])
+            if rank < -INT64_MAX:
+                raise CommandError(_RANK_OUT_OF_RANGE)
             if rank == 0:
                 raise CommandError(_RANK_ZERO)
         elif option == b"count":

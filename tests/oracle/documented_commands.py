@@ -121,6 +121,7 @@ OF_COMMAND_AND_NAME: dict[tuple[str, str], tuple[list[bytes], list[bytes]]] = {
     ("setrange", "offset"): ([b"0", b"5", b"100"], [b"-1", b"536870912", b"x"]),
     ("xread", "milliseconds"): ([b"1"], [b"-1", b"x"]),
     ("xreadgroup", "milliseconds"): ([b"1"], [b"-1", b"x"]),
+    ("lpos", "rank"): (INTEGERS, [b"x", b"", b"-9223372036854775807"]),  # Redis 7.0 overflows on the lowest rank
     ("lcs", "len"): ([b"1", b"3"], ODD),
     **{(name, side): (INTEGERS, ODD) for name in ("zrevrange", "zremrangebyrank") for side in ("start", "stop")},
     **{(name, side): ([*INTEGERS, *SCORES, *MEMBERS], ODD) for name in ("zrange", "zrangestore")

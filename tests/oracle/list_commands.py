@@ -18,6 +18,8 @@ TIMEOUTS = [b"0.01", b"0.001", b"x", b"-1", b"1e400", b"nan"]
 key = st.sampled_from(KEYS)
 element = st.sampled_from(ELEMENTS)
 index = st.sampled_from(INDEXES)
+rank = index.filter(lambda word: word != b"-9223372036854775808")
+"""Redis 7.0 overflows on the lowest rank, which later versions and redraft reject."""
 side = st.sampled_from([b"LEFT", b"RIGHT", b"left", b"x"])
 timeout = st.sampled_from(TIMEOUTS)
 numkeys = st.sampled_from([b"1", b"2", b"0", b"-1", b"x", b"3"])
@@ -34,7 +36,7 @@ command: st.SearchStrategy[Command] = st.one_of(
     words("LSET", key, index, element), words("LINSERT", key, st.sampled_from([b"BEFORE", b"after", b"x"]), element,
     element), words("LREM", key, index, element), words("LTRIM", key, index, index),
     with_options(
-        words("LPOS", key, element), words("RANK", index), words("COUNT", index), words("MAXLEN", index), words("RANK"),
+        words("LPOS", key, element), words("RANK", rank), words("COUNT", index), words("MAXLEN", index), words("RANK"),
     ),
     words("LMOVE", key, key, side, side), words("RPOPLPUSH", key, key),
     words("LMPOP", numkeys, key, side), words("LMPOP", numkeys, key, key, side),
