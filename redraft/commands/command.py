@@ -21,10 +21,12 @@ from redraft.commands.traits import (
     BEGINS_QUEUE,
     BLOCKS_BY_OPTION,
     BY_NODE,
+    CROSS_DATABASE,
     EXECUTES_QUEUE,
     FOR_LEADER,
     MISSES,
     NEEDS_KEYS,
+    NO_TOUCH,
     NULL_IS_MISS,
     OPAQUE_REPLY,
     SPECULATIVE,
@@ -40,6 +42,7 @@ Handler = Callable[[Any, list[bytes]], Reply]
 RunHandler = Callable[[Any, list[list[bytes]]], "list[Reply] | None"]
 KeyFinder = Callable[[list[bytes]], list[int]]
 SecretFinder = Callable[[list[bytes]], Iterable[int]]
+ScriptRewrite = Callable[[list[bytes], Callable[[bytes], bytes | None]], list[bytes]]
 CrossSlotCheck = Callable[[list[bytes]], bool]
 NoopCheck = Callable[["Callable[[bytes], Any]", list[bytes]], bool]
 """Takes a function that returns a key's value, and a call; returns whether the call would change nothing now."""
@@ -210,6 +213,8 @@ class Command:
     """Detects calls that may access keys outside the slots of their declared keys."""
     blind_argc: int = 0
     """The argument count at which the command is a blind write: it overwrites its first key and replies OK."""
+    in_script: ScriptRewrite | None = None
+    """Rewrites a call whose result differs in scripts, given a function that returns the type of its key."""
     subcommands: dict[bytes, Command] = field(default_factory=dict)
     growth: Growth | None = None
     """Set for writes whose size is not bounded by their request."""
@@ -225,6 +230,10 @@ class Command:
     """Whether `reply_implies_hit` holds and a null reply also implies that the key is missing."""
     counts_lookups: bool = field(init=False)
     """Whether the command is a write whose key lookups count as keyspace hits and misses."""
+    touches_keys: bool = field(init=False)
+    """Whether a call counts as an access to its keys. For a script, the commands that it calls count instead."""
+    touches_first_key: bool = field(init=False)
+    """Whether `touches_keys` holds and the only key accessed is `argv[1]`, in the selected database."""
     blocking: bool = field(init=False)
     """Whether the command can block on keys (see `blocks`)."""
     is_speculative: bool = field(init=False)
@@ -283,6 +292,11 @@ class Command:
         self.may_be_noop = NEEDS_KEYS in self.traits or self.is_noop is not None
         self.blocking = "blocking" in self.flags and self.kind is not Kind.SESSION
         self.is_speculative = SPECULATIVE in self.traits
+        has_inner_calls = self.is_speculative or self.group == "scripting"
+        self.touches_keys = self.has_keys and NO_TOUCH not in self.traits and not has_inner_calls
+        self.touches_first_key = (
+            self.touches_keys and one_key and self.first_key == 1 and CROSS_DATABASE not in self.traits
+        )
         self.needs_leader = self.kind is not Kind.SESSION or FOR_LEADER in self.traits
         returns_data = any("access" in access.flags for access in self.accesses())
         self.is_light = (self.run is not None and self.kind is Kind.DATA_WRITE and not self.is_speculative) or (

@@ -21,12 +21,12 @@ from random import Random
 from typing import Any, TypeVar
 
 from redraft.commands import errors
+from redraft.commands.access_recorder import AccessRecorder
 from redraft.commands.events import Call
 from redraft.errors import CommandError
 from redraft.keyspace.database import Database
 from redraft.keyspace.key_cursors import KeyCursors
 from redraft.keyspace.keyspace import Keyspace
-from redraft.keyspace.usage import KeyspaceUsage
 from redraft.keyspace.waiters import Waiter
 from redraft.levels import NEWEST
 from redraft.redis_version import NEWEST_REDIS, RedisVersion
@@ -45,6 +45,7 @@ class Context:
 
     __slots__ = (
         "_random",
+        "accesses",
         "call",
         "clock_ms",
         "database",
@@ -60,7 +61,6 @@ class Context:
         "seed",
         "served",
         "serving",
-        "uses",
         "waiter_began_ms",
         "waiter_token",
         "writes",
@@ -99,8 +99,8 @@ class Context:
         """The node's runner for read-only scripts."""
         self.key_cursors: KeyCursors | None = None
         """This node's key-ordered scans; only reads have them."""
-        self.uses: KeyspaceUsage | None = None
-        """This replica's LRU or LFU tracking. Replicated state must not depend on it."""
+        self.accesses = AccessRecorder()
+        """This replica's record of key accesses. Replicated state must not depend on it."""
         self.call: Call | None = None
         """Lets the current command emit keyspace events beyond its declared ones. None if events are not needed."""
         self.served: list[tuple[int, Any]] = []

@@ -2,7 +2,7 @@
 
 A RESTORE payload is logged unchanged. Every replica decodes it, and all accept or reject it alike.
 
-IDLETIME and FREQ are validated but ignored, because LRU and LFU data is not replicated.
+Each replica applies IDLETIME or FREQ to its own access records, according to its eviction policy.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ _restores = partial(
     complexity="O(N) where N is the number of members of a collection, O(N*log(N)) for a sorted set.",
     keys=(1, 1, 1), access="OW update", acl="keyspace dangerous",
     syntax="key ttl serialized-value [REPLACE]^3.0.0 [ABSTTL]^5.0.0 [IDLETIME seconds]^5.0.0 [FREQ frequency]^5.0.0",
-    events="g restore|del",
+    events="g restore|del", traits="no_touch",
 )  # fmt: skip
 
 
@@ -67,7 +67,7 @@ _restores = partial(
 )  # fmt: skip
 def restore(context: Context, argv: list[bytes]) -> Any:
     key = argv[1]
-    replace, absolute = _options(argv)
+    replace, absolute, idle_s, frequency = _options(argv)
     if not replace and context.exists(key):
         raise CommandError(errors.BUSY_KEY)
     deadline_ms = parse.integer(argv[2])
@@ -86,28 +86,30 @@ def restore(context: Context, argv: list[bytes]) -> Any:
     if deadline_ms and not context.now_ms < deadline_ms <= INT64_MAX:
         return OK
     context.db.put(key, value, keeps_deadline=False)
+    context.accesses.note_restored(context, key, idle_s, frequency)
     if deadline_ms:
         context.db.set_deadline(key, deadline_ms)
     return OK
 
 
-def _options(argv: list[bytes]) -> tuple[bool, bool]:
-    """Whether REPLACE and ABSTTL are given. Raises CommandError."""
+def _options(argv: list[bytes]) -> tuple[bool, bool, int | None, int | None]:
+    """Whether REPLACE and ABSTTL are given, and the values of IDLETIME and FREQ. Raises CommandError."""
+    idle_s = frequency = None
     words: set[bytes] = set()
     position = 4
     while position < len(argv):
         word = argv[position].lower()
         has_value = position + 1 < len(argv)
         if word == b"idletime" and has_value and b"freq" not in words:
-            if parse.integer(argv[position + 1]) < 0:
+            if (idle_s := parse.integer(argv[position + 1])) < 0:
                 raise CommandError(_INVALID_IDLETIME)
             position += 1
         elif word == b"freq" and has_value and b"idletime" not in words:
-            if not 0 <= parse.integer(argv[position + 1]) <= FREQ_MAX:
+            if not 0 <= (frequency := parse.integer(argv[position + 1])) <= FREQ_MAX:
                 raise CommandError(_INVALID_FREQ)
             position += 1
         elif word not in (b"replace", b"absttl"):
             raise CommandError(errors.SYNTAX)
         words.add(word)
         position += 1
-    return b"replace" in words, b"absttl" in words
+    return b"replace" in words, b"absttl" in words, idle_s, frequency

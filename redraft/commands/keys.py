@@ -78,7 +78,7 @@ def exists(context: Context, argv: list[bytes]) -> Any:
 @command(
     "TOUCH", -2, "readonly fast", group="generic", since="3.2.1", summary="Mark keys as recently used",
     complexity="O(N) where N is the number of keys to check.",
-    keys=(1, -1, 1), access="RO", acl="keyspace", tips=_MULTI_SHARD, syntax="key...",
+    keys=(1, -1, 1), access="RO", acl="keyspace", tips=_MULTI_SHARD, syntax="key...", traits="always_touches",
 )  # fmt: skip
 def touch(context: Context, argv: list[bytes]) -> Any:
     return exists(context, argv)

@@ -10,6 +10,7 @@ from redraft.commands.context import Context
 from redraft.commands.table import command, container
 from redraft.common.integers import parse_int64
 from redraft.errors import CommandError
+from redraft.keyspace.undo_log import KeyspaceUndoLog
 from redraft.values import string
 from redraft.values.value import AnyValue
 
@@ -67,17 +68,18 @@ def object_refcount(context: Context, argv: list[bytes]) -> Any:
 
 
 @_about_key(
-    "OBJECT IDLETIME", since="2.2.3", summary="Get a key's idle time in seconds; 0 if eviction is off", syntax="key",
+    "OBJECT IDLETIME", since="2.2.3", summary="Get a key's idle time in seconds", syntax="key",
     traits="no_keymiss no_touch",
 )  # fmt: skip
 def object_idletime(context: Context, argv: list[bytes]) -> Any:
     if not context.exists(argv[2]):
         return None
-    if context.uses is None:
-        return 0
-    if context.uses.frequency is not None:
+    uses, undo_log = context.accesses.uses, context.keyspace.undo_log
+    if uses is not None and uses.frequency is not None:
         raise CommandError(_NO_LRU)
-    return context.uses.idle_s(context.db, argv[2])
+    if isinstance(undo_log, KeyspaceUndoLog) and undo_log.has_touched((context.database, argv[2])):
+        return 0  # a script's writes are recorded only when they are applied
+    return context.accesses.idle_s(context.db, argv[2])
 
 
 @_about_key(
@@ -87,9 +89,10 @@ def object_idletime(context: Context, argv: list[bytes]) -> Any:
 def object_freq(context: Context, argv: list[bytes]) -> Any:
     if not context.exists(argv[2]):
         return None
-    if context.uses is None or context.uses.frequency is None:
+    uses = context.accesses.uses
+    if uses is None or uses.frequency is None:
         raise CommandError(_NO_LFU)
-    return context.uses.frequency_of(context.db, argv[2])
+    return uses.frequency_of(context.db, argv[2])
 
 
 container("MEMORY", -2, group="server", since="4.0.0", summary="Inspect memory usage", help_since="4.0.0")

@@ -6,6 +6,7 @@ different Python versions, so it uses only `Random.random`, whose output Python 
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 from itertools import islice
 from typing import Any
@@ -18,8 +19,9 @@ from redraft.commands.members import draw, draw_count, scan_options, scanned
 from redraft.commands.table import command
 from redraft.common.integers import INT64_MAX
 from redraft.errors import CommandError
+from redraft.levels import REDIS_8
 from redraft.resp.reply import SetReply
-from redraft.values.set import Set
+from redraft.values.set import Set, sorted_if_intset
 
 REBUILD_FACTOR = 5
 """Redis's SPOP rebuilds the set if it pops at least this many times as many members as remain. Here that affects only
@@ -128,6 +130,8 @@ def _pop(context: Context, key: bytes, count: int) -> list[bytes]:
         return []
     if count >= len(held):
         members = held.members.copy()
+        if context.level >= REDIS_8:
+            members = held.in_reply_order(members)
         context.delete(key)
         return members
     context.db.begin_change(key, held)
@@ -173,7 +177,7 @@ def smismember(context: Context, argv: list[bytes]) -> Any:
 )  # fmt: skip
 def smembers(context: Context, argv: list[bytes]) -> Any:
     held = context.collection(argv[1], Set)
-    return SetReply() if held is None else SetReply(held.members)
+    return SetReply() if held is None else SetReply(held.in_reply_order(held.members))
 
 
 @_single_key(
@@ -191,6 +195,8 @@ def srandmember(context: Context, argv: list[bytes]) -> Any:
     members = held.members
     if count is None:
         return members[draw(context.random, len(held), 1)[0]]
+    if count >= len(held):
+        members = held.in_reply_order(members)
     return [members[position] for position in draw(context.random, len(held), count)]
 
 
@@ -206,7 +212,7 @@ def sscan(context: Context, argv: list[bytes]) -> Any:
         return [b"0", []]
     matches, count = scan_options(argv)
     following, positions = scanned(held, cursor, count, whole=held.encoding() == b"intset")
-    found = [held.members[position] for position in positions]
+    found = held.in_reply_order([held.members[position] for position in positions])
     return [following, found if matches is None else [member for member in found if matches(member)]]
 
 
@@ -263,6 +269,15 @@ def _diffs_by_removal(sets: list[Set | None]) -> bool:
     return first is not None and len(first) * len(present) // 2 > sum(map(len, present))
 
 
+def _computed(context: Context, keys: list[bytes], operation: Callable[[list[Set | None]], list[bytes]]) -> SetReply:
+    """The result of a set operation, sorted if it is a small set of integers."""
+    sets, limits = _sets(context, keys), context.keyspace.thresholds
+    members = operation(sets)
+    if len(members) <= limits.set_max_intset_entries and all(held is None or held.compact for held in sets):
+        return SetReply(sorted(members, key=int))  # known to be integers without parsing each twice
+    return SetReply(sorted_if_intset(members, limits))
+
+
 def _store(context: Context, key: bytes, stored: Set) -> int:
     context.delete(key)
     if len(stored):
@@ -275,7 +290,7 @@ def _store(context: Context, key: bytes, stored: Set) -> int:
     access="RO access", tips=_UNORDERED, syntax="key...",
 )  # fmt: skip
 def sinter(context: Context, argv: list[bytes]) -> Any:
-    return SetReply(_intersection(_sets(context, argv[1:])))
+    return _computed(context, argv[1:], _intersection)
 
 
 @_multi_key(
@@ -316,7 +331,7 @@ def sintercard(context: Context, argv: list[bytes]) -> Any:
     access="RO access", tips=_UNORDERED, syntax="key...",
 )  # fmt: skip
 def sunion(context: Context, argv: list[bytes]) -> Any:
-    return SetReply(_union(_sets(context, argv[1:])))
+    return _computed(context, argv[1:], _union)
 
 
 @_multi_key(
@@ -333,7 +348,7 @@ def sunionstore(context: Context, argv: list[bytes]) -> Any:
     complexity=_ALL_SETS, access="RO access", tips=_UNORDERED, syntax="key...",
 )  # fmt: skip
 def sdiff(context: Context, argv: list[bytes]) -> Any:
-    return SetReply(_difference(_sets(context, argv[1:])))
+    return _computed(context, argv[1:], _difference)
 
 
 @_multi_key(

@@ -229,9 +229,9 @@ def own(context: Context, argv: list[bytes]) -> Reply:
 def usage(context: Context, argv: list[bytes]) -> Reply:
     incoming, history = _require_ownership(context).coming.get(parse.positive(argv[2])), decode_history(argv[3])
     database = context.keyspace.maybe_database(history.database)
-    if context.uses is not None and database is not None:
+    if (uses := context.accesses.uses) is not None and database is not None:
         # Once this shard owns the keys, its own clients may have used them since.
-        context.uses.restore(database, history, replaces=incoming is not None and not incoming.is_owned)
+        uses.restore(database, history, replaces=incoming is not None and not incoming.is_owned)
     return OK
 
 
@@ -282,8 +282,8 @@ def _database(context: Context, word: bytes) -> Database:
 
 def _record_access(context: Context, database: Database, keys: list[bytes]) -> None:
     """Record an access to imported keys, so that they become eviction candidates like any other key."""
-    if context.uses is not None and database is not context.keyspace.idempotency_records:
-        context.uses.of(database).note(keys, context.uses.now_ms)
+    if database is not context.keyspace.idempotency_records:
+        context.accesses.note_writes(database, keys)
 
 
 def _add(database: Database, key: bytes, record: bytes, now_ms: int) -> bool:

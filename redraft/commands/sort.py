@@ -1,12 +1,13 @@
 """SORT and SORT_RO (Redis: sort.c).
 
-SORT is a write because it can store its result. With sorting disabled, a set is returned in its internal order but
-stored in byte order, as in Redis. Strings are compared bytewise, not by locale.
+SORT is a write because it can store its result. With sorting disabled, a set is still put in byte order if it is
+stored or returned to a script, as in Redis. Strings are compared bytewise, not by locale.
 """
 
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
@@ -16,12 +17,13 @@ from redraft.commands.context import Context
 from redraft.commands.key_finders import KeywordFinder
 from redraft.commands.table import command
 from redraft.errors import CommandError
+from redraft.levels import FIRST, NEWEST, REDIS_8
 from redraft.resp.budget import collect
 from redraft.slots import key_slot, maybe_pattern_slot
 from redraft.values.hash import Hash
 from redraft.values.hash_view import visible
 from redraft.values.list import List
-from redraft.values.set import Set
+from redraft.values.set import Set, sorted_if_intset
 from redraft.values.sorted_set import SortedSet
 
 _NO_DOUBLE = "ERR One or more scores can't be converted into double"
@@ -37,12 +39,16 @@ class _SortOptions:
     """The options of a SORT."""
 
     by: bytes | None = None
+    by_positions: list[int] = field(default_factory=list)
+    """The positions of all BY keywords and their patterns."""
     start: int = 0
     count: int = -1
     patterns: list[bytes] = field(default_factory=list)
     descending: bool = False
     alpha: bool = False
     target: bytes | None = None
+    accessed: dict[bytes, None] = field(default_factory=dict)
+    """The existing keys that the patterns have named."""
     copies: dict[int, bytes] = field(default_factory=dict)
     """Immutable copies of mutable strings, by identity: a string that many elements name is copied once."""
 
@@ -52,7 +58,7 @@ class _SortOptions:
         return self.by is not None and b"*" not in self.by
 
 
-def _options(argv: list[bytes], *, may_store: bool) -> _SortOptions:
+def _options(argv: list[bytes], level: int, *, may_store: bool) -> _SortOptions:
     request = _SortOptions()
     at = 2
     while at < len(argv):
@@ -68,7 +74,9 @@ def _options(argv: list[bytes], *, may_store: bool) -> _SortOptions:
             request.target = argv[at + 1]
             at += 1
         elif word == b"by" and left >= 1:
-            request.by = argv[at + 1]
+            if not request.is_unsorted or level < REDIS_8:  # a later pattern does not enable sorting again
+                request.by = argv[at + 1]
+            request.by_positions += at, at + 1
             at += 1
         elif word == b"get" and left >= 1:
             request.patterns.append(argv[at + 1])
@@ -82,11 +90,23 @@ def _options(argv: list[bytes], *, may_store: bool) -> _SortOptions:
 def _may_cross_slots(argv: list[bytes]) -> bool:
     """Whether a BY or GET pattern may refer to keys outside the sorted key's slot."""
     try:
-        request = _options(argv, may_store=True)
+        request = _options(argv, FIRST, may_store=True)  # later levels look up no further patterns
     except CommandError:
         return False  # the key's shard will report the error
     patterns = [pattern for pattern in (request.by, *request.patterns) if pattern is not None and b"*" in pattern]
     return any(maybe_pattern_slot(pattern) != key_slot(argv[1]) for pattern in patterns)
+
+
+def _in_script(argv: list[bytes], type_of: Callable[[bytes], bytes | None]) -> list[bytes]:
+    """Replace a constant BY with ALPHA if the key holds a set."""
+    try:
+        request = _options(argv, NEWEST, may_store=False)
+    except CommandError:
+        return argv  # invalid, or STORE, which orders the set anyway
+    if not request.is_unsorted or type_of(argv[1]) != Set.type_name:
+        return argv
+    dropped = set(request.by_positions)
+    return [*(word for at, word in enumerate(argv) if at not in dropped), b"ALPHA"]
 
 
 def _lookup_pattern(context: Context, request: _SortOptions, pattern: bytes, element: bytes) -> bytes | None:
@@ -100,7 +120,9 @@ def _lookup_pattern(context: Context, request: _SortOptions, pattern: bytes, ele
     after, arrow, name = after.partition(b"->")
     if arrow and not name:
         after, arrow = after + arrow, b""
-    value = context.get(before + element + after)
+    value = context.get(key := before + element + after)
+    if value is not None:
+        request.accessed[key] = None
     if arrow:
         return visible(value, context.now_ms).get(name) if isinstance(value, Hash) else None
     if isinstance(value, bytearray):
@@ -108,12 +130,13 @@ def _lookup_pattern(context: Context, request: _SortOptions, pattern: bytes, ele
     return value if isinstance(value, bytes) else None
 
 
-def _elements(held: List | Set | SortedSet, *, backwards: bool) -> list[bytes]:
+def _elements(context: Context, held: List | Set | SortedSet, *, backwards: bool) -> list[bytes]:
     if isinstance(held, SortedSet):
         return held.members_in(range(len(held)), backwards)
     if isinstance(held, List):
         return list(held)[::-1] if backwards else list(held)
-    return list(held.members)
+    members = list(held.members)
+    return sorted_if_intset(members, context.keyspace.thresholds) if context.level >= REDIS_8 else members
 
 
 def _ordered(context: Context, request: _SortOptions, elements: list[bytes]) -> list[bytes]:
@@ -150,7 +173,7 @@ def _selected(context: Context, request: _SortOptions, key: bytes) -> list[bytes
         raise CommandError(errors.WRONG_TYPE)
     if request.is_unsorted and isinstance(held, Set) and request.target is not None:
         request.by, request.alpha = None, True
-    elements = [] if held is None else _elements(held, backwards=request.is_unsorted and request.descending)
+    elements = [] if held is None else _elements(context, held, backwards=request.is_unsorted and request.descending)
     if not request.is_unsorted:
         elements = _ordered(context, request, elements)
     return elements[_limited(request, len(elements))]
@@ -158,7 +181,7 @@ def _selected(context: Context, request: _SortOptions, key: bytes) -> list[bytes
 
 def stored_bytes(context: Context, argv: list[bytes]) -> int:
     """The size of the list that a SORT would store, without building it. Raises CommandError."""
-    request = _options(argv, may_store=True)
+    request = _options(argv, context.level, may_store=True)
     if request.target is None:
         return 0
     if request.start <= 0 and request.count < 0:  # all elements are stored, so their order does not matter
@@ -172,7 +195,7 @@ def stored_bytes(context: Context, argv: list[bytes]) -> int:
 
 
 def _sorted(context: Context, argv: list[bytes], *, may_store: bool) -> Any:
-    request = _options(argv, may_store=may_store)
+    request = _options(argv, context.level, may_store=may_store)
     elements = _selected(context, request, argv[1])
     found: list[bytes | None] = list(elements)
     if request.patterns:
@@ -180,6 +203,7 @@ def _sorted(context: Context, argv: list[bytes], *, may_store: bool) -> Any:
             _lookup_pattern(context, request, pattern, element) for element in elements for pattern in request.patterns
         )
         found = collect(context.replies, values) if request.target is None else list(values)
+    context.accesses.note_reads(context, list(request.accessed))
     if request.target is None:
         return found
     context.delete(request.target)
@@ -196,6 +220,7 @@ _sort = partial(
     keys=(1, 1, 1),
     acl="set sortedset list dangerous",
     may_cross_slots=_may_cross_slots,
+    in_script=_in_script,
 )
 
 

@@ -14,6 +14,7 @@ from redraft.commands.command import (
     NoopCheck,
     Reply,
     RunHandler,
+    ScriptRewrite,
     SecretFinder,
 )
 from redraft.commands.events import EventRule
@@ -249,6 +250,7 @@ def command(
     is_noop: NoopCheck | None = None,
     may_cross_slots: CrossSlotCheck | None = None,
     blind_argc: int = 0,
+    in_script: ScriptRewrite | None = None,
 ) -> Callable[[Handler], Handler]:
     """Declare the decorated function as a command's handler.
 
@@ -266,6 +268,7 @@ def command(
             full, handler, arity, frozenset(flags.split()), group, since, summary, complexity, *keys, find_keys, access,
             frozenset(acl.split()), tuple(tips), run, level, internal, enabled_by, syntax, history,
             deprecated, frozenset(traits.split()), joined, events, secrets, is_noop, may_cross_slots, blind_argc,
+            in_script,
         )  # fmt: skip
         parent, _, sub = full.partition("|")
         if sub:

@@ -41,6 +41,7 @@ MISSES = "misses"
 NO_KEYMISS = "no_keymiss"
 SPECULATIVE = "speculative"
 NO_TOUCH = "no_touch"
+ALWAYS_TOUCHES = "always_touches"
 CROSS_DATABASE = "cross_database"
 NO_LOOKUP = "no_lookup"
 OPAQUE_REPLY = "opaque_reply"
@@ -105,6 +106,7 @@ TRAITS = {
     PICKS: "Runs on all shards, and one of their replies is returned.",
     SCANS: "Routed by the slot encoded in its first argument, a cursor.",
     NO_TOUCH: "Does not update the LRU or LFU data of its keys (Redis: LOOKUP_NOTOUCH).",
+    ALWAYS_TOUCHES: "A read that counts as an access even after CLIENT NO-TOUCH.",
     CROSS_DATABASE: "May create a key in another database.",
     NO_LOOKUP: "A read that counts neither as a hit nor as a miss.",
     OPAQUE_REPLY: "A single-key read whose reply does not reveal whether the key exists.",

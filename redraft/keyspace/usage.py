@@ -1,12 +1,12 @@
 """LRU and LFU tracking, by which `maxmemory-policy` selects keys to evict (Redis: evict.c, object.c).
 
 Redis stores 24 bits in each object. A `bytes` object has no room for that, so each used key has a *mark* in a separate
-dict, and nothing is tracked under `noeviction`. A mark is the tick's time in milliseconds (LRU), or the minute and a
+dict, except under `noeviction` (`idle_times`). A mark is the tick's time in milliseconds (LRU), or the minute and a
 logarithmic counter (LFU). Marks and key objects are shared, so a key costs only its dict entry, about 40 bytes. A key
 without a mark counts as created when tracking began. The marks of missing keys are swept incrementally, so expiry and
 migration need no hooks.
 
-This state is local to a replica. See `shard.used_keys` for the keys that a command accesses,
+This state is local to a replica. See `commands.access_recorder` for the keys that a command accesses,
 `node.replica.key_accesses` for reads at other replicas, and `node.replica.eviction_candidates` for the choice of keys.
 """
 

@@ -34,7 +34,6 @@ from redraft.commands.traits import NAMES_WAITER
 from redraft.errors import CommandError, StorageError
 from redraft.keyspace.cold.store import ColdReadError
 from redraft.keyspace.keyspace import Keyspace
-from redraft.keyspace.usage import KeyspaceUsage
 from redraft.keyspace.waiters import Waiter
 from redraft.resp.budget import TOO_LARGE, TOO_LARGE_AFTER_WRITE, ReplyBudget, reply_bytes
 from redraft.resp.reply import OK, QUEUED
@@ -47,7 +46,6 @@ from redraft.shard.lookups import Lookups
 from redraft.shard.mixed import BEGIN, EXEC, MULTI, READ, UNLIMITED_NS, WRITE, Mixed
 from redraft.shard.read_clock import ReadClock
 from redraft.shard.slot_figures import SlotStats
-from redraft.shard.used_keys import note
 
 log = logging.getLogger("redraft.shard")
 
@@ -71,6 +69,7 @@ class Executor:
     __slots__ = (
         "_monotonic_ns",
         "_table",
+        "accesses",
         "commands",
         "counts_calls",
         "errors",
@@ -87,7 +86,6 @@ class Executor:
         "slots",
         "slow_ns",
         "unbatched_run",
-        "uses",
         "write_context",
     )
 
@@ -105,8 +103,7 @@ class Executor:
         self.read_context = Context(keyspace, writes=False)
         self.read_context.begin_reads(read_random)
         self.read_clock = ReadClock(self.read_context)
-        self.uses: KeyspaceUsage | None = None
-        """Tracks key accesses for eviction; None if eviction is off."""
+        self.accesses = self.read_context.accesses = self.write_context.accesses
         self.event_emitter: EventEmitter | None = None
         """Emits keyspace events; None while they are disabled."""
         self.unbatched_run: tuple[Recipients, list[Reply]] | None = None
@@ -145,6 +142,7 @@ class Executor:
         self.keyspace = keyspace
         self.write_context.keyspace = keyspace
         self.read_context.keyspace = keyspace
+        self.accesses.on_keyspace_replaced()
         if self.event_emitter is not None:
             self.event_emitter.follow(keyspace)
         if self.key_recorder is not None:
@@ -165,10 +163,6 @@ class Executor:
     def limit_replies(self, budget: ReplyBudget) -> None:
         """Charge all replies to `budget` from now on."""
         self.read_context.replies = self.write_context.replies = budget
-
-    def track_usage(self, uses: KeyspaceUsage | None) -> None:
-        """Record in `uses` all keys that are used from now on; None stops the recording."""
-        self.uses = self.read_context.uses = self.write_context.uses = uses
 
     def read(self, recipients: Recipients, command: Command, argvs: list[list[bytes]], database: int) -> list[Reply]:
         """Execute a run of reads now; an error is returned as its reply."""
@@ -218,7 +212,9 @@ class Executor:
         needs_runs = db is None or self.event_emitter is not None or self.slots is not None
         replies: list[Reply] = []
         reply: Reply
-        queue_start, uses, slow_ns = 0, self.uses, self.slow_ns
+        queue_start, accesses, slow_ns = 0, self.accesses, self.slow_ns
+        has_exemptions = accesses.exemptions.includes is not None
+        times = None if db is None or has_exemptions or accesses.idle_times is None else accesses.idle_times[db]
         started = monotonic_ns()
         for position, command in enumerate(commands):
             if started >= until_ns and position and not reading.in_transaction:
@@ -245,8 +241,11 @@ class Executor:
                             _charge(budget, recipient_at(recipients, position), command, size)
                 except Exception as error:  # noqa: BLE001 - see the module's docstring
                     reply = self.failed(command, argv, error)
-                if uses is not None:
-                    note(uses, context, command, [argv])
+                if times is not None and command.touches_first_key:
+                    times.touch(argv[1], role is READ)
+                elif command.touches_keys:
+                    owners = [(recipient_at(recipients, position), 1)] if has_exemptions else ()
+                    accesses.note(context, command, [argv], owners)
                 if role is READ:
                     if not (reply and command.reply_implies_hit):
                         self.lookups.count_read(context, command, argv, reply)
@@ -333,8 +332,7 @@ class Executor:
                     if self.slots is not None:
                         self.slots.note(command, argvs, ended, together)
                 context.waiter_token = None
-                if self.uses is not None:
-                    note(self.uses, context, command, argvs)
+                self.accesses.note(context, command, argvs, recipients)
                 return together
         if command.counts_lookups and self.counts_calls:
             self.lookups.count_keys(command, argvs, context.db, context.now_ms)
@@ -380,8 +378,7 @@ class Executor:
             command.latency_buckets[(took // calls).bit_length()] += calls
             if self.slots is not None:
                 self.slots.note(command, argvs, took, replies)
-        if self.uses is not None:
-            note(self.uses, context, command, argvs)
+        self.accesses.note(context, command, argvs, recipients)
         return replies
 
     def limited(self, command: Command, owner: object, reply: Reply) -> Reply:
@@ -533,8 +530,7 @@ class Executor:
         context.serving = key
         try:
             reply = handler(context, waiter.argv)
-            if self.uses is not None:
-                note(self.uses, context, command, [waiter.argv])
+            self.accesses.note(context, command, [waiter.argv], ())
             return self.limited(command, waiter.token, reply)
         except Exception as error:  # noqa: BLE001 - see the module's docstring
             return self.failed(command, waiter.argv, error)

@@ -56,7 +56,6 @@ from redraft.shard.executor import RUN_NS, Executor, recipient_at
 from redraft.shard.mixed import Mixed
 from redraft.shard.script_context import LeftShard
 from redraft.shard.speculation_meter import Quota, SpeculationMeter
-from redraft.shard.used_keys import note
 
 BULK = 100
 """Maximum calls passed to a bulk handler at once."""
@@ -153,6 +152,8 @@ class Speculator:
         self._executor.counts_calls = False
         self._context = SpeculationContext(apply_executor.keyspace)
         self._executor.write_context = self._context
+        self._context.accesses = self._executor.read_context.accesses = apply_executor.accesses
+        apply_executor.accesses.script_owner = self.script_owner
         self._undo: KeyspaceUndoLog
         self._run: _SpeculativeRun
         self._effects: list[Effect] = []
@@ -168,6 +169,13 @@ class Speculator:
         """The actions passed to `report`, each with the effect list that identifies its script."""
         self.current_owner: Callable[[], object] = _no_owner
         """Returns the owner of the script that is being speculated, if any."""
+
+    def script_owner(self) -> object:
+        """The owner of the script that is being speculated or executed as a read, if any."""
+        owner = self.current_owner()
+        if owner is None and (run := self._apply_executor.unbatched_run) is not None:
+            return recipient_at(run[0], len(run[1]))
+        return owner
 
     def take_seed(self) -> int | None:
         """Return 32 bits of the entry's seed for its scripts, or None if already taken."""
@@ -229,7 +237,6 @@ class Speculator:
             executor.install_keyspace(self._apply_executor.keyspace)
         executor.read_context.scripts = self.services
         executor.read_context.redis_version = self._apply_executor.read_context.redis_version
-        executor.read_context.uses = self._apply_executor.uses
         executor.read_context.key_cursors = self._apply_executor.read_context.key_cursors
         executor.limit_replies(self._apply_executor.read_context.replies)
         self._meter = SpeculationMeter(self.quota, batch)
@@ -242,10 +249,6 @@ class Speculator:
     def seed_reads(self, seed: int) -> None:
         """Make random reads repeatable. Otherwise a script that acts on one would diverge from every probe."""
         self._executor.read_context.begin_reads(Random(seed << 1 | 1))
-
-    def record_read(self, command: Command, argv: list[bytes]) -> None:
-        """Count a read as a use of its keys, for eviction."""
-        self._record_usage(command, [argv], self.database)
 
     def roll_back(self) -> None:
         """Undo everything since `begin`."""
@@ -380,7 +383,6 @@ class Speculator:
         self._executor.enter_transaction(inside=False)
         del self._run
         if argvs:
-            self._record_usage(command, argvs, database)
             self._count(command, argvs, replies, run.started_ns - first_ns)
         return run.effects, replies
 
@@ -489,20 +491,12 @@ class Speculator:
             if took_ns >= self._apply_executor.slow_ns:
                 self._report_slow(owner, command, argv, took_ns)
             self._count(command, [argv], [reply], took_ns)
-            self._record_usage(command, [argv], database)
             effects += self._effects
             answer = partial(self._apply_effects, self._effects, reply)
             steps[position] = TransactionStep(None, argv, database, answer)
         executor.enter_transaction(inside=False)
         transaction.steps[:] = steps
         return effects
-
-    def _record_usage(self, command: Command, argvs: list[list[bytes]], database: int) -> None:
-        """Record an access to the scripts' declared keys, since the log does not show keys they only read."""
-        if self._apply_executor.uses is not None:
-            context = self._executor.read_context
-            context.select(database)
-            note(self._apply_executor.uses, context, command, argvs)
 
     # Applying effects after commit.
 
@@ -622,6 +616,7 @@ class Speculator:
         except Exception as error:  # noqa: BLE001 - see the module `shard.executor`
             return self._executor.failed(command, argv, error)
         self._apply_executor.lookups.count_script_read(context, command, argv, reply)
+        context.accesses.note_script_call(context, command, argv)
         return reply
 
     def write(self, command: Command, argv: list[bytes]) -> Reply:
@@ -649,6 +644,7 @@ class Speculator:
             self._effects.append(Effect(command, argv, database, answer))
         else:
             self._meter.refund_effect(size)
+            context.accesses.note_script_call(context, command, argv)
         return reply
 
     def apply_blind_writes(self, command: Command, argv: list[bytes]) -> Reply:

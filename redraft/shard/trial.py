@@ -44,7 +44,6 @@ class Trial:
             return error, False
         speculator.database = database
         if command.kind is Kind.DATA_READ:
-            speculator.record_read(command, argv)
             return speculator.read(command, argv), False
         before = len(self._effects)
         reply = speculator.write(command, argv)

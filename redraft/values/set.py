@@ -1,7 +1,8 @@
 """The set type, a thin layer over `Members`.
 
 Redis 7.0 uses an intset for a small set of integers, and a hash table once it outgrows that. Here the encoding is only
-a flag, read by OBJECT ENCODING, DUMP and SSCAN.
+a flag, read by OBJECT ENCODING, DUMP and SSCAN. An intset is sorted for replies but not in storage, because a logged
+SPOP selects members by their stored position.
 """
 
 from __future__ import annotations
@@ -52,6 +53,10 @@ class Set(Members):
         member = self.members[position]
         self.discard(member)
         return member
+
+    def in_reply_order(self, members: list[bytes]) -> list[bytes]:
+        """Order some of this set's members as Redis does: ascending for an intset, otherwise as given."""
+        return sorted(members, key=int) if self.compact else members
 
     def encode_as_built_of(self, members: list[bytes], limits: Thresholds) -> None:
         """Take the encoding of a set that was built by adding these members one by one."""
@@ -109,6 +114,11 @@ class Set(Members):
     def memory_bytes(self) -> int:
         """Memory usage, estimated by sampling."""
         return self.memory_of_members()
+
+
+def sorted_if_intset(members: list[bytes], limits: Thresholds) -> list[bytes]:
+    """The members in ascending order if a new set of them would be an intset, otherwise as given."""
+    return sorted(members, key=int) if fits_intset(members, limits) else members
 
 
 def fits_intset(members: list[bytes], limits: Thresholds) -> bool:

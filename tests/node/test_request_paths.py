@@ -67,7 +67,7 @@ ALLOWED_NAMES = {
     "node/forwarding/request_handler.py": "pubsub",
     "node/clients/session.py": "hello monitor multi watch",
     "node/status/shard_metrics.py": "keys",
-    "node/scripts/calls.py": "cluster",
+    "node/scripts/calls.py": "cluster type",
     "node/clients/subscriptions.py": "subscribe unsubscribe",
 }
 """The names of commands that a file may contain. REDRAFT is always allowed: nodes compose it for their own use."""

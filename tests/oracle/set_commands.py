@@ -52,6 +52,25 @@ command: st.SearchStrategy[Command] = st.one_of(
 )  # fmt: skip
 
 
+integer_key = st.sampled_from([b"i1", b"i2", b"i3"])
+integer = st.sampled_from(INTEGERS) | st.integers(-20, 120).map(lambda number: b"%d" % number)
+_sort_options = (
+    words("BY", st.sampled_from([b"nosort", b"nosort", b"none_*"])), words("DESC"), words("ALPHA"),
+    words("GET", st.just(b"#")), words("STORE", st.just(b"out")),
+)  # fmt: skip
+_sort = with_options(words("SORT", integer_key) | words("SORT_RO", integer_key), *_sort_options)
+integer_command: st.SearchStrategy[Command] = st.one_of(
+    *[extended(words("SADD", integer_key), st.tuples(integer), most) for most in (4, 8, 12)],
+    *[several(name + suffix, st.tuples(integer_key))
+      for name in ("SINTER", "SUNION", "SDIFF") for suffix in ("", "STORE")],
+    *[words(name, integer_key, st.just(b"1000")) for name in ("SPOP", "SRANDMEMBER")],
+    words("SREM", integer_key, integer), words("SMOVE", integer_key, integer_key, integer),
+    words("SMEMBERS", integer_key), words("SSCAN", integer_key, st.just(b"0")),
+    _sort, _sort.map(lambda call: (b"EVAL", b"return redis.pcall(unpack(ARGV))", b"0", *call)),
+)  # fmt: skip
+"""Commands on small integer sets, whose replies have a defined order."""
+
+
 def sequence(most: int) -> st.SearchStrategy[list[Command]]:
     """Generate a sequence of commands, which may slightly exceed the limit."""
     steps = long_lists(slipping(command).map(lambda each: [each]) | drawing, most // 2, most)

@@ -8,7 +8,8 @@ from hypothesis import strategies as st
 
 from oracle.commands import Command
 from oracle.comparing import Allowances, agree, only_shape, same_examples, scanned, unordered
-from oracle.set_commands import sequence
+from oracle.drawing import long_lists
+from oracle.set_commands import integer_command, sequence
 from support.processes import RedisServer, Server
 
 pytestmark = pytest.mark.redis_server
@@ -26,3 +27,11 @@ def test_set_commands_match_redis(
     server: Server, redis_server: RedisServer, protocol: int, commands: list[Command]
 ) -> None:
     agree(server.port, redis_server.port, protocol, commands, ALLOWANCES)
+
+
+@given(protocol=st.sampled_from([2, 3]), commands=long_lists(integer_command, 20, 40))
+@same_examples
+def test_small_integer_sets_match_redis_in_order(
+    server: Server, redis_server: RedisServer, protocol: int, commands: list[Command]
+) -> None:
+    agree(server.port, redis_server.port, protocol, commands, {})

@@ -17,6 +17,7 @@ from redraft.commands.internal import ALL_WAITS
 from redraft.commands.table import CommandTable
 from redraft.errors import CommandError
 from redraft.keyspace.flush import Flush, RecordWriter
+from redraft.keyspace.idle_times import IdleTimes
 from redraft.keyspace.keyspace import Keyspace, KeyspaceMeta
 from redraft.keyspace.usage import Frequency, KeyspaceUsage
 from redraft.keyspace.waiters import Waiter
@@ -107,7 +108,9 @@ class Replica:
         self.time_ms = header.time_ms
         if self.random.random() < 0.2:  # vary the local eviction policy
             frequency = self.random.choice([None, Frequency(self.random, 10, 1)])
-            self.executor.track_usage(self.random.choice([None, KeyspaceUsage(frequency, self.index)]))
+            accesses = self.executor.accesses
+            accesses.uses = self.random.choice([None, KeyspaceUsage(frequency, self.index)])
+            accesses.idle_times = IdleTimes(self.index) if accesses.uses is None else None
         at_once: dict[int, bytes] = {}
         replies: list[Any] | None = None
         if batch is None:

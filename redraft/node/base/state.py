@@ -10,6 +10,7 @@ from random import Random
 from typing import Generic, NamedTuple, TypeVar
 
 from redraft.cluster.metadata_group import MetadataGroup
+from redraft.commands.access_recorder import TouchExemptions
 from redraft.commands.table import CommandTable
 from redraft.common.clock import Clock
 from redraft.common.log_throttle import LogThrottle
@@ -59,6 +60,7 @@ class NodeState(Generic[S_co]):
         self.steady_ms: int = clock.monotonic_ns() // 1_000_000
         """Monotonic time of this tick."""
 
+        self.touch_exemptions = TouchExemptions()
         self.loading = True
         """Whether the node is still replaying its logs."""
         self.fast_path = False

@@ -18,6 +18,7 @@ from redraft.node.clients.client_info import describe
 from redraft.node.clients.gather import CHANGE, INSPECTION, acknowledge, async_node_operation, node_operation
 from redraft.node.clients.hello import checked_name
 from redraft.node.clients.incremental import Steps
+from redraft.node.clients.no_touch import set_no_touch
 from redraft.node.clients.session import NO_REPLY, ReplyMode, Session
 from redraft.node.node import Node, SessionContext
 from redraft.node.replica.blocking import end_early
@@ -272,7 +273,10 @@ def client_no_evict(context: SessionContext, argv: list[bytes]) -> Any:
     syntax="enabled=(ON|OFF)",
 )
 def client_no_touch(context: SessionContext, argv: list[bytes]) -> Any:
-    return _set_flag(context.session, "no-touch", argv[2])
+    if (word := argv[2].lower()) not in (b"on", b"off"):
+        raise CommandError(errors.SYNTAX)
+    set_no_touch(context.node.touch_exemptions, context.session, word == b"on")
+    return OK
 
 
 @command(

@@ -41,6 +41,7 @@ from redraft.node.base.events import Event
 from redraft.node.base.read_permit import ReadPermit
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.base.state import NodeState, ShardState
+from redraft.node.clients.no_touch import NO_TOUCH_FLAG
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.scheduler import Scheduler
 from redraft.node.clients.session import NO_REPLY, Blocked, Session, SessionKind
@@ -380,6 +381,7 @@ class Forwarder:
                 session.written.get(group, 0), request.token, term if request.token or request.watches else 0,
                 group, request.began_ms, epoch, request.is_internal, self._redirect.applies_to(session),
                 session.user, permissions, session.reports_reads, self._node.table.log_level,
+                is_no_touch=NO_TOUCH_FLAG in session.flags,
             ),
         )  # fmt: skip
 

@@ -22,6 +22,7 @@ from redraft.ids import NodeId
 from redraft.node.admission.checks import Admission
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.base.state import NodeState, ShardState
+from redraft.node.clients.no_touch import set_no_touch
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.scheduler import Scheduler
 from redraft.node.clients.script_reads import ScriptReads
@@ -123,6 +124,8 @@ class RequestHandler:
         proxy.arrival = next(self._registry.sequence)
         proxy.map_version = self._slot_map.version
         proxy.database = request.database
+        if request.is_no_touch or proxy.flags:
+            set_no_touch(self._node.touch_exemptions, proxy, request.is_no_touch)
         if request.permissions or proxy.permissions is not None or request.user != proxy.user:
             adopt_rights(self._admission.access, proxy, request)
         if request.reports_reads != proxy.reports_reads:

@@ -467,7 +467,7 @@ class MigrationTask:
     def _uses_to_send(self) -> KeyspaceUsage | None:
         is_needed = self._node.settings.maxmemory_policy.endswith(("-lru", "-lfu"))
         return (
-            self._shard_ctx.shard.executor.uses
+            self._shard_ctx.shard.executor.accesses.uses
             if is_needed and self._node.config.table.level >= USAGE_HISTORY
             else None
         )

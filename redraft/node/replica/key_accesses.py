@@ -1,16 +1,19 @@
-"""Keeps a replica's LRU or LFU statistics current.
+"""Keeps a replica's LRU, LFU or idle time statistics current.
 
 Every replica sees the writes. Each reports the reads that it served to the others once per Raft tick, so that any of
-them can choose eviction victims.
+them can choose eviction victims and answer OBJECT IDLETIME.
 """
 
 from __future__ import annotations
 
+from redraft.keyspace.idle_times import IdleTimes
 from redraft.keyspace.usage import Frequency, KeyspaceUsage
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.transport.outbox import KeyUses, Outbox
 from redraft.shard.shard import Shard
 
+IDLE_CLOCK_STEP_MS = 20
+"""Advancing the idle times in every tick would cost as much as recording the accesses."""
 MAX_COUNTED_READS = 256
 """How many reads of one key in one report can raise its LFU counter."""
 
@@ -22,6 +25,8 @@ class KeyAccesses:
         self._node = node
         self._shard = shard
         self._peers = peers
+        self._recorder = shard.executor.accesses
+        self._recorder.exemptions = node.touch_exemptions
         self.uses: KeyspaceUsage | None = None
         """None under `noeviction`."""
 
@@ -38,36 +43,49 @@ class KeyAccesses:
         elif self.uses.frequency is not None:
             self.uses.frequency.log_factor = settings.lfu_log_factor
             self.uses.frequency.decay_minutes = settings.lfu_decay_time
-        self._shard.executor.track_usage(self.uses)
+        self._recorder.uses = self.uses
+        if self.uses is not None:
+            self._recorder.idle_times = None
+        elif self._recorder.idle_times is None:
+            self._recorder.idle_times = IdleTimes(node.steady_ms)
         self.refresh()
 
     def refresh(self) -> None:
         """Advance the statistics' clock, and follow changes to the databases and the group's members."""
-        if (uses := self.uses) is not None:
+        if (idle_times := self._recorder.idle_times) is not None:
+            if self._node.steady_ms - idle_times.now_ms >= IDLE_CLOCK_STEP_MS:
+                idle_times.reports_reads = not self._shard.raft.is_alone
+                idle_times.advance(self._node.steady_ms, self._shard.keyspace.databases.values())
+        elif (uses := self.uses) is not None:
             uses.now_ms = self._node.steady_ms
             uses.reports_reads = not self._shard.raft.is_alone
             uses.keep(self._shard.keyspace.databases.values())
 
     def report(self) -> None:
         """Send the keys read here since the last call to the other replicas."""
-        if self.uses is None:
-            return
-        for number, counter in self.uses.take_read().items():
-            report = KeyUses(number, list(counter), list(counter.values()), self._shard.group)
-            for member in sorted(self._shard.raft.conf.members()):
-                if member != self._node.id:
-                    self._peers.send_uses(member, report)
+        if (idle_times := self._recorder.idle_times) is not None:
+            for number, database in self._shard.keyspace.databases.items():
+                if keys := idle_times.take_reads(database):
+                    self._send(KeyUses(number, keys, [1] * len(keys), self._shard.group))
+        elif self.uses is not None:
+            for number, counter in self.uses.take_read().items():
+                self._send(KeyUses(number, list(counter), list(counter.values()), self._shard.group))
+
+    def _send(self, report: KeyUses) -> None:
+        for member in sorted(self._shard.raft.conf.members()):
+            if member != self._node.id:
+                self._peers.send_uses(member, report)
 
     def on_report(self, report: KeyUses) -> None:
         """Record the reads that another replica served."""
         database = self._shard.keyspace.maybe_database(report.database)
-        if self.uses is None or database is None:
+        if database is None:
             return
         keys = report.keys
-        if self.uses.frequency is not None:
+        if self.uses is not None and self.uses.frequency is not None:
             counted = zip(keys, report.counts, strict=False)
             keys = [key for key, count in counted for _ in range(min(count, MAX_COUNTED_READS))]
-        self.uses.of(database).note(keys, self.uses.now_ms)
+        self._recorder.note_writes(database, keys)
 
     def check(self) -> None:
         """Assert the invariants."""

@@ -35,6 +35,7 @@ from redraft.node.base.state import NodeState
 from redraft.node.clients.batching import BatchKey, check_batched, return_to_backlog
 from redraft.node.clients.internal_sessions import new_internal_session
 from redraft.node.clients.memory_limits import MemoryLimits
+from redraft.node.clients.no_touch import NO_TOUCH_FLAG
 from redraft.node.clients.registry import HELD, SessionRegistry
 from redraft.node.clients.scheduler import Scheduler
 from redraft.node.clients.session import Origin, Session, SessionKind
@@ -144,6 +145,8 @@ class PipelineBatcher:
             return False
         if command.kind is not Kind.DATA_READ:
             return command.is_run_batchable(commands)
+        if NO_TOUCH_FLAG in session.flags:
+            return False
         is_stale = session.reads_stale or node.settings.read_consistency == "stale"
         return "fast" in command.flags and not is_stale and node.steady_ms >= self._unshared_until_ms
 

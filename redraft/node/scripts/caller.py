@@ -8,7 +8,6 @@ from redraft.acl.permissions import Permissions
 from redraft.acl.selector import Selector
 from redraft.node.clients.session import Segment, Session
 from redraft.shard.batch import Recipients
-from redraft.shard.executor import recipient_at
 from redraft.shard.shard import Shard
 
 NO_PERMISSIONS = Permissions(Selector())
@@ -20,10 +19,7 @@ def _session_of(owner: object) -> Session | None:
 
 def running_caller(shard: Shard) -> Session | None:
     """The session whose script is being speculated or executed as a read; None if nobody gets the reply."""
-    owner = shard.speculator.current_owner()
-    if owner is None and (run := shard.executor.unbatched_run) is not None:
-        owner = recipient_at(run[0], len(run[1]))
-    return _session_of(owner)
+    return _session_of(shard.speculator.script_owner())
 
 
 def permissions_of(caller: Session | None) -> Permissions | None:

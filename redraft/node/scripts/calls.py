@@ -14,7 +14,7 @@ from redraft.commands.command import Command, Kind
 from redraft.commands.traits import PUBLISHES, REPORTS_DATA, RETURNS_TIME, SELECTS
 from redraft.errors import CommandError
 from redraft.node.replica.min_replicas import needs_replicas
-from redraft.resp.reply import OK
+from redraft.resp.reply import OK, Status
 
 if TYPE_CHECKING:
     from redraft.commands.context import Context
@@ -147,6 +147,8 @@ class WritingCall(Call):
     def call(self, argv: list[bytes]) -> Any:
         """`redis.call`."""
         command = self._scripts.find(argv)
+        if command.in_script is not None:
+            argv = command.in_script(argv, self._type_of)
         kind = command.kind
         if kind is READ:
             return self._speculation.read(command, argv)
@@ -179,6 +181,11 @@ class WritingCall(Call):
     def state_ms(self) -> int:
         """Return the replicated clock's time."""
         return self._speculation.time_ms
+
+    def _type_of(self, key: bytes) -> bytes | None:
+        argv = [b"TYPE", key]
+        reply = self._speculation.read(self._speculation.table.lookup_logged(argv), argv)
+        return reply.text if isinstance(reply, Status) else None
 
     def _quota_applies(self) -> bool:
         """Whether the quota applies: the script lacks `allow-oom` and has not written yet."""
@@ -232,7 +239,10 @@ class ReadingCall(Call):
             assert command.handler is not None
             if self._context.db.cache.is_urgent:
                 self._context.db.cache.trim()
+            if command.in_script is not None:
+                argv = command.in_script(argv, self._type_of)
             reply = command.handler(self._context, argv)
+            self._context.accesses.note_script_call(self._context, command, argv)
             self._scripts.lookups.count_script_read(self._context, command, argv, reply)
             return reply
         if SELECTS in command.traits:
@@ -247,6 +257,9 @@ class ReadingCall(Call):
     def state_ms(self) -> int:
         """Return the replicated clock's time."""
         return self._context.now_ms
+
+    def _type_of(self, key: bytes) -> bytes | None:
+        return self._context.db.type_name(key, self._context.now_ms)
 
 
 class StaleCall(Call):

@@ -171,7 +171,7 @@ class StatsRecorder:
 
     def _client_of(self, owner: object) -> tuple[Session | None, Origin | None]:
         """The local session of a reply's owner, and its origin if the command was forwarded or coordinated."""
-        if type(owner) is tuple:
+        if isinstance(owner, tuple):
             origin = Origin(*owner)
             return self._registry.clients.get(origin.client) if origin.node == self._node.id else None, origin
         session = owner if isinstance(owner, Session) else getattr(owner, "session", None)

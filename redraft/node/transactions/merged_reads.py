@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from itertools import islice
 
 from redraft.commands.command import Command, Kind, Reply
+from redraft.node.clients.no_touch import NO_TOUCH_FLAG
 from redraft.node.shards.context import ShardContext
 from redraft.node.transactions.attempt import Environment
 from redraft.node.transactions.client_operations import CommandPipeline
@@ -49,7 +50,7 @@ def read_merged(env: Environment, queue: list[Operation]) -> list[Operation]:
     groups: defaultdict[tuple[Command, int], list[MergeableReads]] = defaultdict(list)
     done: set[Operation] = set()
     for operation in queue:
-        if type(operation) is MergeableReads and not operation.has_units:
+        if type(operation) is MergeableReads and not (operation.has_units or NO_TOUCH_FLAG in operation.session.flags):
             groups[operation.called[0], operation.session.database].append(operation)
     for (command, database), group in groups.items():
         for operations, keys in _batches(group):

@@ -12,6 +12,7 @@ from redraft.error_codes import NO_LEADER
 from redraft.ids import NO_NODE, NodeId
 from redraft.keyspace.transactions import Prepared, encode_header
 from redraft.levels import TRANSACTIONS
+from redraft.node.clients.no_touch import enable_exemptions
 from redraft.node.forwarding.forwarder import HOLD_MS
 from redraft.node.replica.proxy_sessions import MAX_ANSWER_BYTES
 from redraft.node.shards.context import ShardContext
@@ -333,6 +334,9 @@ class Participant:
             self.lock.revoke([request])
 
     def _batch(self, sections: list[Section], coordinator: NodeId) -> Batch:
+        for section in sections:
+            if section.is_no_touch:
+                enable_exemptions(self._node.touch_exemptions)
         batch = build_batch(self._node.table, sections, coordinator)
         batch.duplicate_counts = self._node.recorder.duplicates_with(coordinator)
         batch.defers_counts = coordinator == self._node.id or batch.duplicate_counts is not None

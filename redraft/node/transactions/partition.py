@@ -6,6 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterable
 from itertools import repeat
 
+from redraft.node.clients.no_touch import NO_TOUCH_FLAG
 from redraft.node.transactions.operation import Operation
 from redraft.node.transactions.reply_limits import ReplyLimit
 from redraft.node.transport.transaction_messages import Section
@@ -18,11 +19,13 @@ class Partition:
         self._limit = limit
         self.sections: dict[int, list[Section]] = {}
         self._replies: dict[int, list[bytes]] = {}
-        groups: dict[tuple[int, int], list[Operation]] = {}
+        groups: dict[tuple[int, int, bool], list[Operation]] = {}
         for operation in operations:
-            groups.setdefault((operation.session.database, operation.session.protocol), []).append(operation)
+            session = operation.session
+            traits = session.database, session.protocol, NO_TOUCH_FLAG in session.flags
+            groups.setdefault(traits, []).append(operation)
         self._ordered = [operation for members in groups.values() for operation in members]
-        for (database, protocol), members in groups.items():
+        for (database, protocol, is_no_touch), members in groups.items():
             commands: defaultdict[int, list[list[bytes]]] = defaultdict(list)
             clients: defaultdict[int, list[int]] = defaultdict(list)
             for operation in members:
@@ -31,7 +34,8 @@ class Partition:
                     commands[shard].append(argv)
                     clients[shard].append(client)
             for shard in sorted(commands):
-                self.sections.setdefault(shard, []).append(Section(database, protocol, commands[shard], clients[shard]))
+                section = Section(database, protocol, commands[shard], clients[shard], is_no_touch)
+                self.sections.setdefault(shard, []).append(section)
 
     def store(self, shard: int, replies: list[bytes]) -> None:
         """Take a shard's replies, and drop those that exceed the limit."""

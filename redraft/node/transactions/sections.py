@@ -9,6 +9,7 @@ from operator import itemgetter
 from redraft.commands.command import Kind, Reply
 from redraft.commands.table import CommandTable
 from redraft.ids import NO_NODE, NodeId
+from redraft.node.clients.no_touch import NoTouchOwner
 from redraft.node.transport.transaction_messages import Section
 from redraft.resp.encoder import encode_each
 from redraft.shard import entry
@@ -28,6 +29,8 @@ def build_batch(table: CommandTable, sections: list[Section], coordinator: NodeI
     for section in sections:
         database = section.database
         owners = zip(zip(repeat(coordinator), section.clients) if section.clients else repeat(None), repeat(1))
+        if section.is_no_touch:
+            owners = zip(map(NoTouchOwner, repeat(coordinator), section.clients), repeat(1))
         start = _add_mixed(batch, table, section, owners) if steps is None else 0
         for _, calls in groupby(section.commands[start:], _NAME):
             argvs = list(calls)

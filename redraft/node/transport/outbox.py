@@ -61,6 +61,8 @@ class Request(msgspec.Struct, frozen=True, array_like=True):
     """Whether the client has tracking on, so that its node needs the keys that its scripts read."""
     level: int = 0
     """The feature level at which the sender admitted the commands. The leader may not have learned of it yet."""
+    is_no_touch: bool = False
+    """Whether the client has CLIENT NO-TOUCH on."""
 
 
 class Answer(msgspec.Struct, frozen=True, array_like=True):

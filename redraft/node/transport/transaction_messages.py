@@ -25,6 +25,8 @@ class Section(msgspec.Struct, frozen=True, array_like=True):
     commands: list[list[bytes]]
     clients: list[int] = []
     """If replies are wanted, the id of each command's session on the coordinator."""
+    is_no_touch: bool = False
+    """Whether those sessions have CLIENT NO-TOUCH on."""
 
 
 class WatchState(msgspec.Struct, frozen=True, array_like=True):
