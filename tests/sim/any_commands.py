@@ -8,6 +8,7 @@ sends many of the excluded commands.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from random import Random
 
 from hypothesis import strategies as st
@@ -16,11 +17,15 @@ from oracle import (
     bit_commands,
     blocking_commands,
     commands,
+    conditional_commands,
     geo_commands,
     hash_commands,
+    hash_expiry_commands,
     hyperloglog_commands,
     list_commands,
+    newer_stream_commands,
     node_commands,
+    option_commands,
     set_commands,
     sort_commands,
     sorted_set_commands,
@@ -30,7 +35,10 @@ from oracle.commands import Command, words
 from oracle.drawing import draw
 from redraft.rdb import payload
 from redraft.rdb.contents import ListContent, SortedSetContent, StringContent
+from sim.profiles import parameter
 
+FIRST_REDIS_8_SEED = 600_000
+"""Earlier seeds are excluded so that the runs that detect seeded bugs do not change."""
 FIRST_FREE = 2
 DATABASES = 4
 """The minimum number of databases on any node."""
@@ -62,12 +70,38 @@ others: st.SearchStrategy[Command] = st.one_of(
     words("UNSUBSCRIBE", key), words("PUNSUBSCRIBE", key), words("SUNSUBSCRIBE", key),
 )  # fmt: skip
 """Includes internal log commands, which clients may not send."""
-_FAMILIES = (
+FAMILIES = (
     commands.command, commands.command, list_commands.command, hash_commands.command, set_commands.command,
     sorted_set_commands.command, stream_commands.command, geo_commands.command, bit_commands.command,
     hyperloglog_commands.command, sort_commands.command, node_commands.command, others,
     blocking_commands.feeds, blocking_commands.feeds, blocking_commands.changes,
 )  # fmt: skip
+_stream, _group, _name = st.just(b"timed"), st.just(b"g"), st.sampled_from([b"a", b"b"])
+_short_ms = st.sampled_from([b"5", b"300", b"2000"])
+_timed_streams = st.one_of(
+    words("XGROUP", "CREATE", _stream, _group, "0", "MKSTREAM"), words("XCFGSET", _stream, "IDMP-DURATION", "1"),
+    words("XADD", _stream, "IDMP", _name, _name, "DELREF", "MAXLEN", "5", "*", _name, _name),
+    words("XADD", _stream, "IDMPAUTO", _name, "*", _name, _name), words("XINFO", "STREAM", _stream, "FULL"),
+    words("XREADGROUP", "GROUP", _group, _name, "CLAIM", _short_ms, "BLOCK", "400", "STREAMS", _stream, ">"),
+)  # fmt: skip
+"""Calls whose results depend on the time, which the differential tests avoid."""
+_timed_strings = st.one_of(
+    words("MSETEX", "2", key, "1", key, "2", "PX", _short_ms), words("INCREX", key, "PX", _short_ms, "ENX"),
+    words("SET", key, "1", "IFNE", "2", "PX", _short_ms), words("DELEX", key, "IFEQ", "1"),
+)  # fmt: skip
+_newer_node_commands = st.one_of(
+    words("SCRIPT", "SHOW", "0" * 40), words("EVAL", st.just(b"return server.call('INCREX', KEYS[1])"), "1", key),
+    words("CLIENT", "KILL", "MAXAGE", "99999999"), words("CLIENT", "LIST", "NOT-DB", "3"),
+    words("HOTKEYS", "START", "METRICS", "1", "NET"), words("HOTKEYS", st.sampled_from([b"GET", b"STOP", b"RESET"])),
+    words("COMMANDLOG", "LEN", "SLOW"),
+)  # fmt: skip
+REDIS_8_FAMILIES = (
+    hash_expiry_commands.command, hash_expiry_commands.valkey_command, hash_expiry_commands.relative(2, 50, 1000, 5000),
+    conditional_commands.command, option_commands.command, newer_stream_commands.command,
+    _timed_streams, _timed_strings,
+    _newer_node_commands,
+)  # fmt: skip
+"""The commands and options of feature level 22."""
 _NEVER = (
     b"DEBUG", b"SHUTDOWN", b"QUIT", b"MONITOR", b"FLUSHALL", b"AUTH", b"SAVE", b"SETNEWER",
 )  # fmt: skip
@@ -76,13 +110,18 @@ _WITH_OFFSETS = (b"SETBIT", b"SETRANGE", b"BITFIELD")
 _TIMEOUTS = (b"0.02", b"0.3", b"1")
 
 
-def any_command(random: Random) -> Command:
+def any_command(random: Random, families: Sequence[st.SearchStrategy[Command]] = FAMILIES) -> Command:
     """Return a random command."""
     while True:
-        found: Command = draw(random.choice(_FAMILIES), random)
+        found: Command = draw(random.choice(families), random)
         if found and is_allowed(found):
             # Some strategies generate arguments that are not bytes.
             return _in_free_databases(tuple(map(as_bytes, found)), random)
+
+
+def draws_redis_8(seed: int) -> bool:
+    """Whether a run includes the commands of feature level 22."""
+    return parameter("redis_8", seed >= FIRST_REDIS_8_SEED)
 
 
 def any_wait(random: Random) -> Command:

@@ -393,9 +393,9 @@ class Cluster:
         return all(is_within_budget(machine) for machine in self._running_members())
 
     def expiry_is_done(self) -> bool:
-        """Whether no leader with active expiry holds a key that expired over a second ago."""
+        """Whether no leader with active expiry holds a key or hash field that expired over a second ago."""
         return not any(
-            database.has_expired(shard_ctx.clocks.now_ms() - 1000)
+            database.needs_expiry(shard_ctx.clocks.now_ms() - 1000)
             for machine in self._running_members()
             for shard_ctx in machine.node.shards
             if shard_ctx.shard.raft.leader is not None and shard_ctx._node.settings.active_expire

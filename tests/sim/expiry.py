@@ -44,7 +44,8 @@ class Expiry:
             self._slow.append((events.now_ns, slow_ns))
         events.after(SAMPLE_NS, self._look)
 
-    def _allowed_ns(self, since_ns: int, until_ns: int) -> int:
+    def allowed_ns(self, since_ns: int, until_ns: int) -> int:
+        """How late an expiration in this period may be."""
         slow = [slow_ns for at_ns, slow_ns in self._slow if since_ns - REMEMBERED_NS <= at_ns <= until_ns]
         # A single node reads its clock once per tick, and ticks may stall.
         alone_ns = 5 * SECOND if len(self._cluster.machines) == 1 else 0
@@ -57,7 +58,7 @@ class Expiry:
         if leader is None or not all(jump.agreed for jump in self._cluster.clock_jumps_of(self._cluster.focus)):
             return ""
         off_ms = leader.shard_ctx(self._cluster.focus).clocks.now_ms() - START_MS - events.now_ns // MS
-        allowed_ms = 1000 + self._allowed_ns(0, events.now_ns) // MS
+        allowed_ms = 1000 + self.allowed_ns(0, events.now_ns) // MS
         return f"the replicated clock is off by {off_ms} ms" if abs(off_ms) > allowed_ms else ""
 
     def violations(self, history: list[Operation]) -> list[str]:
@@ -85,7 +86,7 @@ class Expiry:
                 return ""
             if deadline_ns and jump.at_ns <= seen.return_ns and not jump.agreed:
                 return ""
-        allowed_ns = self._allowed_ns(written.call_ns, seen.return_ns)
+        allowed_ns = self.allowed_ns(written.call_ns, seen.return_ns)
         found = lifetimes.fault(written, seen, early_ns=SECOND, late_ns=allowed_ns)
         if found and seen.result is None:
             for each in operations:

@@ -41,6 +41,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from redraft.ids import FIRST_SHARD_GROUP, METADATA_GROUP, NO_NODE, GroupId, Index, NodeId, Term
+from redraft.levels import NEWEST
 from redraft.node.peers.amnesia import BootHistory
 from redraft.raft.member import RaftNode
 from redraft.raft.messages import AnyMessage, AppendReply, ConfState, Entry, Vote, VoteReply
@@ -50,7 +51,7 @@ from redraft.slots import key_slot
 from sim.cache_invariants import check_cache
 from sim.disk import has_entry
 from sim.owners import Owners, slots_of
-from sim.state import digest_of, trace_of
+from sim.state import digest_of, level_of, trace_of
 from sim.transaction_invariants import TransactionInvariants
 
 if TYPE_CHECKING:
@@ -497,6 +498,9 @@ class Invariants:
         """Check the result of an applied entry."""
         if not self.acknowledged_is_durable:
             return
+        if machine.level < NEWEST:
+            level = level_of(machine, entry)
+            require(level <= machine.level, f"node {machine.id} is too old for entry {entry.index} of level {level}")
         traces = trace_of(machine, group, entry)
         other, node = self.traces.setdefault((group, entry.index), (traces, machine.id))
         require(other == traces, f"node {machine.id} applies entry {entry.index} differently from node {node}")

@@ -47,6 +47,17 @@ PROFILES: dict[str, dict[str, Any]] = {
             "move", "damage_cold", "damage_image",
         },
     },
+    # Mainly expiring hash fields and the other Redis 8 commands, with common faults, migrations and upgrades.
+    "redis8": {
+        "redis_8": True, "node_counts": (3, 3, 3, 5), "shard_counts": (1, 2, 2, 3), "copy_counts": (0, 0, 3),
+        "transactions": False, "clients": 1, "client_pause_ns": 4 * SECOND, "streams": 0, "lockstep": False,
+        "evicts": False, "relaxed_pipelines": False, "migration_workloads": False, "timings": ((300, 1200),),
+        "times_differ": False, "fault_interval_ns": 6 * SECOND, "migration_interval_ns": 15 * SECOND, "caching": False,
+        "faults": {
+            "resize_cache", "kill", "power", "blackout", "stop", "pause", "halves", "transfer", "flush", "slow_disk",
+            "move",
+        },
+    },
     "caching": {"caching": True},
     "noloop": {"tracking_mode": "BCAST PREFIX cached: NOLOOP", "own_write_share": 1.0},
     "budgets": {"has_budgets": True},

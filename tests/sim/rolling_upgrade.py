@@ -1,10 +1,10 @@
-"""Starts a cluster below the feature level of cross-shard transactions, and upgrades it node by node under load."""
+"""Starts a cluster at an older feature level, and upgrades it node by node under load."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from redraft.levels import NEWEST, TRANSACTIONS
+from redraft.levels import NEWEST
 from sim.events import SECOND
 
 if TYPE_CHECKING:
@@ -15,10 +15,10 @@ if TYPE_CHECKING:
 class RollingUpgrade:
     """Restarts one outdated machine every few seconds, and the remaining ones when the faults end."""
 
-    def __init__(self, cluster: Cluster, chaos: Chaos) -> None:
+    def __init__(self, cluster: Cluster, chaos: Chaos, level: int) -> None:
         self._cluster, self._chaos = cluster, chaos
         self._random = cluster.random("rolling upgrade")
-        cluster.initial_level = TRANSACTIONS - 1
+        cluster.initial_level = level
         for machine in cluster.machines.values():
             machine.level = cluster.initial_level
 
@@ -37,7 +37,7 @@ class RollingUpgrade:
 
     def _upgrade_next(self) -> bool:
         for machine in self._cluster.machines.values():
-            if machine.level < TRANSACTIONS:
+            if machine.level < NEWEST:
                 machine.level = NEWEST
                 if machine.up:
                     machine.kill()

@@ -11,17 +11,22 @@ from contextlib import contextmanager
 from random import Random
 from typing import Any, NamedTuple
 
+from redraft.levels import NEWEST, REDIS_8, TRANSACTIONS
+from sim.any_commands import draws_redis_8
 from sim.cache_budgets import CacheBudgets
 from sim.caching import CachingWorkload
 from sim.canary_keys import CanaryKeys
 from sim.chaos import FAULT_FREE_NS, Chaos
 from sim.clients import Clients
 from sim.cluster import Cluster
+from sim.command_bursts import CommandBursts
+from sim.continuous_workload import ContinuousWorkload
 from sim.cross_slot import CrossSlotWorkload
 from sim.cutover_races import CutoverRaces
 from sim.events import MS, SECOND
 from sim.evicted_hashes import EvictedHashes
 from sim.expiry import Expiry
+from sim.field_workload import FieldWorkload
 from sim.former_replicas import FormerReplicas
 from sim.full_disks import FullDisks
 from sim.huge_values import HugeValues
@@ -73,7 +78,10 @@ CROSS_SLOT_SHARE = 0.8
 TRANSACTION_SHARE = 0.8
 """Fraction of multi-shard runs with the cross-shard workloads."""
 UPGRADE_SHARE = 0.2
-"""Fraction of multi-shard runs that start before the feature level of cross-shard transactions."""
+"""Fraction of multi-shard runs that start before the feature level of cross-shard transactions, and of the other runs
+with Redis 8 commands that start before their level."""
+REDIS_8_SHARE = 0.5
+"""Fraction of the runs with Redis 8 commands that have workloads dedicated to them."""
 SPLIT_SHARE = 0.1
 """Fraction of single-shard runs with shard splits."""
 BUDGET_SHARE = 0.3
@@ -263,9 +271,12 @@ class Run:
             self._add_transactions()
         caches = parameter("caching", seed >= FIRST_BUDGET_SEED and Random(f"{seed}/caching").random() < CACHING_SHARE)
         self.caching = CachingWorkload(self.clients) if caches and self._keeps_guarantees else None
-        self.values: ValueWorkload | None = None
+        self.workloads: list[ContinuousWorkload] = []
         if parameter("has_budgets", seed >= FIRST_BUDGET_SEED and Random(f"{seed}/budgets").random() < BUDGET_SHARE):
             self._add_budgets()
+        if draws_redis_8(seed):
+            self._add_redis_8()
+        self.clients.others += self.workloads
 
     @property
     def _keeps_guarantees(self) -> bool:
@@ -276,13 +287,21 @@ class Run:
         self.recurring.append(ColdRecordChaos(self.clients, self.chaos))
         self.recurring.append(self.cluster.cache_budgets)
         if self._keeps_guarantees:
-            self.values = ValueWorkload(self.clients)
-            self.clients.others.append(self.values)
+            self.workloads.append(ValueWorkload(self.clients))
+
+    def _add_redis_8(self) -> None:
+        random, chaos = self.cluster.random("redis 8"), self.chaos
+        upgrades = parameter("upgrade", random.random() < UPGRADE_SHARE) and not chaos.only_loads
+        if upgrades and self.cluster.initial_level == NEWEST:
+            self.moves.append(RollingUpgrade(self.cluster, chaos, REDIS_8 - 1))
+        if parameter("redis_8", random.random() < REDIS_8_SHARE) and self._keeps_guarantees:
+            self.workloads.append(FieldWorkload(self.clients, self.expiry if chaos.checks_time else None))
+            self.workloads.append(CommandBursts(self.clients))
 
     def _add_transactions(self) -> None:
         random, chaos = self.cluster.random("transaction options"), self.chaos
         if parameter("upgrade", random.random() < UPGRADE_SHARE) and not chaos.only_loads:
-            self.moves.append(RollingUpgrade(self.cluster, chaos))
+            self.moves.append(RollingUpgrade(self.cluster, chaos, TRANSACTIONS - 1))
         if parameter("transactions", random.random() < TRANSACTION_SHARE) and self._keeps_guarantees:
             self.transactions = TransactionWorkload(self.clients)
             self.clients.others.append(self.transactions)
@@ -312,8 +331,8 @@ class Run:
             self.lockstep.start()
         if self.transactions is not None:
             self.transactions.start()
-        if self.values is not None:
-            self.values.start()
+        for workload in self.workloads:
+            workload.start()
         if self.caching is not None:
             self.caching.start()
         for recurring in self.recurring:

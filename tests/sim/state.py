@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from hashlib import blake2b
 from typing import TYPE_CHECKING, Any
 
@@ -11,8 +12,10 @@ from redraft.cluster.metadata_group import decode_proposal
 from redraft.errors import CommandError
 from redraft.ids import FIRST_SHARD_GROUP, METADATA_GROUP, NO_NODE, GroupId, Index
 from redraft.keyspace.keyspace import Keyspace, KeyspaceMeta
+from redraft.levels import FIRST
 from redraft.raft.messages import ConfState, Entry, EntryKind
 from redraft.raft.status import Role
+from redraft.shard.entry import commands, header
 from redraft.shard.entry import runs as runs_of
 from redraft.values import codec
 from sim.events import MS
@@ -43,6 +46,17 @@ def digest_of(machine: Machine, group: GroupId = FIRST_SHARD_GROUP) -> str:
                 if not isinstance(value, (bytes, bytearray)):
                     whole.update(value.encoding())
     return whole.hexdigest()
+
+
+def level_of(machine: Machine, entry: Entry) -> int:
+    """The feature level that a node needs for the format and the commands of a shard's entry."""
+    if entry.kind is not EntryKind.NORMAL or not entry.data:
+        return FIRST
+    level = header(entry.data).level
+    for _, argv in commands(entry.data):
+        with suppress(CommandError):  # a transaction marker or an invalid command
+            level = max(level, machine.node.table.lookup_logged(argv).level)
+    return level
 
 
 def trace_of(machine: Machine, group: GroupId, entry: Entry) -> int:

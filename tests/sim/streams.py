@@ -22,7 +22,7 @@ from linearizability import models
 from linearizability.history import NEVER_NS, UNKNOWN, Operation
 
 from redraft.shard.entry import pack
-from sim.any_commands import DATABASES, FIRST_FREE, any_command, any_wait
+from sim.any_commands import DATABASES, FAMILIES, FIRST_FREE, REDIS_8_FAMILIES, any_command, any_wait, draws_redis_8
 from sim.clients import CALL, KEYS_OF_A_KIND, NOT_EXECUTED, as_word, result_of
 from sim.events import MS, SECOND
 from sim.wires import CLIENTS, Connection
@@ -96,6 +96,7 @@ class Stream:
         self._database = 0
         """The database in which the next command is expected to run."""
         self._echoes = 0
+        self._families = (*FAMILIES, *(REDIS_8_FAMILIES if draws_redis_8(self._cluster.seed) else ()))
 
     @property
     def waits(self) -> bool:
@@ -166,7 +167,7 @@ class Stream:
         if drawn < 0.72 and not self._in_multi and (last := self._last_database()) >= DATABASES:
             commands = [(b"SELECT", b"%d" % last), (b"SET", b"far", b"v"), (b"SELECT", b"0")]
             return [self._plain(*argv) for argv in commands]
-        return [self._plain(*any_command(random))]
+        return [self._plain(*any_command(random, self._families))]
 
     def _last_database(self) -> int:
         """Return the highest database configured on this client's node. The leader may have fewer."""

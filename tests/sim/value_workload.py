@@ -12,11 +12,10 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from linearizability.list_append import Outcome
 
-from sim.events import MS, SECOND
+from sim.continuous_workload import ContinuousWorkload
 from sim.invariants import require
-from sim.profiles import parameter
 from sim.scripted_client import Command, Script, ScriptedClient
-from sim.transaction_round import TransactionRound, in_multi
+from sim.transaction_round import in_multi
 
 if TYPE_CHECKING:
     from sim.clients import Clients
@@ -28,7 +27,6 @@ LONG_TTL_S = 10_000_000
 """Longer than any run and its clock jumps."""
 LARGE_MEMBERS = 130
 """Too many for a packed collection."""
-CALL = "return redis.call(ARGV[1], KEYS[1], unpack(ARGV, 2))"
 
 
 class Kind(NamedTuple):
@@ -71,30 +69,12 @@ def _is_refused_script(command: Command, reply: object) -> bool:
     return command[0] == "EVAL" and str(reply).startswith(("MISCONF ", "OOM "))
 
 
-class ValueWorkload(TransactionRound):
-    """A round that lasts until the clients stop."""
+class ValueWorkload(ContinuousWorkload):
+    """Writes and checks the modeled keys."""
 
     def __init__(self, clients: Clients) -> None:
         super().__init__(clients, ROUND_NUMBER)
         self._model: dict[str, Expected] = {}
-
-    @property
-    def waits(self) -> bool:
-        """Whether a request is unanswered."""
-        return any(client.pending for client in self.active)
-
-    def start(self) -> None:
-        self._spawn(self._work)
-
-    def _on_finished(self, client: ScriptedClient) -> None:
-        self.active.remove(client)
-
-    def _work(self, client: ScriptedClient) -> Script:
-        random = self._random
-        while not self._clients.stopped:
-            if self._cluster.events.now_ns >= self._clients.idle_until_ns and self._connect(client):
-                yield from self._operation(client)
-            yield random.randint(0, random.choice((MS, 30 * MS, parameter("value_pause_ns", 2 * SECOND))))
 
     def _operation(self, client: ScriptedClient) -> Script:
         random = self._random
@@ -108,10 +88,6 @@ class ValueWorkload(TransactionRound):
 
     def _new_key(self) -> str:
         return f"value:{next(self._elements)}"
-
-    def _command(self, key: str, command: Command) -> Command:
-        """Insert the key, and sometimes wrap the command in a script."""
-        return ("EVAL", CALL, 1, key, *command) if self._random.random() < 0.3 else (command[0], key, *command[1:])
 
     def _write(self, client: ScriptedClient, keys: list[str], commands: list[Command]) -> Script:
         """Send one write or transaction, and return the keys that it wrote. A transaction has one command per key."""
