@@ -15,12 +15,15 @@ class EvictionHold(UpgradeHold):
     """The hold on `maxmemory-policy`."""
 
     options = ("maxmemory-policy", "maxmemory")
-    enforced_level = EVICTIONS
     confirmation = ConfirmEviction()
     confirmation_level = EVICTION_HOLD
 
     def _is_held(self, table: ClusterMetadata) -> bool:
         return table.eviction_hold
+
+    def _presumes_hold(self, table: ClusterMetadata) -> bool:
+        # Until a version is announced, the local metadata may be too far behind, and evicted keys do not come back.
+        return all(record.level < EVICTIONS for record in table.nodes.values())
 
     def _is_enabled(self) -> bool:
         return self._settings.maxmemory_policy != "noeviction"

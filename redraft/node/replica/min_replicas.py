@@ -45,7 +45,7 @@ class MinReplicasHold(UpgradeHold):
     """The hold on `min-replicas-to-write`."""
 
     options = ("min-replicas-to-write", "min-replicas-max-lag")
-    enforced_level = confirmation_level = REDIS_8
+    confirmation_level = REDIS_8
     confirmation = ConfirmMinReplicas()
 
     def _is_held(self, table: ClusterMetadata) -> bool:
@@ -92,6 +92,7 @@ class MinReplicas:
         for name in self.hold.options:
             node.settings.on_change(name, self.refresh)
         node.link_lost.subscribe(lambda _: self.refresh())
+        self.hold.refresh()
 
     def refuses(self, shard: Shard) -> bool:
         """Whether this node leads a shard and must refuse its writes."""

@@ -27,8 +27,6 @@ class UpgradeHold(ABC):
 
     options: ClassVar[tuple[str, ...]]
     """The options on which the warning depends."""
-    enforced_level: ClassVar[int]
-    """The feature level of the first version that enforces the option."""
     confirmation: ClassVar[Change]
     confirmation_level: ClassVar[int]
 
@@ -53,6 +51,10 @@ class UpgradeHold(ABC):
     def _is_held(self, table: ClusterMetadata) -> bool:
         """Whether the metadata has the hold."""
 
+    def _presumes_hold(self, table: ClusterMetadata) -> bool:
+        """Whether to suspend the option although the local metadata shows no hold."""
+        return False
+
     @abstractmethod
     def _is_enabled(self) -> bool:
         """Whether this node's value of the option turns the feature on."""
@@ -73,9 +75,7 @@ class UpgradeHold(ABC):
         """Update the hold after a change to the cluster metadata or the settings."""
         table = self._config.table
         is_held = self._is_held(table)
-        # Until a version is announced, the local metadata may be too far behind to show the hold.
-        is_unknown = all(record.level < self.enforced_level for record in table.nodes.values())
-        was_active, self.is_active = self.is_active, (is_held or is_unknown) and not self._is_confirmed
+        was_active, self.is_active = self.is_active, (is_held or self._presumes_hold(table)) and not self._is_confirmed
         if self.is_active != was_active and self._has_limit():
             self._on_change()
         overrides = is_held and self.is_active and self._is_enabled() and self._has_limit()

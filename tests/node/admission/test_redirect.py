@@ -222,7 +222,7 @@ def test_cluster_failover_makes_this_node_the_leader(fleet: Fleet) -> None:
     assert say(fleet, client, "SET k v", "CLUSTER FAILOVER", "CLUSTER FAILOVER TAKEOVER") == [
         b"OK",
         ReplyError("ERR You should send CLUSTER FAILOVER to a replica"),
-        ReplyError("ERR forced failover is not supported: a new leader is elected automatically"),
+        ReplyError("ERR TAKEOVER is not supported: an election needs a majority; without one, see redraft recover"),
     ]
 
 

@@ -113,6 +113,14 @@ def test_a_quiesced_shard_is_judged_by_the_pings_of_its_nodes() -> None:
     assert is_refused(ask(fleet, 2, f"INCR {B}"))
 
 
+def test_a_new_cluster_refuses_writes_before_it_has_metadata() -> None:
+    fleet = Fleet(min_replicas_to_write=3)
+    fleet[1].node.shards[0].shard.raft.campaign()
+    fleet.settle()
+    assert not fleet[1].node.config.table.version
+    assert is_refused(ask(fleet, 1, "SET a 1"))
+
+
 class OldWorld(World):
     """A node whose first start is with a version that ignores the option."""
 
@@ -123,22 +131,23 @@ class OldWorld(World):
 
 
 def test_an_upgraded_cluster_enforces_the_option_once_it_is_set_again(caplog: pytest.LogCaptureFixture) -> None:
-    def restart_all() -> None:
+    def restart_all(*, is_upgrade: bool) -> None:
         for node in (3, 2, 1):
             fleet.kill(node)
             fleet.start(node)
+            assert fleet[node].node.min_replicas.hold.is_active or not is_upgrade
             fleet.pass_time(3000)
 
     fleet = Fleet(world=OldWorld, min_replicas_to_write=3)
     fleet.elect()
     fleet.pass_time(1000)
     caplog.clear()
-    restart_all()
+    restart_all(is_upgrade=True)
     assert ask(fleet, 1, "INCR a") == 1
     assert "run CONFIG SET min-replicas-to-write 3" in caplog.text
     ask(fleet, fleet.leader() % 3 + 1, "CONFIG SET min-replicas-to-write 3")
     assert is_refused(ask(fleet, 1, "INCR a"))
-    restart_all()
+    restart_all(is_upgrade=False)
     assert is_refused(ask(fleet, 1, "INCR a"))
 
 
