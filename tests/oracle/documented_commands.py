@@ -30,6 +30,7 @@ from oracle.commands import (
     with_times_apart,
 )
 from oracle.drawing import long_lists
+from oracle.stream_commands import without_last_id
 from redraft.rdb import payload
 from redraft.rdb.contents import HashContent, ListContent, SetContent, SortedSetContent, StringContent
 from support.processes import Connection, RedisServer
@@ -240,7 +241,7 @@ def with_what_follows(command: Command) -> list[Command]:
     """Follow a command with the deletion of any key that it modified randomly."""
     if command[0].upper() == b"SPOP" and len(command) > 1:
         return [command, (b"DEL", command[1])]
-    return [command]
+    return [without_last_id(command)]
 
 
 def sequence(most: int) -> st.SearchStrategy[list[Command]]:
