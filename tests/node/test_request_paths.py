@@ -34,7 +34,6 @@ ALLOWED_NAMES = {
     "node/clients/client_filter.py": "pubsub type",  # a client type and a filter
     "node/stats/acl_log.py": "auth command",  # reasons for a denial
     # Commands that the node composes itself, for the log or for the leader.
-    "node/transactions/blocking/operation.py": "blpop",
     "node/transactions/cut.py": "dbsize",
     "node/transactions/script_context.py": "script",
     "node/replica/eviction.py": "unlink pexpireat",
