@@ -48,6 +48,7 @@ class Context:
         "accesses",
         "call",
         "clock_ms",
+        "count_lookups",
         "database",
         "db",
         "in_transaction",
@@ -101,6 +102,8 @@ class Context:
         """This node's key-ordered scans; only reads have them."""
         self.accesses = AccessRecorder()
         """This replica's record of key accesses. Replicated state must not depend on it."""
+        self.count_lookups: Callable[[int, int], None] = lambda hits, misses: None
+        """Adds lookups of keys that a call does not name to this node's statistics."""
         self.call: Call | None = None
         """Lets the current command emit keyspace events beyond its declared ones. None if events are not needed."""
         self.served: list[tuple[int, Any]] = []

@@ -49,6 +49,8 @@ class _SortOptions:
     target: bytes | None = None
     accessed: dict[bytes, None] = field(default_factory=dict)
     """The existing keys that the patterns have named."""
+    hits: int = 0
+    misses: int = 0
     copies: dict[int, bytes] = field(default_factory=dict)
     """Immutable copies of mutable strings, by identity: a string that many elements name is copied once."""
 
@@ -123,6 +125,9 @@ def _lookup_pattern(context: Context, request: _SortOptions, pattern: bytes, ele
     value = context.get(key := before + element + after)
     if value is not None:
         request.accessed[key] = None
+        request.hits += 1
+    else:
+        request.misses += 1
     if arrow:
         return visible(value, context.now_ms).get(name) if isinstance(value, Hash) else None
     if isinstance(value, bytearray):
@@ -204,6 +209,7 @@ def _sorted(context: Context, argv: list[bytes], *, may_store: bool) -> Any:
         )
         found = collect(context.replies, values) if request.target is None else list(values)
     context.accesses.note_reads(context, list(request.accessed))
+    context.count_lookups(request.hits, request.misses)
     if request.target is None:
         return found
     context.delete(request.target)

@@ -125,6 +125,7 @@ class Executor:
         self.errors = ErrorCounts()
         """Error replies by code."""
         self.lookups = Lookups(table)
+        self.read_context.count_lookups = self.write_context.count_lookups = self.lookups.add
         self.slots: SlotStats | None = None
         """Per-slot statistics; None if disabled."""
 

@@ -33,6 +33,11 @@ class Lookups:
         self._inferred_misses = 0
         self._found = self._missed = 0
 
+    def add(self, hits: int, misses: int) -> None:
+        """Count lookups that a handler reports, such as those of SORT's patterns."""
+        self._found += hits
+        self._missed += misses
+
     def count_run(
         self, command: Command, argvs: list[list[bytes]], replies: list[Reply], db: Database, now_ms: int
     ) -> None:

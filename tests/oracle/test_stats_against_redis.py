@@ -152,6 +152,7 @@ HGETALL text | TTL none | EVAL_RO return{redis.call('MGET','text','none')} 0
 EVAL return{redis.call('GET','text'),redis.call('HMGET','none','a')} 0
 EVAL return{redis.call('GETDEL','text')} 0
 BITFIELD_RO none GET u8 0 | BITFIELD_RO text GET u8 0 | XREAD STREAMS stream none 0 0
+SORT list BY weight* GET weight* GET # | SORT_RO list BY weight* | SORT list GET weight* STORE to
 """
 SOME_KEYS = "SET text 5 | RPUSH list 1 2 | HSET hash a 1 | SADD set 1 2 | ZADD sorted 1 a | XADD stream 1-1 a b"
 
@@ -161,7 +162,7 @@ def test_keys_are_hit_and_missed_by_the_same_commands(server: Server, redis_serv
     counts = []
     for port in (server.port, redis_server.port):
         connection = TypedConnection(port)
-        for command in ("FLUSHALL", *SOME_KEYS.split(" | "), "CONFIG RESETSTAT", line):
+        for command in ("FLUSHALL", *SOME_KEYS.split(" | "), "SET weight1 1", "CONFIG RESETSTAT", line):
             connection(*command.split())
         stats = info(connection, "stats")["Stats"]
         counts.append((stats["keyspace_hits"], stats["keyspace_misses"]))
