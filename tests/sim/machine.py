@@ -457,6 +457,8 @@ class Machine:
             if copy.id == self.id and copy.level > self.level and f"is at feature level {copy.level}" in str(error):
                 told, self.level = True, copy.level  # its clone was upgraded, so upgrade it too
         if isinstance(error, CorruptDataError) and self.up:
+            # Independent faults corrupted the image and the log of one replica.
+            told = told or any(each.shard.raft.is_halted and each.flusher.gap_end for each in self.node.shards)
             # The other voters left after the log was corrupted, possibly through one of the dropped entries.
             told = told or any(
                 self.shard_ctx(group).shard.raft.is_alone
