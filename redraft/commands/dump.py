@@ -17,13 +17,14 @@ from redraft.commands.table import command
 from redraft.common.integers import INT64_MAX
 from redraft.errors import CommandError
 from redraft.keyspace.sizes import value_bytes
-from redraft.levels import ASKING
+from redraft.levels import ASKING, REDIS_8
 from redraft.rdb import payload
-from redraft.rdb.errors import FooterError, PayloadError
+from redraft.rdb.contents import has_expired
+from redraft.rdb.errors import FooterError, PayloadError, UnsupportedTypeError
 from redraft.resp.budget import TOO_LARGE
 from redraft.resp.reply import OK
 
-_WRONG_SEAL = "ERR DUMP payload version or checksum are wrong"
+WRONG_SEAL = "ERR DUMP payload version or checksum are wrong"
 _BAD_DATA = "ERR Bad data format"
 _INVALID_TTL = "ERR Invalid TTL value, must be >= 0"
 _INVALID_IDLETIME = "ERR Invalid IDLETIME value, must be >= 0"
@@ -45,7 +46,8 @@ def dump(context: Context, argv: list[bytes]) -> Any:
     size = len(value) if isinstance(value, (bytes, bytearray)) else value_bytes(value) // COLLECTION_OVERHEAD
     if context.replies.exceeds_limit(size):
         raise CommandError(TOO_LARGE)
-    return payload.dump(content_of(value))
+    content = content_of(value, context.now_ms)
+    return None if has_expired(content) else payload.dump(content)
 
 
 _restores = partial(
@@ -73,10 +75,13 @@ def restore(context: Context, argv: list[bytes]) -> Any:
     deadline_ms = parse.integer(argv[2])
     if deadline_ms < 0:
         raise CommandError(_INVALID_TTL)
+    load = payload.load if context.level >= REDIS_8 else payload.load_legacy
     try:
-        value = value_of(payload.load(argv[3]), context.keyspace.thresholds)
+        value = value_of(load(argv[3]), context.keyspace.thresholds)
     except FooterError:
-        raise CommandError(_WRONG_SEAL) from None
+        raise CommandError(WRONG_SEAL) from None
+    except UnsupportedTypeError as error:
+        raise CommandError(f"{_BAD_DATA}: the type {error} is not supported") from None
     except PayloadError:
         raise CommandError(_BAD_DATA) from None
     if deadline_ms and not absolute:

@@ -12,6 +12,7 @@ from redraft.rdb.contents import (
     StreamContent,
     StringContent,
 )
+from redraft.values.expiring_hash import ExpiringHash
 from redraft.values.hash import Hash
 from redraft.values.list import List
 from redraft.values.pending import Pending
@@ -20,12 +21,14 @@ from redraft.values.sorted_set import SortedSet
 from redraft.values.stream import Stream
 from redraft.values.stream_groups import Group
 from redraft.values.stream_node import Node
+from redraft.values.stream_producers import Producers
 from redraft.values.thresholds import Thresholds
 from redraft.values.value import AnyValue
 
 
-def content_of(value: AnyValue) -> Content:
-    """A value's contents. They share lists with the value, so the caller must use them before it changes."""
+def content_of(value: AnyValue, now_ms: int = 0) -> Content:
+    """A value's contents, without the hash fields and idempotency records that have expired by `now_ms`. They share
+    lists with the value, so the caller must use them before it changes."""
     match value:
         case bytes() | bytearray():
             return StringContent(bytes(value))
@@ -33,12 +36,14 @@ def content_of(value: AnyValue) -> Content:
             return ListContent(list(value))
         case Set():
             return SetContent(value.members, value.encoding() == b"intset")
+        case ExpiringHash() if value.ttl_count:
+            return HashContent(value.members, value.values, value.compact, list(value.times)).unexpired(now_ms)
         case Hash():
-            return HashContent(value.members, value.values, value.encoding() == b"listpack")
+            return HashContent(value.members, value.values, value.compact)
         case SortedSet():
             return SortedSetContent(list(value.walk(range(len(value)))), value.encoding() == b"listpack")
         case Stream():
-            return _content_of_stream(value)
+            return _content_of_stream(value, now_ms)
         case _:
             raise TypeError(f"cannot serialize a {value.type_name.decode()}")
 
@@ -52,8 +57,9 @@ def value_of(content: Content, limits: Thresholds) -> AnyValue:
             return List(elements)
         case SetContent(members):
             return Set(members, limits)
-        case HashContent(fields, values):
-            return Hash(fields, values, limits)
+        case HashContent(fields, values, _, deadlines):
+            plain = Hash(fields, values, limits)
+            return ExpiringHash.of(plain, deadlines) if deadlines else plain
         case SortedSetContent(pairs):
             return SortedSet([(score + 0.0, member) for score, member in pairs], limits)
         case StreamContent():
@@ -63,27 +69,37 @@ def value_of(content: Content, limits: Thresholds) -> AnyValue:
 # Streams.
 
 
-def _content_of_stream(stream: Stream) -> StreamContent:
+def _content_of_stream(stream: Stream, now_ms: int) -> StreamContent:
     nodes = []
     above = stream.last_id + 1
     for node in reversed(stream.nodes):
-        # XSETID may have gone back below a deleted entry. RESTORE demands that all ids ascend, so that id is left out.
+        # XSETID may have gone back below a deleted entry. Older releases reject such an id, so it is left out.
         last = node.last if node.last < above else node.ids[-1]
         entries = list(zip(node.ids, node.entries, strict=True))
         nodes.append(contents.StreamNode(node.first, last, node.deleted, node.names, entries))
         above = node.first
     nodes.reverse()
-    groups = [
-        contents.StreamGroup(
-            name,
-            group.last_id,
-            group.entries_read,
-            {consumer: group.seen_ms[consumer] for consumer in group.consumers()},
-            [contents.StreamPending(number, *group.pending[number][:3]) for number in group.pending],
-        )
-        for name, group in sorted(stream.groups.items())
+    groups = [_content_of_group(name, group) for name, group in sorted(stream.groups.items())]
+    producers = contents.StreamProducers()
+    if stream.producers is not None:
+        producers = contents.StreamProducers(*stream.producers.header, stream.producers.unexpired(now_ms))
+    return StreamContent(nodes, stream.last_id, stream.max_deleted_id, stream.entries_added, groups, producers)
+
+
+def _content_of_group(name: bytes, group: Group) -> contents.StreamGroup:
+    seen_ms = {consumer: group.seen_ms[consumer] for consumer in group.consumers()}
+    owned = [
+        contents.StreamPending(number, pending.consumer, pending.delivered_ms, pending.deliveries)
+        for number in group.pending
+        if (pending := group.pending[number]).consumer is not None
     ]
-    return StreamContent(nodes, stream.last_id, stream.max_deleted_id, stream.entries_added, groups)
+    activity = {
+        consumer: times
+        for consumer, time_ms in seen_ms.items()
+        if (times := (group.last_attempt_ms(consumer), group.last_active_ms(consumer))) != (time_ms, time_ms)
+    }
+    released = {number: group.pending[number].deliveries for number in group.nacked()}
+    return contents.StreamGroup(name, group.last_id, group.entries_read, seen_ms, owned, activity, released)
 
 
 def _stream_of(content: StreamContent, limits: Thresholds) -> Stream:
@@ -94,11 +110,32 @@ def _stream_of(content: StreamContent, limits: Thresholds) -> Stream:
     stream.last_id, stream.max_deleted_id = content.last_id, content.max_deleted_id
     stream.entries_added = content.entries_added
     for decoded in content.groups:
-        group = stream.groups[decoded.name] = Group(decoded.last_id, decoded.entries_read)
-        group.seen_ms = decoded.seen_ms
-        for pending in decoded.pending:
-            group.assign(pending.number, Pending(pending.consumer, pending.delivered_ms, pending.deliveries))
+        stream.groups[decoded.name] = _group_of(decoded)
+    if content.producers != contents.StreamProducers():
+        stream.producers = _producers_of(content.producers)
     return stream
+
+
+def _group_of(decoded: contents.StreamGroup) -> Group:
+    group = Group(decoded.last_id, decoded.entries_read)
+    group.seen_ms = decoded.seen_ms
+    for consumer, (attempt_ms, active_ms) in decoded.activity.items():
+        if attempt_ms != group.seen_ms[consumer]:
+            group.polled_ms[consumer] = attempt_ms
+        if active_ms != group.seen_ms[consumer]:
+            group.active_ms[consumer] = active_ms
+    for pending in decoded.pending:
+        group.assign(pending.number, Pending(pending.consumer, pending.delivered_ms, pending.deliveries))
+    for number, deliveries in decoded.released.items():
+        group.nack(number, deliveries)
+    return group
+
+
+def _producers_of(decoded: contents.StreamProducers) -> Producers:
+    producers = Producers(decoded.duration_s, decoded.max_size, decoded.added, decoded.duplicates)
+    for producer, records in decoded.records.items():
+        producers.adopt(producer, dict(list(records.items())[-decoded.max_size :]))
+    return producers
 
 
 def _nodes_of(decoded: contents.StreamNode, epoch: object, limits: Thresholds) -> list[Node]:

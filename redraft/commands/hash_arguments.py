@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 
 from redraft.commands import errors, parse
 from redraft.commands.expiry import GETEX_OPTIONS, UNITS
+from redraft.commands.postponed_deadlines import IMPORTED
 from redraft.common.integers import INT64_MAX
 from redraft.errors import CommandError
 
@@ -44,8 +45,10 @@ def parse_fields(argv: list[bytes]) -> list[bytes]:
 
 def parse_expire(argv: list[bytes], unit: bytes, now_ms: int) -> FieldRequest:
     """Parse HEXPIRE or a variant, whose time is that of the option `unit`, such as `pxat`. Raises CommandError."""
-    request = FieldRequest(deadline_ms=_deadline(argv[0], unit, argv[2], now_ms))
-    position = 3
+    is_imported = unit == b"pxat" and argv[3].upper() == IMPORTED
+    deadline_ms = parse.positive(argv[2]) if is_imported else _deadline(argv[0], unit, argv[2], now_ms)
+    request = FieldRequest(deadline_ms=deadline_ms)
+    position = 3 + is_imported
     while position < len(argv):
         word = argv[position].lower()
         if word == b"fields":

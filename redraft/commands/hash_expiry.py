@@ -13,6 +13,7 @@ from redraft.commands.context import Context
 from redraft.commands.expiry import SECOND_MS, flags_allow
 from redraft.commands.hash_access import AnyHash, find_hash, writable_hash, writable_ttl_hash
 from redraft.commands.hash_arguments import parse_access, parse_expire, parse_fields
+from redraft.commands.postponed_deadlines import real_deadline_ms
 from redraft.commands.table import command
 from redraft.levels import REDIS_8
 
@@ -61,6 +62,11 @@ def _set_deadlines(context: Context, key: bytes, held: AnyHash, fields: list[byt
 # Setting deadlines.
 
 
+def _allows(flags: set[bytes], current_ms: int | None, deadline_ms: int) -> bool:
+    """Whether NX, XX, GT or LT holds. Valkey replicates these, so deadlines that an import postpones must compare."""
+    return flags_allow(flags, current_ms and real_deadline_ms(current_ms), real_deadline_ms(deadline_ms))
+
+
 def _expire(context: Context, argv: list[bytes], unit: bytes) -> list[int]:
     held = find_hash(context, argv[1])
     request = parse_expire(argv, unit, context.now_ms)
@@ -75,7 +81,7 @@ def _expire(context: Context, argv: list[bytes], unit: bytes) -> list[int]:
         is_repeated = field in changed
         if field not in held or (is_repeated and deletes):
             replies.append(NO_FIELD)
-        elif flags and not flags_allow(flags, deadline_ms if is_repeated else held.deadline(field), deadline_ms):
+        elif flags and not _allows(flags, deadline_ms if is_repeated else held.deadline(field), deadline_ms):
             replies.append(CONDITION_FAILED)
         else:
             changed[field] = None

@@ -1,8 +1,8 @@
 """Redis's RDB serialization format, used by DUMP, RESTORE, import and export.
 
-The encodings of Redis 7.0 (RDB version 10) and earlier (listpack, intset, ziplist, zipmap, LZF) are converted to and
-from the plain types in `rdb.contents`. `file.py` reads whole files up to version 14, streaming large values. This
-package does not depend on value classes or commands, and opens no files.
+The encodings up to Redis 8.8 and Valkey 9 are converted to and from the plain types in `rdb.contents`. `formats` says
+what each version can hold, and `file` reads whole files, streaming large values. This package does not depend on value
+classes or commands, and opens no files.
 
 All input is untrusted. Malformed data raises `PayloadError`, using time and memory linear in its decompressed size.
 """

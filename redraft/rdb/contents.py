@@ -8,8 +8,13 @@ A stream entry ID is one integer: milliseconds << 64 | sequence.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import dataclass, field
+from itertools import repeat
 from typing import TypeAlias
+
+HashRow: TypeAlias = tuple[bytes, bytes, int]
+"""A field, its value, and its deadline or 0."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,6 +46,24 @@ class HashContent:
     fields: list[bytes]
     values: list[bytes]
     compact: bool = False
+    deadlines: list[int] = field(default_factory=list)
+    """Each field's expiry time in milliseconds, or 0. Empty if no field has one."""
+
+    @classmethod
+    def from_rows(cls, rows: list[HashRow], compact: bool = False) -> HashContent:
+        """The inverse of `rows`."""
+        deadlines = [row[2] for row in rows]
+        return cls([row[0] for row in rows], [row[1] for row in rows], compact, deadlines if any(deadlines) else [])
+
+    def rows(self) -> Iterator[HashRow]:
+        """Each field with its value and deadline."""
+        return zip(self.fields, self.values, self.deadlines or repeat(0), strict=False)
+
+    def unexpired(self, now_ms: int) -> HashContent:
+        """The hash without its expired fields. It may be empty."""
+        if not any(0 < deadline_ms <= now_ms for deadline_ms in self.deadlines):
+            return self
+        return self.from_rows([row for row in self.rows() if not 0 < row[2] <= now_ms], self.compact)
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,7 +113,27 @@ class StreamGroup:
     seen_ms: dict[bytes, int]
     """Last-seen time by consumer name."""
     pending: list[StreamPending]
-    """Pending entries in ID order."""
+    """Pending entries that have a consumer, in ID order."""
+    activity: dict[bytes, tuple[int, int]] = field(default_factory=dict)
+    """The times of a consumer's last attempt and last success (-1 for never), unless both equal `seen_ms`."""
+    released: dict[int, int] = field(default_factory=dict)
+    """The delivery count of each entry that XNACK has released, in order of release."""
+
+    def times_of(self, consumer: bytes) -> tuple[int, int]:
+        """A consumer's seen time and active time, as Redis 7.2 defines them."""
+        return self.activity.get(consumer) or (self.seen_ms[consumer], self.seen_ms[consumer])
+
+
+@dataclass(frozen=True, slots=True)
+class StreamProducers:
+    """The settings, counters and records of idempotent XADD. The defaults are those of a new stream."""
+
+    duration_s: int = 100
+    max_size: int = 100
+    added: int = 0
+    duplicates: int = 0
+    records: dict[bytes, dict[bytes, int]] = field(default_factory=dict)
+    """Entry IDs by producer and idempotent ID, oldest first."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,6 +145,12 @@ class StreamContent:
     max_deleted_id: int
     entries_added: int
     groups: list[StreamGroup]
+    producers: StreamProducers = field(default_factory=StreamProducers)
 
 
 Content: TypeAlias = StringContent | ListContent | SetContent | HashContent | SortedSetContent | StreamContent
+
+
+def has_expired(content: Content) -> bool:
+    """Whether a value is a hash that `HashContent.unexpired` has emptied, so that its key does not exist."""
+    return isinstance(content, HashContent) and not content.fields

@@ -1,4 +1,4 @@
-"""Encodes values in the format of Redis 7.0, preserving their OBJECT ENCODING."""
+"""Encodes values, preserving their OBJECT ENCODING."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import struct
 from collections.abc import Callable, Iterable
 from itertools import chain
 
-from redraft.rdb import intset, listpack, stream, types
+from redraft.rdb import field_ttls, intset, listpack, stream, types
 from redraft.rdb.contents import (
     Content,
     HashContent,
@@ -16,6 +16,7 @@ from redraft.rdb.contents import (
     StreamContent,
     StringContent,
 )
+from redraft.rdb.formats import REDIS_8_8, VALKEY_9, Feature, Format, features_of, reduced
 from redraft.rdb.writer import length, string
 
 NODE_BYTES = 8192
@@ -26,11 +27,17 @@ PLAIN_BYTES = 1 << 30
 SLICE_MEMBERS = 1000
 """Members joined per step. Joining and freeing them holds the GIL, so steps are kept short."""
 
+_STREAM_TYPES = {
+    Feature.ACTIVE_TIMES: types.STREAM_LISTPACKS_3,
+    Feature.IDEMPOTENCY: types.STREAM_LISTPACKS_4,
+    Feature.RELEASED_ENTRIES: types.STREAM_LISTPACKS_5,
+}
 _DOUBLE = struct.Struct("<d")
 
 
-def encode(content: Content) -> bytes:
-    """Encode a value, including its type byte."""
+def encode(content: Content, rdb_format: Format = REDIS_8_8) -> bytes:
+    """Encode as much of a value as the format can hold, in the oldest possible encoding, including its type byte."""
+    content = reduced(content, rdb_format.features)
     match content:
         case StringContent(data):
             return bytes((types.STRING,)) + string(data)
@@ -38,12 +45,15 @@ def encode(content: Content) -> bytes:
             return _list(elements)
         case SetContent(members, compact):
             return _set(members, compact)
+        case HashContent() if content.deadlines:
+            return (field_ttls.write_for_valkey if rdb_format == VALKEY_9 else field_ttls.write_for_redis)(content)
         case HashContent(fields, values, compact):
             return _hash(fields, values, compact)
         case SortedSetContent(pairs, compact):
             return _sorted_set(pairs, compact)
         case StreamContent():
-            return bytes((types.STREAM_LISTPACKS_2,)) + stream.write(content)
+            kind = max([types.STREAM_LISTPACKS_2, *(_STREAM_TYPES[each] for each in features_of(content))])
+            return bytes((kind,)) + stream.write(content, types.STREAM_VERSIONS[kind])
 
 
 def _list(elements: list[bytes]) -> bytes:

@@ -9,5 +9,9 @@ class PayloadError(RedraftError):
     """The payload does not contain a valid value."""
 
 
+class UnsupportedTypeError(PayloadError):
+    """The payload holds a type that redraft lacks. The message is the type's name."""
+
+
 class FooterError(PayloadError):
     """The payload's footer has an unsupported version or a wrong checksum."""

@@ -6,18 +6,20 @@ from contextlib import suppress
 
 from redraft.rdb import extent, lzf, types
 from redraft.rdb.errors import PayloadError
+from redraft.rdb.skipping import without_key_metadata
+from redraft.rdb.stream import TIME_BYTES
 
 COMPRESSED = 0xC3
 """The first byte of a compressed string."""
 PACKED_FACTOR = 4
 """Typical ratio of a decoded collection to its listpack, ziplist or intset."""
 
-_STREAMS = (
-    types.STREAM_LISTPACKS, types.STREAM_LISTPACKS_2, types.STREAM_LISTPACKS_3, types.STREAM_LISTPACKS_4,
-    types.STREAM_LISTPACKS_5,
-)  # fmt: skip
-_PAIRS = (types.HASH, types.HASH_VALKEY, *_STREAMS)
-_UNPACKED = (types.STRING, types.LIST, types.SET, types.ZSET, types.ZSET_2, types.HASH)
+_STREAMS = types.STREAM_VERSIONS
+_NUMBERED = (types.LIST_QUICKLIST_2, types.HASH_WITH_TTLS)
+"""A number precedes each member of these types."""
+_HASH_TABLES = (types.HASH, types.HASH_VALKEY, types.HASH_WITH_TTLS)
+_PAIRS = (*_HASH_TABLES, *_STREAMS)
+_UNPACKED = (types.STRING, types.LIST, types.SET, types.ZSET, types.ZSET_2, *_HASH_TABLES)
 
 
 def expanded_bytes(payload: bytes) -> int:
@@ -26,15 +28,19 @@ def expanded_bytes(payload: bytes) -> int:
         return 0
     kind, size = payload[0], 0
     with suppress(IndexError, PayloadError):
+        payload = without_key_metadata(payload)
+        kind = payload[0]
+        at = 1 + TIME_BYTES * (kind in (types.HASH_WITH_TTLS, types.HASH_LISTPACK_WITH_TTLS))
         if kind not in extent.MEMBERS and kind not in _STREAMS:
-            size = _string_bytes(payload, 1)
+            size = _string_bytes(payload, at)
         else:
             skip = extent.MEMBERS[types.HASH if kind in _STREAMS else kind]
-            count, at = extent.length(payload, 1)
+            count, at = extent.length(payload, at)
             for _ in range(count):
-                size += _string_bytes(payload, extent.length(payload, at)[1] if kind == types.LIST_QUICKLIST_2 else at)
+                first = extent.length(payload, at)[1] if kind in _NUMBERED else at
+                size += _string_bytes(payload, first)
                 if kind in _PAIRS:
-                    size += _string_bytes(payload, extent.string(payload, at))
+                    size += _string_bytes(payload, extent.string(payload, first))
                 at = skip(payload, at)
     return min(size, lzf.MAX_EXPANSION * len(payload)) * (1 if kind in _UNPACKED else PACKED_FACTOR)
 

@@ -23,6 +23,7 @@ from redraft.rdb.contents import Content
 from redraft.rdb.crc64 import crc64
 from redraft.rdb.errors import PayloadError
 from redraft.rdb.extent import EXTENTS, MEMBERS
+from redraft.rdb.formats import REDIS_8_8, VALKEY_9
 from redraft.rdb.parts import read_parts
 from redraft.rdb.reader import Reader
 from redraft.rdb.skipping import KEY_METADATA, SKIPPABLE, skip_key_metadata, skip_module_data
@@ -32,12 +33,14 @@ MAGIC = b"REDIS"
 VALKEY = b"VALKEY"
 """The magic string of Valkey 9. Earlier versions use Redis's."""
 HEADER_BYTES = 9
-VERSIONS = {MAGIC: 14, VALKEY: 80}
+VERSIONS = {MAGIC: REDIS_8_8.version, VALKEY: VALKEY_9.version}
 """The newest supported RDB versions: Redis 8.8 (except for its newest types; see `types`) and Valkey 9."""
 CHECKSUM_SINCE = 5
 CHUNK_BYTES = 1 << 20
 LARGE_BYTES = 256 * 1024
 """Collections larger than this are read in parts."""
+OMITTED = b"redraft-omitted-"
+"""With a `formats.Feature`, the name of an AUX record that counts the keys that an export wrote without it."""
 UNEXPECTED_EOF = "unexpected end of file"
 STRING_MAX = 512 << 20
 """Maximum string length in Redis and redraft."""
@@ -111,17 +114,16 @@ Record = Database | AuxField | Library | Key | LargeKey | UnsupportedKey | Modul
 class FileReader(Reader):
     """Reads an RDB file sequentially. `read(count)` must return up to `count` bytes, or none at end of file."""
 
-    __slots__ = ("_before", "_crc", "_extents", "_parts_started", "_read", "has_checksum", "now_ms", "version")
+    __slots__ = ("_before", "_crc", "_extents", "_parts_started", "_read", "has_checksum", "version")
 
-    def __init__(self, read: Callable[[int], bytes], now_ms: int) -> None:
-        """`now_ms` decides which fields of hashes have expired (see `rdb.newer`). Raises FileError."""
+    def __init__(self, read: Callable[[int], bytes]) -> None:
+        """Read the header. Raises FileError."""
         super().__init__(b"")
         self._read = read
         self._before = 0
         """The file offset of the start of the buffer."""
         self._crc = 0
         """The CRC-64 of the bytes that were read and dropped from the buffer."""
-        self.now_ms = now_ms
         self._parts_started = False
         """Whether the caller has started to consume the current large value."""
         self.has_checksum = False
@@ -291,7 +293,7 @@ class FileReader(Reader):
         self._parts_started = True
         start_offset = self.offset
         try:
-            yield from read_parts(self, kind, self.now_ms)
+            yield from read_parts(self, kind)
         except PayloadError as error:
             raise FileError(start_offset, str(error)) from error
 

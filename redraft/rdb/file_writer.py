@@ -1,12 +1,12 @@
-"""Writes RDB files in version 10 (Redis 7.0). `rdb.file` reads them."""
+"""Writes RDB files. `rdb.file` reads them."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 
 from redraft.rdb.crc64 import crc64
-from redraft.rdb.file import AUX, DATABASE, END, EXPIRES_MS, LIBRARY, MAGIC
-from redraft.rdb.payload import VERSION
+from redraft.rdb.file import AUX, DATABASE, END, EXPIRES_MS, LIBRARY, MAGIC, VALKEY
+from redraft.rdb.formats import REDIS_7_0, VALKEY_9, Format
 from redraft.rdb.writer import length, string
 
 
@@ -15,9 +15,11 @@ def note(name: bytes, text: bytes) -> bytes:
     return bytes((AUX,)) + string(name) + string(text)
 
 
-def origin(version: str, now_s: int) -> bytes:
-    """Encode the standard AUX records: the emulated Redis version, word size and creation time."""
-    return note(b"redis-ver", version.encode()) + note(b"redis-bits", b"64") + note(b"ctime", b"%d" % now_s)
+def origin(rdb_format: Format, now_s: int) -> bytes:
+    """Encode the standard AUX records: the emulated server version, word size and creation time."""
+    server = rdb_format.name.partition("-")[0]
+    version = note(f"{server}-ver".encode(), rdb_format.release.encode())
+    return version + note(b"redis-bits", b"64") + note(b"ctime", b"%d" % now_s)
 
 
 def library(code: bytes) -> bytes:
@@ -39,11 +41,11 @@ def key(name: bytes, deadline_ms: int | None, body: bytes) -> bytes:
 class FileWriter:
     """Writes encoded records between an RDB header and a checksum."""
 
-    def __init__(self, write: Callable[[bytes], object]) -> None:
+    def __init__(self, write: Callable[[bytes], object], rdb_format: Format = REDIS_7_0) -> None:
         """Write the header. `write` receives the file's bytes in order."""
         self._write = write
         self._crc = 0
-        self.add(MAGIC + b"%04d" % VERSION)
+        self.add((VALKEY + b"%03d" if rdb_format == VALKEY_9 else MAGIC + b"%04d") % rdb_format.version)
 
     def add(self, records: bytes) -> None:
         """Append encoded records. The data need not end on a record boundary."""

@@ -51,6 +51,10 @@ class Reader:
         """Read one byte."""
         return self.take(1)[0]
 
+    def timestamp(self) -> int:
+        """Read a signed time in milliseconds."""
+        return int.from_bytes(self.take(8), "little", signed=True)
+
     def length(self) -> int:
         """Read a length-encoded unsigned 64-bit integer."""
         first = self.byte()

@@ -35,9 +35,23 @@ _NAME_ALPHABET = string.ascii_uppercase + string.ascii_lowercase + string.digits
 
 def skip_module_data(reader: Reader) -> str:
     """Skip a module's value or auxiliary record, and return the name of its type."""
-    type_id = reader.length()  # nine characters of 6 bits, then a version of 10 bits
+    name = _read_module_name(reader)
     _skip_module_items(reader)
+    return name
+
+
+def _read_module_name(reader: Reader) -> str:
+    type_id = reader.length()  # nine characters of 6 bits, then a version of 10 bits
     return "".join(_NAME_ALPHABET[type_id >> shift & 63] for shift in range(58, 9, -6))
+
+
+def unsupported_type_name(body: bytes) -> str:
+    """The name of an encoded value's unsupported type."""
+    reader = Reader(body)
+    kind = reader.byte()
+    if kind == types.MODULE_2:
+        return _read_module_name(reader)
+    return "array" if kind == types.ARRAY else f"number {kind}"
 
 
 def skip_array(reader: Reader) -> str:

@@ -7,29 +7,37 @@ last ID     milliseconds and sequence, length-encoded
 since 7.0   first ID, highest deleted ID, number of entries ever added
 groups      each: name, last ID, since 7.0 the number of entries read
             pending entries, each: ID (16 bytes), delivery time (8), delivery count
-            consumers, each: name, seen time (8), pending IDs (16 each)
+            consumers, each: name, seen time (8), since 7.2 active time (8), pending IDs (16 each)
+            since 8.8 the IDs of released entries (16 each)
+since 8.6   duration and maximum size of idempotency records
+            producers, each: name; records, each: idempotent ID, entry ID
+            number of records added, number of duplicates
 ```
 
 Each list is preceded by its count. Validation is stricter than in Redis: entries must be ordered, not exceed the last
-ID, and match the length, and each pending entry must have exactly one consumer.
+ID, and match the length, and each pending entry must have exactly one consumer or be released.
+
+XSETID can move the last ID below a deleted entry. `strict` rejects such streams, as old log entries require.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 
 from redraft.common.integers import INT64_MAX
 from redraft.rdb import stream_node
-from redraft.rdb.contents import Content, StreamContent, StreamGroup, StreamNode, StreamPending
+from redraft.rdb.contents import Content, StreamContent, StreamGroup, StreamNode, StreamPending, StreamProducers
 from redraft.rdb.errors import PayloadError
 from redraft.rdb.reader import Reader
-from redraft.rdb.writer import length, string
+from redraft.rdb.writer import length, string, timestamp
 
 WITH_COUNTERS, WITH_ACTIVE_TIME, WITH_PRODUCERS, WITH_RELEASED = 2, 3, 4, 5
 """Stream format versions, named after what each added: entry counters (Redis 7.0), consumer active time (7.2),
 idempotent producer state (8.6), and entries released by their consumers (8.8)."""
-PLACEHOLDER_CONSUMER = b"nobody"
-"""The placeholder owner of pending entries that their consumer has released."""
+TRAILER = b"redraft-activity"
+"""Introduces the consumers' times after a payload's value in the 7.0 format, where Redis ignores them."""
+MAX_DURATION_S, MAX_RECORDS = 86_400, 10_000
 ID_BYTES = 16
 TIME_BYTES = 8
 
@@ -43,21 +51,36 @@ _UNKNOWN = _MASK64
 
 def read(reader: Reader) -> Content:
     """Read a stream in the format of Redis 7.0. Raises PayloadError."""
-    return read_version(reader, 2)
+    return read_version(reader, 2, strict=True)
 
 
 def read_uncounted(reader: Reader) -> Content:
     """Read a stream in the format of Redis 5 and 6, which lacks entry counters. Raises PayloadError."""
-    return read_version(reader, 1)
+    return read_version(reader, 1, strict=True)
 
 
-def read_version(reader: Reader, version: int) -> Content:
+def read_version(reader: Reader, version: int, *, strict: bool = False) -> StreamContent:
     """Read a stream in format version 1 to 5. Raises PayloadError."""
-    nodes = list(read_nodes(reader))
+    nodes = list(read_nodes(reader, strict=strict))
     size = sum([len(node.entries) for node in nodes])
-    first_id, highest = (nodes[0].entries[0][0], nodes[-1].last) if nodes else (0, 0)
-    rest = read_rest(reader, size, first_id, highest, version)
-    return StreamContent(nodes, rest.last_id, rest.max_deleted_id, rest.entries_added, rest.groups)
+    first_id, highest = (nodes[0].entries[0][0], _highest_id(nodes[-1], strict)) if nodes else (0, 0)
+    return replace(read_rest(reader, size, first_id, highest, version), nodes=nodes)
+
+
+def _highest_id(node: StreamNode, strict: bool) -> int:
+    return node.last if strict else node.entries[-1][0]
+
+
+def read_trailer(reader: Reader, content: StreamContent) -> None:
+    """Add the consumers' times to a stream, if a trailer follows it. Raises PayloadError."""
+    if not reader.rest().startswith(TRAILER):
+        return
+    reader.take(len(TRAILER))
+    for group in content.groups:
+        for consumer in group.seen_ms:
+            times = reader.timestamp(), reader.timestamp()
+            if times != group.times_of(consumer):
+                group.activity[consumer] = times
 
 
 def read_rest(reader: Reader, size: int, first_id: int, highest: int, version: int) -> StreamContent:
@@ -86,24 +109,23 @@ def read_rest(reader: Reader, size: int, first_id: int, highest: int, version: i
         if name in groups:
             raise PayloadError("duplicate consumer group")
         groups[name] = _read_group(reader, name, group_last_id, entries_read, version)
-    if version >= WITH_PRODUCERS:
-        _skip_producers(reader)
-    return StreamContent([], last_id, max_deleted_id, entries_added, list(groups.values()))
+    producers = _read_producers(reader) if version >= WITH_PRODUCERS else StreamProducers()
+    return StreamContent([], last_id, max_deleted_id, entries_added, list(groups.values()), producers)
 
 
-def read_nodes(reader: Reader) -> Iterator[StreamNode]:
+def read_nodes(reader: Reader, *, strict: bool = False) -> Iterator[StreamNode]:
     """Yield the stream's nodes. Raises PayloadError."""
     last = -1
     for _ in range(reader.length()):
         key = reader.string()
         if len(key) != ID_BYTES:
             raise PayloadError("invalid stream node ID")
-        node = stream_node.read(int.from_bytes(key, "big"), reader.string())
+        node = stream_node.read(int.from_bytes(key, "big"), reader.string(), strict=strict)
         if node.first <= last:
             raise PayloadError("stream nodes are out of order")
         if not node.entries:
             raise PayloadError("empty stream node")
-        last = node.last
+        last = _highest_id(node, strict)
         yield node
 
 
@@ -124,16 +146,18 @@ def _read_group(reader: Reader, name: bytes, last_id: int, entries_read: int | N
         number = int.from_bytes(reader.take(ID_BYTES), "big")
         if number in delivered:
             raise PayloadError("duplicate pending entry")
-        delivered[number] = _read_time(reader), _signed(reader.length())
+        delivered[number] = reader.timestamp(), _signed(reader.length())
     seen_ms: dict[bytes, int] = {}
+    activity: dict[bytes, tuple[int, int]] = {}
+    released: dict[int, int] = {}
     pending: dict[int, StreamPending] = {}
     for _ in range(reader.length()):
         consumer = reader.string()
         if consumer in seen_ms:
             raise PayloadError("duplicate consumer in a group")
-        seen_ms[consumer] = _read_time(reader)
-        if version >= WITH_ACTIVE_TIME:
-            _read_time(reader)  # the active time, which Redis 7.0 does not report
+        seen_ms[consumer] = reader.timestamp()
+        if version >= WITH_ACTIVE_TIME and (active_ms := reader.timestamp()) != seen_ms[consumer]:
+            activity[consumer] = seen_ms[consumer], active_ms
         for _ in range(reader.length()):
             number = int.from_bytes(reader.take(ID_BYTES), "big")
             if number in pending or number not in delivered:
@@ -141,33 +165,32 @@ def _read_group(reader: Reader, name: bytes, last_id: int, entries_read: int | N
             pending[number] = StreamPending(number, consumer, *delivered[number])
     for _ in range(reader.length() if version >= WITH_RELEASED else 0):
         number = int.from_bytes(reader.take(ID_BYTES), "big")
-        if number in pending or number not in delivered:
+        if number in pending or number in released or number not in delivered:
             raise PayloadError("released stream entry is not pending or still has an owner")
-        # Every pending entry needs an owner here. The placeholder lets XAUTOCLAIM find it.
-        pending[number] = StreamPending(number, PLACEHOLDER_CONSUMER, 0, delivered[number][1])
-        seen_ms.setdefault(PLACEHOLDER_CONSUMER, 0)
-    if len(pending) != len(delivered):
+        released[number] = delivered[number][1]
+    if len(pending) + len(released) != len(delivered):
         raise PayloadError("a pending entry has no consumer")
-    return StreamGroup(name, last_id, entries_read, seen_ms, [pending[number] for number in sorted(pending)])
+    owned = [pending[number] for number in sorted(pending)]
+    return StreamGroup(name, last_id, entries_read, seen_ms, owned, activity, released)
 
 
-def _skip_producers(reader: Reader) -> None:
-    """Skip the producer state that Redis uses to deduplicate entries."""
-    reader.length(), reader.length()
+def _read_producers(reader: Reader) -> StreamProducers:
+    duration_s, max_size = reader.length(), reader.length()
+    records: dict[bytes, dict[bytes, int]] = {}
     for _ in range(reader.length()):
-        reader.string()
-        for _ in range(reader.length()):
-            reader.string()
-            _read_id(reader)
-    reader.length(), reader.length()
+        producer = reader.string()
+        if producer in records:
+            raise PayloadError("duplicate producer in a stream")
+        if ids := {reader.string(): _read_id(reader) for _ in range(reader.length())}:
+            records[producer] = ids
+    added, duplicates = reader.length(), reader.length()
+    if not (0 < duration_s <= MAX_DURATION_S and 0 < max_size <= MAX_RECORDS and max(added, duplicates) <= INT64_MAX):
+        raise PayloadError("invalid idempotency settings in a stream")
+    return StreamProducers(duration_s, max_size, added, duplicates, records)
 
 
 def _read_id(reader: Reader) -> int:
     return reader.length() << 64 | reader.length()
-
-
-def _read_time(reader: Reader) -> int:
-    return int.from_bytes(reader.take(TIME_BYTES), "little", signed=True)
 
 
 def _signed(number: int) -> int:
@@ -177,8 +200,8 @@ def _signed(number: int) -> int:
 # Writing.
 
 
-def write(content: StreamContent) -> bytes:
-    """Encode a stream in the format of Redis 7.0, without the type byte."""
+def write(content: StreamContent, version: int = WITH_COUNTERS) -> bytes:
+    """Encode a stream, without the type byte, in a format version from 2 on that can hold it."""
     nodes = content.nodes
     parts = [length(len(nodes))]
     for node in nodes:
@@ -188,22 +211,45 @@ def write(content: StreamContent) -> bytes:
     parts += _id(nodes[0].entries[0][0] if nodes else 0), _id(content.max_deleted_id), length(content.entries_added)
     parts.append(length(len(content.groups)))
     for group in content.groups:
-        _write_group(parts, group)
+        _write_group(parts, group, version)
+    if version >= WITH_PRODUCERS:
+        _write_producers(parts, content.producers)
     return b"".join(parts)
 
 
-def _write_group(parts: list[bytes], group: StreamGroup) -> None:
+def write_trailer(content: StreamContent) -> bytes:
+    """Encode the consumers' times for `read_trailer`."""
+    times = [each for group in content.groups for consumer in group.seen_ms for each in group.times_of(consumer)]
+    return TRAILER + b"".join(map(timestamp, times))
+
+
+def _write_group(parts: list[bytes], group: StreamGroup, version: int) -> None:
     entries_read = _UNKNOWN if group.entries_read is None else group.entries_read
-    parts += string(group.name), _id(group.last_id), length(entries_read & _MASK64), length(len(group.pending))
+    parts += string(group.name), _id(group.last_id), length(entries_read & _MASK64)
+    parts.append(length(len(group.pending) + len(group.released)))
     owned: dict[bytes, list[bytes]] = {consumer: [] for consumer in group.seen_ms}
+    for number, deliveries in group.released.items():
+        parts += _raw_id(number), timestamp(0), length(deliveries & _MASK64)
     for pending in group.pending:
         raw = _raw_id(pending.number)
         owned[pending.consumer].append(raw)
-        parts += raw, _time(pending.delivered_ms), length(pending.deliveries & _MASK64)
+        parts += raw, timestamp(pending.delivered_ms), length(pending.deliveries & _MASK64)
     parts.append(length(len(owned)))
     for consumer, ids in owned.items():
-        parts += string(consumer), _time(group.seen_ms[consumer]), length(len(ids))
+        times = group.times_of(consumer) if version >= WITH_ACTIVE_TIME else (group.seen_ms[consumer],)
+        parts += string(consumer), *map(timestamp, times), length(len(ids))
         parts += ids
+    if version >= WITH_RELEASED:
+        parts += length(len(group.released)), *map(_raw_id, group.released)
+
+
+def _write_producers(parts: list[bytes], producers: StreamProducers) -> None:
+    parts += length(producers.duration_s), length(producers.max_size), length(len(producers.records))
+    for producer, records in producers.records.items():
+        parts += string(producer), length(len(records))
+        for idempotent_id, number in records.items():
+            parts += string(idempotent_id), _id(number)
+    parts += length(producers.added), length(producers.duplicates)
 
 
 def _id(number: int) -> bytes:
@@ -212,7 +258,3 @@ def _id(number: int) -> bytes:
 
 def _raw_id(number: int) -> bytes:
     return number.to_bytes(ID_BYTES, "big")
-
-
-def _time(time_ms: int) -> bytes:
-    return time_ms.to_bytes(TIME_BYTES, "little", signed=True)

@@ -29,8 +29,9 @@ _MASK64 = (1 << 64) - 1
 _CORRUPT = "stream node entries do not match their declared counts"
 
 
-def read(first: int, data: bytes) -> StreamNode:
-    """Decode the node whose base ID is `first`. Raises PayloadError."""
+def read(first: int, data: bytes, *, strict: bool = True) -> StreamNode:
+    """Decode the node whose base ID is `first`. With `strict`, deleted entries must be in order too. Raises
+    PayloadError."""
     cells = listpack.read(data)
     count, deleted, width = _number(cells, 0), _number(cells, 1), _number(cells, 2)
     at = 4 + width
@@ -63,6 +64,8 @@ def read(first: int, data: bytes) -> StreamNode:
         if _number(cells, after) != after - entry_start:
             raise PayloadError(_CORRUPT)
         at = after + 1
+        if not strict:
+            last = entries[-1][0] if entries else first
         if flags & DELETED:
             gone += 1
         elif fields and (number > last or not entries):

@@ -20,7 +20,7 @@ ZSET_LISTPACK = 17
 LIST_QUICKLIST_2 = 18
 STREAM_LISTPACKS_2 = 19
 
-# Added in Redis 7.2 to 8.8. Valid in files, but not in 7.0 payloads.
+# Added in Redis 7.2 to 8.8.
 SET_LISTPACK = 20
 STREAM_LISTPACKS_3 = 21
 HASH_VALKEY = 22
@@ -29,6 +29,11 @@ HASH_WITH_TTLS = 24
 HASH_LISTPACK_WITH_TTLS = 25
 STREAM_LISTPACKS_4 = 26
 STREAM_LISTPACKS_5 = 27
+
+WITH_FIELD_TTLS = (HASH_VALKEY, HASH_WITH_TTLS, HASH_LISTPACK_WITH_TTLS)
+STREAM_VERSIONS = {
+    STREAM_LISTPACKS: 1, STREAM_LISTPACKS_2: 2, STREAM_LISTPACKS_3: 3, STREAM_LISTPACKS_4: 4, STREAM_LISTPACKS_5: 5,
+}  # fmt: skip
 
 MODULE = 6
 """A module's value from a release candidate of Redis 4.0. Only the module can find its end."""
@@ -49,8 +54,7 @@ NAMES = {
     **dict.fromkeys((SET, SET_INTSET, SET_LISTPACK), "set"),
     **dict.fromkeys((ZSET, ZSET_2, ZSET_ZIPLIST, ZSET_LISTPACK), "zset"),
     **dict.fromkeys((HASH, HASH_ZIPMAP, HASH_ZIPLIST, HASH_LISTPACK), "hash"),
-    **dict.fromkeys((HASH_VALKEY, HASH_WITH_TTLS, HASH_LISTPACK_WITH_TTLS), "hash"),
-    **dict.fromkeys((STREAM_LISTPACKS, STREAM_LISTPACKS_2, STREAM_LISTPACKS_3), "stream"),
-    **dict.fromkeys((STREAM_LISTPACKS_4, STREAM_LISTPACKS_5), "stream"),
+    **dict.fromkeys(WITH_FIELD_TTLS, "hash"),
+    **dict.fromkeys(STREAM_VERSIONS, "stream"),
 }
 """The TYPE reply for each type byte."""

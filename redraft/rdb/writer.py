@@ -21,6 +21,11 @@ def length(number: int) -> bytes:
     return b"\x81" + number.to_bytes(8, "big")
 
 
+def timestamp(time_ms: int) -> bytes:
+    """Encode a signed time in milliseconds."""
+    return time_ms.to_bytes(8, "little", signed=True)
+
+
 def string(data: bytes) -> bytes:
     """Encode a string, using the integer encoding if it is a 32-bit integer."""
     size = len(data)

@@ -63,7 +63,7 @@ def import_aof(directory, address, *lines):
 
 
 def values_in(rdb):
-    keys = {each.name.decode(): each for each in FileReader(io.BytesIO(rdb).read, 0).records() if isinstance(each, Key)}
+    keys = {each.name.decode(): each for each in FileReader(io.BytesIO(rdb).read).records() if isinstance(each, Key)}
     return [int(payload.load(payload.seal(keys[key].body)).data) for key in (A, B, C, D)]
 
 

@@ -17,6 +17,7 @@ from redraft.cli.transfer.cut_over import WritePause
 from redraft.cli.transfer.deadlines import Deadlines
 from redraft.cli.transfer.loader import Loader
 from redraft.cli.transfer.replay import Replay
+from redraft.commands.postponed_deadlines import POSTPONED_MS
 from support.command_line import redraft
 from support.processes import Connection, RedisServer, Server
 from support.real_cluster import eventually
@@ -61,10 +62,10 @@ class Migration:
         replies = self.source.pipeline([line.encode().split() for line in lines.split(";")])
         assert not any(isinstance(reply, Exception) for reply in replies), replies
 
-    def abort_after(self, owner: type, method: str) -> str:
+    def abort_after(self, owner: type, method: str, *words: object) -> str:
         """Run an import that dies after a step, and return its output."""
         self.after(owner, method, abort)
-        status, output = self.run()
+        status, output = self.run(*words)
         assert status == 130, output
         return output
 
@@ -279,11 +280,83 @@ def test_an_aborted_import_warns_of_its_ttls_and_a_resumed_one_restores_them(mig
 
 
 @pytest.mark.parametrize("migration", ["redis8", "valkey9"], indirect=True)
-def test_a_resumed_cut_over_refuses_the_field_ttls_of_the_snapshot(migration: Migration) -> None:
+def test_a_resumed_cut_over_refuses_if_field_ttls_were_dropped(migration: Migration) -> None:
     migration.write("HSET hash field 1; HEXPIRE hash 9000 FIELDS 1 field")
-    migration.abort_after(Deadlines, "restore")
+    migration.abort_after(Deadlines, "restore", "--drop-field-ttls")
     migration.assert_refused("--drop-field-ttls")
     assert migration.run("--cut-over", 600, "--drop-field-ttls")[0] == 0
+
+
+@pytest.mark.parametrize("migration", ["redis8", "valkey9"], indirect=True)
+@pytest.mark.parametrize("large_bytes", [0, 1000])
+def test_fields_do_not_expire_before_the_cut_over(
+    migration: Migration, monkeypatch: pytest.MonkeyPatch, large_bytes: int
+) -> None:
+    monkeypatch.setattr("redraft.rdb.file.LARGE_BYTES", large_bytes)
+    monkeypatch.setattr("redraft.cli.transfer.live.HORIZON_MS", 5_000_000)
+    fields = "FIELDS", 4, "a", "b", "c", "d"
+
+    def renew() -> None:
+        postponed = [each >= POSTPONED_MS for each in migration.target("HPEXPIRETIME", "hash", *fields)]
+        assert postponed == [True, True, False, False]
+        migration.write("HEXPIRE hash 8000 GT FIELDS 2 a c; HEXPIRE hash 2000 LT FIELDS 2 b d; COPY hash copy")
+
+    migration.write("HSETEX hash EX 1000 FIELDS 2 a 1 b 1; HSETEX hash EX 9000 FIELDS 2 c 1 d 1")
+    migration.after(Deadlines, "restore_distant", renew)
+    status, output = migration.run("--cut-over", 600)
+    assert status == 0, output
+    for key in ("hash", "copy"):
+        assert migration.target("HPEXPIRETIME", key, *fields) == migration.source("HPEXPIRETIME", key, *fields)
+
+
+@pytest.mark.parametrize("migration", ["redis8"], indirect=True)
+def test_writes_to_fields_that_expired_early_are_reported(migration: Migration) -> None:
+    wrong = {
+        "incremented": "HINCRBY @ f 1",
+        "float": "HINCRBYFLOAT @ f 1",
+        "renewed": "HEXPIRE @ 9999 FIELDS 1 f",
+        "persisted": "HPERSIST @ FIELDS 1 f",
+        "renamed": "RENAME @ other; HINCRBY other f 1; RENAME other @",
+        "swapped": "SWAPDB 0 1; SELECT 1; HINCRBY @ f 1; SELECT 0; SWAPDB 0 1",
+        "key_ttl_lost": "EXPIRE @ 9000; HDEL @ g; HSET @ new 1",
+    }
+    right = {
+        "deleted": "HINCRBY @ f 1; HDEL @ f; HINCRBY @ f 1",
+        "overwritten": "HINCRBY @ f 1; HSETEX @ EX 9000 FIELDS 1 f 5; HINCRBY @ f 1",
+        "replaced": "HINCRBY @ f 1; DEL @; HINCRBY @ f 1",
+        "unrelated": "HINCRBY @ new 1; HGETEX @ EX 9000 FIELDS 2 g none",
+        "emptied": "EXPIRE @ 9000; HDEL @ g; HDEL @ f; HSET @ new 1",
+    }
+
+    def expire_and_write() -> None:
+        for key, writes in (wrong | right).items():
+            migration.target("HPEXPIREAT", key, 1, "FIELDS", 1, "f")
+            migration.write(writes.replace("@", key))
+        signal.raise_signal(signal.SIGINT)
+
+    for key in wrong | right:
+        migration.write(f"HSET {key} f 1 g 1; HEXPIRE {key} 9000 FIELDS 1 f")
+    migration.after(Deadlines, "restore", expire_and_write)
+    status, output = migration.run()
+    assert (status, re.findall(r'"(\w+)" in database 0', output)) == (4, sorted(wrong)), output
+
+
+@pytest.mark.parametrize("migration", ["redis8"], indirect=True)
+@pytest.mark.parametrize("has_expired", [False, True])
+def test_a_resumed_import_restores_field_ttls_or_reports_their_expiry(
+    migration: Migration, monkeypatch: pytest.MonkeyPatch, has_expired: bool
+) -> None:
+    migration.write("HSET hash f 1 g 1; HEXPIRE hash 9000 FIELDS 1 f")
+    migration.abort_after(*((Deadlines, "restore") if has_expired else (Replay, "save_position")))
+    migration.write("HINCRBY hash f 1")
+    if has_expired:
+        monkeypatch.setattr("redraft.cli.transfer.early_expiry.CLOCK_SKEW_MS", 10_000_000)
+        migration.target("HDEL", "hash", "f")
+        migration.assert_refused("1 key may have expired")
+    else:
+        assert migration.run("--cut-over", 600)[0] == 0
+        query = "HPEXPIRETIME", "hash", "FIELDS", 2, "f", "g"
+        assert migration.target(*query) == migration.source(*query)
 
 
 CROSS_SHARD = """

@@ -5,12 +5,16 @@ from __future__ import annotations
 import shlex
 from collections.abc import Iterator
 from contextlib import closing
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from redraft.cli.transfer.loader import Loader
+from redraft.commands.table import TABLE
+from redraft.levels import REDIS_8
+from redraft.rdb import payload
 from support.command_line import redraft, told
 from support.processes import Connection, RedisServer, ReplyError, Server
 from support.releases import RELEASES, server_program
@@ -35,7 +39,7 @@ def source(release: str, tmp_path: Path) -> Iterator[RedisServer]:
 
 @pytest.fixture(scope="module")
 def sharded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
-    node = Server(tmp_path_factory.mktemp("sharded"), "--initial-shards", "3")
+    node = Server(tmp_path_factory.mktemp("sharded"), "--initial-shards", "8")
     yield node.wait_ready()
     node.kill()
 
@@ -89,6 +93,18 @@ def read_value(connection: Connection, key: bytes) -> Any:
     return read_stream(connection, key)
 
 
+def read_newer_state(connection: Connection, key: bytes, release: str) -> Any:
+    """What a release stores with a key and Redis 7.0 does not."""
+    match connection("TYPE", key), release:
+        case b"hash", "redis8" | "valkey9":
+            fields = sorted(connection("HKEYS", key))
+            return connection("HPEXPIRETIME", key, "FIELDS", len(fields), *fields)
+        case b"stream", "redis8":
+            stream = payload.load(connection("DUMP", key))
+            return replace(stream.producers, duplicates=0), [[*group.released.items()] for group in stream.groups]
+    return None
+
+
 def assert_same_contents(source: RedisServer, target: Server, release: str) -> None:
     with closing(Connection(source.port)) as theirs, closing(Connection(target.port)) as ours:
         for database in range(3):
@@ -98,6 +114,7 @@ def assert_same_contents(source: RedisServer, target: Server, release: str) -> N
             assert sorted(ours("KEYS", "*")) == keys
             for key in keys:
                 assert read_value(ours, key) == read_value(theirs, key), key
+                assert read_newer_state(ours, key, release) == read_newer_state(theirs, key, release), key
                 if release == "redis6":  # it replicates relative TTLs
                     assert ours("TTL", key) == pytest.approx(theirs("TTL", key), rel=0.1), key
                 else:
@@ -120,9 +137,26 @@ def test_the_scenarios_cover_every_write_command(redis_server: RedisServer) -> N
     assert writes - used == {"migrate", "swapdb"}  # which the next test adds
 
 
+def test_the_scenarios_cover_the_newer_write_commands() -> None:
+    used = {words[0].lower() for release in RELEASES for words in commands_for(release)}
+    newer = {
+        each.name.lower() for each in TABLE if each.level == REDIS_8 and "write" in each.flags and not each.internal
+    }
+    assert "hsetex" in newer
+    assert not newer - used
+
+
+@pytest.mark.parametrize(("release", "shards"), [*((each, 8) for each in RELEASES), ("redis8", 1), ("valkey9", 1)])
 def test_every_write_command_is_imported(
-    release: str, source: RedisServer, server: Server, sharded: Server, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    release: str,
+    shards: int,
+    source: RedisServer,
+    server: Server,
+    sharded: Server,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
+    live_target = sharded if shards > 1 else server
     url, load = f"redis://127.0.0.1:{source.port}", Loader.load
 
     def load_then_write(loading: Loader, records: Any) -> None:
@@ -136,13 +170,17 @@ def test_every_write_command_is_imported(
 
     with monkeypatch.context() as patch:
         patch.setattr(Loader, "load", load_then_write)
-        report = told("import", url, *emptied(sharded), "--cut-over", 600)
+        report = told("import", url, *emptied(live_target), "--cut-over", 600)
     assert (report["keys"], report["cut-over"]) == (0, True)
-    assert_same_contents(source, sharded, release)
+    assert_same_contents(source, live_target, release)
 
     run_commands(source, [["CLIENT", "UNPAUSE"], ["SWAPDB", "0", "2"], ["SAVE"]])
     aof = tmp_path / ("appendonly.aof" if release == "redis6" else "appendonlydir")
-    for words in ([aof], [tmp_path / "dump.rdb"], [url, "--scan"]):
+    if shards == 1:  # every value arrives in parts
+        monkeypatch.setattr("redraft.rdb.file.LARGE_BYTES", 0)
+        monkeypatch.setattr("redraft.cli.transfer.scan_source.LARGE_BYTES", 0)
+        monkeypatch.setattr("redraft.cli.transfer.large_stream.MAX_RESTORED_PENDING", 2)
+    for words in ([aof], [tmp_path / "dump.rdb"], [url, "--scan"], [url, "--cut-over"]):
         told("import", *words, *emptied(server))
         assert_same_contents(source, server, release)
 
@@ -164,7 +202,10 @@ def test_unsupported_types_can_be_left_out(source: RedisServer, server: Server, 
 
 
 @pytest.mark.parametrize("release", ["redis8", "valkey9"])
-def test_field_ttls_are_dropped_only_on_request(source: RedisServer, server: Server, tmp_path: Path) -> None:
+def test_an_older_target_loses_field_ttls_only_on_request(
+    source: RedisServer, server: Server, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("redraft.cli.transfer.target_features._has_redis_8_level", lambda _: False)
     lines = "HSETEX h EX 9000 FIELDS 2 f 1 g 1", "HINCRBY h f 1", "HINCRBYFLOAT h g 0.5", "HPERSIST h FIELDS 1 f"
     run_commands(source, [line.split() for line in lines])
     for words in ([tmp_path / "appendonlydir"], [f"redis://127.0.0.1:{source.port}", "--cut-over"]):
@@ -172,3 +213,4 @@ def test_field_ttls_are_dropped_only_on_request(source: RedisServer, server: Ser
         assert (status, "--drop-field-ttls" in output) == (4, True)
         told("import", *words, *emptied(server), "--drop-field-ttls")
         assert server.client().hgetall("h") == {b"f": b"2", b"g": b"1.5"}
+        assert server.client().execute_command("HTTL", "h", "FIELDS", 2, "f", "g") == [-1, -1]

@@ -20,7 +20,7 @@ from redraft.rdb.contents import (
     SortedSetContent,
     StreamContent,
     StreamGroup,
-    StreamPending,
+    StreamProducers,
     StringContent,
 )
 from redraft.rdb.encode import encode
@@ -54,7 +54,7 @@ def file_of(keys: list[tuple[bytes, int | None, bytes]]) -> bytes:
 def slowly(data: bytes, step: int) -> FileReader:
     """Return a reader that receives at most `step` bytes at a time."""
     source = io.BytesIO(data)
-    return FileReader(lambda count: source.read(min(count, step)), NOW_MS)
+    return FileReader(lambda count: source.read(min(count, step)))
 
 
 def joined(parts: Iterator[Content]) -> Content:
@@ -81,7 +81,7 @@ def joined(parts: Iterator[Content]) -> Content:
 
 def content_of(key: Key | LargeKey) -> Content:
     """Return a key's contents."""
-    return joined(key.parts) if isinstance(key, LargeKey) else decode_any(key.body, NOW_MS)
+    return joined(key.parts) if isinstance(key, LargeKey) else decode_any(key.body)
 
 
 @given(
@@ -110,7 +110,7 @@ def test_a_file_round_trips(
         for each in reader.records()
     ]
     assert found[:3] == [AuxField(b"redis-ver", b"7.0.15"), Library(b"#!lua name=l"), Database(3)]
-    assert found[3:] == [(name, deadline_ms, decode_any(body, NOW_MS)) for name, deadline_ms, body in keys]
+    assert found[3:] == [(name, deadline_ms, decode_any(body)) for name, deadline_ms, body in keys]
     assert reader.has_checksum
 
 
@@ -201,24 +201,29 @@ def timed_hash(*fields: tuple[int, bytes, bytes]) -> bytes:
 
 NEWER: list[tuple[bytes, Content]] = [
     (bytes((types.SET_LISTPACK,)) + writer.string(listpack.write([b"a", b"1"])), SetContent([b"a", b"1"])),
-    (timed_hash((0, b"stays", b"1"), (5, b"lives", b"2")), HashContent([b"stays", b"lives"], [b"1", b"2"])),
+    (
+        timed_hash((0, b"stays", b"1"), (5, b"lives", b"2")),
+        HashContent([b"stays", b"lives"], [b"1", b"2"], deadlines=[0, NOW_MS + 5]),
+    ),
     (
         bytes((types.HASH_LISTPACK_WITH_TTLS,)) + TIMED
         + writer.string(listpack.write(
             [b"gone", b"1", b"%d" % NOW_MS, b"lives", b"2", b"%d" % (NOW_MS + 1), b"f", b"3", b"0"]
         )),
-        HashContent([b"lives", b"f"], [b"2", b"3"]),
+        HashContent([b"gone", b"lives", b"f"], [b"1", b"2", b"3"], deadlines=[NOW_MS, NOW_MS + 1, 0]),
     ),
     (
         bytes((types.STREAM_LISTPACKS_3, 0, 0, 0, 5, 0, 0, 0, 0, 0, 1, 1)) + b"g" + bytes((0, 5, 0, 0, 1, 1)) + b"c"
         + (7).to_bytes(8, "little") + (9).to_bytes(8, "little") + b"\x00",
-        StreamContent([], 5, 0, 0, [StreamGroup(b"g", 5, 0, {b"c": 7}, [])]),
+        StreamContent([], 5, 0, 0, [StreamGroup(b"g", 5, 0, {b"c": 7}, [], {b"c": (7, 9)})]),
     ),
     (
         bytes((types.STREAM_LISTPACKS_5, 0, 0, 0, 5, 0, 0, 0, 0, 0, 1, 1)) + b"g" + bytes((0, 5, 0, 1))
         + (3).to_bytes(16, "big") + (7).to_bytes(8, "little") + bytes((4, 0, 1)) + (3).to_bytes(16, "big")
         + b"\x05\x05\x01\x01p\x01\x01i\x00\x03\x01\x00",
-        StreamContent([], 5, 0, 0, [StreamGroup(b"g", 5, 0, {b"nobody": 0}, [StreamPending(3, b"nobody", 0, 4)])]),
+        StreamContent(
+            [], 5, 0, 0, [StreamGroup(b"g", 5, 0, {}, [], {}, {3: 4})], StreamProducers(5, 5, 1, 0, {b"p": {b"i": 3}})
+        ),
     ),
 ]  # fmt: skip
 
@@ -245,7 +250,7 @@ def test_a_large_value_takes_little_memory(is_taken: bool) -> None:
     del data, fields
     tracemalloc.start()
     try:
-        reader = FileReader(lambda count: source.read(min(count, 1 << 16)), NOW_MS)
+        reader = FileReader(lambda count: source.read(min(count, 1 << 16)))
         keys = [each for each in reader.records() if isinstance(each, LargeKey) and is_taken and count(each)]
         assert len(keys) == is_taken
         assert tracemalloc.get_traced_memory()[1] < 1_000_000
@@ -263,7 +268,7 @@ def test_valkey_hash_encodings_are_recognized(monkeypatch: pytest.MonkeyPatch, l
     key = b"\x16\x01h\x03" + b"".join(fields) + b"\xff" + bytes(8)
     records = slowly(b"VALKEY080" + key, 8).records()
     assert [content_of(each) for each in records if isinstance(each, Key | LargeKey)] == [
-        HashContent([b"f1", b"f2"], [b"v", b"v"])
+        HashContent([b"f0", b"f1", b"f2"], [b"v"] * 3, deadlines=[NOW_MS, NOW_MS + 1, 0])
     ]
     with pytest.raises(FileError, match="unknown record type 22"):
         read_all(b"REDIS0012" + key)

@@ -165,19 +165,15 @@ def test_an_element_too_long_for_a_listpack_has_a_node_of_its_own(monkeypatch: p
 # Footers: version and checksum.
 
 
-@pytest.mark.parametrize("version", [0, 1, 6, 9, 10])
-def test_older_versions_are_accepted(monkeypatch: pytest.MonkeyPatch, version: int) -> None:
-    monkeypatch.setattr("redraft.rdb.payload.VERSION", version)
-    sealed = payload.seal(b"\x00\x01a")
-    monkeypatch.undo()
+@pytest.mark.parametrize("version", [0, 1, 6, 9, 10, 11, 14, 80])
+def test_known_versions_are_accepted(version: int) -> None:
+    sealed = payload.seal(b"\x00\x01a", version)
     assert payload.load(sealed) == StringContent(b"a")
 
 
-@pytest.mark.parametrize("version", [11, 256, 65535])
-def test_future_versions_are_rejected(monkeypatch: pytest.MonkeyPatch, version: int) -> None:
-    monkeypatch.setattr("redraft.rdb.payload.VERSION", version)
-    sealed = payload.seal(b"\x00\x01a")
-    monkeypatch.undo()
+@pytest.mark.parametrize("version", [15, 79, 81, 256, 65535])
+def test_future_versions_are_rejected(version: int) -> None:
+    sealed = payload.seal(b"\x00\x01a", version)
     with pytest.raises(FooterError):
         payload.load(sealed)
 

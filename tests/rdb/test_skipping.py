@@ -21,7 +21,7 @@ FILE = b"".join((
 
 def records(data: bytes, step: int) -> list[Record]:
     file = io.BytesIO(data)
-    return [*FileReader(lambda _: file.read(step), 0).records()]
+    return [*FileReader(lambda _: file.read(step)).records()]
 
 
 @pytest.mark.parametrize("step", [1, 7, 1000])

@@ -1,4 +1,4 @@
-"""`redraft export --rdb FILE`: export a cluster's data to an RDB file that Redis 7.0 can load.
+"""`redraft export --rdb FILE`: export a cluster's data to an RDB file, by default in the oldest format that holds it.
 
 All shards are exported as of one instant (`cli.backup.cut`); below feature level 20, each at its own time. The file is
 renamed into place only after it has been read back and verified. Exit status: 0 success; 1 the file cannot be written;
@@ -10,7 +10,7 @@ from __future__ import annotations
 import sys
 import time
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from redraft.cli.backup.cut import PinnedCut, retrying
 from redraft.cli.backup.source import Source
@@ -35,10 +35,13 @@ from redraft.cli.transfer import report
 from redraft.cli.transfer.eof_marker import RdbTransfer
 from redraft.cli.transfer.rdb_source import RdbSource
 from redraft.cli.transfer.selection import Selection
-from redraft.cli.transfer.shards import Shards
+from redraft.cli.transfer.shards import Shards, feature_level
+from redraft.common.plural import counted
 from redraft.errors import UserError
-from redraft.node.commands.connection import REDIS_VERSION
+from redraft.levels import REDIS_8
+from redraft.node.clients.sync_request import NEEDS_FORMAT
 from redraft.rdb import file_writer
+from redraft.rdb.formats import FORMATS, REDIS_7_0, Feature, Format
 from redraft.shard.entry import pack
 
 READ_BYTES = 1 << 18
@@ -49,15 +52,40 @@ _MOVED = (
     "redraft: slots migrated during the export, or the queried node has stale metadata; retry, if necessary through "
     "another node"
 )
+_OMISSIONS: dict[str, str] = {
+    Feature.ACTIVE_TIMES: "consumers' active times, which become their seen times",
+    Feature.FIELD_TTLS: "field TTLs, so these fields will not expire",
+    Feature.IDEMPOTENCY: "idempotency records and settings",
+    Feature.RELEASED_ENTRIES: 'the XNACK state of entries, which now belong to the consumer "nobody"',
+}
+
+
+class _Request(NamedTuple):
+    """The file's format, and the arguments that ask a node for it."""
+
+    rdb_format: Format
+    arguments: tuple[str, ...] = ()
+
+
+class _NewerFormatError(Exception):
+    """A shard has data that the requested format cannot hold."""
+
+    def __init__(self, required: Format) -> None:
+        self.required = required
 
 
 def build_parser() -> Parser:
     """The argument parser of `redraft export`."""
     parser = Parser(
-        prog="redraft export", description="Export all data to an RDB file that Redis 7.0 can load.",
-        examples=("redraft export --rdb dump.rdb -a localhost:7001",),
+        prog="redraft export", description="Export all data to an RDB file that Redis or Valkey can load.",
+        examples=("redraft export --rdb dump.rdb -a localhost:7001", "redraft export --rdb dump.rdb --for valkey-9"),
     )  # fmt: skip
     parser.add_argument("--rdb", required=True, metavar="FILE", help="the output file")
+    parser.add_argument(
+        "--for", dest="release", choices=list(FORMATS), metavar="RELEASE",
+        help=f"write for one of {', '.join(FORMATS)}, and report what it cannot hold (default: the oldest Redis that"
+        " holds the data)",
+    )  # fmt: skip
     add_node_options(parser)
     parser.add_argument("--json", action="store_true", help="print the report as JSON")
     return parser
@@ -73,13 +101,15 @@ def run(words: list[str]) -> int:
     with connector() as node:
         require_sharding(node, "export")
         table, cluster_id = _table(node), _cluster_id(node)
+        is_lossy = options.release and feature_level(node) >= REDIS_8  # below, all formats hold the data
+    request = _Request(FORMATS.get(options.release, REDIS_7_0), ("LOSSY-FORMAT", options.release) if is_lossy else ())
     if table["moves"]:  # their keys might be missed, or be exported twice
         raise UserError("redraft: cannot export during a slot migration; see redraft moves", exit_code=4)
     line = ProgressLine(prints_when_piped=True)
     began = time.monotonic()
     try:
         with replacing(path) as part:
-            retrying(lambda: _write(part, connector, cluster_id, line))
+            rdb_format = retrying(lambda: _write(part, request, connector, cluster_id, line))
             if _have_slots_moved(connector, table, tls):
                 raise UserError(_MOVED, exit_code=4)
             found = RdbSource(part, Selection((), ())).validate(lambda done: line.show(f"verifying {100 * done:.0f} %"))
@@ -88,26 +118,45 @@ def run(words: list[str]) -> int:
     finally:
         line.clear()
     header = {"source": options.rdb, **report.snapshot_fields(found), "seconds": round(time.monotonic() - began, 1)}
-    report.print_report(header, as_json=options.json)
+    omitted = dict(sorted(found.omitted.items()))
+    report.print_report(header | {"format": rdb_format.name, "omitted": omitted}, as_json=options.json)
+    if not options.json:
+        print(f"{rdb_format.title} or later loads this file; see --for")
+        for feature, count in omitted.items():
+            print(f"  omitted from {counted(count, 'key')}: {_OMISSIONS.get(feature, feature)}")
     return 0
 
 
-def _write(path: Path, connector: Connector, cluster_id: str, line: ProgressLine) -> None:
-    """Write the RDB file. Raises UserError, OSError."""
+def _write(path: Path, request: _Request, connector: Connector, cluster_id: str, line: ProgressLine) -> Format:
+    """Write the RDB file, starting over if a shard needs a newer format. Returns its format. Raises UserError,
+    OSError."""
     source = Source(connector)
     try:
-        with source.pinned_cut() as cut, path.open("wb") as out:
-            _write_shards(file_writer.FileWriter(out.write), connector, cut, cluster_id, line)
+        with source.pinned_cut() as cut:
+            while True:
+                try:
+                    with path.open("wb") as out:
+                        file = file_writer.FileWriter(out.write, request.rdb_format)
+                        _write_shards(file, request, connector, cut, cluster_id, line)
+                except _NewerFormatError as error:
+                    request = _Request(error.required, ("FORMAT", error.required.name))
+                else:
+                    return request.rdb_format
     finally:
         source.disconnect()
 
 
 def _write_shards(
-    file: file_writer.FileWriter, connector: Connector, cut: PinnedCut | None, cluster_id: str, line: ProgressLine
+    file: file_writer.FileWriter,
+    request: _Request,
+    connector: Connector,
+    cut: PinnedCut | None,
+    cluster_id: str,
+    line: ProgressLine,
 ) -> None:
     """Write the records of all shards, from their checkpoints at the cut or else from their leaders."""
     shards = Shards(connector)
-    file.add(file_writer.note(b"redis-ver", REDIS_VERSION.encode()) + file_writer.note(b"ctime", b"%d" % time.time()))
+    file.add(file_writer.origin(request.rdb_format, int(time.time())))
     for index, number in enumerate(cut.checkpoint.indexes if cut else shards.numbers):
         with cut.replicas[number].connect(connector) if cut else shards.connect(index) as node:
             if _cluster_id(node) != cluster_id:  # behind a tunnel, the leader's address may mean another machine
@@ -117,7 +166,8 @@ def _write_shards(
                     exit_code=4,
                 )
             require_sharding(node, "export")
-            _export_shard(node, number, cut, file, line)
+            arguments = [*(cut.arguments(number) if cut else ()), *request.arguments]
+            _export_shard(node, number, arguments, file, line)
     file.end()
 
 
@@ -153,11 +203,11 @@ def _layout(table: dict[str, Any]) -> object:
 
 
 def _export_shard(
-    node: NodeClient, number: int, cut: PinnedCut | None, file: file_writer.FileWriter, line: ProgressLine
+    node: NodeClient, number: int, arguments: list[str], file: file_writer.FileWriter, line: ProgressLine
 ) -> None:
-    """Add a shard's records to a file. Raises UserError."""
+    """Add a shard's records to a file. Raises _NewerFormatError, UserError."""
     node.wait(READ_TIMEOUT_SECONDS)
-    node.send(pack((b"REDRAFT", b"EXPORT", b"%d" % number, *map(str.encode, cut.arguments(number) if cut else ()))))
+    node.send(pack((b"REDRAFT", b"EXPORT", b"%d" % number, *map(str.encode, arguments))))
     connection = node.detach()
     try:
         head = b""
@@ -166,6 +216,8 @@ def _export_shard(
                 raise UserError("redraft: invalid reply to REDRAFT EXPORT; check the node's address", exit_code=4)
             head += _received(connection.recv(READ_BYTES))
         header, _, data = head.partition(b"\n")
+        if required := FORMATS.get(header.decode("latin-1").partition(NEEDS_FORMAT)[2].strip()):
+            raise _NewerFormatError(required)
         end = RdbTransfer(header.strip())
         file.add(end.take(data))
         while not end.is_complete:

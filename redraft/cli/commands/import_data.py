@@ -56,7 +56,7 @@ def build_parser() -> Parser:
     parser.add_argument(
         "--exclude", action="append", default=[], metavar="PATTERN", help="leave out keys that match; may be repeated"
     )
-    parser.add_argument("--drop-field-ttls", action="store_true", help="accept that hash fields lose their TTLs")
+    parser.add_argument("--drop-field-ttls", action="store_true", help="import hash fields without their TTLs")
     add_existing(parser)
     parser.add_argument("--dry-run", action="store_true", help="validate and summarize a file; write nothing")
     parser.add_argument("--json", action="store_true", help="print the report as JSON")

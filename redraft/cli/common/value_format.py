@@ -28,8 +28,11 @@ def lines(content: Content) -> list[str]:
             return [f"{number}) {quoted(element)}" for number, element in enumerate(elements, 1)]
         case SetContent(members):
             return [quoted(member) for member in members]
-        case HashContent(fields, values):
-            return [f"{quoted(field)} {quoted(value)}" for field, value in zip(fields, values, strict=True)]
+        case HashContent():
+            return [
+                f"{quoted(field)} {quoted(value)}" + (f", expires at {format_time(time_ms)}" if time_ms else "")
+                for field, value, time_ms in content.rows()
+            ]
         case SortedSetContent(pairs):
             return [f"{score:.17g} {quoted(member)}" for score, member in pairs]
         case StreamContent():
@@ -48,6 +51,9 @@ def _lines_of_stream(stream: StreamContent) -> list[str]:
         for each in group.pending:
             times = "once" if each.deliveries == 1 else f"{each.deliveries} times"
             shown.append(f"  pending {_id(each.number)} of {quoted(each.consumer)}, delivered {times}")
+        shown += [f"  released {_id(number)}, deliveries: {count}" for number, count in group.released.items()]
+    for producer, records in stream.producers.records.items():
+        shown += [f"producer {quoted(producer)}: {quoted(each)} is {_id(number)}" for each, number in records.items()]
     return shown
 
 
@@ -60,8 +66,11 @@ def as_json(content: Content) -> Any:
             return [json_bytes(element) for element in elements]
         case SetContent(members):
             return [json_bytes(member) for member in members]
-        case HashContent(fields, values):
-            return [[json_bytes(field), json_bytes(value)] for field, value in zip(fields, values, strict=True)]
+        case HashContent():
+            return [
+                [json_bytes(field), json_bytes(value), *([time_ms] if time_ms else [])]
+                for field, value, time_ms in content.rows()
+            ]
         case SortedSetContent(pairs):
             return [[score if math.isfinite(score) else str(score), json_bytes(member)] for score, member in pairs]
         case StreamContent():
@@ -70,7 +79,13 @@ def as_json(content: Content) -> Any:
 
 def _json_of_stream(stream: StreamContent) -> dict[str, Any]:
     entries = [entry for node in stream.nodes for entry in node.entries]
+    records = [
+        [json_bytes(producer), json_bytes(each), _id(number)]
+        for producer, ids in stream.producers.records.items()
+        for each, number in ids.items()
+    ]
     return {
+        **({"idempotency_records": records} if records else {}),
         "entries": [[_id(number), [json_bytes(each) for each in fields]] for number, fields in entries],
         "last_id": _id(stream.last_id),
         "max_deleted_id": _id(stream.max_deleted_id),
@@ -84,7 +99,8 @@ def _json_of_stream(stream: StreamContent) -> dict[str, Any]:
                 "pending": [
                     [_id(each.number), json_bytes(each.consumer), each.delivered_ms, each.deliveries]
                     for each in group.pending
-                ],
+                ]
+                + [[_id(number), None, 0, count] for number, count in group.released.items()],
             }
             for group in stream.groups
         ],

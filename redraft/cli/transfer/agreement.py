@@ -14,7 +14,7 @@ from pathlib import Path
 
 from redraft.cli.transfer.command_keys import DatabaseKey, named_keys
 from redraft.cli.transfer.file_source import FileSource
-from redraft.cli.transfer.key_writer import append_commands, members
+from redraft.cli.transfer.key_writer import chunks
 from redraft.cli.transfer.local_data import LocalData
 from redraft.cli.transfer.selection import Selection
 from redraft.cli.transfer.translation import translate_change
@@ -52,7 +52,7 @@ def _summary(saved: FileSource, now_ms: int) -> tuple[dict[DatabaseKey, tuple[Co
             _apply_function(libraries, [b"LOAD", record.code])
             continue
         _load(data, database, record)
-        if record.name not in named and (content := data.get(database, record.name)):
+        if record.name not in named and (content := data.get(database, record.name, now_ms)):
             data.put(database, record.name, _digest(content))
     for change in saved.changes():
         for database, argv in translate_change(change):
@@ -64,20 +64,18 @@ def _summary(saved: FileSource, now_ms: int) -> tuple[dict[DatabaseKey, tuple[Co
     keys = {}
     for database, key in data:
         deadline_ms = data.execute(database, b"PEXPIRETIME", key)
-        if not 0 <= deadline_ms <= now_ms and (content := data.get(database, key)):
+        if not 0 <= deadline_ms <= now_ms and (content := data.get(database, key, now_ms)):
             keys[database, key] = _digest(content) if key in named else content, deadline_ms
     return keys, libraries
 
 
 def _load(data: LocalData, database: int, record: Key | LargeKey) -> None:
     if isinstance(record, Key):
-        data.put(database, record.name, newer.decode_any(record.body, 0))
+        data.put(database, record.name, newer.decode_any(record.body))
     else:
-        count = 0
-        for part in record.parts:
-            for command in append_commands(record.name, part, count):
+        for chunk in chunks(record.name, record.kind, record.parts):
+            for command in chunk:
                 data.execute(database, *command)
-            count += members(part)
     if record.deadline_ms is not None:
         data.execute(database, b"PEXPIREAT", record.name, b"%d" % record.deadline_ms)
 
@@ -101,13 +99,13 @@ def _digest(content: Content) -> Content:
     match content:
         case SetContent(found):
             canonical = sorted(found)
-        case HashContent(fields, values):
-            canonical = sorted(zip(fields, values, strict=True))
+        case HashContent():
+            canonical = sorted(content.rows())
         case SortedSetContent(pairs):
             canonical = [(score + 0.0, member) for score, member in pairs]
         case StreamContent():
             groups = [
-                (group.name, group.last_id, [(each.number, each.consumer) for each in group.pending])
+                (group.name, group.last_id, [(each.number, each.consumer) for each in group.pending], [*group.released])
                 for group in content.groups
             ]
             canonical = [entry for node in content.nodes for entry in node.entries], content.last_id, groups

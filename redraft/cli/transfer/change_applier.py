@@ -18,14 +18,18 @@ from redraft.cli.transfer.command_stream import Change
 from redraft.cli.transfer.cross_shard import CrossShard
 from redraft.cli.transfer.deadlines import Deadlines
 from redraft.cli.transfer.early_expiry import ExpiryWatch
+from redraft.cli.transfer.field_commands import FIELD_EXPIRY
 from redraft.cli.transfer.replay_pipeline import ReplayPipeline
 from redraft.cli.transfer.resume_offset import PARTIAL
 from redraft.cli.transfer.selection import Selection
 from redraft.cli.transfer.shards import Shards, select_database
-from redraft.cli.transfer.translation import FIELD_EXPIRY, translate_change
+from redraft.cli.transfer.target_database import FieldDeadlines
+from redraft.cli.transfer.target_features import ALL_FEATURES, Features
+from redraft.cli.transfer.translation import translate_change
 from redraft.commands.table import TABLE
 from redraft.errors import CommandError
 from redraft.node.transactions.execution import MAX_UNIT_BYTES
+from redraft.rdb.formats import Feature
 from redraft.resp.quoting import quoted
 
 MAX_REPORTED_ERRORS = 10
@@ -39,7 +43,7 @@ MAX_DEPENDENT_COMMANDS = 16
 """A cross-shard batch ends after this many multi-key commands or scripts. Each may cost the target a round trip between
 nodes while the shards are locked."""
 
-FIELD_TTLS = "hash fields cannot have TTLs; --drop-field-ttls imports them without"
+FIELD_TTLS = "field TTLs need a target at feature level 22 from the start; --drop-field-ttls imports without them"
 KEYLESS_UNSUPPORTED = (b"CLUSTER", b"SFLUSH", b"TRIMSLOTS", b"FUNCTION")
 MULTI_KEY_UNSUPPORTED = (b"JSON.MSET", b"TS.MADD")
 """Every third argument of these is a key. Other unsupported commands write to their first argument."""
@@ -67,11 +71,13 @@ class ChangeApplier:
         deadlines: Deadlines | None = None,
         protected: Collection[int] = (),
         watch: ExpiryWatch | None = None,
+        features: Features = ALL_FEATURES,
     ) -> None:
         """`name` is the marker name, random by default. `done` has each shard's applied offset from an earlier attempt.
         `protected` lists the target databases with pre-existing keys, which must not be flushed or swapped. Raises
         UserError."""
         self._deadlines = deadlines
+        self._features = features
         self._protected = protected
         self._watch = watch
         self._cross_shard = CrossShard(connector, watch)
@@ -106,7 +112,7 @@ class ChangeApplier:
         for the markers. Raises UserError."""
         found: dict[int, list[Command]] = {}
         concerns_all = is_partial = False
-        for database, argv in translate_change(change):
+        for database, argv in translate_change(change, self._features):
             target_db = self._selection.database(database)
             name = argv[0].upper()
             if self._deadlines is not None:
@@ -114,6 +120,8 @@ class ChangeApplier:
             if target_db is not None and target_db not in self.databases:
                 self._require_database(target_db)
             try:
+                if name == FIELD_EXPIRY and Feature.FIELD_TTLS not in self._features:
+                    raise CommandError(f"ERR {FIELD_TTLS}")
                 declared = TABLE.lookup(argv)
                 positions = declared.key_positions(argv)
             except CommandError as error:
@@ -174,14 +182,19 @@ class ChangeApplier:
         except RefusedError as error:
             self._on_refused(argv, str(error).removeprefix("redraft: "))
 
-    def track_deadlines(self, database: int, deadlines: dict[bytes, int]) -> None:
-        """Watch keys that are about to get real deadlines. The markers record the earliest first. Raises UserError."""
-        assert self._watch is not None
+    def track_deadlines(self, database: int, keys: dict[bytes, int], fields: FieldDeadlines) -> None:
+        """Watch keys and fields that are about to get real deadlines. The markers record the earliest first. Raises
+        UserError."""
+        watch = self._watch
+        assert watch is not None
         self.finish()
-        earliest_ms = self._watch.earliest_ms
-        for key, deadline_ms in deadlines.items():
-            self._watch.track(database, key, deadline_ms)
-        if self._watch.earliest_ms < earliest_ms:
+        earliest = watch.earliest_ms, watch.fields.earliest_ms
+        for key, deadline_ms in keys.items():
+            watch.track(database, key, deadline_ms)
+        for key, deadlines in fields.items():
+            for field, deadline_ms in deadlines.items():
+                watch.fields.track((database, key), field, deadline_ms)
+        if (watch.earliest_ms, watch.fields.earliest_ms) != earliest:
             for pipeline in self._pipelines:
                 pipeline.refresh_marker()
 
@@ -191,10 +204,8 @@ class ChangeApplier:
         keys = argv[1::3] if name in MULTI_KEY_UNSUPPORTED else [] if name in KEYLESS_UNSUPPORTED else argv[1:2]
         if keys and self._matches is not None and not any(map(self._matches, keys)):
             return
-        if name != FIELD_EXPIRY:
+        if name != FIELD_EXPIRY or not self._selection.drops_field_ttls:
             self._on_refused(argv, text)
-        elif not self._selection.drops_field_ttls:
-            self._on_refused(argv, FIELD_TTLS)
 
     def _affects_protected(self, argv: list[bytes], target_db: int | None) -> bool:
         match argv[0].upper():

@@ -10,9 +10,9 @@ from typing import Any
 
 from redraft.cli.common.client import Connector
 from redraft.cli.transfer.command_keys import Command, DatabaseKey, named_keys
-from redraft.cli.transfer.deadlines import TargetDatabase
-from redraft.cli.transfer.early_expiry import MISSING, ExpiryWatch
+from redraft.cli.transfer.early_expiry import ExpiryWatch
 from redraft.cli.transfer.local_data import LocalData
+from redraft.cli.transfer.target_database import MISSING, TargetDatabase
 from redraft.errors import CommandError
 
 

@@ -1,4 +1,4 @@
-"""Keeps keys from expiring at the target while an import is behind its source.
+"""Keeps keys and hash fields from expiring at the target while an import is behind its source.
 
 A log may say `SET session 1 PXAT <yesterday>` and then `PEXPIREAT session <tomorrow>`. Applied as they stand, the first
 command sets a key that expires at once, and the second finds nothing. Redis suspends expiry while it loads an AOF or
@@ -15,33 +15,24 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, contextmanager
 from dataclasses import replace
-from typing import Any
 from zlib import crc32
 
-from redraft.cli.common.client import Connector, NodeClient, RefusedError
-from redraft.cli.transfer.pipeline import is_transient
-from redraft.cli.transfer.target import RETRY_DELAY_SECONDS, RETRY_TIMEOUT_SECONDS
+from redraft.cli.common.client import Connector
+from redraft.cli.transfer.field_commands import expire_each, expiring_fields
+from redraft.cli.transfer.target_database import BATCH_KEYS, FieldDeadlines, TargetDatabase
+from redraft.cli.transfer.target_features import ALL_FEATURES, Features
+from redraft.commands.postponed_deadlines import FAR_MS, OFFSETS, POSTPONED_MS, real_deadline_ms
 from redraft.common.integers import parse_int64
-from redraft.errors import UserError
-from redraft.rdb.file import Key, LargeKey, Library
-from redraft.resp.client import ErrorReply
-from redraft.shard.entry import pack
-
-POSTPONED_MS = 7 << 48
-"""Some 60,000 years: no client sets such a deadline, so `restore` knows the postponed ones by their size."""
-FAR_MS = 1 << 42
-"""The year 2109. Later deadlines need no postponing."""
-BATCH_KEYS = 1000
-OFFSETS = 1 << 18
-"""Imports use different offsets, so that concurrent ones do not restore each other's keys."""
+from redraft.rdb.contents import HashContent
+from redraft.rdb.file import Key, LargeKey
+from redraft.rdb.formats import Feature
 
 
 def keeps_key_alive(argv: list[bytes]) -> bool:
     """Whether a translated command removes a key's deadline or sets one in the future."""
     match [argv[0].upper(), *argv[1:]]:
         case [b"PEXPIREAT", _, word]:
-            deadline_ms = int(word)
-            return (deadline_ms % FAR_MS if deadline_ms >= POSTPONED_MS else deadline_ms) > time.time() * 1000
+            return real_deadline_ms(int(word)) > time.time() * 1000
         case [b"PERSIST", _]:
             return True
     return False
@@ -56,10 +47,11 @@ class Deadlines:
         name: bytes = b"",
         *,
         is_resumed: bool = False,
-        on_restore: Callable[[int, dict[bytes, int]], None] = lambda _database, _deadlines: None,
+        features: Features = ALL_FEATURES,
+        on_restore: Callable[[int, dict[bytes, int], FieldDeadlines], None] = lambda *_: None,
     ) -> None:
         """`name` identifies a live import. One that `is_resumed` may have left postponed deadlines at the target.
-        `on_restore` is called with a database and real deadlines before the target gets them."""
+        `on_restore` is called with a database and the real deadlines of keys and fields before the target gets them."""
         self._notify = say
         self._on_restore = on_restore
         self._offset_ms = POSTPONED_MS + crc32(name) % OFFSETS * FAR_MS
@@ -70,6 +62,10 @@ class Deadlines:
         """The earliest deadline that the target enforces."""
         self._candidates: set[bytes] | None = None
         """After `restore_distant`, the keys that may still have postponed deadlines."""
+        self._field_candidates: dict[bytes, set[bytes]] = {}
+        """Likewise the fields, by key."""
+        self._keeps_field_ttls = Feature.FIELD_TTLS in features
+        self._has_postponed_fields = is_resumed and self._keeps_field_ttls
 
     @property
     def may_have_expired(self) -> bool:
@@ -100,9 +96,22 @@ class Deadlines:
             self._candidates.add(key)
         return self._offset_ms + max(0, deadline_ms)
 
-    def postpone_record(self, record: Key | LargeKey | Library) -> Key | LargeKey | Library:
+    def _postponed_fields(self, key: bytes, fields: Iterable[bytes], deadline_ms: int) -> int:
+        later_ms = self._postponed(key, max(1, deadline_ms))
+        if later_ms != deadline_ms:
+            self._has_postponed_fields = True
+            if self._candidates is not None:
+                self._field_candidates.setdefault(key, set()).update(fields)
+        return later_ms
+
+    def postpone_fields(self, key: bytes, content: HashContent) -> HashContent:
+        """Return a snapshot's hash, or a part of it, with its fields' deadlines postponed."""
+        later = [time_ms and self._postponed_fields(key, (field,), time_ms) for field, _, time_ms in content.rows()]
+        return replace(content, deadlines=later)
+
+    def postpone_record(self, record: Key | LargeKey) -> Key | LargeKey:
         """Return a record of an RDB file with its deadline postponed."""
-        if isinstance(record, Library) or record.deadline_ms is None:
+        if record.deadline_ms is None:
             return record
         later = self._postponed(record.name, record.deadline_ms)
         return record._replace(deadline_ms=later) if isinstance(record, Key) else replace(record, deadline_ms=later)
@@ -115,9 +124,13 @@ class Deadlines:
                     argv[-1] = b"%d" % self._postponed(key, number)
             case [b"RESTORE", key, word, _, b"ABSTTL", *_] if number := parse_int64(word):  # 0 is no deadline
                 argv[2] = b"%d" % self._postponed(key, number)
+            case [b"HPEXPIREAT", key, word, *_] if self._keeps_field_ttls and (fields := expiring_fields(argv)):
+                argv[2] = b"%d" % self._postponed_fields(key, fields, int(word))
             case [name, key, destination, *_] if self._candidates and key in self._candidates:
                 if name.upper() in (b"RENAME", b"RENAMENX", b"COPY"):
                     self._candidates.add(destination)
+                    if key in self._field_candidates:
+                        self._field_candidates.setdefault(destination, set()).update(self._field_candidates[key])
 
     def restore_distant(
         self, connector: Connector, databases: Iterable[int], horizon_ms: int, tick: Callable[[], None]
@@ -131,7 +144,10 @@ class Deadlines:
                 for keys in target.scan():
                     remaining.update(self._restore_keys(target, keys))
                     tick()
-        self._candidates = remaining
+                    for stored in target.scan_field_deadlines(keys) if self._has_postponed_fields else ():
+                        self._restore_fields(target, stored)
+                        tick()
+        self._candidates = remaining | self._field_candidates.keys()
 
     def restore(self, connector: Connector, databases: Iterable[int], tick: Callable[[], None] = lambda: None) -> None:
         """Restore all deadlines, and stop postponing. Raises UserError."""
@@ -142,74 +158,40 @@ class Deadlines:
         for database in sorted(databases):  # in each, since MOVE and SWAPDB are not tracked
             with closing(TargetDatabase(connector, database)) as target:
                 for at in range(0, len(keys), BATCH_KEYS):
-                    self._restore_keys(target, keys[at : at + BATCH_KEYS])
+                    batch = keys[at : at + BATCH_KEYS]
+                    self._restore_keys(target, batch)
                     tick()
-        self._has_postponed, self._candidates = False, set()
+                    fields = {key: self._field_candidates[key] for key in batch if key in self._field_candidates}
+                    for stored in target.field_deadlines(fields):
+                        self._restore_fields(target, stored)
+                        tick()
+        self._has_postponed, self._candidates, self._field_candidates = False, set(), {}
 
     def _restore_keys(self, target: TargetDatabase, keys: list[bytes]) -> list[bytes]:
         """Restore the deadlines beyond the horizon, and return the keys that stay postponed."""
-        remaining: list[bytes] = []
-        updates: dict[bytes, int] = {}
-        for key, stored_ms in target.deadlines(keys).items():
-            deadline_ms = stored_ms - self._offset_ms
-            if self._horizon_ms <= deadline_ms < FAR_MS:
-                self._earliest_ms = min(self._earliest_ms, deadline_ms)
-                updates[key] = deadline_ms
-            elif 0 <= deadline_ms < FAR_MS:
-                remaining.append(key)
-        self._on_restore(target.number, updates)
+        updates, remaining = self._partition(target.deadlines(keys))
+        self._on_restore(target.number, updates, {})
         target.execute([(b"PEXPIREAT", key, b"%d" % deadline_ms) for key, deadline_ms in updates.items()])
         return remaining
 
+    def _restore_fields(self, target: TargetDatabase, stored: FieldDeadlines) -> None:
+        updates: FieldDeadlines = {}
+        for key, fields in stored.items():
+            updates[key], remaining = self._partition(fields)
+            if remaining:
+                self._field_candidates.setdefault(key, set()).update(remaining)
+        self._on_restore(target.number, {}, updates)
+        target.execute([tuple(argv) for key, due in updates.items() for argv in expire_each(key, due, due.values())])
 
-class TargetDatabase:
-    """Executes idempotent commands in one database of the target, and retries them if a node is lost."""
-
-    def __init__(self, connector: Connector, number: int) -> None:
-        self._connector = connector
-        self.number = number
-        self._node: NodeClient | None = None
-
-    def execute(self, commands: list[tuple[bytes, ...]]) -> list[Any]:
-        """The replies to a pipeline. Raises UserError."""
-        began = time.monotonic()
-        while True:
-            try:
-                if self._node is None:
-                    self._node = self._connector()
-                    self._node("SELECT", str(self.number))
-                return _pipelined(self._node, commands)
-            except UserError as error:
-                self.close()
-                if not is_transient(error) or time.monotonic() - began > RETRY_TIMEOUT_SECONDS:
-                    raise
-                time.sleep(RETRY_DELAY_SECONDS)
-
-    def deadlines(self, keys: list[bytes]) -> dict[bytes, int]:
-        """The PEXPIRETIME of each key. Raises UserError."""
-        return dict(zip(keys, self.execute([(b"PEXPIRETIME", key) for key in keys]), strict=True))
-
-    def scan(self) -> Iterator[list[bytes]]:
-        """All keys, in batches. Raises UserError."""
-        cursor = b"0"
-        while True:
-            ((cursor, keys),) = self.execute([(b"SCAN", cursor, b"COUNT", b"%d" % BATCH_KEYS)])
-            yield keys
-            if cursor == b"0":
-                return
-
-    def close(self) -> None:
-        """Close the connection."""
-        if self._node is not None:
-            self._node.close()
-            self._node = None
-
-
-def _pipelined(node: NodeClient, commands: list[tuple[bytes, ...]]) -> list[Any]:
-    """Send commands together, and return their replies. Raises RefusedError, UserError."""
-    node.send(b"".join(map(pack, commands)))
-    replies = [node.read() for _ in commands]
-    for reply in replies:
-        if isinstance(reply, ErrorReply):
-            raise RefusedError(f"redraft: {reply}", exit_code=4)
-    return replies
+    def _partition(self, stored: dict[bytes, int]) -> tuple[dict[bytes, int], list[bytes]]:
+        """The real deadlines beyond the horizon, and the keys or fields that stay postponed."""
+        remaining: list[bytes] = []
+        updates: dict[bytes, int] = {}
+        for name, stored_ms in stored.items():
+            deadline_ms = stored_ms - self._offset_ms
+            if self._horizon_ms <= deadline_ms < FAR_MS:
+                self._earliest_ms = min(self._earliest_ms, deadline_ms)
+                updates[name] = deadline_ms
+            elif 0 <= deadline_ms < FAR_MS:
+                remaining.append(name)
+        return updates, remaining

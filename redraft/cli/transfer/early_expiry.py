@@ -16,12 +16,12 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from redraft.cli.transfer.command_keys import Command, DatabaseKey, named_keys
-from redraft.cli.transfer.deadlines import FAR_MS
+from redraft.cli.transfer.early_field_expiry import FieldExpiryWatch
+from redraft.cli.transfer.target_database import MISSING
+from redraft.commands.postponed_deadlines import FAR_MS
 
 CLOCK_SKEW_MS = 1000
 """The allowance for the target's clock where no probe result is available."""
-MISSING = -2
-"""The reply of PEXPIRETIME for a missing key."""
 SUSPECT = "may have expired at the target before a write to them arrived; empty the target and start over"
 
 
@@ -38,8 +38,9 @@ class Step:
     keys: list[DatabaseKey]
     before: list[Command] = field(default_factory=list)
     after: list[Command] = field(default_factory=list)
+    field_probe: list[Command] = field(default_factory=list)
     is_at_risk: bool = False
-    """Whether a key must be assumed to have expired if the replies are lost."""
+    """Whether a key or field must be assumed to have expired if the replies are lost."""
 
 
 class ExpiryWatch:
@@ -51,7 +52,13 @@ class ExpiryWatch:
         self.has_unknown_expiries = False
         """Whether keys may have expired that this run has never seen."""
         self._deadlines: defaultdict[int, dict[bytes, int]] = defaultdict(dict)
-        self.suspects: set[DatabaseKey] = set()
+        self._suspects: set[DatabaseKey] = set()
+        self.fields = FieldExpiryWatch(may_have_passed)
+
+    @property
+    def suspects(self) -> set[DatabaseKey]:
+        """The keys that may be wrong, as a whole or in a field."""
+        return self._suspects | self.fields.suspects.keys()
 
     def track(self, database: int, key: bytes, deadline_ms: int) -> None:
         """Record a key's deadline at the target; a negative one means that it has none."""
@@ -65,7 +72,7 @@ class ExpiryWatch:
 
     def is_reliable(self, key: DatabaseKey, *, exists: bool) -> bool:
         """Whether a key's state at the target is unaffected by early expiry."""
-        return key not in self.suspects and (exists or self._deadline_ms(*key) == FAR_MS)
+        return key not in self._suspects and (exists or self._deadline_ms(*key) == FAR_MS)
 
     def _deadline_ms(self, database: int, key: bytes) -> int:
         return self._deadlines[database].get(key, 0 if self.has_unknown_expiries else FAR_MS)
@@ -74,10 +81,12 @@ class ExpiryWatch:
         """Add probes to a shard's batch. Its previous batch must have been recorded."""
         steps = []
         pending: dict[bytes, int] = {}  # the earliest deadline that this batch may give to a key
+        pending_fields: dict[bytes, int] = {}
         has_swapped = False
         for database, argv in commands:
             step = Step((database, argv), named_keys(database, argv))
             steps.append(step)
+            step.field_probe, step.is_at_risk = self.fields.plan(step.command, pending_fields)
             has_swapped |= argv[0].upper() == b"SWAPDB"
             deadline_ms = _assigned_deadline_ms(argv)
             if deadline_ms is None:
@@ -85,7 +94,7 @@ class ExpiryWatch:
                 deadline_ms = self.earliest_ms if has_swapped else min(known, default=FAR_MS)
                 if deadline_ms < FAR_MS:
                     step.before, step.after = _probes(step.keys), _probes(step.keys)
-                    step.is_at_risk = may_have_passed(deadline_ms)
+                    step.is_at_risk |= may_have_passed(deadline_ms)
             if deadline_ms < FAR_MS:
                 self.earliest_ms = min(self.earliest_ms, deadline_ms)
                 pending.update((key, min(deadline_ms, pending.get(key, FAR_MS))) for _, key in step.keys)
@@ -98,18 +107,32 @@ class ExpiryWatch:
             deadline_ms = _assigned_deadline_ms(argv)
             if not step.keys:
                 self.record_keyless(database, argv)
+                continue
+            had_field_ttls = step.keys[0] in self.fields.deadlines
+            probed = step.field_probe[0][1] if step.field_probe else argv
+            self.fields.record(step.command, step.keys, replies.get(id(probed)))
+            if had_field_ttls and argv[0].upper() == b"HDEL":
+                self._record_field_deletion(step, replies)
             elif deadline_ms is None:
                 self._record_update(step, replies)
             else:
                 if argv[0].upper() != b"PEXPIREAT":
-                    self.suspects.difference_update(step.keys)
+                    self._suspects.difference_update(step.keys)
                 elif replies.get(id(argv)) == 0 or (not replies and may_have_passed(self._deadline_ms(*step.keys[0]))):
-                    self.suspects.update(step.keys)
+                    self._suspects.update(step.keys)
                 for key in step.keys:
                     self.track(*key, deadline_ms)
 
+    def _record_field_deletion(self, step: Step, replies: Mapping[int, Any]) -> None:
+        """A hash disappears with its last field, which expires at the target first. That makes no HDEL wrong, but the
+        key's own deadline is lost to later writes until the source has deleted all fields too."""
+        (key,) = step.keys
+        is_missing = any(replies.get(id(probe)) == MISSING for _, probe in step.after)
+        if is_missing and key not in self.fields.deadlines and not may_have_passed(self._deadline_ms(*key)):
+            self.track(*key, MISSING)
+
     def _record_update(self, step: Step, replies: Mapping[int, Any]) -> None:
-        is_reliable = self.suspects.isdisjoint(step.keys)
+        is_reliable = self._suspects.isdisjoint(step.keys)
         if step.before and replies:
             for key, (_, probe) in zip(step.keys, step.before, strict=True):
                 is_reliable &= self.is_reliable(key, exists=replies.get(id(probe), MISSING) != MISSING)
@@ -121,21 +144,24 @@ class ExpiryWatch:
             for key in step.keys:
                 self.track(*key, deadline_ms)
         if not is_reliable:
-            self.suspects.update(step.keys)
+            self._suspects.update(step.keys)
 
     def record_keyless(self, database: int, argv: list[bytes]) -> None:
         """Account for a command that affects whole databases."""
         match [argv[0].upper(), *argv[1:]]:
             case [b"FLUSHALL", *_]:
                 self._deadlines.clear()
-                self.suspects.clear()
+                self._suspects.clear()
+                self.fields.flush(None)
             case [b"FLUSHDB", *_]:
                 self._deadlines[database].clear()
-                self.suspects = {key for key in self.suspects if key[0] != database}
+                self.fields.flush(database)
+                self._suspects = {key for key in self._suspects if key[0] != database}
             case [b"SWAPDB", first, second]:
                 other = {int(first): int(second), int(second): int(first)}
+                self.fields.swap(other)
                 self._deadlines.update({new: self._deadlines[old] for old, new in other.items()})
-                self.suspects = {(other.get(number, number), key) for number, key in self.suspects}
+                self._suspects = {(other.get(number, number), key) for number, key in self._suspects}
 
 
 def _probes(keys: list[DatabaseKey]) -> list[Command]:

@@ -16,6 +16,7 @@ from redraft.cli.transfer.loader import KEEP, Loader, check_target
 from redraft.cli.transfer.selection import Selection
 from redraft.cli.transfer.shards import Shards
 from redraft.cli.transfer.target_checks import EvictionWatch, occupied_databases
+from redraft.cli.transfer.target_features import target_features
 from redraft.cli.transfer.translation import translate_change
 from redraft.common.plural import counted
 from redraft.errors import UserError
@@ -41,25 +42,35 @@ class FileImport:
         check_target(self._connector, existing, saved.databases, can_keep=not saved.commands)
         shards = Shards(self._connector)
         evictions = EvictionWatch(shards)
-        loader = Loader(self._connector, shards, existing, self._line, saved.found.keys.total(), saved.part)
-        if saved.commands:
-            result = self._import_aof(Shards(self._connector, as_one=True), loader)
+        features = target_features(self._connector, self._selection)
+        deadlines = Deadlines(self._notify, features=features) if saved.commands else None
+        loader = Loader(
+            self._connector, shards, existing, self._line, saved.found.keys.total(), saved.part, features, deadlines
+        )
+        if deadlines is not None:
+            result = self._import_aof(Shards(self._connector, as_one=True), loader, deadlines)
         else:
             loader.load(saved.records())
             result = report.loader_fields(loader)
         return result | {"evicted": evictions.has_evicted()}
 
-    def _import_aof(self, shards: Shards, loader: Loader) -> dict[str, Any]:
-        saved, deadlines = self._saved, Deadlines(self._notify)
+    def _import_aof(self, shards: Shards, loader: Loader, deadlines: Deadlines) -> dict[str, Any]:
+        saved = self._saved
         occupied = occupied_databases(self._connector)
         if occupied & saved.databases:
             self._delete_replaced_keys(shards)
             occupied = occupied_databases(self._connector)
         applier = ChangeApplier(
-            self._connector, shards, self._selection, self._notify, deadlines=deadlines, protected=occupied
+            self._connector,
+            shards,
+            self._selection,
+            self._notify,
+            deadlines=deadlines,
+            protected=occupied,
+            features=loader.features,
         )
         with deadlines.warning_if_interrupted():
-            loader.load((database, deadlines.postpone_record(record)) for database, record in saved.records())
+            loader.load(saved.records())
             result = report.loader_fields(loader)
             for number, change in enumerate(saved.changes()):
                 applier.apply(change)

@@ -5,15 +5,19 @@ and replaces an existing key, but costs the node twice as much. A large collecti
 about 64 KB, so that no command blocks the node. Other clients can see it partly written, and its TTL is set last.
 
 Every batch must be idempotent (see `pipeline`): a list is first trimmed to its previous length, and a stream's errors
-for duplicate entries and groups are ignored.
+for duplicate entries are ignored.
 """
 
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 
+from redraft.cli.transfer.deadlines import Deadlines
+from redraft.cli.transfer.field_commands import expire_each
+from redraft.cli.transfer.large_stream import Command, stream_chunks
 from redraft.cli.transfer.target import Target
+from redraft.cli.transfer.target_features import Features
 from redraft.rdb import newer, payload, types
 from redraft.rdb.contents import (
     Content,
@@ -21,37 +25,45 @@ from redraft.rdb.contents import (
     ListContent,
     SetContent,
     SortedSetContent,
-    StreamContent,
-    StreamGroup,
     StringContent,
+    has_expired,
 )
 from redraft.rdb.encode import encode
 from redraft.rdb.file import Key, LargeKey
+from redraft.rdb.formats import VALKEY_9, Feature, reduced
 from redraft.rdb.reader import Reader
 from redraft.rdb.writer import length
-from redraft.values.stream_node import format_id
-
-Command = tuple[bytes, ...]
 
 ONE_STRING = frozenset((
     types.HASH_ZIPMAP, types.LIST_ZIPLIST, types.SET_INTSET, types.ZSET_ZIPLIST, types.HASH_ZIPLIST,
     types.HASH_LISTPACK, types.ZSET_LISTPACK,
 ))  # fmt: skip
 """RDB types stored as one string. If it is compressed, the importer decompresses it rather than the node."""
+NEED_RESTORE = frozenset((*types.STREAM_VERSIONS, *types.WITH_FIELD_TTLS))
+"""RDB types that no other single command creates."""
 LZF_COMPRESSED = 0xC3
-MAX_CLAIMED_IDS = 1000
-"""One XCLAIM names at most this many pending entries of a stream."""
 
-DUPLICATE_ERRORS = ("equal or smaller than the target stream top item", "BUSYGROUP")
+DUPLICATE_ERRORS = ("equal or smaller than the target stream top item",)
 """Substrings of the errors that stream commands return when a batch is retried."""
 
 
 class KeyWriter:
     """Writes keys to a target."""
 
-    def __init__(self, target: Target, *, is_empty: bool, keeps: bool, has: Callable[[int, bytes], bool]) -> None:
+    def __init__(
+        self,
+        target: Target,
+        *,
+        is_empty: bool,
+        keeps: bool,
+        has: Callable[[int, bytes], bool],
+        features: Features,
+        deadlines: Deadlines | None,
+    ) -> None:
         """`is_empty` says that the target has no keys; `keeps` leaves existing keys alone; `has(database, key)` tells
-        whether a key exists."""
+        whether a key exists. `deadlines` postpones the expiry of hash fields if commands will follow."""
+        self._features = features
+        self._deadlines = deadlines
         self._target = target
         self._is_empty = is_empty
         self._keeps = keeps
@@ -74,13 +86,11 @@ class KeyWriter:
             else:
                 until = b"PXAT", b"%d" % key.deadline_ms
                 pipeline.add(database, key.name, (b"SET", key.name, data, *until, *self._set_options), kind=b"SET PXAT")
-        elif self._is_empty and key.deadline_ms is None and types.NAMES[key.body[0]] != "stream":
-            content = newer.decode_any(key.body, time.time_ns() // 1_000_000)
-            if members(content):
-                (command,) = append_commands(key.name, content, 0)
-                pipeline.add(database, key.name, command, kind=command[0], creates_key=True)
+        elif self._is_empty and key.deadline_ms is None and key.body[0] not in NEED_RESTORE:
+            (command,) = append_commands(key.name, newer.decode_any(key.body), 0)
+            pipeline.add(database, key.name, command, kind=command[0], creates_key=True)
         else:
-            sealed = restore_payload(key.body)
+            sealed = restore_payload(key.body, lambda content: self._adapted(key.name, content))
             if sealed:
                 deadline = b"%d" % (key.deadline_ms or 0)
                 restore = (b"RESTORE", key.name, deadline, sealed, *self._restore_options)
@@ -88,60 +98,63 @@ class KeyWriter:
         if pipeline.is_full:
             self._target.wait_for_capacity(pipeline)
 
+    def _adapted(self, name: bytes, content: Content) -> Content:
+        """A value, or a part of one, as the target is to store it."""
+        if isinstance(content, HashContent) and content.deadlines:
+            if self._deadlines is not None and Feature.FIELD_TTLS in self._features:
+                return self._deadlines.postpone_fields(name, content)
+            content = content.unexpired(time.time_ns() // 1_000_000)
+        return reduced(content, self._features)
+
     def _put_large(self, database: int, key: LargeKey) -> None:
         if self._keeps and self._has(database, key.name):
             self.kept += 1
             return
         pipeline = self._target.pipeline_of(key.name)
         commands: list[Command] = [(b"DEL", key.name)]
-        count = 0
-        for part in key.parts:
-            if count:
+        parts = (self._adapted(key.name, part) for part in key.parts)
+        for number, chunk in enumerate(chunks(key.name, key.kind, parts)):
+            if number:
                 pipeline.add(database, key.name, *commands, keys=0)
                 commands.clear()
                 if pipeline.is_full:
                     self._target.wait_for_capacity(pipeline)
-            commands += append_commands(key.name, part, count)
-            count += members(part)
+            commands += chunk
         if key.deadline_ms is not None:
             commands.append((b"PEXPIREAT", key.name, b"%d" % key.deadline_ms))
         pipeline.add(database, key.name, *commands)
 
 
-def restore_payload(body: bytes) -> bytes:
-    """The RESTORE payload of a value; empty if it has no members, such as a hash whose fields have all expired. Raises
-    PayloadError."""
+def chunks(name: bytes, kind: int, parts: Iterable[Content]) -> Iterator[list[Command]]:
+    """The commands that create a large value, in non-empty chunks. Raises UserError, PayloadError."""
+    if kind in types.STREAM_VERSIONS:
+        yield from stream_chunks(name, parts)
+        return
+    count = 0
+    for part in parts:
+        if not has_expired(part):
+            yield list(append_commands(name, part, count))
+        if isinstance(part, ListContent):
+            count += len(part.elements)
+
+
+def restore_payload(body: bytes, adapt: Callable[[Content], Content]) -> bytes:
+    """The RESTORE payload of a value; empty for a hash whose fields have all expired. `adapt` is applied to values in
+    encodings that Redis 7.0 lacks. Raises PayloadError."""
     kind = body[0]
     if kind in ONE_STRING and body[1] == LZF_COMPRESSED:
         data = Reader(body[1:]).string()
         body = body[:1] + length(len(data)) + data
     elif kind >= types.SET_LISTPACK:
-        content = newer.decode_any(body, time.time_ns() // 1_000_000)
-        if not members(content) and not isinstance(content, StreamContent):
-            return b""
-        body = encode(content)
+        content = adapt(newer.decode_any(body))
+        if isinstance(content, HashContent) and content.deadlines:  # only this encoding holds postponed deadlines
+            return payload.seal(encode(content, VALKEY_9), VALKEY_9.version)
+        return b"" if has_expired(content) else payload.dump(content)
     return payload.seal(body)
 
 
-def members(part: Content) -> int:
-    """The number of elements in a value or chunk."""
-    match part:
-        case StringContent():
-            return 1
-        case ListContent(elements):
-            return len(elements)
-        case SetContent(found):
-            return len(found)
-        case HashContent(fields):
-            return len(fields)
-        case SortedSetContent(pairs):
-            return len(pairs)
-        case StreamContent(nodes):
-            return sum(len(node.entries) for node in nodes)
-
-
 def append_commands(name: bytes, part: Content, before: int) -> Iterator[Command]:
-    """The commands that append a chunk to a key that has `before` elements so far."""
+    """The commands that append a chunk to a key other than a stream. A list has `before` elements so far."""
     match part:
         case StringContent(data):
             yield b"SET", name, data
@@ -151,42 +164,14 @@ def append_commands(name: bytes, part: Content, before: int) -> Iterator[Command
             yield b"RPUSH", name, *elements
         case SetContent(found):
             yield b"SADD", name, *found
-        case HashContent(fields, values):
-            if fields:
-                yield b"HSET", name, *_alternating(fields, values)
+        case HashContent(fields, values, _, deadlines):
+            yield b"HSET", name, *_alternating(fields, values)
+            yield from map(tuple, expire_each(name, fields, deadlines))
         case SortedSetContent(pairs):
             yield b"ZADD", name, *_alternating([b"%.17g" % score for score, _ in pairs], [each for _, each in pairs])
-        case StreamContent():
-            yield from _of_stream(name, part)
 
 
 def _alternating(first: list[bytes], second: list[bytes]) -> list[bytes]:
     both = [b""] * (2 * len(first))
     both[::2], both[1::2] = first, second
     return both
-
-
-def _of_stream(name: bytes, part: StreamContent) -> Iterator[Command]:
-    for node in part.nodes:
-        for number, fields in node.entries:
-            yield b"XADD", name, format_id(number), *fields
-    if part.nodes:
-        return
-    for group in part.groups:
-        yield from _of_group(name, group)
-    counted = b"ENTRIESADDED", b"%d" % part.entries_added, b"MAXDELETEDID", format_id(part.max_deleted_id)
-    yield b"XSETID", name, format_id(part.last_id), *counted
-
-
-def _of_group(name: bytes, group: StreamGroup) -> Iterator[Command]:
-    read = b"%d" % (-1 if group.entries_read is None else group.entries_read)
-    yield b"XGROUP", b"CREATE", name, group.name, format_id(group.last_id), b"MKSTREAM", b"ENTRIESREAD", read
-    for consumer in group.seen_ms:
-        yield b"XGROUP", b"CREATECONSUMER", name, group.name, consumer
-    alike: dict[tuple[bytes, int, int], list[bytes]] = {}
-    for each in group.pending:
-        alike.setdefault((each.consumer, each.delivered_ms, each.deliveries), []).append(format_id(each.number))
-    for (consumer, delivered_ms, deliveries), numbers in alike.items():
-        how = b"TIME", b"%d" % delivered_ms, b"RETRYCOUNT", b"%d" % deliveries, b"FORCE", b"JUSTID"
-        for at in range(0, len(numbers), MAX_CLAIMED_IDS):
-            yield b"XCLAIM", name, group.name, consumer, b"0", *numbers[at : at + MAX_CLAIMED_IDS], *how

@@ -7,6 +7,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
+from functools import cached_property
 from pathlib import Path
 from types import FrameType
 from typing import Any
@@ -17,7 +18,7 @@ from redraft.cli.common.tables import size
 from redraft.cli.transfer import report, resume_offset
 from redraft.cli.transfer.change_applier import FIELD_TTLS, ChangeApplier
 from redraft.cli.transfer.cut_over import CutOverError, WritePause
-from redraft.cli.transfer.deadlines import Deadlines, TargetDatabase
+from redraft.cli.transfer.deadlines import Deadlines
 from redraft.cli.transfer.early_expiry import SUSPECT, ExpiryWatch, may_have_passed
 from redraft.cli.transfer.eof_marker import RdbTransfer
 from redraft.cli.transfer.file_source import FileSource
@@ -31,8 +32,12 @@ from redraft.cli.transfer.selection import Selection
 from redraft.cli.transfer.shards import Shards
 from redraft.cli.transfer.source import Source
 from redraft.cli.transfer.target_checks import EVICTED, EvictionWatch, occupied_databases
+from redraft.cli.transfer.target_database import FieldDeadlines, TargetDatabase
+from redraft.cli.transfer.target_features import Features, target_features
+from redraft.commands.postponed_deadlines import FAR_MS
 from redraft.common.plural import counted
 from redraft.errors import UserError
+from redraft.rdb.formats import Feature
 
 SHOW_SECONDS = 0.5
 HORIZON_MS = 120_000
@@ -76,6 +81,13 @@ class LiveImport:
         self._is_stop_requested = False
         self._watch = ExpiryWatch()
 
+    @cached_property
+    def _features(self) -> Features:
+        return target_features(self._connector, self._selection)
+
+    def _hashes_losing_ttls(self, snapshot: SourceSummary) -> int:
+        return 0 if Feature.FIELD_TTLS in self._features else snapshot.timed_hashes
+
     def _notify(self, sentence: str) -> None:
         self._line.say(f"redraft: {sentence}")
 
@@ -93,14 +105,15 @@ class LiveImport:
         evictions = EvictionWatch(load_shards)
         done = resume_offset.find(shards, name)
 
-        def track(database: int, restored: dict[bytes, int]) -> None:
-            applier.track_deadlines(database, restored)
+        def track(database: int, keys: dict[bytes, int], fields: FieldDeadlines) -> None:
+            applier.track_deadlines(database, keys, fields)
 
-        deadlines = Deadlines(self._notify, name, is_resumed=bool(done), on_restore=track)
+        deadlines = Deadlines(self._notify, name, is_resumed=bool(done), features=self._features, on_restore=track)
         if done:
             failures = max(each.failures + each.suspects for each in done)
             start = min(done, key=lambda each: each.offset)._replace(failures=failures)
             self._watch.earliest_ms = min(each.earliest_ms for each in done)
+            self._watch.fields.earliest_ms = min(each.earliest_field_ms for each in done)
             self._link.resume_at(start)
         else:
             check_target(self._connector, existing, self._databases(), can_keep=False)
@@ -109,7 +122,7 @@ class LiveImport:
             protected = occupied - self._databases() - {0}
         applier = ChangeApplier(
             self._connector, shards, self._selection, self._notify, name, [position.offset for position in done],
-            deadlines=deadlines, protected=protected, watch=self._watch,
+            deadlines=deadlines, protected=protected, watch=self._watch, features=self._features,
         )  # fmt: skip
         self._link.start()
         try:
@@ -122,11 +135,12 @@ class LiveImport:
                     snapshot = None
                     result = report.snapshot_fields(SourceSummary(timed_hashes=start.timed_hashes))
                     result |= {"refused": 0, "earlier-failures": start.failures}
+                    result["drops-field-ttls"] = bool(start.timed_hashes) or Feature.FIELD_TTLS not in self._features
                     applier.databases |= occupied
                 else:
                     snapshot, result = self._load(load_shards, existing, deadlines, cuts_over=pause is not None)
                     start = StreamPosition(
-                        self._link.id, self._link.began_at, 0, result["refused"], snapshot.timed_hashes
+                        self._link.id, self._link.began_at, 0, result["refused"], self._hashes_losing_ttls(snapshot)
                     )
                     applier.databases |= {*snapshot.keys}
                 replay = Replay(self._link, applier, shards, start, self._line)
@@ -145,9 +159,18 @@ class LiveImport:
     ) -> tuple[SourceSummary, dict[str, Any]]:
         """Import the snapshot, and return its summary and the report so far. Raises UserError."""
         saved = self._receive_snapshot()
-        self._check_field_ttls(saved.found.timed_hashes, cuts_over=cuts_over)
-        loader = Loader(self._connector, shards, existing, self._line, saved.found.keys.total(), saved.part)
-        loader.load((database, deadlines.postpone_record(record)) for database, record in saved.records())
+        self._check_field_ttls(self._hashes_losing_ttls(saved.found), cuts_over=cuts_over)
+        loader = Loader(
+            self._connector,
+            shards,
+            existing,
+            self._line,
+            saved.found.keys.total(),
+            saved.part,
+            self._features,
+            deadlines,
+        )
+        loader.load(saved.records())
         self._link.copy.unlink()
         return saved.found, report.file_fields(saved) | report.loader_fields(loader)
 
@@ -165,7 +188,9 @@ class LiveImport:
         existing = KEEP if existing == KEEP else REPLACE  # SCAN may return a key twice
         shards = Shards(self._connector)
         evictions = EvictionWatch(shards)
-        loader = Loader(self._connector, shards, existing, self._line, sum(counts.values()), scanned.part)
+        loader = Loader(
+            self._connector, shards, existing, self._line, sum(counts.values()), scanned.part, self._features
+        )
         loader.load(scanned.records())
         return report.snapshot_fields(scanned.found) | report.loader_fields(loader) | self._outcome(evictions)
 
@@ -215,16 +240,25 @@ class LiveImport:
         return self._outcome(state.evictions)
 
     def _resume_watch(self, state: _Replication) -> None:
-        """Find the keys that have real deadlines, and apply the writes that may concern keys that are already gone."""
+        """Find the keys and fields that have real deadlines, and apply the writes that may concern those that are
+        already gone."""
+        watch = self._watch
         for database in sorted(state.applier.databases):
             with closing(TargetDatabase(self._connector, database)) as target:
                 for keys in target.scan():
-                    state.applier.track_deadlines(database, target.deadlines(keys))
+                    state.applier.track_deadlines(database, target.deadlines(keys), {})
                     state.replay.tick()
-        if may_have_passed(self._watch.earliest_ms):
-            self._watch.has_unknown_expiries = True
+                    for fields in target.scan_field_deadlines(keys) if watch.fields.earliest_ms < FAR_MS else ():
+                        state.applier.track_deadlines(database, {}, fields)
+                        state.replay.tick()
+        fields_expired = watch.fields.has_unknown_expiries = may_have_passed(watch.fields.earliest_ms)
+        # A hash that loses its last field also loses the key's TTL.
+        watch.has_unknown_expiries = may_have_passed(watch.earliest_ms) or (
+            fields_expired and watch.earliest_ms < FAR_MS
+        )
+        if watch.has_unknown_expiries or fields_expired:
             state.replay.run_to(self._source.offset())
-            self._watch.has_unknown_expiries = False
+            watch.has_unknown_expiries = watch.fields.has_unknown_expiries = False
 
     def _catch_up(self, state: _Replication) -> None:
         """Work off the backlog, and restore the deadlines that will not pass in the meantime."""
@@ -286,8 +320,12 @@ class LiveImport:
             for number, count in self._source.key_counts().items():
                 if (database := self._selection.database(number)) is None:
                     continue
-                # The source also counts expired keys. An earlier run, or decoding a hash, may have dropped those.
-                expected = count.keys - (count.expiring if state.snapshot is None else state.snapshot.timed_hashes)
+                # The source also counts expired keys. An earlier run, or dropping field TTLs, may have dropped those.
+                expected = count.keys - (
+                    count.expiring + count.timed_hashes
+                    if state.snapshot is None
+                    else self._hashes_losing_ttls(state.snapshot)
+                )
                 found = keys_in(target, database) - (state.shards.count if database == 0 else 0)  # less the markers
                 if found < expected:
                     raise CutOverError(f"database {database} of the target lacks {counted(expected - found, 'key')}")

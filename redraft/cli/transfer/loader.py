@@ -8,10 +8,12 @@ from collections.abc import Callable, Collection, Iterator
 
 from redraft.cli.common.client import Connector, NodeClient, RefusedError
 from redraft.cli.common.progress import ProgressLine, bar
+from redraft.cli.transfer.deadlines import Deadlines
 from redraft.cli.transfer.key_writer import DUPLICATE_ERRORS, KeyWriter
 from redraft.cli.transfer.pipeline import FATAL_ERRORS, Batch
 from redraft.cli.transfer.shards import Shards, select_database
 from redraft.cli.transfer.target import Target
+from redraft.cli.transfer.target_features import Features
 from redraft.common.plural import counted
 from redraft.errors import UserError
 from redraft.rdb.errors import PayloadError
@@ -39,8 +41,13 @@ class Loader:
         line: ProgressLine,
         total: int,
         part: Callable[[], float],
+        features: Features,
+        deadlines: Deadlines | None = None,
     ) -> None:
-        """`total` is the expected number of keys; `part` returns the fraction of the source read. Raises UserError."""
+        """`total` is the expected number of keys; `part` returns the fraction of the source read. `deadlines`
+        suspends expiry if commands will follow. Raises UserError."""
+        self.features = features
+        self._deadlines = deadlines
         self._line = line
         self._total = total
         self._part = part
@@ -53,7 +60,14 @@ class Loader:
         self.errors: list[str] = []
         self._control = connector()
         self.target = Target(shards, self, self._notify)
-        self._writer = KeyWriter(self.target, is_empty=existing == REFUSE, keeps=existing == KEEP, has=self._has)
+        self._writer = KeyWriter(
+            self.target,
+            is_empty=existing == REFUSE,
+            keeps=existing == KEEP,
+            has=self._has,
+            features=features,
+            deadlines=deadlines,
+        )
 
     def _notify(self, sentence: str) -> None:
         self._line.say(f"redraft: {sentence}")
@@ -69,8 +83,9 @@ class Loader:
                 if isinstance(record, Library):
                     self._load_library(record)
                     continue
+                key = record if self._deadlines is None else self._deadlines.postpone_record(record)
                 try:
-                    self._writer.put(database, record)
+                    self._writer.put(database, key)
                 except PayloadError as error:
                     raise UserError(f"redraft: the key {quoted(record.name)} cannot be read: {error}") from error
             self.target.finish()

@@ -11,7 +11,7 @@ from redraft.commands.dump_contents import content_of, value_of
 from redraft.commands.table import TABLE
 from redraft.errors import CommandError
 from redraft.keyspace.keyspace import Keyspace
-from redraft.rdb.contents import Content
+from redraft.rdb.contents import Content, has_expired
 
 
 class LocalData:
@@ -40,11 +40,11 @@ class LocalData:
         self._select(database)
         self._context.db.put(key, value_of(content, self._keyspace.thresholds))
 
-    def get(self, database: int, key: bytes) -> Content | None:
-        """A key's value, valid until the next write."""
+    def get(self, database: int, key: bytes, now_ms: int = 0) -> Content | None:
+        """A key's value without the fields that expire by `now_ms`, valid until the next write."""
         self._select(database)
         value = self._context.get(key)
-        return None if value is None else content_of(value)
+        return None if value is None or has_expired(content := content_of(value, now_ms)) else content
 
     def __iter__(self) -> Iterator[DatabaseKey]:
         for number, database in list(self._keyspace.databases.items()):

@@ -11,11 +11,13 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from redraft.cli.transfer.selection import Selection
+from redraft.common.integers import parse_int64
 from redraft.errors import UserError
 from redraft.rdb import newer, types
 from redraft.rdb.errors import PayloadError
 from redraft.rdb.file import (
     CHECKSUM_SINCE,
+    OMITTED,
     AuxField,
     Database,
     FileError,
@@ -52,6 +54,8 @@ class SourceSummary:
     """The offset after the RDB data, where the commands of an AOF may begin."""
     timed_hashes: int = 0
     """The number of hashes with field TTLs."""
+    omitted: Counter[str] = field(default_factory=Counter)
+    """For each feature, the number of keys that `redraft export` wrote without it."""
     unselected: int = 0
     """How many keys the selection leaves out."""
     modules: set[str] = field(default_factory=set)
@@ -92,7 +96,7 @@ class RdbSource:
                     self._progress(self.part)
                     return data
 
-                yield FileReader(read, self.now_ms)
+                yield FileReader(read)
         except OSError as error:
             raise UserError(f"redraft: {self.path}: {error.strerror or error}") from error
         except FileError as error:
@@ -119,7 +123,7 @@ class RdbSource:
                     for _ in record.parts if is_unchecked else ():
                         pass
                 found.kinds[types.NAMES[kind]] += 1
-                found.timed_hashes += kind in newer.WITH_TTLS
+                found.timed_hashes += kind in types.WITH_FIELD_TTLS
                 found.keys[database] += 1
                 found.expire += record.deadline_ms is not None
             found.has_checksum, found.end = reader.has_checksum, reader.offset
@@ -150,6 +154,8 @@ class RdbSource:
                 yield 0, record
             elif isinstance(record, ModuleMetadata):
                 found.modules.add(record.type_name)
+            elif isinstance(record, AuxField) and record.name.startswith(OMITTED):
+                found.omitted[record.name.removeprefix(OMITTED).decode("latin-1")] += parse_int64(record.text) or 0
             elif isinstance(record, AuxField) and record.name in SERVERS:
                 found.written_by += f" of {SERVERS[record.name]} {record.text.decode(errors='replace')}"
 
@@ -162,6 +168,6 @@ class RdbSource:
 
     def _validate_value(self, reader: FileReader, key: Key) -> None:
         try:
-            newer.decode_any(key.body, self.now_ms)
+            newer.decode_any(key.body)
         except PayloadError as error:
             raise FileError(reader.offset, f"the preceding key {quoted(key.name)} cannot be read: {error}") from error

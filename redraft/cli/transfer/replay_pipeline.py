@@ -93,7 +93,7 @@ class ReplayPipeline:
         if self._watch is None:
             return commands
         self._steps = self._watch.plan(commands)
-        return [each for step in self._steps for each in (*step.before, step.command, *step.after)]
+        return [each for step in self._steps for each in (*step.before, *step.field_probe, step.command, *step.after)]
 
     def send(self) -> None:
         """Wait for the unanswered batch, and then send the commands that were added since. Raises UserError."""
@@ -153,7 +153,7 @@ class ReplayPipeline:
         self._mark = b"%d %b" % (self._number, self._position)
         if self._watch is not None:  # if the import dies now, nobody reads the probes of this batch
             suspects = len(self._watch.suspects) + sum(step.is_at_risk for step in self._steps)
-            self._mark += expiry_fields(self._watch.earliest_ms, suspects)
+            self._mark += expiry_fields(self._watch.earliest_ms, suspects, self._watch.fields.earliest_ms)
 
     def _on_executed(self, replies: dict[int, object]) -> None:
         if self._watch is not None:

@@ -14,6 +14,7 @@ from redraft.cli.transfer.loader import Loader
 from redraft.cli.transfer.rdb_source import SourceSummary
 from redraft.cli.transfer.target_checks import EVICTED
 from redraft.common.plural import counted
+from redraft.rdb.formats import Feature
 from redraft.resp.quoting import quoted
 
 
@@ -47,7 +48,7 @@ def loader_fields(loader: Loader) -> dict[str, Any]:
     """The report fields for the imported keys."""
     return {
         "brought": loader.keys, "kept": loader.kept, "refused": loader.refused, "errors": loader.errors,
-        "seconds": round(loader.seconds, 1),
+        "seconds": round(loader.seconds, 1), "drops-field-ttls": Feature.FIELD_TTLS not in loader.features,
     }  # fmt: skip
 
 
@@ -98,7 +99,8 @@ def _lines(report: dict[str, Any]) -> Iterator[str]:
         yield f"  function libraries: {report['functions']}"
     if report["hashes-with-timed-fields"]:
         hashes_have = counted(report["hashes-with-timed-fields"], "hash has", "hashes have")
-        yield f"  {hashes_have} field TTLs, which redraft does not support; these fields will not expire"
+        dropped = ", which are dropped; these fields will not expire" if report.get("drops-field-ttls") else ""
+        yield f"  {hashes_have} field TTLs{dropped}"
     if report.get("commands"):
         yield f"{source}: {counted(report['commands'], 'command')}"
     if skipped := report.get("left-out-bytes"):

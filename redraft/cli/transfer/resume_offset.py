@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 from redraft.cli.common.client import Connector
 from redraft.cli.transfer.shards import Shards
+from redraft.commands.postponed_deadlines import FAR_MS
 from redraft.errors import UserError
 
 MARKER_INTERVAL_SECONDS = 2.0
@@ -33,10 +34,12 @@ class StreamPosition(NamedTuple):
     failures: int = 0
     """The number of keys and commands before this position that were not imported."""
     timed_hashes: int = 0
-    """How many hashes of the snapshot had field TTLs."""
+    """How many hashes of the snapshot lost their field TTLs."""
     earliest_ms: int = 0
-    """No key expires at the target before this time. Written by `expiry_fields`, as is `suspects`."""
+    """No key expires at the target before this time. Written by `expiry_fields`, as are the following."""
     suspects: int = 0
+    earliest_field_ms: int = FAR_MS
+    """No hash field expires at the target before this time."""
 
     def encode(self, shards: Shards) -> bytes:
         """Encode the position as the value of a marker key."""
@@ -44,9 +47,9 @@ class StreamPosition(NamedTuple):
         return b"%b failures=%d timed-hashes=%d" % (encoded, self.failures, self.timed_hashes)
 
 
-def expiry_fields(earliest_ms: int, suspects: int) -> bytes:
+def expiry_fields(earliest_ms: int, suspects: int, earliest_field_ms: int) -> bytes:
     """The suffix of a marker that saves the state of an `ExpiryWatch`."""
-    return b" earliest=%d suspects=%d" % (earliest_ms, suspects)
+    return b" earliest=%d suspects=%d earliest-field=%d" % (earliest_ms, suspects, earliest_field_ms)
 
 
 def replay_shards(connector: Connector, name: bytes) -> Shards:
@@ -76,7 +79,8 @@ def find(shards: Shards, name: bytes) -> list[StreamPosition]:
             )
         fields = dict(word.partition(b"=")[::2] for word in words[4:])
         numbers = (int(fields.get(name, 0)) for name in (b"failures", b"timed-hashes", b"earliest", b"suspects"))
-        places.append(StreamPosition(words[0], int(words[1]), int(words[2]), *numbers))
+        position = StreamPosition(words[0], int(words[1]), int(words[2]), *numbers)
+        places.append(position._replace(earliest_field_ms=int(fields.get(b"earliest-field", FAR_MS))))
     return places
 
 

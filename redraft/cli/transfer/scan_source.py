@@ -19,7 +19,7 @@ from redraft.rdb import functions, newer, payload, types
 from redraft.rdb.errors import PayloadError
 from redraft.rdb.file import LARGE_BYTES, Key, LargeKey, Library
 from redraft.rdb.parts import split
-from redraft.rdb.skipping import without_key_metadata
+from redraft.rdb.skipping import unsupported_type_name, without_key_metadata
 from redraft.resp.client import ErrorReply
 from redraft.resp.quoting import quoted
 from redraft.shard.entry import pack
@@ -107,9 +107,9 @@ class ScanSource:
         body = without_key_metadata(body)
         kind = body[0]
         if kind not in types.NAMES:
-            raise UserError(f"redraft: {unsupported_key(name, f'number {kind}')}", exit_code=4)
+            raise UserError(f"redraft: {unsupported_key(name, unsupported_type_name(body))}", exit_code=4)
         self.found.kinds[types.NAMES[kind]] += 1
-        self.found.timed_hashes += kind in newer.WITH_TTLS
+        self.found.timed_hashes += kind in types.WITH_FIELD_TTLS
         if len(body) <= LARGE_BYTES:
             return Key(name, deadline_ms, body)
-        return LargeKey(name, deadline_ms, kind, split(newer.decode_any(body, time.time_ns() // 1_000_000)))
+        return LargeKey(name, deadline_ms, kind, split(newer.decode_any(body)))

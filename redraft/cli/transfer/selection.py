@@ -31,7 +31,7 @@ class Selection:
         if len(self._databases) != len(set(databases)):
             raise UserError("redraft: --db gives one database two destinations", exit_code=2)
         self.drops_field_ttls = drops_field_ttls
-        """Whether the user accepts that hash fields lose their TTLs."""
+        """Whether the user wants hash fields imported without their TTLs."""
         self._slots = in_ranges(slots)
         self._excluded = [glob.matcher(pattern.encode(errors="surrogateescape")) for pattern in excluded]
         self._matchers = [glob.matcher(pattern.encode(errors="surrogateescape")) for pattern in patterns]

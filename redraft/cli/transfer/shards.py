@@ -77,7 +77,12 @@ def _shards(node: NodeClient) -> list[dict[str, Any]]:
 
 def _has_transactions(node: NodeClient) -> bool:
     """Whether a redraft node accepts transactions over any keys. `NodeClient` opts out of `redirect moved`."""
-    return bool(pairs(node("REDRAFT", "STATUS")).get("feature-level", 0) >= TRANSACTIONS)
+    return feature_level(node) >= TRANSACTIONS
+
+
+def feature_level(node: NodeClient) -> int:
+    """The feature level of a redraft node's cluster. Raises RefusedError, UserError."""
+    return int(pairs(node("REDRAFT", "STATUS")).get("feature-level", 0))
 
 
 def _leader_of(node: NodeClient, shard: int) -> str:

@@ -15,6 +15,8 @@ class KeyCount(NamedTuple):
 
     keys: int
     expiring: int
+    timed_hashes: int = 0
+    """The number of hashes with field TTLs."""
 
 
 def connect_source(address: str, tls: Tls | None, user: str, password: str) -> NodeClient:
@@ -77,7 +79,8 @@ class Source:
         for name, text in self.info("keyspace").items():
             if name.startswith("db") and name[2:].isdecimal():
                 fields = dict(field.partition("=")[::2] for field in text.split(","))
-                counts[int(name[2:])] = KeyCount(int(fields["keys"]), int(fields["expires"]))
+                timed_hashes = int(fields.get("subexpiry") or fields.get("keys_with_volatile_items") or 0)
+                counts[int(name[2:])] = KeyCount(int(fields["keys"]), int(fields["expires"]), timed_hashes)
         return counts
 
     def offset(self) -> int:

@@ -1,8 +1,9 @@
-"""Translates the commands that Redis 6.2 to 8.8 and Valkey 9 replicate into client commands of Redis 7.0.
+"""Translates the commands that Redis 6.2 to 8.8 and Valkey 9 replicate into client commands.
 
 A server rewrites a command before it logs it. The result may be a newer command (HINCRBYFLOAT becomes HSETEX) or a form
 that only replicas accept (XADD with an exact threshold and LIMIT). A conditional write is logged only if its condition
-held, so conditions are dropped. Every key expiry comes out as an absolute time in milliseconds.
+held, so conditions are dropped. Every expiry comes out as an absolute time in milliseconds, in the few forms that
+`deadlines` and `early_expiry` know. A target that lacks a feature gets commands of Redis 7.0 where they suffice.
 
 A command without an exact equivalent is returned unchanged, so that it is rejected and reported.
 """
@@ -13,33 +14,40 @@ import time
 from collections.abc import Callable
 
 from redraft.cli.transfer.command_stream import Change
+from redraft.cli.transfer.field_commands import expire_each, expire_fields, fields_clause, split_fields
 from redraft.cli.transfer.key_writer import restore_payload
-from redraft.rdb import newer, payload
+from redraft.cli.transfer.target_features import ALL_FEATURES, Features
+from redraft.rdb import newer, payload, types
+from redraft.rdb.contents import HashContent
 from redraft.rdb.errors import PayloadError
+from redraft.rdb.formats import Feature, reduced
 from redraft.rdb.skipping import without_key_metadata
+from redraft.values.stream_producers import content_id
 
 Argv = list[bytes]
-
-FIELD_EXPIRY = b"HPEXPIREAT"
-"""The command that carries the TTL of a hash field. redraft does not support it."""
 
 _EXPIRY_OPTIONS = {b"EXPIRE": b"EX", b"PEXPIRE": b"PX", b"EXPIREAT": b"EXAT", b"PEXPIREAT": b"PXAT"}
 _CONDITIONS = (b"NX", b"XX", b"FNX", b"FXX")
 _COMPARISONS = (b"IFEQ", b"IFNE", b"IFDEQ", b"IFDNE")
-_DROPPED_STREAM_OPTIONS = {b"LIMIT": 2, b"KEEPREF": 1, b"IDMP": 3, b"IDMPAUTO": 2}
-"""Options that no longer affect the entries once the command is logged, with their lengths in words."""
+_STREAM_OPTIONS = {
+    b"NOMKSTREAM": 1, b"MAXLEN": 2, b"MINID": 2, b"LIMIT": 2, b"KEEPREF": 1, b"DELREF": 1, b"ACKED": 1, b"IDMP": 3,
+    b"IDMPAUTO": 2,
+}  # fmt: skip
+"""The options of XADD and XTRIM, with their lengths in words."""
 
 
-def translate_change(change: Change) -> list[tuple[int, Argv]]:
+def translate_change(change: Change, features: Features = ALL_FEATURES) -> list[tuple[int, Argv]]:
     """The translated commands of a change, each with its database."""
-    return [(database, each) for database, argv in change.commands for each in translate(argv)]
+    return [(database, each) for database, argv in change.commands for each in translate(argv, features)]
 
 
-def translate(argv: Argv) -> list[Argv]:
-    """The commands that have the same effect on the target; none if the command changes nothing that redraft stores."""
-    rule = _RULES.get(argv[0].upper())
+def translate(argv: Argv, features: Features = ALL_FEATURES) -> list[Argv]:
+    """The commands that have the same effect on the target; none if the command changes nothing that it stores."""
+    name = argv[0].upper()
     try:
-        return [argv] if rule is None else rule(argv)
+        if name in _FEATURE_RULES:
+            return _FEATURE_RULES[name](argv, features)
+        return _RULES[name](argv) if name in _RULES else [argv]
     except (IndexError, ValueError, PayloadError):
         return [argv]
 
@@ -85,55 +93,66 @@ def _expire(argv: Argv) -> list[Argv]:
     return [[b"PEXPIREAT", argv[1], _deadline_ms(_EXPIRY_OPTIONS[argv[0].upper()], argv[2])]]
 
 
-def _hsetex(argv: Argv) -> list[Argv]:
-    at = next((at for at in range(2, len(argv)) if argv[at].upper() == b"FIELDS"), len(argv))
-    key, count = argv[1], argv[at + 1]
-    end = at + 2 + 2 * int(count)
-    pairs = argv[at + 2 : end]
-    commands = [[b"HSET", key, *pairs]]
-    match _expiry(argv[2:at] + argv[end:]):
+def _hexpire(argv: Argv) -> list[Argv]:
+    conditions, fields = split_fields(argv[3:])  # Valkey also logs the fields whose condition failed
+    deadline_ms = int(_deadline_ms(_EXPIRY_OPTIONS[argv[0][1:].upper()], argv[2]))
+    return [expire_fields(argv[1], deadline_ms, fields, conditions)]
+
+
+def _hsetex(argv: Argv, features: Features) -> list[Argv]:
+    key, (options, pairs) = argv[1], split_fields(argv[2:], 2)
+    match _expiry(options):
         case [b"PXAT", deadline_ms]:
-            commands.append([FIELD_EXPIRY, key, deadline_ms, b"FIELDS", count, *pairs[::2]])
-    return commands
+            return [[b"HSET", key, *pairs], expire_fields(key, int(deadline_ms), pairs[::2])]
+        case [b"KEEPTTL"] if Feature.FIELD_TTLS in features:
+            return [[b"HSETEX", key, b"KEEPTTL", *fields_clause(pairs, 2)]]
+    return [[b"HSET", key, *pairs]]
 
 
-def _xadd_or_xtrim(argv: Argv) -> list[Argv]:
-    kept, at = argv[:2], 2
-    while at < len(argv):
-        option = argv[at].upper()
-        if option in _DROPPED_STREAM_OPTIONS:
-            at += _DROPPED_STREAM_OPTIONS[option]
-            continue
-        if option in (b"MAXLEN", b"MINID") and argv[at + 1] != b"~":
-            width = 3 if argv[at + 1] == b"=" else 2
-        elif option == b"NOMKSTREAM":
-            width = 1
-        else:
-            break
-        kept += argv[at : at + width]
+def _xadd_or_xtrim(argv: Argv, features: Features) -> list[Argv]:
+    options: dict[bytes, Argv] = {}
+    key, at = argv[1], 2
+    while at < len(argv) and (option := argv[at].upper()) in _STREAM_OPTIONS:
+        width = _STREAM_OPTIONS[option] + (option in (b"MAXLEN", b"MINID") and argv[at + 1] in (b"=", b"~"))
+        options[option] = argv[at : at + width]
         at += width
-    if argv[at : at + 1] == [b"*"] and any(word.upper().startswith(b"IDMP") for word in argv[2:at]):
+    threshold = options.get(b"MAXLEN") or options.get(b"MINID") or []
+    kept = (b"DELREF", b"ACKED", b"LIMIT") if b"~" in threshold else (b"DELREF", b"ACKED")
+    trim = threshold and threshold + [word for option in kept for word in options.get(option, ())]
+    head, entry = argv[:2] + options.get(b"NOMKSTREAM", []), argv[at:]
+    idempotence = options.get(b"IDMP") or options.get(b"IDMPAUTO")
+    if idempotence and entry[0] == b"*":
         return []  # a duplicate: Redis logs it without assigning an ID
-    return [kept + argv[at:]]
+    if not idempotence or Feature.IDEMPOTENCY not in features:
+        return [head + trim + entry]
+    # Clients cannot combine IDMP with an ID. The entry is recorded before trimming can delete it.
+    idempotent_id = idempotence[2] if b"IDMP" in options else content_id(tuple(entry[1:]))
+    commands = [head + entry, [b"XIDMPRECORD", key, idempotence[1], idempotent_id, entry[0]]]
+    return [*commands, [b"XTRIM", key, *trim]] if trim else commands
 
 
-def _xdelex(argv: Argv) -> list[Argv]:
+def _xdelex(argv: Argv, features: Features) -> list[Argv]:
+    if features:
+        return [argv]
     keyword, count, *ids = (word for word in argv[2:] if word.upper() != b"KEEPREF")
     return [[b"XDEL", argv[1], *ids] if keyword.upper() == b"IDS" and int(count) == len(ids) else argv]
 
 
-def _restore(argv: Argv) -> list[Argv]:
+def _restore(argv: Argv, features: Features) -> list[Argv]:
     _, key, ttl, dumped, *options = argv
     body = without_key_metadata(payload.unseal(dumped, any_version=True))
-    converted = restore_payload(body)
-    if not converted:
-        return [[b"DEL", key]]
     if int(ttl) and b"ABSTTL" not in map(bytes.upper, options):
         ttl = _deadline_ms(b"PX", ttl)
+    converted = restore_payload(body, lambda content: reduced(content, features - {Feature.FIELD_TTLS}))
     commands = [[b"RESTORE", key, ttl, converted, b"ABSTTL", b"REPLACE"]]
-    if body[0] in newer.WITH_TTLS:
-        commands.append([FIELD_EXPIRY, key])
+    if body[0] in types.WITH_FIELD_TTLS and isinstance(content := newer.decode_any(body), HashContent):
+        commands += expire_each(key, content.fields, content.deadlines)
     return commands
+
+
+def _only_with(feature: Feature) -> Callable[[Argv, Features], list[Argv]]:
+    """The rule for a command that changes nothing but a feature's data."""
+    return lambda argv, features: [argv] if feature in features else []
 
 
 def _function(argv: Argv) -> list[Argv]:
@@ -147,18 +166,20 @@ def _function(argv: Argv) -> list[Argv]:
 
 _RULES: dict[bytes, Callable[[Argv], list[Argv]]] = {
     **dict.fromkeys((b"PING", b"REPLCONF", b"PUBLISH", b"SPUBLISH"), lambda _: []),
-    # These change only field TTLs and the deduplication state of streams, neither of which the target has.
-    **dict.fromkeys((b"HPERSIST", b"XCFGSET", b"XIDMPRECORD"), lambda _: []),
     **dict.fromkeys((b"SET", b"SETNX"), _set),
     **dict.fromkeys((b"SETEX", b"PSETEX"), _setex),
     **dict.fromkeys(_EXPIRY_OPTIONS, _expire),
-    **dict.fromkeys((b"XADD", b"XTRIM"), _xadd_or_xtrim),
-    **dict.fromkeys((b"RESTORE", b"RESTORE-ASKING"), _restore),
+    **{b"H" + name: _hexpire for name in _EXPIRY_OPTIONS},
     b"MSETNX": lambda argv: [[b"MSET", *argv[1:]]],  # which can be divided among shards
     b"MSETEX": _msetex,
-    b"HSETEX": _hsetex,
     b"HGETDEL": lambda argv: [[b"HDEL", argv[1], *argv[4:]]],
-    b"DELEX": lambda argv: [[b"DEL", argv[1]]],
-    b"XDELEX": _xdelex,
     b"FUNCTION": _function,
+}
+_FEATURE_RULES: dict[bytes, Callable[[Argv, Features], list[Argv]]] = {
+    **dict.fromkeys((b"XADD", b"XTRIM"), _xadd_or_xtrim),
+    **dict.fromkeys((b"RESTORE", b"RESTORE-ASKING"), _restore),
+    **dict.fromkeys((b"XCFGSET", b"XIDMPRECORD"), _only_with(Feature.IDEMPOTENCY)),
+    b"HPERSIST": _only_with(Feature.FIELD_TTLS),
+    b"HSETEX": _hsetex,
+    b"XDELEX": _xdelex,
 }

@@ -12,6 +12,7 @@ from typing import NamedTuple, Protocol
 from redraft.errors import CommandError
 from redraft.ids import GroupId
 from redraft.node.clients.session import Session
+from redraft.rdb.formats import Format
 
 
 class RdbContents(NamedTuple):
@@ -19,10 +20,15 @@ class RdbContents(NamedTuple):
 
     keys: bool = True
     functions: bool = True
+    rdb_format: Format | None = None
+    """None selects the oldest format that holds the data."""
+    is_lossy: bool = False
+    """Whether to omit what `rdb_format` cannot hold, instead of failing with `NEEDS_FORMAT`."""
 
 
 EVERYTHING = RdbContents()
 
+NEEDS_FORMAT = "the data needs a current redraft export and the format "
 CUT_MISSED = "has no checkpoint at the cut, because its replicas changed or lag: retry"
 MAX_CUT_ATTEMPTS = 5
 
@@ -46,7 +52,7 @@ class RdbExporter(Protocol):
         """Reply when the shards are ready to be checkpointed at the cut with this token. The checkpoints are kept until
         the session closes or reserves again. Raises CommandError."""
 
-    def send_cut(self, session: Session, group: GroupId, cut: CutPosition) -> None:
+    def send_cut(self, session: Session, group: GroupId, cut: CutPosition, parts: RdbContents) -> None:
         """Send a shard's checkpoint at a cut as bare records, then unblock the session. Raises CommandError."""
 
     def keep(self, session: Session, group: GroupId, cut: CutPosition | None = None) -> None:
@@ -70,7 +76,7 @@ class NoRdbExporter:
         """Refuse, since there is no network. Raises CommandError."""
         self.begin(session, groups, is_file=False)
 
-    def send_cut(self, session: Session, group: GroupId, cut: CutPosition) -> None:
+    def send_cut(self, session: Session, group: GroupId, cut: CutPosition, parts: RdbContents) -> None:
         """Refuse, since there is no network. Raises CommandError."""
         self.begin(session, [group], is_file=False)
 

@@ -21,6 +21,7 @@ from redraft.node.commands.changes import parse_cut
 from redraft.node.node import Node, SessionContext
 from redraft.node.shards.context import ShardContext
 from redraft.node.status import replication
+from redraft.rdb.formats import FORMATS, REDIS_7_0
 from redraft.resp.reply import OK
 
 _MISSING_SHARDS = "ERR this node does not have all shards: use redraft export, which reads from all nodes"
@@ -87,22 +88,36 @@ def _apply_rdb_filter(session: Session, wanted: bytes) -> None:
 
 @command(
     "REDRAFT EXPORT", -3, "noscript no_multi admin", group="server", since="7.0.0", acl="admin dangerous",
-    summary="Send the RDB records of a shard that this node leads, or at a cut: <shard> [<token> <index>]",
+    summary="Send the RDB records of a shard that this node leads, or at a cut: <shard> [<token> <index>]"
+    " [FORMAT|LOSSY-FORMAT <name>]",
     traits="after_replies in_place",
 )  # fmt: skip
 def export(context: SessionContext, argv: list[bytes]) -> Any:
     node, session = context.node, context.session
     number = parse.integer_in(argv[2], 1, len(node.shards), f"ERR shard must be between 1 and {len(node.shards)}")
     shard_ctx = node.shards[number - 1]
-    if cut := parse_cut(argv[3:]):
-        node.rdb_sender.send_cut(session, shard_ctx.shard.group, cut)
+    words, parts = _parse_format(argv[3:])
+    if cut := parse_cut(words):
+        node.rdb_sender.send_cut(session, shard_ctx.shard.group, cut, parts)
     node.registry.block(session, Blocked("copy"))
     if cut is None:
-        _begin(node, session, shard_ctx, next(node.registry.sequence), MAX_POLLS)
+        _begin(node, session, shard_ctx, parts, next(node.registry.sequence), MAX_POLLS)
     return NO_REPLY
 
 
-def _begin(node: Node, session: Session, shard_ctx: ShardContext, asked_at: int, polls_left: int) -> None:
+def _parse_format(words: list[bytes]) -> tuple[list[bytes], RdbContents]:
+    """Split off the format option. Without it, the client writes the header of Redis 7.0. Raises CommandError."""
+    match [word.decode("latin-1").lower() for word in words[-2:]]:
+        case ["format" | "lossy-format" as option, name]:
+            if name not in FORMATS:
+                raise CommandError(f"ERR the format must be one of {', '.join(FORMATS)}")
+            return words[:-2], RdbContents(rdb_format=FORMATS[name], is_lossy=option != "format")
+    return words, RdbContents(rdb_format=REDIS_7_0)
+
+
+def _begin(
+    node: Node, session: Session, shard_ctx: ShardContext, parts: RdbContents, asked_at: int, polls_left: int
+) -> None:
     """Start the export once this node holds the lease or has a read index newer than sequence number `asked_at`."""
     if session.closed:
         return
@@ -110,12 +125,12 @@ def _begin(node: Node, session: Session, shard_ctx: ShardContext, asked_at: int,
     if not may_read and shard_ctx.shard.raft.leader is not None and polls_left:
         shard_ctx.activate()
         shard_ctx.reads.confirm_leadership()
-        again = partial(_begin, node, session, shard_ctx, asked_at, polls_left - 1)
+        again = partial(_begin, node, session, shard_ctx, parts, asked_at, polls_left - 1)
         node.registry.timers.at(node.clock.monotonic_ns() + POLL_NS, again)
         return
     try:
         if not may_read:
             raise CommandError(_NOT_LEADER.format(shard=shard_ctx.shard.group))
-        node.rdb_sender.begin(session, [shard_ctx.shard.group], is_file=False)
+        node.rdb_sender.begin(session, [shard_ctx.shard.group], parts, is_file=False)
     except CommandError as error:
         node.registry.unblock(session, error)

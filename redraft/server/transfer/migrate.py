@@ -19,6 +19,7 @@ from typing import Any
 
 import trio
 
+from redraft.commands.dump import WRONG_SEAL
 from redraft.errors import CommandError
 from redraft.node.clients.migrate_request import (
     CONNECTING,
@@ -28,7 +29,8 @@ from redraft.node.clients.migrate_request import (
     WRITING,
     Migration,
 )
-from redraft.rdb.types import STREAM_LISTPACKS_2
+from redraft.rdb.payload import for_valkey
+from redraft.rdb.types import STREAM_VERSIONS, WITH_FIELD_TTLS
 from redraft.resp.client import ErrorReply
 from redraft.resp.reply import OK, Status
 from redraft.server.loop.reactor import Reactor
@@ -142,7 +144,7 @@ class MigrateRunner:
             keys = [key for key, reply in zip(restores, replies, strict=True) if not isinstance(reply, ErrorReply)]
             if migration.copies or not keys:
                 break
-            streams = [key for key in keys if restores[key][3][0] == STREAM_LISTPACKS_2]
+            streams = [key for key in keys if restores[key][3][0] in STREAM_VERSIONS]
             reads = [(b"DUMP", key) for key in streams]
             last = (await _ask(own, [(b"MULTI",), *reads, (b"DEL", *keys), (b"EXEC",)]))[-1]
             if last is not None:
@@ -192,7 +194,7 @@ class MigrateRunner:
                 if isinstance(reply, ErrorReply):
                     raise CommandError(REFUSED.format(error=reply))
             client.database = migration.destination
-            replies = await client.ask(restores)
+            replies = await _restore(client, restores)
             is_reusable = True
             return replies
         finally:
@@ -212,6 +214,23 @@ class MigrateRunner:
             raise StepError(CONNECTING) from error
         except OSError as error:
             raise StepError(WRITING) from error
+
+
+async def _restore(target: Client, restores: list[Words]) -> list[Any]:
+    """Send RESTORE commands. If the target rejects Redis's encoding of field TTLs, try Valkey's. Raises StepError."""
+    replies = await target.ask(restores)
+    rejected = {
+        at: words
+        for at, (words, reply) in enumerate(zip(restores, replies, strict=True))
+        if isinstance(reply, ErrorReply) and str(reply) == WRONG_SEAL and words[3][0] in WITH_FIELD_TTLS
+    }
+    if rejected:
+        converted = await trio.to_thread.run_sync(
+            lambda: [(*words[:3], for_valkey(words[3]), *words[4:]) for words in rejected.values()]
+        )
+        for at, reply in zip(rejected, await target.ask(converted), strict=True):
+            replies[at] = reply
+    return replies
 
 
 async def _ask(own: Client, commands: Sequence[Words]) -> list[Any]:

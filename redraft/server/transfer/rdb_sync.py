@@ -25,31 +25,25 @@ from pathlib import Path
 
 import trio
 
-from redraft.commands.dump_contents import content_of
 from redraft.errors import CommandError, CorruptDataError, StorageError
 from redraft.ids import FIRST_SHARD_GROUP, SLOT_COUNT, GroupId
-from redraft.keyspace.cold.lost_values import is_loss_record, loss_message
-from redraft.keyspace.image_keys import key_of, slot_of
-from redraft.keyspace.lazy_free import LazyFreeQueue
 from redraft.keyspace.ownership import Ownership
 from redraft.keyspace.transactions import missing_commits
 from redraft.node.clients.session import NO_REPLY, Session
-from redraft.node.clients.sync_request import EVERYTHING, MAX_CUT_ATTEMPTS, CutPosition, RdbContents
-from redraft.node.commands.connection import REDIS_VERSION
+from redraft.node.clients.sync_request import EVERYTHING, MAX_CUT_ATTEMPTS, NEEDS_FORMAT, CutPosition, RdbContents
 from redraft.node.node import Node
 from redraft.rdb import file_writer
-from redraft.rdb.encode import encode
+from redraft.rdb.formats import Format
 from redraft.resp.reply import OK
 from redraft.server.loop.reactor import Reactor
 from redraft.server.net.connection import Connection
-from redraft.server.store.shard_storage import DiskShardStorage, point_of
+from redraft.server.store.shard_storage import DiskShardStorage
 from redraft.server.store.snapshot_files import File, list_files
 from redraft.server.transfer.cut_checkpoints import DIRECTORY, CutCheckpoints, MissedCutError
+from redraft.server.transfer.rdb_records import point_in, records, required_format
 from redraft.shard.shard import FlushPoint
-from redraft.slots import in_ranges, key_slot
-from redraft.storage.image import Image
+from redraft.slots import in_ranges
 from redraft.storage.rocks import translated
-from redraft.values import codec
 
 log = logging.getLogger("redraft.server")
 
@@ -60,11 +54,6 @@ STALL_SECONDS = 60.0
 POLL_SECONDS = 0.5
 """Poll interval for deleting a checkpoint that is no longer in use."""
 CHUNK_BYTES = 256 * 1024
-YIELD_EVERY = 100
-YIELD_SECONDS = 0.001
-"""The thread sleeps this long every `YIELD_EVERY` keys, or the node's thread would wait 5 ms for the GIL."""
-FREED_MEMBERS = 1000
-"""How many members of a large value are freed at once."""
 BACKOFF_SECONDS = (0.001, 0.05)
 """Minimum and maximum poll interval while a client reads a chunk."""
 
@@ -111,12 +100,12 @@ class CheckpointExporter:
         self._tokens[session] = token
         self._start(partial(self._hold_cut, session, token, groups))
 
-    def send_cut(self, session: Session, group: GroupId, cut: CutPosition) -> None:
+    def send_cut(self, session: Session, group: GroupId, cut: CutPosition, parts: RdbContents) -> None:
         """Start the export of a shard's checkpoint at a cut."""
 
         async def send() -> None:
             directory = await self._cuts.checkpoint(cut.token, group, cut.log_index)
-            await self._send(session, [directory], [group], EVERYTHING, is_file=False)
+            await self._send(session, [directory], [group], parts, is_file=False)
 
         self._start(partial(self._reply, session, send))
 
@@ -268,7 +257,7 @@ class CheckpointExporter:
         """Return the checkpoints' positions. Raises StorageError unless they cover each slot exactly once, since the
         metadata may be stale."""
         points = {
-            group: await trio.to_thread.run_sync(_point_in, directory)
+            group: await trio.to_thread.run_sync(point_in, directory)
             for group, directory in zip(groups, directories, strict=True)
         }
         slots = [slot for group, point in points.items() for slot in in_ranges(self._ownership(group, point).slots)]
@@ -280,7 +269,7 @@ class CheckpointExporter:
         """Whether a checkpoint supplies the functions, which all shards with slots have. Raises StorageError."""
         if not self._node.transactions.is_enabled:
             return group == FIRST_SHARD_GROUP  # as on older nodes
-        return self._ownership(group, await trio.to_thread.run_sync(_point_in, directory)).owns(0)
+        return self._ownership(group, await trio.to_thread.run_sync(point_in, directory)).owns(0)
 
     async def _send(
         self,
@@ -295,8 +284,10 @@ class CheckpointExporter:
             directory: parts._replace(functions=parts.functions and await self._has_functions(group, directory))
             for directory, group in zip(directories, groups, strict=True)
         }
+        now_ms = time.time_ns() // 1_000_000
+        rdb_format = await trio.to_thread.run_sync(_choose_format, directories, parts, now_ms)
         try:
-            await self._stream(session, _chunks(contents, is_file=is_file))
+            await self._stream(session, _chunks(contents, rdb_format, now_ms, is_file=is_file))
         except StorageError:
             session.killed = True  # the client has a truncated export
             raise
@@ -326,33 +317,31 @@ class CheckpointExporter:
             registry.outgoing[session] = None
 
 
-def _point_in(directory: Path) -> FlushPoint:
-    """Return a checkpoint's flush point. Raises StorageError."""
-    image = Image(directory)
-    try:
-        meta = image.meta()
-        assert meta is not None
-        return point_of(directory, meta)
-    finally:
-        image.close()
+def _choose_format(directories: Sequence[Path], parts: RdbContents, now_ms: int) -> Format:
+    """The format of an export, which must be known before its first byte. Raises StorageError."""
+    required = required_format(directories if parts.keys and not parts.is_lossy else (), now_ms)
+    chosen = parts.rdb_format or required
+    if not required.features <= chosen.features:
+        raise StorageError(NEEDS_FORMAT + required.name)
+    return chosen
 
 
 def _files_of(directory: Path) -> tuple[FlushPoint, list[File]]:
     """Return a checkpoint's flush point and files. Raises StorageError."""
-    point = _point_in(directory)
+    point = point_in(directory)
     with translated(f"reading {directory}"):
         return point, list_files(directory)
 
 
-def _chunks(contents: dict[Path, RdbContents], *, is_file: bool) -> Iterator[bytes]:
+def _chunks(contents: dict[Path, RdbContents], rdb_format: Format, now_ms: int, *, is_file: bool) -> Iterator[bytes]:
     """Encode checkpoints as chunks of an RDB file, or of bare RDB records. Raises StorageError."""
     buffer = bytearray()
-    file = file_writer.FileWriter(buffer.extend) if is_file else None
+    file = file_writer.FileWriter(buffer.extend, rdb_format) if is_file else None
     add = buffer.extend if file is None else file.add
     if file is not None:
-        file.add(file_writer.origin(REDIS_VERSION, int(time.time())))
+        file.add(file_writer.origin(rdb_format, now_ms // 1000))
     for directory, parts in contents.items():
-        for record in _records(directory, parts):
+        for record in records(directory, parts, rdb_format, now_ms):
             add(record)
             if len(buffer) >= CHUNK_BYTES:
                 yield bytes(buffer)
@@ -361,39 +350,3 @@ def _chunks(contents: dict[Path, RdbContents], *, is_file: bool) -> Iterator[byt
         file.end()
     if buffer:
         yield bytes(buffer)
-
-
-def _records(directory: Path, parts: RdbContents) -> Iterator[bytes]:
-    """Yield one shard's RDB records. Raises StorageError."""
-    image = Image(directory)
-    try:
-        meta = image.meta()
-        assert meta is not None
-        keyspace = point_of(directory, meta).keyspace
-        if parts.functions:
-            yield from map(file_writer.library, keyspace.library.functions.values())
-        if not parts.keys:
-            return
-        numbers, has_slots = keyspace.numbers(), keyspace.has_slots
-        hidden = frozenset() if keyspace.ownership is None else keyspace.ownership.hidden
-        last, lazy_free = None, LazyFreeQueue()
-        for count, (image_key, record) in enumerate(image.items(), 1):
-            number = numbers.get(image_key[:4])
-            key = key_of(image_key, has_slots=has_slots)
-            if number is None or (hidden and (slot_of(image_key) if has_slots else key_slot(key)) in hidden):
-                continue  # a flushed database, an idempotency record, or another shard's key
-            if is_loss_record(record):
-                raise StorageError(f"database {number}: {loss_message(key)}")
-            if number != last:
-                yield file_writer.database(number)
-                last = number
-            value, deadline_ms = codec.decode(record)
-            yield file_writer.key(key, deadline_ms, encode(content_of(value)))
-            lazy_free.retire(value)
-            del value
-            while lazy_free:  # free incrementally, so that other threads can take the GIL
-                lazy_free.free_some(FREED_MEMBERS)
-            if count % YIELD_EVERY == 0:
-                time.sleep(YIELD_SECONDS)
-    finally:
-        image.close()

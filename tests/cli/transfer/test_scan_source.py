@@ -21,7 +21,7 @@ def records(dumped: bytes) -> list[object]:
 
 
 def test_functions_from_a_newer_redis_are_imported() -> None:
-    body = payload.unseal(functions.dump([b"code"])) + (payload.VERSION + 1).to_bytes(2, "little")
+    body = payload.unseal(functions.dump([b"code"])) + (99).to_bytes(2, "little")
     assert records(body + payload.crc64(body).to_bytes(8, "little")) == [(0, Library(b"code"))]
 
 

@@ -44,7 +44,7 @@ def received(client: socket.socket) -> bytes:
 
 def names(copy: bytes) -> list[bytes]:
     """Return the keys in an RDB file."""
-    return sorted(record.name for record in FileReader(io.BytesIO(copy).read, 0).records() if isinstance(record, Key))
+    return sorted(record.name for record in FileReader(io.BytesIO(copy).read).records() if isinstance(record, Key))
 
 
 def test_sync_sends_all_data_and_leaves_the_connection_usable(server: Server) -> None:
@@ -118,6 +118,7 @@ def test_transfer_files_left_by_a_crash_are_removed_at_startup(start: Callable[.
 def test_invalid_requests_are_rejected(server: Server) -> None:
     connection = Connection(server.port)
     for words, sentence in (
+        (("REDRAFT", "EXPORT", 1, "FORMAT", "redis-1"), "the format must be one of"),
         (("REDRAFT", "EXPORT", 2), "shard must be between 1 and 1"),
         (("REPLCONF", "ack", 5), "Unrecognized REPLCONF option: ack"),
         (("REPLCONF", "rdb-filter-only", "keys"), "Unsupported rdb-filter-only option: keys"),
