@@ -34,6 +34,7 @@ def test_the_cache_stays_correct_through_failovers(tmp_path: Path) -> None:
     with ExitStack() as stack:
         stack.callback(cluster.stop)
         cluster.start_empty()
+        eventually(lambda: all(cluster.info(node, "server")["redis_version"] != "7.0.15" for node in cluster.ports))
         first = cluster.leader()
         follower, second = cluster.others(first)
         reader, writer = caching_client(cluster.servers[follower]), cluster.client(first)
