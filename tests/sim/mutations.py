@@ -190,7 +190,8 @@ MUTATIONS = (
         ("keyspace/waiters.py",
          "        for waiter in sorted(self.by_token.values(), key=lambda waiter: waiter.local):\n"
          "            if waiter.database == database:\n"
-         "                self._touched.update(dict.fromkeys((database, key) for key in waiter.keys))\n",
+         "                for key in waiter.keys:\n"
+         "                    self.touch(database, key)\n",
          "        self._touched.update(dict.fromkeys(db_key for db_key in self.by_key if db_key[0] == database))\n"),
     ), only="history"),
     Mutation("generation-by-history", "FLUSHDB of an empty database depends on the replica's unflushed keys", (
