@@ -61,6 +61,8 @@ class AccessRecorder:
             if self.idle_times is not None:
                 self.idle_times[context.db].touch_first_keys(argvs, not context.writes)
                 return
+            if self.uses is None:
+                return
             keys = [argv[1] for argv in argvs]
         elif command.touches_keys:
             keys = _keys_of(command, argvs)
@@ -114,7 +116,7 @@ class AccessRecorder:
             self.note_writes(context.db, [key])
 
     def idle_s(self, database: Database, key: bytes) -> int:
-        """Seconds since an existing key was last accessed; 0 under LFU."""
+        """Seconds since an existing key was last accessed; 0 if that is not tracked."""
         if self.idle_times is not None:
             return (self.idle_times.now_ms - self.idle_times[database].time_ms(key)) // 1000
         return 0 if self.uses is None or self.uses.frequency is not None else self.uses.idle_s(database, key)

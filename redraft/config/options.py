@@ -431,6 +431,8 @@ _EFFECTIVE = (
         "Logarithmic factor of the LFU counter; higher values make it grow more slowly."),
     _row(MEMORY, "lfu-decay-time", Int(), "1",
          "Idle minutes after which a key's LFU counter is decremented; 0 disables decay."),
+    _row(MEMORY, "track-idle-time", _YES_NO, "yes",
+         "Record key access times under the noeviction policy. If disabled, OBJECT IDLETIME returns 0."),
 
     _row(EXPIRY, "active-expire", _YES_NO, "yes",
          "Delete expired keys in the background. If disabled, they are hidden from reads but remain until a command "

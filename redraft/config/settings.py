@@ -185,6 +185,7 @@ class Settings:
     tls_port: int
     tls_prefer_server_ciphers: bool
     tls_protocols: str
+    track_idle_time: bool
     tracking_table_max_keys: int
     unixsocket: str
     unixsocketgroup: str

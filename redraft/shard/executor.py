@@ -214,6 +214,7 @@ class Executor:
         replies: list[Reply] = []
         reply: Reply
         queue_start, accesses, slow_ns = 0, self.accesses, self.slow_ns
+        is_recording = accesses.idle_times is not None or accesses.uses is not None
         has_exemptions = accesses.exemptions.includes is not None
         times = None if db is None or has_exemptions or accesses.idle_times is None else accesses.idle_times[db]
         started = monotonic_ns()
@@ -244,7 +245,7 @@ class Executor:
                     reply = self.failed(command, argv, error)
                 if times is not None and command.touches_first_key:
                     times.touch(argv[1], role is READ)
-                elif command.touches_keys:
+                elif is_recording and command.touches_keys:
                     owners = [(recipient_at(recipients, position), 1)] if has_exemptions else ()
                     accesses.note(context, command, [argv], owners)
                 if role is READ:

@@ -18,7 +18,7 @@ TIMEOUTS = [b"0.01", b"0.001", b"x", b"-1", b"1e400", b"nan"]
 key = st.sampled_from(KEYS)
 element = st.sampled_from(ELEMENTS)
 index = st.sampled_from(INDEXES)
-rank = index.filter(lambda word: word != b"-9223372036854775808")
+rank = st.sampled_from([word for word in INDEXES if word != b"-9223372036854775808"])
 """Redis 7.0 overflows on the lowest rank, which later versions and redraft reject."""
 side = st.sampled_from([b"LEFT", b"RIGHT", b"left", b"x"])
 timeout = st.sampled_from(TIMEOUTS)

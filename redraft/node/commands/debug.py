@@ -123,8 +123,8 @@ def _record_sleep(node: Node, session: Session, argv: list[bytes], took_ns: int)
         node.recorder.on_slow(session, sleeping, argv, took_ns)
 
 
-def _locate(context: SessionContext, key: bytes) -> tuple[Database, int]:
-    """The session's database in the local replica of a key's shard, and that shard's time in ms."""
+def _locate(context: SessionContext, key: bytes) -> tuple[Database, ShardContext]:
+    """The session's database in the local replica of a key's shard, and that shard."""
     node = context.node
     shard_index = 0 if node.shard_router is None else node.slot_map.shard_indexes[key_slot(key)]
     if shard_index == FROZEN:
@@ -138,12 +138,12 @@ def _locate(context: SessionContext, key: bytes) -> tuple[Database, int]:
     database = shard_ctx.shard.keyspace.maybe_database(context.session.database)
     if database is None:
         raise CommandError(errors.DB_INDEX_OUT_OF_RANGE)
-    return database, shard_ctx.state_ms
+    return database, shard_ctx
 
 
 def _value(context: SessionContext, key: bytes) -> AnyValue:
-    database, now_ms = _locate(context, key)
-    value = database.get(key, now_ms)
+    database, shard_ctx = _locate(context, key)
+    value = database.get(key, shard_ctx.state_ms)
     if value is None:
         raise CommandError(errors.NO_SUCH_KEY)
     return value
@@ -153,9 +153,11 @@ def _value(context: SessionContext, key: bytes) -> AnyValue:
 def object_(context: SessionContext, argv: list[bytes]) -> Any:
     value = _value(context, argv[2])
     size = len(codec.encode(value, None)) - 1
+    database, shard_ctx = _locate(context, argv[2])
+    idle_s = shard_ctx.shard.executor.accesses.idle_s(database, argv[2])
     return Status(
-        b"Value at:0x%x refcount:%d encoding:%b serializedlength:%d lru:0 lru_seconds_idle:0"
-        % (id(value), objects.refcount(value), objects.encoding(value), size)
+        b"Value at:0x%x refcount:%d encoding:%b serializedlength:%d lru:0 lru_seconds_idle:%d"
+        % (id(value), objects.refcount(value), objects.encoding(value), size, idle_s)
     )
 
 
@@ -270,10 +272,10 @@ def digest_value(context: SessionContext, argv: list[bytes]) -> Any:
 
 
 def _digest_value(context: SessionContext, key: bytes) -> Status:
-    database, now_ms = _locate(context, key)
-    if not database.exists(key, now_ms):
+    database, shard_ctx = _locate(context, key)
+    if not database.exists(key, shard_ctx.state_ms):
         return Status(b"0" * 40)
-    return Status(hashlib.sha1(_record(database, key, now_ms), usedforsecurity=False).hexdigest().encode())
+    return Status(hashlib.sha1(_record(database, key, shard_ctx.state_ms), usedforsecurity=False).hexdigest().encode())
 
 
 def _record(database: Database, key: bytes, now_ms: int) -> bytes:

@@ -44,7 +44,7 @@ class KeyAccesses:
             self.uses.frequency.log_factor = settings.lfu_log_factor
             self.uses.frequency.decay_minutes = settings.lfu_decay_time
         self._recorder.uses = self.uses
-        if self.uses is not None:
+        if self.uses is not None or not settings.track_idle_time:
             self._recorder.idle_times = None
         elif self._recorder.idle_times is None:
             self._recorder.idle_times = IdleTimes(node.steady_ms)

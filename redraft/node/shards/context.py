@@ -331,7 +331,7 @@ class ShardContext(ShardState):
             node.settings.on_change(name.replace("_", "-"), self.leadership.replicate_thresholds)
         for name in ("maxmemory", "maxmemory-policy"):
             node.settings.on_change(name, self.memory_quota.refresh)
-        for name in ("maxmemory-policy", "lfu-log-factor", "lfu-decay-time"):
+        for name in ("maxmemory-policy", "lfu-log-factor", "lfu-decay-time", "track-idle-time"):
             node.settings.on_change(name, self.evictor.candidates.apply_policy)
         self.evictor.candidates.apply_policy()
 

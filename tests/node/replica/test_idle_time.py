@@ -42,6 +42,16 @@ def test_restore_sets_the_idle_time_or_frequency(policy: str, option: str, defau
     assert client.pipeline(f"OBJECT {option} b", f"OBJECT {option} c") == [100, default]
 
 
+def test_tracking_can_be_disabled_and_starts_over_when_enabled() -> None:
+    client = World(enable_debug_command="yes").connect()
+    client("SET a 1")
+    for setting, expected in ("no", 0), ("yes", 2):
+        client(f"CONFIG SET track-idle-time {setting}")
+        client.world.advance(2000)
+        assert client("OBJECT IDLETIME a") == expected
+        assert client("DEBUG OBJECT a").endswith(b"lru_seconds_idle:%d" % expected)
+
+
 def idle_times(fleet: Fleet, key: str = "a") -> set[object]:
     """The answers of all nodes, once they have exchanged their reads."""
     fleet.pass_time(200)
