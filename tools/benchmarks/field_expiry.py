@@ -87,15 +87,19 @@ def measure(system: System, case: str, fields: int, ttl_seconds: float) -> dict[
         while timed("HEXISTS", "hash:0", "field:0") == 1:
             pass
         timed("BGSAVE")
+        reclaimed, progressed = 0, time.time()
         for number in count():
             for words, expected in probes(case, f"hash:{number * 7919 % hashes}"):
                 if (reply := timed(*words)) != expected:
                     raise LoadError(f"{' '.join(words)} returned {reply!r:.100}")
-            lines = timed("INFO", "stats", "memory").splitlines()
-            if b"expired_subkeys:%d" % fields in lines and b"lazyfree_pending_objects:0" in lines:
+            lines = timed("INFO", "stats", "memory", "persistence").splitlines()
+            info = dict(line.split(b":", 1) for line in lines if b":" in line)
+            if int(info[b"expired_subkeys"]) > reclaimed:
+                reclaimed, progressed = int(info[b"expired_subkeys"]), time.time()
+            if reclaimed == fields and info[b"lazyfree_pending_objects"] == info[b"rdb_bgsave_in_progress"] == b"0":
                 break
-            if time.time() > deadline + TIMEOUT_SECONDS:
-                raise LoadError("the fields were not reclaimed")
+            if time.time() > progressed + TIMEOUT_SECONDS:
+                raise LoadError(f"no progress after {reclaimed:,} fields")
     return {"seconds": time.time() - deadline, **Latency.of(waits)._asdict(), "max_cpu_ms": 1000 * max(cpu_times)}
 
 

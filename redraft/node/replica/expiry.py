@@ -31,6 +31,8 @@ INTERVAL_MS = 10
 MIN_KEYS = 200
 """The minimum size of a cycle, since more keys will have expired by the time it is applied."""
 MAX_KEYS = 1000
+MIN_FIELDS = 500
+"""The minimum size of a cycle with expired fields, about 2 ms of work."""
 MAX_FIELDS = 5000
 """The largest cycle that new field TTLs can cause."""
 SLICE_NS = 4_000_000
@@ -103,7 +105,7 @@ class ActiveExpiry:
     def _prefetch(self, number: int, clock_ms: int) -> bool:
         """Start reading the cold hashes of a database's next cycle, and return whether the cycle must wait."""
         if self._prefetcher.is_active and number not in self._prefetched:
-            keys = cold_hashes(self._shard.keyspace.database(number), clock_ms, self._max_keys)
+            keys = cold_hashes(self._shard.keyspace.database(number), clock_ms, max(MIN_FIELDS, self._max_keys))
             if self._prefetcher.defers(keys, partial(self._on_prefetched, number)):
                 self._prefetching.add(number)
         return number in self._prefetching
@@ -152,7 +154,7 @@ class ActiveExpiry:
             return 0, False
         oldest, ownership = next(fields.firsts.index.due(last_ms), None), keyspace.ownership
         has_backlog = oldest is not None and not (ownership is not None and ownership.is_sealed(key_slot(oldest)))
-        return max(self._max_keys, min(MAX_FIELDS, added + added // 4)), has_backlog
+        return max(MIN_FIELDS, self._max_keys, min(MAX_FIELDS, added + added // 4)), has_backlog
 
     def _measure(self) -> None:
         """Adapt the cycle size to the time spent on expiry since the last proposal."""
