@@ -15,9 +15,6 @@ from redraft.node.node import SessionContext
 from redraft.node.status.replication import server_role
 from redraft.resp.reply import OK, PONG, Map, Status
 
-REDIS_VERSION = "7.0.15"
-"""The Redis version whose behaviour is implemented; clients use it for feature detection."""
-
 _AUTH_WITHOUT_PASSWORD = (
     "ERR AUTH <password> called without any password configured for the default user."
     " Are you sure your configuration is correct?"

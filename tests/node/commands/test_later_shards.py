@@ -93,4 +93,5 @@ def test_no_command_fails_internally(role: str, wrap: Callable[[bytes, Argv], li
         if isinstance(replies[-1], list) and not isinstance(replies[-1][-1], Exception):
             succeeded.add(command.name)
     assert succeeded >= {"info", "lastsave", "time", "memory|stats", "cluster|nodes", "exists"}
-    assert len(succeeded) > len(COMMANDS) // 5
+    allowed = [each for each in COMMANDS if wrap is in_transaction or "noscript" not in each.flags]
+    assert len(succeeded) > len(allowed) // 5
