@@ -84,7 +84,7 @@ def test_unsupported_cross_shard_commands_are_reported(done: list[Any]) -> None:
     applier = apply(done, Selection((), ()), b"0 RENAME a aa", b"0 JSON.SET a . 1 2", b"0 SWAPDB 0 1")
     assert done == [[b"0 RENAME a aa"]]
     assert applier.errors == [
-        "\"JSON.SET\" \"a\" \".\" …: ERR unknown command 'JSON.SET', with args beginning with: 'a' '.' '1' '2' ",
+        '"JSON.SET" "a" "." …: ERR unknown command \'JSON.SET\': unsupported: redraft has no JSON type',
         '"SWAPDB" "0" "1": it affects data outside the selection, or several shards at once',
     ]
 
