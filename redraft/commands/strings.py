@@ -26,6 +26,8 @@ same result under any configuration."""
 
 
 _PLAIN = frozenset({bytes, type(None)})
+_NX_OR_XX = expiry.NX | expiry.XX
+_READS_KEY = _NX_OR_XX | expiry.GET | expiry.COMPARED
 
 
 def _immutable(value: StringValue | None) -> bytes | None:
@@ -84,27 +86,27 @@ def set_(context: Context, argv: list[bytes]) -> Any:
     key = argv[1]
     options, time = expiry.parse_options(argv, 3, expiry.SET_OPTIONS)
     deadline_ms = expiry.parse_deadline(context, argv[0], options, time) if options & expiry.TIMED else None
-    if options >= expiry.IFEQ:
-        return _compare_and_set(context, argv, options, deadline_ms)
-    old = _immutable(context.string_for_write(key)) if options & expiry.GET else None
-    if (options & expiry.NX and context.exists(key)) or (options & expiry.XX and not context.exists(key)):
-        return old
+    old = None
+    if options & _READS_KEY:
+        condition = _condition_of(context, argv) if options >= expiry.IFEQ else None
+        if options & expiry.GET:
+            old = _immutable(context.string_for_write(key))
+        if options & _NX_OR_XX and options & (expiry.NX if context.db.exists(key, context.now_ms) else expiry.XX):
+            return old
+        if condition is not None:
+            if not condition.holds(context.string(key)):
+                return old
+            if deadline_ms is not None and deadline_ms <= context.now_ms:
+                context.delete(key)
+                return old if options & expiry.GET else OK
     store_string(context, key, argv[2], options, deadline_ms)
     return old if options & expiry.GET else OK
 
 
-def _compare_and_set(context: Context, argv: list[bytes], options: int, deadline_ms: int | None) -> Any:
+def _condition_of(context: Context, argv: list[bytes]) -> Condition:
     (condition,) = (Condition(name, argv[at + 1]) for name, at in set_options(argv).items() if name in CONDITIONS)
     context.require_level(REDIS_8, f"SET {condition.name.decode().upper()}")
-    key = argv[1]
-    old = _immutable(context.string(key)) if options & expiry.GET else None
-    if options & (expiry.NX if context.exists(key) else expiry.XX) or not condition.holds(context.string(key)):
-        return old
-    if deadline_ms is not None and deadline_ms <= context.now_ms:
-        context.delete(key)
-    else:
-        store_string(context, key, argv[2], options, deadline_ms)
-    return old if options & expiry.GET else OK
+    return condition
 
 
 def store_string(context: Context, key: bytes, value: bytes, options: int, deadline_ms: int | None) -> None:
