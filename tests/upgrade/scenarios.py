@@ -89,6 +89,7 @@ class Upgrade:
             node.start(build, "--archive-log", archive, *self._sharding).wait_ready()
             _wait_for_archive(node)
             populate(node, name)
+            results = _log_changed_commands(node, name)
             expected = read_all(node)
             build.run("backup", "--to", backups, "-a", node.address)
             _wait_for_archive(node)
@@ -98,6 +99,8 @@ class Upgrade:
                 CURRENT.run("backup", "verify", source)
                 CURRENT.run("restore", "--from", source, "--dir", restored.directory)
                 assert_contents(restored.start(CURRENT).wait_ready(), expected)
+                assert _changed_results(restored, name) == results
+                assert _log_changed_commands(restored, "restored") == (b"after", True)
                 restored.kill()
 
     def _node(self) -> Node:
