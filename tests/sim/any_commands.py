@@ -34,7 +34,7 @@ from oracle import (
 from oracle.commands import Command, words
 from oracle.drawing import draw
 from redraft.rdb import payload
-from redraft.rdb.contents import ListContent, SortedSetContent, StringContent
+from redraft.rdb.contents import HashContent, ListContent, SortedSetContent, StreamContent, StreamGroup, StringContent
 from sim.profiles import parameter
 
 FIRST_REDIS_8_SEED = 600_000
@@ -95,7 +95,17 @@ _newer_node_commands = st.one_of(
     words("HOTKEYS", "START", "METRICS", "1", "NET"), words("HOTKEYS", st.sampled_from([b"GET", b"STOP", b"RESET"])),
     words("COMMANDLOG", "LEN", "SLOW"),
 )  # fmt: skip
+_NEWER_CONTENTS = (
+    HashContent([b"a", b"b", b"c"], [b"1"] * 3, deadlines=[0, 1, 1 << 45]), HashContent([b"a"], [b"1"], deadlines=[1]),
+    StreamContent([], 9, 0, 0, [StreamGroup(b"g", 9, 0, {b"a": 7}, [], activity={b"a": (8, -1)})]),
+    StreamContent([], 9, 0, 0, [StreamGroup(b"g", 9, 0, {}, [], released={5: 1, 3: 2})]),
+)  # fmt: skip
+_imports = st.one_of(
+    words("RESTORE", key, "0", st.sampled_from([*map(payload.dump, _NEWER_CONTENTS)]), "REPLACE"),
+    words("HPEXPIREAT", key, str(7 << 48), "IMPORTED", "LT", "FIELDS", "1", _name),
+)
 REDIS_8_FAMILIES = (
+    _imports,
     hash_expiry_commands.command, hash_expiry_commands.valkey_command, hash_expiry_commands.relative(2, 50, 1000, 5000),
     conditional_commands.command, option_commands.command, newer_stream_commands.command,
     _timed_streams, _timed_strings,
