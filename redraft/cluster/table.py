@@ -431,6 +431,11 @@ class ClusterMetadata(msgspec.Struct, frozen=True, array_like=True):
         """Return the highest feature level that all nodes have announced support for."""
         return min((record.level for record in self.nodes.values()), default=FIRST)
 
+    def may_have_level(self, level: int) -> bool:
+        """Whether the feature level is still unknown, and may turn out to be `level`."""
+        # `BootstrapCluster` sets at most `REPLICAS`; any higher level was agreed on by the members.
+        return self.level <= REPLICAS and self.can_raise_level_to(level)
+
     def can_raise_level_to(self, level: int) -> bool:
         """Whether all nodes support `level`, ignoring initial members that have not announced themselves yet."""
         return all(each.level >= level for each in self.nodes.values() if each.incarnation)

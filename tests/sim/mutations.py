@@ -238,8 +238,8 @@ MUTATIONS = (
          "if False and"),
     )),
     Mutation("expire-by-local-clock", "each replica expires keys by its local clock", (
-        ("shard/executor.py", "self.write_context.begin(header.time_ms, header.seed)",
-         "self.write_context.begin(1_700_000_000_000 + self._monotonic_ns() // 1_000_000, header.seed)"),
+        ("shard/executor.py", "self.write_context.begin(header.time_ms, header.seed,",
+         "self.write_context.begin(1_700_000_000_000 + self._monotonic_ns() // 1_000_000, header.seed,"),
     )),
     Mutation("image-forgets-thresholds", "images and snapshots lose the encoding thresholds", (
         ("keyspace/keyspace.py", "keyspace.thresholds = meta.thresholds", "pass"),
@@ -248,8 +248,8 @@ MUTATIONS = (
         ("values/codec.py", "tag = value.tag | HAS_GROWN if", "tag = value.tag if"),
     )),
     Mutation("local-randomness", "each replica uses its own random seed", (
-        ("shard/executor.py", "self.write_context.begin(header.time_ms, header.seed)",
-         "self.write_context.begin(header.time_ms, self._monotonic_ns())"),
+        ("shard/executor.py", "self.write_context.begin(header.time_ms, header.seed,",
+         "self.write_context.begin(header.time_ms, self._monotonic_ns(),"),
     )),
     Mutation("set-order", "the choice of a set member depends on Python's hash order", (
         ("values/set.py", "        member = self.members[position]\n",

@@ -111,7 +111,9 @@ class NodeState(Generic[S_co]):
 
     def redis_version(self) -> RedisVersion:
         """Return the Redis version to report."""
-        return reported_version(self.settings.redis_version, self.table.level)
+        supported = self.config.supported_level  # newer commands wait for a level that is still unknown
+        level = supported if self.config.table.may_have_level(supported) else self.table.level
+        return reported_version(self.settings.redis_version, level)
 
     def is_sharded(self) -> bool:
         """Whether more than one shard is listed."""

@@ -19,7 +19,7 @@ from redraft.commands.newer_options import is_opaque, may_have_newer_option
 from redraft.error_codes import NO_LEADER
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE, NodeId
-from redraft.levels import REDIS_8, REPLICAS
+from redraft.levels import REDIS_8
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import NO_REPLY, Blocked, Session
@@ -59,13 +59,7 @@ class LevelWait:
 
     def expects(self, level: int) -> bool:
         """Whether the cluster has reached a feature level, or may turn out to have."""
-        return self._config.table.level >= level or self.may_have(level)
-
-    def may_have(self, level: int) -> bool:
-        """Whether the cluster's feature level is still unknown, and may turn out to be `level`."""
-        table = self._config.table
-        # `BootstrapCluster` sets at most `REPLICAS`; any higher level was agreed on by the members.
-        return table.level <= REPLICAS and table.can_raise_level_to(level)
+        return self._config.table.level >= level or self._config.table.may_have_level(level)
 
     def check_may_wait(self, command: Command, level: int) -> None:
         """Raise CommandError unless a command above the local feature `level` should wait."""
@@ -76,14 +70,16 @@ class LevelWait:
     def _check_options(self, session: Session, command: Command, argv: list[bytes]) -> None:
         """Raise LevelPendingError if a call may need `REDIS_8` and should wait for it."""
         if is_opaque(command):  # most need nothing, so they wait only in a new cluster whose level is about to be set
-            may_need = self.may_have(REDIS_8) and self._all_support(REDIS_8)
+            may_need = self._config.table.may_have_level(REDIS_8) and self._all_support(REDIS_8)
         else:
             may_need = may_have_newer_option(command, argv)
         if may_need and self._should_wait(REDIS_8) and not self._node.loading:
             raise LevelPendingError(errors.newer_option(command.name, REDIS_8).text)
 
     def _should_wait(self, level: int) -> bool:
-        return (self.may_have(level) or self._all_support(level)) and self._timed_out_at != self._progress()
+        return (
+            self._config.table.may_have_level(level) or self._all_support(level)
+        ) and self._timed_out_at != self._progress()
 
     def _all_support(self, level: int) -> bool:
         """Whether all members run a version with a level that the local metadata lacks, because it is stale or about
