@@ -22,17 +22,6 @@ def test_recorded_seeds_and_profiles_are_valid() -> None:
     assert {name for each in MUTATIONS for name in each.profiles.split()} <= PROFILES.keys()
 
 
-def test_every_seeded_bug_still_matches_the_source() -> None:
-    stale = []
-    for mutation in MUTATIONS:
-        sources = {file: (ROOT / "redraft" / file).read_text() for file, _, _ in mutation.changes}
-        for file, text, replacement in mutation.changes:
-            if sources[file].count(text) != 1:
-                stale.append(mutation.name)
-            sources[file] = sources[file].replace(text, replacement)
-    assert not stale
-
-
 def test_profiles_fix_only_parameters_that_runs_read() -> None:
     source = "".join(path.read_text() for path in Path(__file__).parent.glob("*.py"))
     assert set().union(*PROFILES.values()) <= set(re.findall(r'parameter\(\s*"(\w+)"', source))

@@ -36,6 +36,12 @@ def test_the_option_overrides_the_reported_version(client: Client) -> None:
     assert_reports(client, b"8.6.0", 0x080600)
 
 
+def test_a_cluster_without_a_leader_yet_reports_the_newest_version() -> None:
+    world = Fleet()[1]
+    assert world.node.table.level < REDIS_8
+    assert b"redis_version:8.6.0" in world.connect()("INFO server")
+
+
 def test_the_reported_version_follows_the_feature_level(world: World, client: Client) -> None:
     for level, version, number in ((REDIS_8 - 1, b"7.0.15", 0x07000F), (REDIS_8, b"8.6.0", 0x080600)):
         world.node.table.allow(level)
