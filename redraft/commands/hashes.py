@@ -93,7 +93,7 @@ def hdel(context: Context, argv: list[bytes]) -> Any:
         return 0
     held = writable_hash(context, key, held)
     removed = sum(map(held.remove, fields))
-    if not held:
+    if not (held.members if type(held) is Hash else held):  # saves a call of `__len__`
         context.delete(key)
     return removed
 
@@ -224,6 +224,8 @@ def hvals(context: Context, argv: list[bytes]) -> Any:
 def hrandfield(context: Context, argv: list[bytes]) -> Any:
     if len(argv) == 2:
         held = find_hash(context, argv[1])
+        if type(held) is Hash:
+            return held.members[draw(context.random, len(held), 1)[0]]
         return None if held is None else held.pairs_at(draw(context.random, len(held), 1))[0][0]
     count = draw_count(argv[2])
     with_values = len(argv) == 4
@@ -234,7 +236,11 @@ def hrandfield(context: Context, argv: list[bytes]) -> Any:
     held = find_hash(context, argv[1])
     if held is None:
         return []
-    pairs = held.pairs_at(draw(context.random, len(held), count))
+    positions = draw(context.random, len(held), count)
+    if type(held) is Hash and not with_values:
+        fields = held.members
+        return [fields[position] for position in positions]
+    pairs = held.pairs_at(positions)
     return Pairs(pairs) if with_values else [field for field, _ in pairs]
 
 
