@@ -101,15 +101,14 @@ _NEWER_CONTENTS = (
     StreamContent([], 9, 0, 0, [StreamGroup(b"g", 9, 0, {}, [], released={5: 1, 3: 2})]),
 )  # fmt: skip
 _imports = st.one_of(
-    words("RESTORE", key, "0", st.sampled_from([*map(payload.dump, _NEWER_CONTENTS)]), "REPLACE"),
+    words("RESTORE", key, "0", st.sampled_from([payload.dump(each) for each in _NEWER_CONTENTS]), "REPLACE"),
     words("HPEXPIREAT", key, str(7 << 48), "IMPORTED", "LT", "FIELDS", "1", _name),
 )
 REDIS_8_FAMILIES = (
     _imports,
     hash_expiry_commands.command, hash_expiry_commands.valkey_command, hash_expiry_commands.relative(2, 50, 1000, 5000),
     conditional_commands.command, option_commands.command, newer_stream_commands.command,
-    _timed_streams, _timed_strings,
-    _newer_node_commands,
+    _timed_streams, _timed_strings, _newer_node_commands,
 )  # fmt: skip
 """The commands and options of feature level 22."""
 _NEVER = (
