@@ -11,26 +11,16 @@ deadline in Unix ms (8 bytes, little endian, 0 for none). The deadlines can thus
 from __future__ import annotations
 
 from array import array
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from typing import ClassVar, Self, cast
+from weakref import ref
 
 from redraft.errors import CorruptDataError
 from redraft.values import codec, slices
 from redraft.values.field_times import MAX_DEADLINE_MS, NO_DEADLINE, TIME_BYTES, FieldTimes, little_endian, summarize
 from redraft.values.hash import Hash
+from redraft.values.hash_snapshot import HashSnapshot
 from redraft.values.thresholds import Thresholds
-
-
-class _FrozenHash(slices.FrozenRows):
-    __slots__ = ("_times",)
-
-    def __init__(self, value: ExpiringHash) -> None:
-        super().__init__(value.members.copy(), value.values.copy())
-        self._times = value.encoded_times()
-
-    def pieces(self) -> Iterator[bytes]:
-        yield from super().pieces()
-        yield from codec.record_pieces(self._times)
 
 
 @codec.register
@@ -82,6 +72,8 @@ class ExpiringHash(Hash):
 
     def update(self, field: bytes, value: bytes, limits: Thresholds) -> bool:
         """Like `set`, but keeps the field's TTL."""
+        if self.ttls.snapshots and (position := self.position(field)) >= 0:
+            self._preserve(position, position + 1)
         if is_new := Hash.set(self, field, value, limits):
             self.ttls.insert(len(self.members) - 1)
         return is_new
@@ -90,6 +82,9 @@ class ExpiringHash(Hash):
         """Remove a field and return whether it existed."""
         if (position := self.position(field)) < 0:
             return False
+        if self.ttls.snapshots:
+            self._preserve(position, position + 1)
+            self._preserve(len(self) - 1, len(self))
         self.ttls.remove(position, field)
         return Hash.remove(self, field)
 
@@ -99,16 +94,25 @@ class ExpiringHash(Hash):
 
     def release(self, count: int) -> int:
         """Like `Hash.release`, but also frees the deadlines."""
+        self._preserve(len(self) - count, len(self))
         self.ttls.release(count)
         return super().release(count)
 
-    def freeze(self) -> slices.FrozenRows:
+    def freeze(self) -> HashSnapshot:
         """Snapshot the hash for later encoding."""
-        return _FrozenHash(self)
+        snapshot = HashSnapshot(self.members, self.values, self.encoded_times())
+        snapshots = self.ttls.snapshots
+        snapshots.append(ref(snapshot, snapshots.remove))
+        return snapshot
+
+    def _preserve(self, first: int, end: int) -> None:
+        for reference in self.ttls.snapshots.copy():
+            if (snapshot := reference()) is not None:
+                snapshot.preserve(first, end)
 
     def encoded_times(self) -> bytes:
         """The deadlines as they end the record."""
-        return little_endian(self.times[:]).tobytes()
+        return little_endian(self.times).tobytes()
 
     def copy(self) -> Self:
         """Return an independent copy."""

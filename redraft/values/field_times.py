@@ -12,7 +12,9 @@ from collections.abc import Iterable, Sequence
 from itertools import accumulate, compress
 from operator import not_
 from typing import NamedTuple
+from weakref import ref
 
+from redraft.values.hash_snapshot import HashSnapshot
 from redraft.values.large_order import LargeOrder
 from redraft.values.sizes import SLOT_BYTES, list_bytes, object_bytes, strings_bytes
 from redraft.values.small_order import MAX_KEYS, SmallOrder
@@ -42,8 +44,9 @@ def summarize(times: Sequence[int]) -> TtlSummary | None:
 
 
 def little_endian(times: array[int]) -> array[int]:
-    """Convert an array in place between the machine's byte order and that of records."""
+    """Convert an array between the machine's byte order and that of records."""
     if sys.byteorder == "big":
+        times = times[:]
         times.byteswap()
     return times
 
@@ -59,13 +62,15 @@ def _sort_keys(fields: list[bytes], times: Iterable[int]) -> list[bytes]:
 class FieldTimes:
     """A column of deadlines that is parallel to a hash's fields, with an index by (deadline, field)."""
 
-    __slots__ = ("_order", "persistent", "times")
+    __slots__ = ("_order", "persistent", "snapshots", "times")
 
     def __init__(self, fields: list[bytes], times: array[int] | None = None) -> None:
         """Takes ownership of `times`. Without them, no field has a deadline."""
         self.times = array("q", bytes(TIME_BYTES * len(fields))) if times is None else times
         self.persistent = bytearray(b"\1" * len(fields) if times is None else map(not_, times))
         """1 for each field without a deadline. It finds a few of them among a million in under a millisecond."""
+        self.snapshots: list[ref[HashSnapshot]] = []
+        """The hash's snapshots that are in use. They are kept here so that plain hashes need no further slot."""
         keys = [] if times is None else _sort_keys(fields, times)
         self._order = SmallOrder(keys) if len(keys) <= MAX_KEYS else LargeOrder(keys)
 
@@ -148,6 +153,7 @@ class FieldTimes:
         """Return an independent copy."""
         clone = FieldTimes.__new__(FieldTimes)
         clone.times, clone.persistent, clone._order = self.times[:], self.persistent.copy(), self._order.copy()
+        clone.snapshots = []
         return clone
 
     def memory_bytes(self, fields: list[bytes]) -> int:

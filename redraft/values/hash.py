@@ -17,6 +17,7 @@ from redraft.values.field_times import FieldTimes
 from redraft.values.members import Members, longest
 from redraft.values.sizes import list_bytes, strings_bytes
 from redraft.values.thresholds import DEFAULT, Thresholds
+from redraft.values.value import Frozen
 
 
 @codec.register
@@ -103,7 +104,7 @@ class Hash(Members):
         del self.values[-count:]
         return super().release(count)
 
-    def freeze(self) -> slices.FrozenRows:
+    def freeze(self) -> Frozen:
         """Snapshot the hash for later encoding. A million fields take 8 to 50 ms, depending on memory locality."""
         return slices.FrozenRows(self.members.copy(), self.values.copy())
 

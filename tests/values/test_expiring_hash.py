@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 import tracemalloc
+from random import Random
 
 import pytest
 
@@ -15,6 +16,7 @@ from redraft.values.field_times import MAX_DEADLINE_MS
 from redraft.values.hash import Hash
 from redraft.values.packed import from_untrusted, maybe_pack
 from redraft.values.sizes import allocated
+from redraft.values.thresholds import DEFAULT
 
 
 def with_times(*times: int) -> ExpiringHash:
@@ -44,6 +46,21 @@ def test_expired_fields_are_dropped_from_a_record() -> None:
     record = codec.encode(with_times(6, 5), 9)
     expected = [record, codec.encode(with_times(6), 9), b""]
     assert [without_expired_fields(record, now_ms) for now_ms in (4, 5, 6)] == expected
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_snapshots_are_unaffected_by_changes_and_freeing(seed: int) -> None:
+    random, value = Random(seed), with_times(*range(636 + seed))
+    expected, late, pieces = codec.encode(value, None)[1:], value.freeze(), []
+    for piece in value.freeze().pieces():
+        pieces.append(piece)
+        value.remove(random.choice(value.members))
+        value.set(b"f%d" % random.randrange(1000), b"new", DEFAULT)
+    while value.release(100):
+        pass
+    assert b"".join(pieces) == b"".join(late.pieces()) == expected
+    del late
+    assert not value.ttls.snapshots
 
 
 def test_the_slot_for_deadlines_does_not_enlarge_a_plain_hash() -> None:
