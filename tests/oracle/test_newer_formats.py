@@ -127,6 +127,7 @@ def test_export_and_sync_choose_the_oldest_format(
         subprocess.run(["redis-cli", "-p", str(server.port), "--rdb", synced], check=True, capture_output=True)
         assert (status, exported.read_bytes()[:9], synced.read_bytes()[:9]) == (0, *[b"REDIS%04d" % version] * 2)
     assert "Redis 8.8 or later loads this file" in output
+    assert not [line for line in server.output.splitlines() if "export to" in line and "failed" in line]
     assert "needs a current redraft export" in str(ours("REDRAFT", "EXPORT", 1))
     theirs = start("redis8")
     assert [state(theirs, key) for key in VALUES] == [state(ours, key) for key in VALUES]

@@ -58,6 +58,10 @@ BACKOFF_SECONDS = (0.001, 0.05)
 """Minimum and maximum poll interval while a client reads a chunk."""
 
 
+class _FormatTooOldError(StorageError):
+    """The requested format cannot hold the data. This is routine: `redraft export` retries with a newer one."""
+
+
 class CheckpointExporter:
     """Runs exports and holds backup checkpoints; implements `node.clients.sync_request.RdbExporter`."""
 
@@ -167,7 +171,8 @@ class CheckpointExporter:
         self._reactor.wake()
 
     def _fail(self, session: Session, error: StorageError) -> None:
-        log.warning("export to %s failed: %s", session.address, error)
+        level = logging.DEBUG if isinstance(error, _FormatTooOldError) else logging.WARNING
+        log.log(level, "export to %s failed: %s", session.address, error)
         self._answer(session, NO_REPLY if session.killed else CommandError(f"ERR export failed: {error}"))
 
     async def _reply(self, session: Session, send: Callable[[], Awaitable[None]]) -> None:
@@ -322,7 +327,7 @@ def _choose_format(directories: Sequence[Path], parts: RdbContents, now_ms: int)
     required = required_format(directories if parts.keys and not parts.is_lossy else (), now_ms)
     chosen = parts.rdb_format or required
     if not required.features <= chosen.features:
-        raise StorageError(NEEDS_FORMAT + required.name)
+        raise _FormatTooOldError(NEEDS_FORMAT + required.name)
     return chosen
 
 
