@@ -106,3 +106,10 @@ def test_processes_share_the_acl_file(start: Start, tmp_path: Path) -> None:
     assert ask(port + 1, ADMIN, "ACL USERS") == [b"admin", b"default"]
     assert ask(port, ADMIN, "ACL SETUSER default on >old", "CONFIG SET requirepass new") == b"OK"
     assert [ask(port + number, "AUTH new") for number in (1, 2)] == [b"OK"] * 2
+
+
+def test_migrate_does_not_depend_on_the_rights_of_the_default_user(start: Start, tmp_path: Path) -> None:
+    servers = start("source", "--aclfile", tmp_path / "acl"), start("target")
+    source, target = (each.wait_ready().port for each in servers)
+    assert ask(source, ADMIN, "SET k v", f"MIGRATE 127.0.0.1 {target} k 0 60000") == b"OK"
+    assert (ask(source, ADMIN, "GET k"), ask(target, "GET k")) == (None, b"v")

@@ -13,6 +13,7 @@ import time
 
 from redraft.node.clients.session import Session
 from redraft.node.node import Node
+from redraft.node.users.node_logins import NODE_USER
 from redraft.server.net.certificates import Certificates
 from redraft.server.net.connection import (
     RETRY_ERRNOS,
@@ -88,9 +89,9 @@ class Acceptor:
         self._listeners = wanted
 
     def adopt(self, sock: socket.socket, name: str) -> Session:
-        """Serve one end of a socket pair as an in-process client, which is authenticated and never redirected."""
+        """Serve one end of a socket pair as an in-process client, which has all rights and is never redirected."""
         session = self._node.open_session(name, name, unix=True)
-        session.set_authenticated(True)
+        self._node.access.log_in(session, NODE_USER)
         session.redirect = "proxy"
         session.transport = connection = Connection(sock, session)
         self._connections[connection.fd] = connection
