@@ -18,7 +18,7 @@ MAX_STEPS = 4
 """The maximum number of intervals between the labels of an axis."""
 _UNITS = {
     "": ((1e9, "G"), (1e6, "M"), (1e3, "k"), (1, "")),
-    "B": ((1 << 40, " TB"), (1 << 30, " GB"), (1 << 20, " MB"), (1 << 10, " kB"), (1, " B")),
+    "B": ((1e12, " TB"), (1e9, " GB"), (1e6, " MB"), (1e3, " kB"), (1, " B")),
     "s": ((1, " s"), (1e-3, " ms"), (1e-6, " µs")),
 }
 _CHARTS = (
@@ -89,11 +89,8 @@ def format_quantity(value: float, unit: str = "") -> str:
 def value_axis(peak: float, unit: str) -> Axis:
     """Return an axis with round steps that reaches at least `peak`."""
     minimum = max(peak / MAX_STEPS, 1)
-    if unit == "B":
-        step = 2 ** math.ceil(math.log2(minimum))
-    else:
-        power = 10 ** math.floor(math.log10(minimum))
-        step = next(power * factor for factor in (1, 2, 5, 10, 20) if power * factor >= minimum)
+    power = 10 ** math.floor(math.log10(minimum))
+    step = next(power * factor for factor in (1, 2, 5, 10, 20) if power * factor >= minimum)
     steps = max(2, math.ceil(peak / step))
     labels = ["0", *(format_quantity(step * number, unit) for number in range(1, steps + 1))]
     return Axis(step * steps, [Tick(round(100 - 100 * at / steps, 1), label) for at, label in enumerate(labels)])

@@ -6,8 +6,9 @@ from types import SimpleNamespace
 
 import pytest
 
+from redraft.cli.common import tables
 from redraft.common.activity import Point
-from redraft.http.plots import MAX_STEPS, charts, duration_axis, value_axis
+from redraft.http.plots import MAX_STEPS, charts, duration_axis, format_quantity, value_axis
 from redraft.http.slot_map import slot_maps
 
 
@@ -17,6 +18,12 @@ def test_an_axis_covers_its_peak_with_distinct_labels(unit: str) -> None:
         axis = value_axis(peak, unit)
         assert axis.top >= peak
         assert 3 <= len({tick.label for tick in axis.ticks}) == len(axis.ticks) <= MAX_STEPS + 1
+
+
+def test_sizes_have_the_decimal_units_of_the_command_line() -> None:
+    for count in (999, 23_400, 23_400_000, 23_400_000_000):
+        assert format_quantity(count, "B") == tables.size(count)
+    assert [tick.label for tick in value_axis(90e6, "B").ticks] == ["0", "50 MB", "100 MB"]
 
 
 def test_durations_have_a_logarithmic_axis() -> None:
@@ -34,8 +41,8 @@ def test_points_are_placed_by_time_and_gaps_stay_open() -> None:
 
 
 def test_a_shard_is_drawn_over_each_of_its_ranges() -> None:
-    split = SimpleNamespace(id=1, slots=((0, 4095), (12288, 16383)), size_bytes=4096, commands_per_second=None)
-    middle = SimpleNamespace(id=2, slots=((4096, 12287),), size_bytes=1024, commands_per_second=8)
+    split = SimpleNamespace(id=1, slots=((0, 4095), (12288, 16383)), size_bytes=4000, commands_per_second=None)
+    middle = SimpleNamespace(id=2, slots=((4096, 12287),), size_bytes=1000, commands_per_second=8)
     size, load = slot_maps([split, middle, SimpleNamespace(slots=())])
     assert [bar.path for bar in size.bars] == [
         "M0.0,100V0.0H25.0V100zM75.0,100V0.0H100.0V100z",
