@@ -10,6 +10,13 @@ from redraft.shard.entry import pack
 
 SESSION_BYTES = 3700
 """The memory used by an idle connection (measured with CPython 3.11)."""
+HTTP_CLIENT_ADDRESS = "http"
+"""The address of the in-process connections that serve HTTP requests."""
+
+
+def is_redis_client(session: Session) -> bool:
+    """Whether a connection is neither a peer's nor one that serves HTTP requests."""
+    return session.link is None and session.address != HTTP_CLIENT_ADDRESS
 
 
 def flag_letters(session: Session) -> str:

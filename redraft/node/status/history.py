@@ -14,6 +14,7 @@ from typing import NamedTuple
 import msgspec
 
 from redraft.common.activity import INTERVAL_SECONDS, MAX_SAMPLES
+from redraft.node.clients.client_info import is_redis_client
 from redraft.node.node import Node
 from redraft.node.stats.command_stats import called
 from redraft.node.stats.slowlog import MIN_BYTES
@@ -97,7 +98,7 @@ class History:
             now.tick_us - before.tick_us,
             node.process.rss_bytes(),
             max([replication.lag_entries(node), *lags]),
-            sum(session.link is None for session in node.registry.clients.values()),
+            sum(map(is_redis_client, node.registry.clients.values())),
         )
 
     def _read_counters(self) -> _Counters:

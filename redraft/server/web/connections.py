@@ -13,6 +13,7 @@ import trio
 
 from redraft.acl.user import User
 from redraft.http.view import UnavailableError
+from redraft.node.clients.client_info import HTTP_CLIENT_ADDRESS
 from redraft.node.clients.session import Session
 from redraft.node.node import Node
 from redraft.server.net.acceptor import Acceptor
@@ -22,8 +23,6 @@ MAX_CONCURRENT = 16
 """Maximum concurrent requests to the node; the rest are queued."""
 REPLY_TIMEOUT_SECONDS = 20.0
 """Command timeout. A node without a leader returns an error sooner."""
-NAME = "http"
-"""The address of these connections in CLIENT LIST."""
 
 
 class ConnectionPool:
@@ -70,7 +69,7 @@ class ConnectionPool:
 
     def _connect(self) -> tuple[Client, Session]:
         try:
-            stream, session = open_in_process(self._acceptor, NAME)
+            stream, session = open_in_process(self._acceptor, HTTP_CLIENT_ADDRESS)
         except OSError as error:
             raise UnavailableError(f"cannot open a connection to the node: {error.strerror}") from error
         session.set_protocol(3)

@@ -8,11 +8,10 @@ from heapq import nlargest
 from typing import Any
 
 from redraft.ids import GroupId
-from redraft.node.clients.client_info import describe
+from redraft.node.clients.client_info import describe, is_redis_client
 from redraft.node.node import Node
 from redraft.node.replica.leader_history import LeaderChange
 from redraft.node.status import value_cache
-from redraft.server.web.connections import NAME
 
 MAX_ROWS = 20
 
@@ -26,7 +25,7 @@ def _leader_changes(node: Node) -> list[tuple[LeaderChange, GroupId]]:
 
 def _clients(node: Node) -> list[dict[str, str]]:
     """The CLIENT LIST fields of the most recently active clients, without peers and HTTP requests."""
-    sessions = [each for each in node.registry.clients.values() if each.link is None and each.address != NAME]
+    sessions = filter(is_redis_client, node.registry.clients.values())
     return [
         dict(field.partition("=")[::2] for field in describe(session, node.steady_ms).rstrip("\n").split(" "))
         for session in nlargest(MAX_ROWS, sessions, key=lambda each: each.last_active_ms)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from redraft.common.activity import INTERVAL_SECONDS, MAX_SAMPLES, Activity, Point
+from redraft.node.clients.client_info import HTTP_CLIENT_ADDRESS
 from redraft.node.status.cluster_activity import SAMPLING_DELAY_MS, ClusterActivity
 from redraft.node.status.history import History, cluster_time_ms
 from support.fleet import Fleet, say
@@ -116,3 +117,10 @@ def test_migrations_are_listed_at_every_node() -> None:
         assert [(each.slots, each.state) for each in cluster.gather(3).migrations] == [("0-9", "waiting")]
     finish_moves(fleet)
     assert [(each.destination, each.state) for each in cluster.gather(3).migrations] == [(2, "done")]
+
+
+def test_the_connections_of_http_requests_are_not_counted_as_clients() -> None:
+    cluster = Sampled(Fleet(1))
+    cluster.fleet[1].connect()
+    cluster.fleet[1].connect(HTTP_CLIENT_ADDRESS, unix=True)
+    assert cluster.next_point().clients == 1
