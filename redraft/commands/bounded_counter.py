@@ -107,24 +107,19 @@ def _text(number: Number) -> bytes:
     return long_double.show(number) if isinstance(number, Fraction) else b"%d" % number
 
 
-def _emit(context: Context, event: str, key: bytes) -> None:
-    if context.call is not None:
-        context.call.emit(event, key)
-
-
 def _store(context: Context, key: bytes, number: Number, request: _Request) -> None:
     db, options = context.db, request.options
     has_deadline = db.deadline(key) is not None
     deadline_ms = None if has_deadline and b"enx" in options else request.deadline_ms
     if deadline_ms is not None and deadline_ms <= context.now_ms:
         if context.delete(key):
-            _emit(context, "g del", key)
+            context.emit("g del", key)
         return
     db.put(key, _text(number))
-    _emit(context, "$ incrbyfloat" if b"byfloat" in options else "$ incrby", key)
+    context.emit("$ incrbyfloat" if b"byfloat" in options else "$ incrby", key)
     if deadline_ms is not None or (has_deadline and b"persist" in options):
         db.set_deadline(key, deadline_ms)
-        _emit(context, "g persist" if deadline_ms is None else "g expire", key)
+        context.emit("g persist" if deadline_ms is None else "g expire", key)
 
 
 @command(

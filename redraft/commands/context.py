@@ -122,6 +122,11 @@ class Context:
         if self.level < level:
             raise errors.newer_option(feature, level)
 
+    def emit(self, event: str, key: bytes) -> None:
+        """Emit a keyspace event that the command does not declare, if events are needed."""
+        if self.call is not None:
+            self.call.emit(event, key)
+
     def begin_reads(self, random: Random) -> None:
         """Use the node's own random generator. This is safe for reads, which are not replicated."""
         self._random = random

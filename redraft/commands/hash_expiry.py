@@ -32,11 +32,6 @@ _setter = partial(_command, access="RW update", traits="needs_keys")
 _getter = partial(_command, access="RO access", syntax=f"key {_FIELDS}", traits="opaque_reply")
 
 
-def _emit(context: Context, event: str, key: bytes) -> None:
-    if context.call is not None:
-        context.call.emit(event, key)
-
-
 def _is_past(context: Context, deadline_ms: int | None) -> bool:
     return deadline_ms is not None and deadline_ms <= context.now_ms
 
@@ -51,12 +46,12 @@ def _set_deadlines(context: Context, key: bytes, held: AnyHash, fields: list[byt
             held.remove(field)
         if not held:
             context.delete(key)
-        _emit(context, "h hdel", key)
+        context.emit("h hdel", key)
     else:
         expiring = writable_ttl_hash(context, key, held)
         for field in fields:
             expiring.set_deadline(field, deadline_ms)
-        _emit(context, "h hpersist" if deadline_ms is None else "h hexpire", key)
+        context.emit("h hpersist" if deadline_ms is None else "h hexpire", key)
 
 
 # Setting deadlines.
@@ -241,7 +236,7 @@ def hsetex(context: Context, argv: list[bytes]) -> Any:
     put = held.update if b"keepttl" in request.flags else held.set
     for field, value in zip(fields, request.items[1::2], strict=True):
         put(field, value, context.keyspace.thresholds)
-    _emit(context, "h hset", key)
+    context.emit("h hset", key)
     if request.deadline_ms is not None:
         _set_deadlines(context, key, held, fields, request.deadline_ms)
     return 1

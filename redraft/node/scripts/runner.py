@@ -220,10 +220,6 @@ class Scripts:
             self._compiled_bytes += len(source)
         return script
 
-    def source_of(self, sha: bytes) -> bytes | None:
-        """The source of a script that can be called by its SHA-1."""
-        return self._maybe_source(sha)
-
     def declares_no_writes(self, command: Command, argv: list[bytes]) -> bool:
         """Whether a call runs a script or function that this node knows to be flagged `no-writes`."""
         return "no-writes" in (self._declared_flags(command, argv) or NO_FLAGS)
@@ -256,13 +252,14 @@ class Scripts:
         """The code of each function library, by name."""
         return self._shard.keyspace.library.functions
 
-    def _maybe_source(self, sha: bytes) -> bytes | None:
+    def source_of(self, sha: bytes) -> bytes | None:
+        """The source of a script that can be called by its SHA-1."""
         name = sha.lower().decode("latin-1")
         source = self._shard.keyspace.library.scripts.get(name)
         return self._seen_scripts.maybe_get(name) if source is None else source
 
     def _source(self, sha: bytes) -> bytes:
-        source = self._maybe_source(sha)
+        source = self.source_of(sha)
         if source is None:
             self.handover.leave()  # another shard may have it
             raise CommandError(NO_SCRIPT)

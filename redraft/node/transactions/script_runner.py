@@ -56,7 +56,7 @@ class CoordinatorRunner(Scripts):
     def function_sources(self) -> dict[str, bytes]:
         return self._context.function_sources()
 
-    def _maybe_source(self, sha: bytes) -> bytes | None:
+    def source_of(self, sha: bytes) -> bytes | None:
         context, cache, sha = self._context, self._seen_scripts, sha.lower()
         source = cache.maybe_get(sha.decode("latin-1"))
         if source is not None and (
