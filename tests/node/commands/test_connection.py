@@ -20,7 +20,7 @@ def guarded() -> World:
 def test_hello_describes_the_server_and_selects_the_protocol(client: Client) -> None:
     shown = client("HELLO 3")
     assert shown[b"server"] == b"redis"
-    assert shown[b"version"].startswith(b"7.")
+    assert shown[b"version"] == b"8.6.0"
     assert (shown[b"proto"], shown[b"id"], shown[b"mode"], shown[b"role"]) == (3, client.id, b"standalone", b"master")
     assert client("GET nothing") is None
     assert client.raw.endswith(b"_\r\n"), "RESP3's null"
