@@ -45,12 +45,11 @@ class HashEditor(HashView):
         """Like `set`, but keeps the field's TTL."""
         return self.value.update(field, value, limits) if field in self else self.set(field, value, limits)
 
-    def remove(self, field: bytes) -> bool:
-        """Remove a field and return whether it existed. The caller must delete the key if the view is then empty."""
-        self._remove_if_expired(field)
-        existed = self.value.remove(field)
+    def remove_in_order(self, fields: list[bytes]) -> int:
+        """See `Hash.remove_in_order`. The caller must delete the key if the view is then empty."""
+        count = self.value.remove_in_order(fields)
         self._reindex()
-        return existed
+        return count
 
     def set_deadline(self, field: bytes, deadline_ms: int | None) -> None:
         """Give an existing field a future deadline (Unix ms), or clear its TTL."""
@@ -67,8 +66,8 @@ class HashEditor(HashView):
         return count
 
     def _remove_if_expired(self, field: bytes) -> None:
-        if field not in self and self.value.remove(field):
-            self._on_expired(1)
+        if field not in self and field in self.value:
+            self._on_expired(self.value.remove_in_order([field]))
 
     def _on_expired(self, count: int) -> None:
         context = self._context

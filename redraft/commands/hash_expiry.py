@@ -42,8 +42,7 @@ def _set_deadlines(context: Context, key: bytes, held: AnyHash, fields: list[byt
         return
     if _is_past(context, deadline_ms):
         held = writable_hash(context, key, held)
-        for field in fields:
-            held.remove(field)
+        held.remove_in_order(fields)
         if not held:
             context.delete(key)
         context.emit("h hdel", key)

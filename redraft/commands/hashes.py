@@ -12,6 +12,7 @@ from redraft.commands.members import draw, draw_count, scan_options_with_flag
 from redraft.commands.table import command
 from redraft.common.integers import INT64_MAX, INT64_MIN, parse_int64
 from redraft.errors import CommandError
+from redraft.levels import REDIS_8
 from redraft.resp.reply import OK, Map, Pairs
 from redraft.values import long_double
 from redraft.values.hash import Hash
@@ -92,7 +93,10 @@ def hdel(context: Context, argv: list[bytes]) -> Any:
     if held is None or not (fields := held.common(argv[2:])):
         return 0
     held = writable_hash(context, key, held)
-    removed = sum(map(held.remove, fields))
+    if context.level < REDIS_8 and isinstance(held, Hash):
+        removed = sum(map(held.remove, fields))
+    else:
+        removed = held.remove_in_order(fields)
     if not (held.members if type(held) is Hash else held):  # saves a call of `__len__`
         context.delete(key)
     return removed

@@ -18,7 +18,7 @@ from functools import partial
 from typing import Any
 
 from redraft.values.expiring_hash import ExpiringHash
-from redraft.values.hash import Hash
+from redraft.values.hash import Hash, Moves
 from redraft.values.list import List
 from redraft.values.members import Members
 from redraft.values.set import Set
@@ -68,12 +68,21 @@ class TrackedHash(Hash):
 
     update = set
 
+    def move(self, moves: Moves) -> None:
+        """Move fields and record the undo action."""
+        _record(self, partial(Hash.move, self, _inverse(moves)))
+        super().move(moves)
+
     def remove(self, field: bytes) -> bool:
         """Remove a field and record the undo action."""
         position = self.position(field)
         if position >= 0:
             _record(self, partial(_restore_field, self, field, position, self.values[position]))
         return super().remove(field)
+
+
+def _inverse(moves: Moves) -> Moves:
+    return [(target, source) for source, target in reversed(moves)]
 
 
 def _restore_field(value: Hash, field: bytes, position: int, content: bytes) -> None:
@@ -98,6 +107,11 @@ class TrackedExpiringHash(ExpiringHash):
         """Set or clear a deadline and record the undo action."""
         _record(self, partial(ExpiringHash.set_deadline, self, field, self.deadline(field)))
         super().set_deadline(field, deadline_ms)
+
+    def move(self, moves: Moves) -> None:
+        """Move fields and record the undo action."""
+        _record(self, partial(ExpiringHash.move, self, _inverse(moves)))
+        super().move(moves)
 
     def remove(self, field: bytes) -> bool:
         """Remove a field and record the undo actions."""

@@ -18,7 +18,7 @@ from weakref import ref
 from redraft.errors import CorruptDataError
 from redraft.values import codec, slices
 from redraft.values.field_times import MAX_DEADLINE_MS, NO_DEADLINE, TIME_BYTES, FieldTimes, little_endian, summarize
-from redraft.values.hash import Hash
+from redraft.values.hash import Hash, Moves, move_items
 from redraft.values.hash_snapshot import HashSnapshot
 from redraft.values.thresholds import Thresholds
 
@@ -88,9 +88,16 @@ class ExpiringHash(Hash):
         self.ttls.remove(position, field)
         return Hash.remove(self, field)
 
+    def move(self, moves: Moves) -> None:
+        """Like `Hash.move`, with the deadlines."""
+        self._preserve(0, len(self))
+        Hash.move(self, moves)
+        for column in self.ttls.times, self.ttls.persistent:
+            move_items(column, moves)
+
     def remove_expired(self, now_ms: int, limit: int) -> int:
         """Remove up to `limit` expired fields in (deadline, field) order, as every version must. Returns the count."""
-        return sum(map(self.remove, self.ttls.fields_between(0, min(limit, self.ttls.count_due(now_ms)))))
+        return self.remove_in_order(self.ttls.fields_between(0, min(limit, self.ttls.count_due(now_ms))))
 
     def release(self, count: int) -> int:
         """Like `Hash.release`, but also frees the deadlines."""

@@ -3,13 +3,13 @@
 Fields are stored as `Members`, and values in a parallel list.
 
 Redis uses a listpack for a small hash with short strings, and a hash table once it outgrows that. Here the encoding is
-only a flag, read by OBJECT ENCODING, DUMP and HSCAN.
+only a flag, read by OBJECT ENCODING, DUMP, HSCAN and `Hash.remove_in_order`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import ClassVar, Self
+from collections.abc import MutableSequence, Sequence
+from typing import Any, ClassVar, Self
 
 from redraft.errors import CorruptDataError
 from redraft.values import codec, slices
@@ -18,6 +18,19 @@ from redraft.values.members import Members, longest
 from redraft.values.sizes import list_bytes, strings_bytes
 from redraft.values.thresholds import DEFAULT, Thresholds
 from redraft.values.value import Frozen
+
+MAX_ORDERED_FIELDS = 128
+"""Bounds the cost of `Hash.remove_in_order`, 50 ns per later field. All replicas must use the same number."""
+
+
+Moves = list[tuple[int, int]]
+"""Source and target positions, to be applied in order."""
+
+
+def move_items(column: MutableSequence[Any], moves: Moves) -> None:
+    """Rearrange one of a hash's parallel columns."""
+    for source, target in moves:
+        column.insert(target, column.pop(source))
 
 
 @codec.register
@@ -98,6 +111,27 @@ class Hash(Members):
         if position < len(self.values):
             self.values[position] = last
         return True
+
+    def remove_in_order(self, fields: list[bytes]) -> int:
+        """Remove existing fields, which may repeat, and return their number. A compact hash keeps its order, as a
+        listpack does. Needs feature level 22."""
+        members = self.members
+        if self.compact and len(members) <= MAX_ORDERED_FIELDS:
+            if len(fields) == 1 and type(self) is Hash:
+                position = self.position(fields[0])
+                del members[position], self.values[position]
+                if self._segments or self._scan_order is not None:
+                    self._on_shifted(position, fields[0])
+                return 1
+            if positions := sorted(set(map(self.position, fields)), reverse=True):
+                self.move([(position, len(members) - 1) for position in positions])
+        return sum(map(self.remove, fields))
+
+    def move(self, moves: Moves) -> None:
+        """Move fields to other positions, shifting those in between."""
+        for column in self.members, self.values:
+            move_items(column, moves)
+        self._on_shifted(min(map(min, moves)))
 
     def release(self, count: int) -> int:
         """Like `Members.release`, but also frees the values."""

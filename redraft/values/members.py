@@ -29,7 +29,7 @@ SEGMENT_SHIFT = 57
 
 
 class Members:
-    """Distinct byte strings, in an order that only `append` and `discard` change."""
+    """Distinct byte strings, in an order that depends only on the updates."""
 
     __slots__ = ("_mask", "_scan_order", "_segments", "compact", "counted_bytes", "members")
 
@@ -192,6 +192,17 @@ class Members:
         clone.members = self.members.copy()
         clone._segments = [segment.copy() for segment in self._segments]
         clone._mask = self._mask
+
+    def _on_shifted(self, start: int, removed: bytes | None = None) -> None:
+        """Update the index after a subclass has changed the positions from `start` on."""
+        members, self._scan_order = self.members, None
+        if self._mask:
+            self._segments, self._mask = [], 0
+            self._reindex()
+        elif self._segments:
+            if removed is not None:
+                del self._segments[0][removed]
+            self._segments[0].update(zip(members[start:], range(start, len(members)), strict=True))
 
     def _reindex(self) -> None:
         members = self.members

@@ -55,7 +55,7 @@ class Run:
         for field in random.sample(self.fields, random.randint(1, len(self.fields))):
             content, deadline_ms = random.randbytes(2), model.get(field, (b"", None))[1]
             if action == "remove":
-                assert value.remove(field) == (model.pop(field, None) is not None)
+                assert value.remove_in_order(value.common([field])) == (model.pop(field, None) is not None)
                 continue
             assert (value.set if action == "set" else value.update)(field, content, DEFAULT) == (field not in model)
             if action == "expire":
