@@ -45,10 +45,13 @@ def touch_consumer(context: Context, key: bytes, group: Group, consumer: bytes, 
 
 
 def record_poll(context: Context, key: bytes, name: bytes, group: Group, consumer: bytes) -> None:
-    """Record an existing consumer's attempt to read or claim, in case it finds nothing."""
-    if context.level < REDIS_8 or consumer not in group.seen_ms:
+    """Record a consumer's attempt to read or claim, in case it finds nothing. This creates the consumer."""
+    if context.level < REDIS_8:
         return
-    if context.now_ms - group.last_attempt_ms(consumer) >= POLL_RESOLUTION_MS:
+    if consumer not in group.seen_ms:
+        _, group = mutable_group(context, key, name)
+        touch_consumer(context, key, group, consumer, is_active=False)
+    elif context.now_ms - group.last_attempt_ms(consumer) >= POLL_RESOLUTION_MS:
         _, group = mutable_group(context, key, name, changes=0)
         group.polled_ms[consumer] = context.now_ms
 

@@ -33,8 +33,10 @@ from redraft.commands.table import command, container
 from redraft.common.integers import INT64_MAX
 from redraft.errors import CommandError
 from redraft.keyspace.waiters import Waiter
+from redraft.levels import REDIS_8
 from redraft.resp.budget import TOO_LARGE_AFTER_WRITE, ReplyBuilder
 from redraft.resp.reply import NIL_ARRAY, OK, PairMap
+from redraft.values import stream_lag
 from redraft.values.pending import Pending
 from redraft.values.stream import Entry, Stream
 from redraft.values.stream_groups import Group
@@ -79,6 +81,11 @@ def _group_options(argv: list[bytes]) -> tuple[bool, int | None]:
     return make, entries_read
 
 
+def _capped(context: Context, stream: Stream, entries_read: int | None) -> int | None:
+    """Limit ENTRIESREAD so that the lag is not negative."""
+    return min(entries_read, stream.entries_added) if entries_read and context.level >= REDIS_8 else entries_read
+
+
 def _with_key(context: Context, argv: list[bytes]) -> Stream:
     stream = context.collection(argv[2], Stream)
     if stream is None:
@@ -115,7 +122,7 @@ def xgroup_create(context: Context, argv: list[bytes]) -> Any:
     else:
         stream = mutable_stream(context, argv[2])
         context.db.changes += 1
-    stream.groups[argv[3]] = Group(last_id, entries_read)
+    stream.groups[argv[3]] = Group(last_id, _capped(context, stream, entries_read))
     return OK
 
 
@@ -129,7 +136,7 @@ def xgroup_setid(context: Context, argv: list[bytes]) -> Any:
     stream = _with_group(context, argv)
     last_id = stream.last_id if argv[4] == b"$" else any_id(argv[4])
     _, group = mutable_group(context, argv[2], argv[3])
-    group.last_id, group.entries_read = last_id, entries_read
+    group.last_id, group.entries_read = last_id, _capped(context, stream, entries_read)
     return OK
 
 
@@ -208,9 +215,6 @@ def xreadgroup(context: Context, argv: list[bytes]) -> Any:
             entries = _claim(context, group, request.consumer, idle) if idle else []
             entries += _deliver(context, stream, group, request, count and count - len(idle))
             found.append((key, entries))
-        elif request.claim_ms is not None and request.consumer not in group.seen_ms:
-            _, group = mutable_group(context, key, request.group)
-            touch_consumer(context, key, group, request.consumer, is_active=False)
         elif context.serving is None:
             record_poll(context, key, request.group, group, request.consumer)
     if streams := found.finish(TOO_LARGE_AFTER_WRITE):
@@ -236,13 +240,10 @@ def _claim(context: Context, group: Group, consumer: bytes, entries: list[Entry]
 def _deliver(context: Context, stream: Stream, group: Group, request: ReadRequest, count: int | None) -> list[Any]:
     """Deliver up to `count` new entries to a consumer."""
     pending = Pending(request.consumer, context.now_ms, 1, next_order(context, group))
+    advance = stream_lag.advance if context.level >= REDIS_8 else stream_lag.advance_as_redis_7_0
     delivered = []
     for number, fields in islice(stream.walk(group.last_id + 1, MAX_ID), count):
-        if group.entries_read is not None and stream.is_gapless_after(number):
-            group.entries_read += 1
-        elif stream.entries_added:
-            group.entries_read = stream.maybe_count_to(number)
-        group.last_id = number
+        advance(stream, group, number)
         delivered.append(format_entry((number, fields)))
         if not request.no_acknowledgement:
             group.assign(number, pending)

@@ -19,6 +19,7 @@ from redraft.commands.table import command, container
 from redraft.resp.reply import Map
 from redraft.values.stream import Stream
 from redraft.values.stream_groups import NEVER, Group
+from redraft.values.stream_lag import lag
 from redraft.values.stream_node import MAX_ID, format_id
 from redraft.values.stream_producers import Producers
 
@@ -91,16 +92,6 @@ def xinfo_stream(context: Context, argv: list[bytes]) -> Any:
     return Map([*fields, (b"groups", len(stream.groups)), *edges, *newer])
 
 
-def _lag(stream: Stream, group: Group) -> int | None:
-    """The number of entries that a group has not read, or None if it cannot be determined."""
-    if not stream.entries_added:
-        return 0
-    read = group.entries_read
-    if read is None or not stream.is_gapless_after(group.last_id):
-        read = stream.maybe_count_to(group.last_id)
-    return None if read is None else stream.entries_added - read
-
-
 def _group_in_full(context: Context, stream: Stream, name: bytes, group: Group, count: int) -> Map:
     max_count = count or None
     pending = []
@@ -121,7 +112,7 @@ def _group_in_full(context: Context, stream: Stream, name: bytes, group: Group, 
     return Map(
         [
             (b"name", name), (b"last-delivered-id", format_id(group.last_id)), (b"entries-read", group.entries_read),
-            (b"lag", _lag(stream, group)), (b"pel-count", len(group)), (b"pending", pending), (b"consumers", consumers),
+            (b"lag", lag(stream, group)), (b"pel-count", len(group)), (b"pending", pending), (b"consumers", consumers),
             *newer,
         ]
     )  # fmt: skip
@@ -138,7 +129,7 @@ def xinfo_groups(context: Context, argv: list[bytes]) -> Any:
             [
                 (b"name", name), (b"consumers", len(group.seen_ms)), (b"pending", len(group)),
                 (b"last-delivered-id", format_id(group.last_id)), (b"entries-read", group.entries_read),
-                (b"lag", _lag(stream, group)),
+                (b"lag", lag(stream, group)),
             ]
         )
         for name, group in sorted(stream.groups.items())

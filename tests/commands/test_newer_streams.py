@@ -132,3 +132,17 @@ def test_pending_entries_are_listed_by_delivery_across_chunks():
         ordered = sorted(entries, key=entries.__getitem__)
         assert list(entries.delivered_by(9, 0)) == [each for each in ordered if entries[each].delivered_ms <= 9]
         entries.check()
+
+
+@pytest.mark.parametrize("call", ["XREADGROUP GROUP g new STREAMS s >", "XCLAIM s g new 0 9", "XAUTOCLAIM s g new 0 9"])
+def test_an_empty_attempt_creates_its_consumer_only_at_the_new_level(shell, call):
+    for execute, consumers in (run_below_level, 1), (run, 2):
+        execute(shell, call)
+        assert len(shell.run("XINFO CONSUMERS s g")) == consumers
+
+
+@pytest.mark.parametrize(("execute", "expected"), [(run_below_level, [4, 9]), (run, [5, 5])])
+def test_entries_read_depends_on_the_level(shell, execute, expected):
+    run(shell, "XADD s 4 f v; XADD s MAXLEN 1 5 f v")
+    execute(shell, "XREADGROUP GROUP g c STREAMS s >; XGROUP CREATE s h $ ENTRIESREAD 9")
+    assert [dict(group)[b"entries-read"] for group in shell.run("XINFO GROUPS s")] == expected

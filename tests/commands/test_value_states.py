@@ -8,7 +8,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from oracle import conditional_commands, option_commands
+from oracle import conditional_commands, newer_stream_commands, option_commands
 from oracle.drawing import long_lists
 from oracle.families import FAMILIES, PLAIN
 from redraft.commands.all import TABLE
@@ -77,6 +77,12 @@ def test_generated_commands_reply_alike(family: str, data: st.DataObject) -> Non
 @settings(max_examples=tries(3))
 def test_conditional_writes_and_newer_options_reply_alike(commands: list[Sequence[bytes]]) -> None:
     assert_same_replies(commands)
+
+
+def test_newer_stream_state_survives_cold_storage() -> None:
+    lines = [*newer_stream_commands.ALL_STATE, "XINFO STREAM s FULL", *newer_stream_commands.STATE_PROBES]
+    replies = assert_same_replies(line.encode().split() for line in lines)
+    assert not any(reply.startswith(b"-") for reply in replies)
 
 
 SCRIPTS = {

@@ -10,6 +10,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -17,6 +18,8 @@ from typing import Any
 import pytest
 from storage.test_checkpoints import flip
 
+from oracle.comparing import TypedConnection
+from oracle.newer_stream_commands import ALL_STATE, STATE_PROBES
 from redraft.cli.backup.capture import BackupWriter
 from redraft.cli.backup.follower import Follower
 from redraft.cli.backup.objects import Directory
@@ -61,6 +64,25 @@ def test_the_first_backup_is_full_and_the_next_is_incremental(server: Server, tm
         assert (again.get("key:0"), again.get("key:59"), again.llen("list")) == (value, b"old", 5000)
         assert again.incr("n") == 1
         node_again.stop()
+
+
+def test_newer_stream_state_is_restored(server: Server, tmp_path: Path) -> None:
+    def send(node: Server, lines: list[str]) -> list[Any]:
+        with closing(TypedConnection(node.port)) as connection:
+            return [connection(*line.split()) for line in lines]
+
+    *_, info, entries = send(server, [*ALL_STATE, "SAVE", "XINFO STREAM s FULL", "XRANGE s 5 +"])
+    told("backup", "--to", tmp_path / "backups", "-a", f"127.0.0.1:{server.port}")
+    assert redraft("restore", "--from", tmp_path / "backups", "--dir", tmp_path / "new")[0] == 0
+    node = restored(tmp_path / "new")
+    try:
+        assert send(node, ["XDELEX s IDS 1 9", "XINFO STREAM s FULL"])[1] == info  # XDELEX waits for the feature level
+        *ids, claimed = send(node, STATE_PROBES)
+    finally:
+        node.stop()
+    assert ids == [entry[0] for _, entry in entries[1]]
+    ((_, (_, (_, released))),) = claimed[1]
+    assert [entry[0] for _, entry in released] == [b"3-0", b"1-0"]
 
 
 def test_a_cluster_is_restored_to_a_point_between_two_writes(server: Server, tmp_path: Path) -> None:

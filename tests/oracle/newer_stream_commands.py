@@ -75,6 +75,15 @@ SETUP: list[Command] = [
     (b"XACK", b"s1", b"g1", *IDS[1:7:2]),
 ]
 
+ALL_STATE = [
+    *[f"XADD s {number} f v" for number in range(1, 5)], "XCFGSET s IDMP-DURATION 9000 IDMP-MAXSIZE 7",
+    "XADD s IDMP p i * f v", "XADD s IDMP p i * f v", "XADD s IDMPAUTO q * f v", "XGROUP CREATE s g 0",
+    "XREADGROUP GROUP g c STREAMS s >", "XREADGROUP GROUP g inactive STREAMS s >", "XNACK s g FAIL IDS 2 3 1",
+]  # fmt: skip
+"""Gives the stream `s` each kind of state that Redis 7.0 lacks."""
+STATE_PROBES = ["XADD s IDMP p i * f v", "XADD s IDMPAUTO q * f v", "XREADGROUP GROUP g c CLAIM 0 COUNT 2 STREAMS s >"]
+"""Reveal what XINFO omits: the idempotent ids, and the order of released entries."""
+
 
 def sequence(most: int) -> st.SearchStrategy[list[Command]]:
     """Generate between `most` / 2 and `most` commands on two prepared streams, and then read their whole state."""

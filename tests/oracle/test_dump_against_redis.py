@@ -99,6 +99,8 @@ def all_of_stream(connection: TypedConnection, key: str) -> Any:
     whole = connection("XINFO", "STREAM", key, "FULL", "COUNT", 0)
     whole = without_newer_fields(whole)[1]
     assert whole[2:6:2] == [b"radix-tree-keys", b"radix-tree-nodes"]
+    for _, group in whole[-1][1]:
+        group[group.index(b"lag", 2) + 1] = None  # derived as in Redis 8
     return whole[:2] + whole[6:]
 
 

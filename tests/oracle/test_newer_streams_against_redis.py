@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from random import Random
+
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -9,10 +11,10 @@ from oracle import newer_stream_commands
 from oracle.commands import Command
 from oracle.comparing import Allowances, Typed
 from oracle.newer_servers import agree, few_examples
+from support.tries import tries
 
 ORACLE = "redis8"
-IGNORED = (b"idle", b"seen-time", b"radix-tree-keys", b"radix-tree-nodes", b"entries-read", b"lag")
-"""The last two are estimates, which follow Redis 7.0."""
+IGNORED = (b"idle", b"seen-time", b"radix-tree-keys", b"radix-tree-nodes")
 UNUSED = {
     b"idmp-duration": 100, b"idmp-maxsize": 100, b"pids-tracked": 0, b"iids-tracked": 0, b"iids-added": 0,
     b"iids-duplicates": 0, b"nacked-count": 0,
@@ -47,3 +49,21 @@ def sequence(most: int) -> st.SearchStrategy[list[Command]]:
 @few_examples
 def test_newer_stream_commands_match_redis(each_server, redis8, protocol, commands):
     agree(each_server.port, redis8.port, protocol, commands, ALLOWANCES)
+
+
+GROUP_CALLS = """
+    XADD s 1-* f v | XADD s 1-* f v | XADD s 1-* f v | XDEL s 1-{n} | XTRIM s MAXLEN {n} | XTRIM s MINID 1-{n}
+    XREADGROUP GROUP g c{n} COUNT 1 STREAMS s > | XREADGROUP GROUP g c{n} COUNT 2 NOACK STREAMS s >
+    XCLAIM s g c{n} 0 1-{m} | XAUTOCLAIM s g c{n} 0 1-{m} | XGROUP CREATECONSUMER s g c{n} | XGROUP DELCONSUMER s g c{n}
+    XGROUP SETID s g 1-{n} | XGROUP SETID s g 1-{n} ENTRIESREAD {m} | XGROUP SETID s g 0 | XGROUP DESTROY s h
+    XGROUP CREATE s h 1-{n} ENTRIESREAD {m} | XGROUP CREATE s h $
+""".strip().replace("\n", "|").split("|")  # fmt: skip
+
+
+def test_lag_and_consumer_creation_match_redis(server, redis8):
+    for random in map(Random, range(tries(8))):
+        lines = ["XGROUP CREATE s g 0 MKSTREAM", *["XADD s 1-* f v"] * random.randrange(7)]
+        for call in random.choices(GROUP_CALLS, k=40):
+            lines += call.format(n=random.randrange(9), m=random.randrange(9)), "XINFO GROUPS s"
+        commands = [tuple(line.encode().split()) for line in [*lines, "XINFO STREAM s FULL"]]
+        agree(server.port, redis8.port, 2, commands, ALLOWANCES)

@@ -41,7 +41,30 @@ def without_times(reply: Typed) -> Typed:
     return reply[0], kept
 
 
-ALLOWANCES: Allowances = {b"xinfo": without_times, b"xpending": without_times}
+def without_revised_state(reply: Typed) -> Typed:
+    """Remove from an XINFO reply what is compared with Redis 8 instead: the read counters, and the consumers that an
+    empty read may have created."""
+    if not isinstance(reply, tuple) or not isinstance(reply[1], list):
+        return reply
+    kept = []
+    for before, element in zip([None, *reply[1]], reply[1], strict=False):
+        if before in (b"lag", b"entries-read") or (before == b"consumers" and isinstance(element, int)):
+            kept.append("not compared")
+        elif not _is_unused_consumer(element):
+            kept.append(without_revised_state(element))
+    return reply[0], kept
+
+
+def _is_unused_consumer(reply: Typed) -> bool:
+    fields = reply[1] if isinstance(reply, tuple) and isinstance(reply[1], list) else []
+    return fields[2:4] == [b"pending", 0] or fields[4:6] == [b"pel-count", 0]
+
+
+ALLOWANCES: Allowances = {
+    b"xinfo": lambda reply: without_revised_state(without_times(reply)),
+    b"xpending": without_times,
+    b"xgroup": lambda reply: 0 if reply == 1 else reply,  # CREATECONSUMER after an empty read
+}
 
 
 @given(protocol=st.sampled_from([2, 3]), commands=sequence(40))
