@@ -57,6 +57,7 @@ from redraft.node.migration.manager import MigrationManager
 from redraft.node.migration.payload_elision import PayloadElision
 from redraft.node.migration.slot_recovery import SlotRecovery
 from redraft.node.placement.auto_split import AutoSplit
+from redraft.node.placement.failover import Failover
 from redraft.node.placement.leader_balancer import LeaderBalancer
 from redraft.node.placement.leader_transfer import LeaderTransfers
 from redraft.node.placement.membership import Membership
@@ -146,6 +147,7 @@ class Node(NodeServices[ShardContext]):
         self.membership = Membership(self, self.proposals, self.registry, self.members, self.reconciler)
         self.leader_balancer = LeaderBalancer(self, self.clock_offsets)
         self.leader_transfers = LeaderTransfers(self, self.queries, self.registry.timers, self.clock_offsets)
+        self.failover = Failover(self.leader_transfers, self.registry.timers)
         self.shard_load = ShardLoad(self)
 
         self.sentinel = SentinelDiscovery(self, self.registry, self.channels, self.members, self.queries)

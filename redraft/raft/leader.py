@@ -625,6 +625,12 @@ class Leader:
             self._timeout_now_sent = True
             self.out.append(TimeoutNow(self._config.id, self.transferee, self.term, self._aborted_transfers))
 
+    def cancel_transfer(self) -> bool:
+        """End any transfer, unless the transferee was already told to campaign. Returns whether none remains."""
+        if not self._timeout_now_sent:
+            self.transferee = NO_NODE
+        return not self._timeout_now_sent
+
     def _abort_transfer(self) -> None:
         self.transferee = NO_NODE
         if not self._timeout_now_sent:

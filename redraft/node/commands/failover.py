@@ -1,11 +1,10 @@
-"""FAILOVER: transfers the leadership of every shard that this node leads (`placement.leader_transfer`).
+"""FAILOVER: transfers the leadership of every shard that this node leads (`placement.failover`).
 
 The reply waits for the outcome, so a client that then polls `master_failover_state` finds the failover complete.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -17,6 +16,7 @@ from redraft.levels import PEER_QUERIES
 from redraft.node.admission.redirect import host_and_port
 from redraft.node.commands.membership import reply_later
 from redraft.node.node import Node, SessionContext
+from redraft.node.placement.leader_transfer import TRANSFER_TIMEOUT_MS
 from redraft.resp.reply import OK
 
 
@@ -61,18 +61,6 @@ def _choose_successors(node: Node, target: tuple[str, int] | None) -> dict[int, 
     return successors
 
 
-def _transfer_all(node: Node, successors: dict[int, NodeId], respond: Callable[[str], None]) -> None:
-    outcomes: list[str] = []
-
-    def on_outcome(error: str) -> None:
-        outcomes.append(error)
-        if len(outcomes) == len(successors):
-            respond(next(filter(None, outcomes), ""))
-
-    for group, successor in successors.items():
-        node.leader_transfers.transfer(group, successor, on_outcome)
-
-
 @command(
     "FAILOVER", -1, "admin noscript stale", group="server", since="6.2.0", level=PEER_QUERIES,
     summary="Transfer the leadership of this node's shards to other replicas",
@@ -80,8 +68,15 @@ def _transfer_all(node: Node, successors: dict[int, NodeId], respond: Callable[[
 )  # fmt: skip
 def failover(context: SessionContext, argv: list[bytes]) -> Any:
     if len(argv) == 2 and argv[1].lower() == b"abort":
-        raise CommandError("ERR No failover in progress.")
+        if not context.node.failover.is_running:
+            raise CommandError("ERR No failover in progress.")
+        if context.in_transaction:
+            raise CommandError(errors.NOT_IN_MULTI)
+        context.node.failover.abort("ERR FAILOVER was aborted.")
+        return OK
     node, options = context.node, _parse(argv[1:])
+    if node.failover.is_running:
+        raise CommandError("ERR FAILOVER already in progress.")
     if node.siblings.is_shared(context.session):
         raise CommandError("ERR FAILOVER applies to one process: send it to that process's own port")
     successors = _choose_successors(node, options.target)
@@ -89,5 +84,7 @@ def failover(context: SessionContext, argv: list[bytes]) -> Any:
         raise CommandError("ERR FAILOVER with force option requires both a timeout and target HOST and IP.")
     if context.in_transaction:
         raise CommandError(errors.NOT_IN_MULTI)
-    start = partial(_transfer_all, node, successors)
+    can_time_out = 0 < options.timeout_ms < TRANSFER_TIMEOUT_MS and not options.force
+    deadline_ns = node.clock.monotonic_ns() + options.timeout_ms * 1_000_000 if can_time_out else None
+    start = partial(node.failover.start, successors, deadline_ns)
     return reply_later(context, start, lambda error: CommandError(error) if error else OK)

@@ -364,7 +364,7 @@ def _replication(node: Node, role: str = "") -> Lines:
         lag = (node.liveness.silence_ms(peer) or 0) // 1000
         lines[f"slave{number}"] = f"ip={host},port={port},state={state},offset={follower.offset},lag={lag}"
     return lines | {
-        "master_failover_state": "no-failover",
+        "master_failover_state": "failover-in-progress" if node.failover.is_running else "no-failover",
         "master_replid": node.run_id,
         "master_replid2": "0" * 40,
         "master_repl_offset": applied,

@@ -47,6 +47,8 @@ class LeaderTransfers:
         self._queries = queries
         self._timers = timers
         self._clock_offsets = clock_offsets
+        self._cancelled: set[tuple[int, NodeId]] = set()
+        """The shards and targets of cancelled transfers whose `HAND_OVER` may still arrive."""
         queries.serve_later(TAKE_OVER, self._take_over)
         queries.serve(HAND_OVER, self._hand_over)
         queries.serve(PLANNED_ELECTION, self._on_planned_election)
@@ -57,18 +59,31 @@ class LeaderTransfers:
 
     def transfer(self, group: int, target: NodeId, respond: Respond) -> None:
         """Make `target` a shard's leader. `respond` gets an error reply, or an empty string on success."""
+
+        def on_answer(answers: dict[NodeId, str]) -> None:
+            if target in answers:
+                self._cancelled.discard((group, target))
+            respond(answers.get(target, _unconfirmed(group, target)))
+
+        self._cancelled.discard((group, target))
         if target not in self._node.config.table.nodes:
             respond(f"ERR {NOT_A_MEMBER.message(target)}")
         elif not self._queries.can_reach(target):
             respond(f"ERR node {target} is unreachable")
         else:
-            self._queries.ask(
-                TAKE_OVER,
-                group,
-                [target],
-                lambda answers: respond(answers.get(target, _unconfirmed(group, target))),
-                timeout_ms=TRANSFER_TIMEOUT_MS + TIMEOUT_MS,
-            )
+            self._queries.ask(TAKE_OVER, group, [target], on_answer, timeout_ms=TRANSFER_TIMEOUT_MS + TIMEOUT_MS)
+
+    def cancel(self, group: int, target: NodeId) -> bool:
+        """Cancel a `transfer` away from this node. Returns False if it is too late."""
+        if (shard_ctx := self._find(group)) is None:
+            return False
+        shard_ctx.activate()
+        has_begun = shard_ctx.leadership.is_transferring()
+        if not shard_ctx.leadership.cancel_transfer():
+            return False
+        if not has_begun:
+            self._cancelled.add((group, target))
+        return True
 
     def _find(self, group: int) -> ShardContext | None:
         node, index = self._node, group - FIRST_SHARD_GROUP
@@ -124,6 +139,9 @@ class LeaderTransfers:
         if shard_ctx is None or shard_ctx.shard.raft.leader is None:
             return f"CLUSTERDOWN shard {group} is electing a leader"
         raft, leadership = shard_ctx.shard.raft, shard_ctx.leadership
+        if (group, target) in self._cancelled:
+            self._cancelled.remove((group, target))
+            return f"ERR the transfer of shard {group} was cancelled"
         if leadership.is_transferring():
             return f"ERR the leadership of shard {group} is already being transferred"
         if target == raft.id:

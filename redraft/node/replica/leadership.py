@@ -199,6 +199,15 @@ class Leadership:
             raft.transfer_leader(to)
         self.refresh()
 
+    def cancel_transfer(self) -> bool:
+        """End any transfer whose election has not begun. Returns whether this node remains the leader."""
+        leader = self._shard.raft.leader
+        if leader is None or not leader.cancel_transfer():
+            return False
+        self._transferee = NO_NODE
+        self.refresh()
+        return True
+
     def _delays_transfer(self) -> bool:
         """Whether a transfer would lose the replies of batched scripts or of a cross-shard transaction."""
         return self._shard.has_pending_speculation() or self._shard.is_locked

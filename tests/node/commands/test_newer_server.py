@@ -10,7 +10,8 @@ from redraft.levels import REDIS_8
 from redraft.shard.hot_keys import MAX_KEYS, Metric
 from redraft.slots import key_slot
 from support.cross_shard import LAYOUTS, key_in, sharded_fleet
-from support.fleet import Fleet, say
+from support.fleet import Fleet, deaf, say
+from support.shards import know_each_other
 from support.world import Client, World
 
 
@@ -86,6 +87,38 @@ def test_age_filters_apply_to_the_clients_of_upgraded_peers(fleet: Fleet) -> Non
 
 def leads(fleet: Fleet, node: int) -> bool:
     return any(each.shard.raft.leader is not None for each in fleet[node].node.shards)
+
+
+@pytest.mark.parametrize("aborts", [False, True])
+def test_a_failover_to_a_lagging_replica_ends_by_timeout_or_abort(aborts: bool) -> None:
+    fleet = Fleet()
+    fleet.elect()
+    know_each_other(fleet)
+    client, other, writer = (fleet[1].connect() for _ in range(3))
+    with deaf(fleet[2].node.shards[0].shard.raft):
+        say(fleet, client, "SET a 1")
+        assert say(fleet, client, "FAILOVER TO 10.0.0.2 7000 TIMEOUT 50") == say(fleet, writer, "INCR a") == []
+        assert "already in progress" in str(other("FAILOVER"))
+        assert b"failover-in-progress" in other("INFO replication")
+        if aborts:
+            assert say(fleet, other, "FAILOVER ABORT") == [b"OK"]
+        fleet.pass_time(100)
+        assert ("aborted" if aborts else "timed out") in str(client.replies())
+        assert writer.replies() == [2]
+    fleet.pass_time(500)
+    assert fleet.leader() == 1
+
+
+def test_an_aborted_failover_ignores_its_late_request_but_can_be_repeated() -> None:
+    fleet = Fleet()
+    fleet.elect()
+    know_each_other(fleet)
+    client, other = fleet[1].connect(), fleet[1].connect()
+    for lines, leader in (["FAILOVER ABORT"], 1), (["PING"], 2):
+        client.ask("FAILOVER TO 10.0.0.2 7000 TIMEOUT 1000")
+        say(fleet, other, *lines)
+        fleet.pass_time(200)
+        assert (fleet.leader(), client.replies() == [b"OK"]) == (leader, leader == 2)
 
 
 def test_failover_transfers_every_shard() -> None:
