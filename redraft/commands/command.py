@@ -251,7 +251,7 @@ class Command:
     calls: int = 0
     """The number of client calls executed on this node. `nanoseconds` is their total duration."""
     forwarded_calls: int = 0
-    """The number of calls from this node's clients that another node executed."""
+    """The number of calls from this node's clients that another node executed, and of scripts' unlogged calls."""
     nanoseconds: int = 0
     latency_buckets: list[int] = field(default_factory=lambda: [0] * LATENCY_BUCKETS, repr=False)
     """Latency histogram: bucket b counts durations in [2**(b-1), 2**b) ns. Calls in a run count at the run's mean."""

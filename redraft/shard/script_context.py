@@ -41,8 +41,8 @@ class ScriptContext(Protocol):
     def select(self, number: bytes) -> None:
         """Select the database for the following commands. Raises CommandError."""
 
-    def read(self, command: Command, argv: list[bytes]) -> Reply:
-        """Execute a read and return its reply or error."""
+    def read(self, command: Command, argv: list[bytes], is_counted: bool = True) -> Reply:
+        """Execute a read and return its reply or error. `is_counted` refers to INFO commandstats."""
 
     def write(self, command: Command, argv: list[bytes]) -> Reply:
         """Execute a write and return its reply or error."""

@@ -603,8 +603,9 @@ class Speculator:
         self._meter.charge_effect(command, argv)
         self._effects.append(Effect(command, argv, self.database))
 
-    def read(self, command: Command, argv: list[bytes]) -> Reply:
+    def read(self, command: Command, argv: list[bytes], is_counted: bool = True) -> Reply:
         """Execute a script's read and return its reply or error. The caller has checked the arity."""
+        command.forwarded_calls += is_counted
         if self._blind:
             self.flush_blind_writes()
         context = self._executor.read_context
@@ -614,12 +615,13 @@ class Speculator:
         try:
             reply = command.handler(context, argv)  # type: ignore[misc]
         except Exception as error:  # noqa: BLE001 - see the module `shard.executor`
+            command.failed_calls += is_counted
             return self._executor.failed(command, argv, error)
         self._apply_executor.lookups.count_script_read(context, command, argv, reply)
         context.accesses.note_script_call(context, command, argv)
         return reply
 
-    def write(self, command: Command, argv: list[bytes]) -> Reply:
+    def write(self, command: Command, argv: list[bytes], is_counted: bool = True) -> Reply:
         """Execute a script's write and return its reply or error. The caller has checked the arity."""
         if self._blind:
             self.flush_blind_writes()
@@ -644,6 +646,9 @@ class Speculator:
             self._effects.append(Effect(command, argv, database, answer))
         else:
             self._meter.refund_effect(size)
+            if is_counted:  # an effect is counted when it is applied
+                command.forwarded_calls += 1
+                command.failed_calls += isinstance(reply, CommandError)
             context.accesses.note_script_call(context, command, argv)
         return reply
 

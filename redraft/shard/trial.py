@@ -44,9 +44,9 @@ class Trial:
             return error, False
         speculator.database = database
         if command.kind is Kind.DATA_READ:
-            return speculator.read(command, argv), False
+            return speculator.read(command, argv, is_counted=False), False
         before = len(self._effects)
-        reply = speculator.write(command, argv)
+        reply = speculator.write(command, argv, is_counted=False)
         return reply, command.internal or len(self._effects) > before
 
     def close(self) -> None:

@@ -184,7 +184,7 @@ class WritingCall(Call):
 
     def _type_of(self, key: bytes) -> bytes | None:
         argv = [b"TYPE", key]
-        reply = self._speculation.read(self._speculation.table.lookup_logged(argv), argv)
+        reply = self._speculation.read(self._speculation.table.lookup_logged(argv), argv, is_counted=False)
         return reply.text if isinstance(reply, Status) else None
 
     def _quota_applies(self) -> bool:
@@ -241,7 +241,12 @@ class ReadingCall(Call):
                 self._context.db.cache.trim()
             if command.in_script is not None:
                 argv = command.in_script(argv, self._type_of)
-            reply = command.handler(self._context, argv)
+            command.forwarded_calls += 1
+            try:
+                reply = command.handler(self._context, argv)
+            except CommandError:
+                command.failed_calls += 1
+                raise
             self._context.accesses.note_script_call(self._context, command, argv)
             self._scripts.lookups.count_script_read(self._context, command, argv, reply)
             return reply

@@ -28,9 +28,10 @@ class FunctionCache:
     sources: dict[str, bytes] = field(default_factory=dict)
 
 
-def _count_call(command: Command) -> None:
-    """Count a logged write for INFO commandstats, which the participants leave to the coordinator."""
-    command.forwarded_calls += 1
+def _count_calls(counts: dict[Command, int]) -> None:
+    """Count a script's calls for INFO commandstats, which the participants leave to the coordinator."""
+    for command, count in counts.items():
+        command.forwarded_calls += count
 
 
 class CrossShardContext:
@@ -47,6 +48,7 @@ class CrossShardContext:
         databases: int,
     ) -> None:
         self.calls = calls
+        self._call_counts: dict[Command, int] = {}
         self.table = calls.table
         self.time_ms = calls.time_ms
         self.services = self.scripts = runner
@@ -103,13 +105,13 @@ class CrossShardContext:
         self.database = parse.database_number(number, self._databases)
 
     def write(self, command: Command, argv: list[bytes]) -> Reply:
-        effects = self.calls.effect_count()
-        reply = self.read(command, argv)
-        if self.calls.effect_count() > effects:
-            self.calls.defer(partial(_count_call, command))
-        return reply
+        return self.read(command, argv)
 
-    def read(self, command: Command, argv: list[bytes]) -> Reply:
+    def read(self, command: Command, argv: list[bytes], is_counted: bool = True) -> Reply:
+        if is_counted:
+            if not self._call_counts:
+                self.calls.defer(partial(_count_calls, self._call_counts))
+            self._call_counts[command] = self._call_counts.get(command, 0) + 1
         shards = shards_of(self._slot_map, command, argv)
         self.shards.update(shards)
         if len(shards) == 1:
