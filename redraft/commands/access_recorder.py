@@ -59,7 +59,8 @@ class AccessRecorder:
             argvs = [argv for argv, skip in zip(argvs, skipped, strict=False) if not skip]
         if command.touches_first_key:
             if self.idle_times is not None:
-                self.idle_times[context.db].touch_first_keys(argvs, not context.writes)
+                if times := self.idle_times.admit(context.db, len(argvs), not context.writes):
+                    times.touch_first_keys(argvs, not context.writes)
                 return
             if self.uses is None:
                 return
@@ -83,21 +84,24 @@ class AccessRecorder:
         if is_exempt and ALWAYS_TOUCHES not in command.traits and is_exempt(self.script_owner()):
             return
         if command.touches_first_key and self.idle_times is not None:
-            self.idle_times[context.db].touch(argv[1], True)
+            if times := self.idle_times.admit(context.db, 1, True):
+                times.touch(argv[1], True)
         elif command.touches_keys:
             self.note_reads(context, _keys_of(command, [argv]))
 
     def note_reads(self, context: AccessScope, keys: list[bytes]) -> None:
         """Record accesses to the selected database that the other replicas must be told of."""
         if self.idle_times is not None:
-            self.idle_times[context.db].touch_all(keys, True)
+            if times := self.idle_times.admit(context.db, len(keys), True):
+                times.touch_all(keys, True)
         elif self.uses is not None:
             self.uses.read(context.database, context.db, keys)
 
     def note_writes(self, database: Database, keys: list[bytes]) -> None:
         """Record accesses that the other replicas know of."""
         if self.idle_times is not None:
-            self.idle_times[database].touch_all(keys, False)
+            if times := self.idle_times.admit(database, len(keys), False):
+                times.touch_all(keys, False)
         elif self.uses is not None:
             self.uses.of(database).note(keys, self.uses.now_ms)
 
@@ -107,6 +111,7 @@ class AccessRecorder:
             return  # a speculative write may never be applied
         uses, idle_ms = self.uses, min(idle_s or 0, MAX_IDLE_S) * 1000
         if self.idle_times is not None and idle_ms:
+            self.idle_times.budget.is_required = True
             self.idle_times[context.db].backdate(key, self.idle_times.now_ms - idle_ms)
         elif uses is not None and uses.frequency is None:
             uses.of(context.db).set_order(key, uses.now_ms - idle_ms, uses.now_ms)
@@ -118,13 +123,14 @@ class AccessRecorder:
     def idle_s(self, database: Database, key: bytes) -> int:
         """Seconds since an existing key was last accessed; 0 if that is not tracked."""
         if self.idle_times is not None:
+            self.idle_times.budget.is_required = True
             return (self.idle_times.now_ms - self.idle_times[database].time_ms(key)) // 1000
         return 0 if self.uses is None or self.uses.frequency is not None else self.uses.idle_s(database, key)
 
     def on_keyspace_replaced(self) -> None:
         """Start over, since the new keyspace may include writes that were not recorded."""
         if self.idle_times is not None:
-            self.idle_times = IdleTimes(self.idle_times.now_ms)
+            self.idle_times = IdleTimes(self.idle_times.now_ms, self.idle_times.budget)
 
 
 def _keys_of(command: Command, argvs: list[list[bytes]]) -> list[bytes]:

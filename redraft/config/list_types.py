@@ -178,13 +178,13 @@ class OutputLimitsType(OptionType):
 
 
 class EventClasses(OptionType):
-    """`notify-keyspace-events` flags. `A` means all event classes except `m` and `n`."""
+    """`notify-keyspace-events` flags. `A` means all event classes except `m`, `n`, `o` and `c`."""
 
     _all = "g$lshzxetd"
 
     def parse_word(self, word: str) -> str:
-        if not set(word) <= set("Ag$lshzxeKEtmdn"):
-            raise OptionError("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.")
+        if not set(word) <= set("Ag$lshzxeKEtmdnoc"):
+            raise OptionError("Invalid event class character. Use 'Ag$lshzxeKEtmdnoc'.")
         chosen = set(word.replace("A", self._all))
         classes = "A" if set(self._all) <= chosen else "".join(char for char in self._all if char in chosen)
-        return classes + "".join(char for char in "nKEm" if char in chosen)
+        return classes + "".join(char for char in "nocKEm" if char in chosen)

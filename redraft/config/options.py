@@ -431,8 +431,9 @@ _EFFECTIVE = (
         "Logarithmic factor of the LFU counter; higher values make it grow more slowly."),
     _row(MEMORY, "lfu-decay-time", Int(), "1",
          "Idle minutes after which a key's LFU counter is decremented; 0 disables decay."),
-    _row(MEMORY, "track-idle-time", _YES_NO, "yes",
-         "Record key access times under the noeviction policy. If disabled, OBJECT IDLETIME returns 0."),
+    _row(MEMORY, "track-idle-time", Enum(("auto", "yes", "no")), "auto",
+         "Record key access times for OBJECT IDLETIME under the noeviction policy. With auto, a node that has never "
+         "been asked for one stops recording above 50,000 accesses per second, and counts all keys as accessed."),
 
     _row(EXPIRY, "active-expire", _YES_NO, "yes",
          "Delete expired keys in the background. If disabled, they are hidden from reads but remain until a command "
@@ -457,7 +458,7 @@ _EFFECTIVE = (
          "command."),
     _row(MONITORING, "notify-keyspace-events", EventClasses(), "",
          "Keyspace notifications to publish; empty disables them. Combine K (keyspace) or E (keyevent) with the "
-         "classes g$lshzxetd (A means all of these), m and n."),
+         "classes g$lshzxetd (A means all of these), m, n, o and c."),
     _row(MONITORING, "busy-reply-threshold", _COUNT, "5000",
          "Milliseconds a script may run before other clients receive -BUSY.", alias="lua-time-limit"),
 

@@ -185,7 +185,7 @@ class Settings:
     tls_port: int
     tls_prefer_server_ciphers: bool
     tls_protocols: str
-    track_idle_time: bool
+    track_idle_time: str
     tracking_table_max_keys: int
     unixsocket: str
     unixsocketgroup: str

@@ -13,6 +13,7 @@ from redraft.commands.command import Command, Handler, Kind
 from redraft.commands.context import Context
 from redraft.commands.events import DELETED, Call, Event, emit
 from redraft.commands.key_uses import Finder, maybe_finder
+from redraft.commands.overwrite_events import with_overwrites
 from redraft.commands.traits import NO_KEYMISS
 from redraft.keyspace.database import Database
 from redraft.keyspace.keyspace import Keyspace
@@ -26,9 +27,13 @@ Listener = Callable[[list[Event]], None]
 class EventEmitter:
     """Observes one keyspace and emits the events of each command."""
 
-    def __init__(self, keyspace: Keyspace, listener: Listener, on_misses: Listener | None = None) -> None:
+    def __init__(
+        self, keyspace: Keyspace, listener: Listener, on_misses: Listener | None = None, overwrites: bool = False
+    ) -> None:
         """`listener` receives the events of each logged command. `on_misses` enables keymiss events, and receives those
-        of reads, which only this replica executes."""
+        of reads, which only this replica executes. `overwrites` enables `commands.overwrite_events`."""
+        self._overwrites = overwrites
+        self._old_types: dict[tuple[int, bytes], bytes | None] = {}
         self._listener = listener
         self._on_misses = on_misses
         self._call: Call | None = None
@@ -70,13 +75,19 @@ class EventEmitter:
                 reply = handler(context, argv)
                 call.events += missed
                 _generate_events(command, call)
+                if self._overwrites:
+                    call.events = list(with_overwrites(call.events, self._old_types, self._type_of))
             finally:
+                self._old_types.clear()
                 self._call = context.call = None
                 if call.events:
                     self._publish(call.events, self._listener if context.writes else self._on_misses)
             return reply
 
         return execute
+
+    def _type_of(self, database: int, key: bytes) -> bytes | None:
+        return self._keyspace.database(database).type_name(key, self._now_ms)
 
     def _reading(self, handler: Handler, finds: Finder) -> Handler:
         def execute(context: Context, argv: list[bytes]) -> Any:
@@ -111,6 +122,8 @@ class EventEmitter:
                     call.events += (Event("h", b"hexpired", number, key), Event(*DELETED, number, key))
                     return
                 call.existed.add(place)
+                if self._overwrites:
+                    self._old_types[place] = database.type_name(key, self._now_ms)
             call.touched[place] = None
         if told:
             call.changed[place] = None

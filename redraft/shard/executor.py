@@ -155,11 +155,13 @@ class Executor:
             self.key_recorder.leave()
         self.key_recorder = KeyRecorder(self.keyspace) if enabled else None
 
-    def set_event_listener(self, listener: Listener | None, *, on_misses: Listener | None = None) -> None:
-        """Send keyspace events to `listener`, or disable them with None. For `on_misses` see `EventEmitter`."""
+    def set_event_listener(
+        self, listener: Listener | None, *, on_misses: Listener | None = None, overwrites: bool = False
+    ) -> None:
+        """Send keyspace events to `listener`, or disable them with None. For the options see `EventEmitter`."""
         if self.event_emitter is not None:
             self.event_emitter.leave()
-        self.event_emitter = None if listener is None else EventEmitter(self.keyspace, listener, on_misses)
+        self.event_emitter = None if listener is None else EventEmitter(self.keyspace, listener, on_misses, overwrites)
 
     def limit_replies(self, budget: ReplyBudget) -> None:
         """Charge all replies to `budget` from now on."""
@@ -216,7 +218,10 @@ class Executor:
         queue_start, accesses, slow_ns = 0, self.accesses, self.slow_ns
         is_recording = accesses.idle_times is not None or accesses.uses is not None
         has_exemptions = accesses.exemptions.includes is not None
-        times = None if db is None or has_exemptions or accesses.idle_times is None else accesses.idle_times[db]
+        times = None
+        if db is not None and not has_exemptions and not needs_runs and accesses.idle_times is not None:
+            times = accesses.idle_times.admit(db, len(commands), True)
+            is_recording = times is not None
         started = monotonic_ns()
         for position, command in enumerate(commands):
             if started >= until_ns and position and not reading.in_transaction:

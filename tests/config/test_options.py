@@ -161,7 +161,7 @@ WRONG = [
         ["normal", "1x", "0", "0"],
         "Error in hard, soft or soft_seconds setting in buffer limit configuration.",
     ),
-    (EventClasses(), ["Q"], "Invalid event class character. Use 'Ag$lshzxeKEtmdn'."),
+    (EventClasses(), ["Q"], "Invalid event class character. Use 'Ag$lshzxeKEtmdnoc'."),
 ]
 
 

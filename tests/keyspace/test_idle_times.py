@@ -8,7 +8,8 @@ import pytest
 
 from redraft.keyspace.access_sketch import EPOCH_MS, MIN_CELLS, AccessSketch
 from redraft.keyspace.database import Database
-from redraft.keyspace.idle_times import EXACT_KEYS, REPORTED_KEYS_PER_EPOCH, IdleTimes
+from redraft.keyspace.idle_budget import ACCESSES_PER_WINDOW, REPORTS_PER_WINDOW
+from redraft.keyspace.idle_times import EXACT_KEYS, IdleTimes
 
 
 def filled(count: int) -> tuple[IdleTimes, Database, list[bytes]]:
@@ -67,9 +68,27 @@ def test_a_backdated_time_holds_until_the_next_access(count: int) -> None:
 
 
 def test_reported_reads_are_limited_per_second() -> None:
-    idle, database, keys = filled(REPORTED_KEYS_PER_EPOCH + 1)
+    idle, database, keys = filled(REPORTS_PER_WINDOW + 1)
     idle.reports_reads = True
     for now_ms, expected in (100_000, keys[:-1]), (100_500, []), (101_000, keys[:-1]):
         idle.advance(now_ms, [database])
         idle[database].touch_all(keys, True)
         assert idle.take_reads(database) == expected
+
+
+def test_recording_stops_while_the_access_rate_exceeds_the_budget() -> None:
+    idle, database, keys = filled(2)
+    assert IdleTimes(0, idle.budget).admit(Database(2), ACCESSES_PER_WINDOW, False)
+    for now_ms, is_recorded in (100_500, False), (101_000, False), (102_000, True):
+        idle.advance(now_ms, [database])
+        assert bool(idle.admit(database, 1, False)) == is_recorded
+    assert idle[database].time_ms(keys[0]) == 101_000
+    assert not idle.has_skipped_reads
+
+
+@pytest.mark.parametrize("count", [2, 2 * EXACT_KEYS])
+def test_a_key_can_be_backdated_after_a_reset(count: int) -> None:
+    idle, database, keys = filled(count)
+    idle.reset()
+    idle[database].backdate(keys[0], 5)
+    assert list(map(idle[database].time_ms, keys[:2])) == [5, 100_000]

@@ -28,10 +28,10 @@ def telling(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
     one.kill()
 
 
-def events(port: int, commands: Sequence[Command]) -> list[Heard]:
+def events(port: int, commands: Sequence[Command], classes: str = "KEAmn") -> list[Heard]:
     """The events of each command."""
     asker, listener = connect(port, 2), TypedConnection(port)
-    asker("CONFIG", "SET", "notify-keyspace-events", "KEAmn")
+    asker("CONFIG", "SET", "notify-keyspace-events", classes)
     listener("PSUBSCRIBE", "*")
     sent: list[Command] = []
     for command in commands:
@@ -64,7 +64,37 @@ def agree(ours_port: int, theirs_port: int, commands: Sequence[Command]) -> None
     """Assert that each command has the same events on both servers."""
     pairs = zip(commands, events(ours_port, commands), events(theirs_port, commands), strict=True)
     for position, (command, mine, real) in enumerate(pairs):
-        assert mine == real, f"command {position}, {command!r}: redraft {mine!r}, Redis {real!r}"
+        assert _without_new_consumers(mine) == _without_new_consumers(real), f"command {position}, {command!r}"
+
+
+def _without_new_consumers(heard: Heard) -> Heard:
+    """Redis 7.0 creates consumers later than Redis 8."""
+    return [
+        event
+        for event in heard
+        if b"xgroup-createconsumer" not in b"".join(event) and b"xgroup-delconsumer" not in b"".join(event)
+    ]
+
+
+NEWER_EVENTS = """
+    SET k 2 | SET k 2 NX | SET k 2 KEEPTTL | SETEX k 100 1 | GETSET k 1 | MSET k 1 k 2 | MSETEX 1 k 1 | INCR k
+    APPEND k 1 | RENAME s k | COPY s k REPLACE | SUNIONSTORE k s | SINTERSTORE k none | ZUNIONSTORE k 1 s
+    SORT s STORE k | BITOP NOT k t | XREADGROUP GROUP g c STREAMS x y > > | XCLAIM x g c 0 1 | XAUTOCLAIM x g c 0 0
+    XGROUP CREATECONSUMER x g c | XGROUP DELCONSUMER x g old
+""".strip().replace("\n", "|").split("|")  # fmt: skip
+
+
+@pytest.mark.parametrize("before", ["DEL k", "SET k 1", "SADD k 1"])
+def test_overwrite_and_consumer_events_match_redis_8(each_server, redis8, before: str) -> None:
+    groups = "XGROUP CREATE x g 0 MKSTREAM", "XGROUP CREATE y g 0 MKSTREAM", "XGROUP CREATECONSUMER x g old"
+    lines = [line for call in NEWER_EVENTS for line in ("FLUSHALL", before, "SADD s 1", "SET t 1", *groups, call)]
+    commands = [tuple(line.encode().split()) for line in lines]
+    heard = []
+    for port in each_server.port, redis8.port:  # shards order their events independently
+        heard.append([sorted(each, key=lambda event: event[1]) for each in events(port, commands, "EAoc")])
+        events(port, [], "")
+    for line, ours, theirs in zip(lines, *heard, strict=True):
+        assert ours == theirs, line
 
 
 @given(commands=of_one_family(60))

@@ -16,6 +16,7 @@ from redraft.common.clock import Clock
 from redraft.common.log_throttle import LogThrottle
 from redraft.config.settings import Settings
 from redraft.ids import FIRST_SHARD_GROUP, Index, NodeId
+from redraft.keyspace.idle_budget import IdleBudget
 from redraft.node.base.credentials import Cluster
 from redraft.node.base.events import Event
 from redraft.node.base.process_info import NoProcess, ProcessInfo
@@ -60,6 +61,7 @@ class NodeState(Generic[S_co]):
         self.steady_ms: int = clock.monotonic_ns() // 1_000_000
         """Monotonic time of this tick."""
 
+        self.idle_budget = IdleBudget()
         self.touch_exemptions = TouchExemptions()
         self.loading = True
         """Whether the node is still replaying its logs."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Protocol
 
+from redraft.commands import overwrite_events
 from redraft.commands.events import Event
 from redraft.shard.event_emitter import Listener
 from redraft.shard.executor import Executor
@@ -36,7 +37,11 @@ class EventCapture:
 
     def configure(self, executor: Executor, kinds: str, on_logged: Listener, on_unlogged: Listener) -> None:
         """See `Capture`."""
-        executor.set_event_listener(on_logged if kinds else None, on_misses=on_unlogged if KEYMISS in kinds else None)
+        executor.set_event_listener(
+            on_logged if kinds else None,
+            on_misses=on_unlogged if KEYMISS in kinds else None,
+            overwrites=not overwrite_events.KINDS.isdisjoint(kinds),
+        )
 
     def take(self, executor: Executor) -> list[Event]:
         """See `Capture`."""

@@ -14,6 +14,8 @@ from redraft.shard.shard import Shard
 
 IDLE_CLOCK_STEP_MS = 20
 """Advancing the idle times in every tick would cost as much as recording the accesses."""
+UNKNOWN_KEYS = [0]
+"""The counts of a report without keys, which says that any key may have been read. Older nodes ignore it."""
 MAX_COUNTED_READS = 256
 """How many reads of one key in one report can raise its LFU counter."""
 
@@ -44,10 +46,12 @@ class KeyAccesses:
             self.uses.frequency.log_factor = settings.lfu_log_factor
             self.uses.frequency.decay_minutes = settings.lfu_decay_time
         self._recorder.uses = self.uses
-        if self.uses is not None or not settings.track_idle_time:
+        node.idle_budget.is_required |= settings.track_idle_time == "yes"
+        if self.uses is not None or settings.track_idle_time == "no":
+            node.idle_budget.is_required = False
             self._recorder.idle_times = None
         elif self._recorder.idle_times is None:
-            self._recorder.idle_times = IdleTimes(node.steady_ms)
+            self._recorder.idle_times = IdleTimes(node.steady_ms, node.idle_budget)
         self.refresh()
 
     def refresh(self) -> None:
@@ -64,6 +68,9 @@ class KeyAccesses:
     def report(self) -> None:
         """Send the keys read here since the last call to the other replicas."""
         if (idle_times := self._recorder.idle_times) is not None:
+            if idle_times.has_skipped_reads:
+                idle_times.has_skipped_reads = False
+                self._send(KeyUses(0, [], UNKNOWN_KEYS, self._shard.group))
             for number, database in self._shard.keyspace.databases.items():
                 if keys := idle_times.take_reads(database):
                     self._send(KeyUses(number, keys, [1] * len(keys), self._shard.group))
@@ -78,6 +85,9 @@ class KeyAccesses:
 
     def on_report(self, report: KeyUses) -> None:
         """Record the reads that another replica served."""
+        if report.counts == UNKNOWN_KEYS and self._recorder.idle_times is not None:
+            self._recorder.idle_times.reset()
+            return
         database = self._shard.keyspace.maybe_database(report.database)
         if database is None:
             return

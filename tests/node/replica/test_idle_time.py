@@ -88,3 +88,17 @@ def test_accesses_to_idle_shards_reach_every_node() -> None:
     assert idle_times(fleet) == {0}
     fleet.pass_time(6000)
     assert idle_times(fleet) == {6}
+
+
+@pytest.mark.parametrize("load", [["GET b"] * 30, ["GET b", "STRLEN b"] * 15, ["MGET" + " b" * 30]])
+@pytest.mark.parametrize(("setting", "expected"), [("auto", [0, 1]), ("yes", [1, 2])])
+def test_heavy_load_resets_idle_times_until_one_is_asked_for(monkeypatch, load, setting, expected) -> None:
+    monkeypatch.setattr("redraft.keyspace.idle_budget.ACCESSES_PER_WINDOW", 20)
+    fleet = Fleet(track_idle_time=setting)
+    fleet.elect()
+    client = fleet[1].connect()
+    say(fleet, client, "MSET a 1 b 2")
+    for seconds in expected:
+        fleet.pass_time(1000)
+        say(fleet, client, *load)
+        assert idle_times(fleet) == {seconds}
