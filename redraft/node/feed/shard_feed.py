@@ -5,7 +5,7 @@ Invariant: between `established` and `interrupted`, each change of a shard is de
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import count
 
 from redraft.commands.events import Event as Change
@@ -15,7 +15,7 @@ from redraft.node.base.events import Event
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.feed.capture import Capture
 from redraft.node.feed.messages import Follow, Interest, Update
-from redraft.node.feed.source import FeedSource
+from redraft.node.feed.source import FeedSource, of_kinds
 from redraft.node.transport.peer_sync import PeerSync
 from redraft.node.transport.queries import PeerQueries
 
@@ -32,6 +32,8 @@ class _Cursor:
     is_established: bool = False
     catch_up_index: int = 0
     """The local replica counts as lagging until it has applied this index."""
+    unfinished: list[Change] = field(default_factory=list)
+    """The changes delivered from the entry after `position`. The local replica may halt in the middle of it."""
 
 
 class ShardFeed:
@@ -208,21 +210,35 @@ class ShardFeed:
                 self._switch(update.shard, cursor, self._node.id)  # until it reaches the leader's history
                 return
             self._interrupt(update.shard, cursor)
+        entries = self._without_delivered(cursor, update) if cursor.unfinished else update.entries
         cursor.position = update.through
-        for index, changes in update.entries:
+        for index, changes in entries:
             self.changed.emit(update.shard, index, changes)
         if not cursor.is_established:
             cursor.is_established = True
             self.established.emit(update.shard)
 
+    def _without_delivered(self, cursor: _Cursor, update: Update) -> list[tuple[int, list[Change]]]:
+        """Return an update's entries, less the changes that the local replica delivered before it halted."""
+        kinds, halted_at = self._interest.kinds, (cursor.position or 0) + 1
+        delivered = len(of_kinds(cursor.unfinished, kinds))
+        if update.through >= halted_at:
+            cursor.unfinished.clear()
+        return [
+            (index, of_kinds(changes, kinds)[delivered:] if index == halted_at else changes)
+            for index, changes in update.entries
+        ]
+
     def _on_captured(self, shard_index: int, index: int, changes: list[Change]) -> None:
         cursor = self._cursors.get(shard_index)
         if cursor is not None and cursor.source == self._node.id and index > (cursor.position or 0):
+            cursor.unfinished += changes
             self.changed.emit(shard_index, index, changes)
 
     def _on_applied(self, shard_index: int, index: int) -> None:
         if self.is_local(shard_index):
             self._cursors[shard_index].position = max(index, self.position(shard_index))
+            self._cursors[shard_index].unfinished.clear()
 
     def _on_unlogged(self, _sender: NodeId, changes: list[Change]) -> None:
         self.unlogged.emit(changes)

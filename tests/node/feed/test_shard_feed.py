@@ -110,6 +110,16 @@ def test_a_lagging_replica_that_needs_a_snapshot_causes_no_gap(writes, caplog, m
     assert keys_of(listener) == sorted(keys)
 
 
+def test_a_replica_that_halts_within_an_entry_repeats_none_of_its_events():
+    fleet = sharded_fleet(auto_rebalance=False)
+    listener, node = listen(fleet, 3), fleet[3].node
+    failures, keys = node.shards[1].shard.keyspace.cold_store.failures, [key_in(1, "a"), key_in(1, "b")]
+    node.event_feed.source.captured.subscribe(lambda *_: failures.handler(0, b"key", "injected"))
+    say(fleet, fleet[2].connect(), "MULTI", *(f"INCR {key}" for key in keys), "EXEC")
+    run_with_jobs(fleet, 40 * RAFT_TICK_MS)
+    assert keys_of(listener) == sorted(keys)
+
+
 @pytest.mark.parametrize("commands", [(ENABLE, SUBSCRIBE), (SUBSCRIBE, ENABLE)])
 def test_a_write_elsewhere_right_after_the_reply_is_reported(commands):
     fleet = sharded_fleet("remote")
