@@ -16,6 +16,7 @@ from redraft.commands.context import Context
 from redraft.commands.stream_arguments import existing_stream
 from redraft.commands.streams import format_entries, format_entry
 from redraft.commands.table import command, container
+from redraft.common.integers import INT64_MAX, INT64_MIN
 from redraft.resp.reply import Map
 from redraft.values.stream import Stream
 from redraft.values.stream_groups import NEVER, Group
@@ -38,6 +39,11 @@ def _reports_activity(context: Context) -> bool:
 
 def _reports_feature(context: Context, *, is_used: bool) -> bool:
     return context.redis_version() >= ((7, 2) if is_used else (8, 8))
+
+
+def _saturated(count: int | None) -> int | None:
+    """Limit a counter to RESP's range. Clients can set it to the maximum, from where it keeps counting."""
+    return count and max(INT64_MIN, min(count, INT64_MAX))
 
 
 def _seen_ms(context: Context, group: Group, consumer: bytes) -> int:
@@ -79,7 +85,7 @@ def xinfo_stream(context: Context, argv: list[bytes]) -> Any:
         (b"radix-tree-nodes", len(stream.nodes) + 1),
         (b"last-generated-id", format_id(stream.last_id)),
         (b"max-deleted-entry-id", format_id(stream.max_deleted_id)),
-        (b"entries-added", stream.entries_added),
+        (b"entries-added", _saturated(stream.entries_added)),
         (b"recorded-first-entry-id", format_id(stream.first_id)),
     ]
     newer = _idempotence_fields(context, stream)
@@ -111,8 +117,9 @@ def _group_in_full(context: Context, stream: Stream, name: bytes, group: Group, 
     newer = [(b"nacked-count", nacked)] if _reports_feature(context, is_used=nacked > 0) else []
     return Map(
         [
-            (b"name", name), (b"last-delivered-id", format_id(group.last_id)), (b"entries-read", group.entries_read),
-            (b"lag", lag(stream, group)), (b"pel-count", len(group)), (b"pending", pending), (b"consumers", consumers),
+            (b"name", name), (b"last-delivered-id", format_id(group.last_id)),
+            (b"entries-read", _saturated(group.entries_read)), (b"lag", _saturated(lag(stream, group))),
+            (b"pel-count", len(group)), (b"pending", pending), (b"consumers", consumers),
             *newer,
         ]
     )  # fmt: skip
@@ -128,8 +135,8 @@ def xinfo_groups(context: Context, argv: list[bytes]) -> Any:
         Map(
             [
                 (b"name", name), (b"consumers", len(group.seen_ms)), (b"pending", len(group)),
-                (b"last-delivered-id", format_id(group.last_id)), (b"entries-read", group.entries_read),
-                (b"lag", lag(stream, group)),
+                (b"last-delivered-id", format_id(group.last_id)), (b"entries-read", _saturated(group.entries_read)),
+                (b"lag", _saturated(lag(stream, group))),
             ]
         )
         for name, group in sorted(stream.groups.items())

@@ -146,3 +146,10 @@ def test_entries_read_depends_on_the_level(shell, execute, expected):
     run(shell, "XADD s 4 f v; XADD s MAXLEN 1 5 f v")
     execute(shell, "XREADGROUP GROUP g c STREAMS s >; XGROUP CREATE s h $ ENTRIESREAD 9")
     assert [dict(group)[b"entries-read"] for group in shell.run("XINFO GROUPS s")] == expected
+
+
+def test_counters_beyond_64_bits_are_reported_as_the_maximum(shell):
+    run(shell, f"XSETID s 3 ENTRIESADDED {INT64_MAX}; XGROUP SETID s g 3 ENTRIESREAD {INT64_MAX}; XADD s 4 f v")
+    run(shell, "XREADGROUP GROUP g c STREAMS s >")
+    assert info(shell, "entries-added") == [INT64_MAX]
+    assert dict(shell.run("XINFO GROUPS s")[0])[b"entries-read"] == INT64_MAX
