@@ -31,7 +31,7 @@ from support.observer import Observer
 BY_CHANCE = frozenset(
     {
         "randomkey", "srandmember", "hrandfield", "zrandmember", "scan", "hscan", "sscan", "zscan", "memory|usage",
-        "object|freq", "object|idletime",
+        "object|freq", "object|idletime", "redraft|draw",
     }
 )  # fmt: skip
 """Reads whose replies may differ between replicas."""
