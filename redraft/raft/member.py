@@ -542,6 +542,8 @@ class RaftNode:
         """
         if self.role is not Role.FOLLOWER:
             self._become_follower(self.term, NO_NODE)
+        if self.is_halted:  # entries released before the halt will not be applied
+            self._log.applying = Index(min(self._log.applying, first - 1))
         first = self._log.drop_entries(first)
         self._confs.truncate(first)
         self._follower.matched = Index(min(self._follower.matched, first - 1))

@@ -82,7 +82,8 @@ class FieldWorkload(ContinuousWorkload):
         """Send a command, given without its key, and return its reply or `REFUSED`."""
         (reply,) = yield [self._command(key, command)]
         is_too_new = isinstance(reply, ReplyError) and any(text in str(reply) for text in LEVEL_ERRORS)
-        if is_too_new and self._cluster.initial_level < REDIS_8:
+        levels = [self._cluster.initial_level, *(each.node.table.level for each in self._cluster.up())]
+        if is_too_new and min(levels) < REDIS_8:  # an upgrade, or a bootstrap that faults have delayed
             return REFUSED
         outcome = self._outcome(client, reply)
         if outcome is Outcome.UNKNOWN and writes:

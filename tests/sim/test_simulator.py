@@ -15,7 +15,7 @@ import pytest
 
 from redraft.ids import FIRST_SHARD_GROUP
 from redraft.node.commands.all import TABLE
-from sim.any_commands import any_command, any_wait
+from sim.any_commands import REDIS_8_FAMILIES, any_command, any_wait
 from sim.cluster import Cluster
 from sim.events import SECOND
 from sim.invariants import InvariantError
@@ -60,14 +60,15 @@ def test_streams_send_every_command_of_the_table() -> None:
     random = Random(1)
     drawn = {any_command(random)[0].lower().decode("latin-1") for _ in range(20_000)}
     drawn |= {any_wait(random)[0].lower().decode() for _ in range(500)}
+    drawn |= {any_command(random, REDIS_8_FAMILIES)[0].lower().decode("latin-1") for _ in range(3000)}
     names = {command.name for command in TABLE if "|" not in command.name}
     by_streams = {"readonly", "readwrite", "flushdb"}
     left_out = {"shutdown", "quit", "monitor", "flushall", "auth", "save", "debug", "migrate"}
     left_out |= {"subscribe", "psubscribe", "ssubscribe", "sync", "psync", "replconf"}
     left_out |= {"sentinel"}  # makes partitioned nodes disconnect their clients
     left_out |= {"restore-asking"}  # same as RESTORE
+    left_out |= {"failover", "pfselftest"}  # faults transfer leadership directly; the self-test is slow
     by_clients = {
-        "eval",
         "evalsha",
         "eval_ro",
         "evalsha_ro",

@@ -192,3 +192,22 @@ def test_a_halted_replica_passes_on_entries_that_only_it_has() -> None:
     fleet.pass_time(6000)
     assert fleet.leader() == 3
     assert_repaired(fleet, 2, [b"1", b"2", b"1"])
+
+
+def test_a_halted_replica_can_drop_the_entry_that_it_did_not_finish() -> None:
+    fleet = Fleet()
+    fleet.elect()
+    client, shard = fleet[1].connect(), fleet[2].node.shards[0].shard
+    say(fleet, client, "SET bad 1")
+    fleet.pass_time(200)
+    corrupt(fleet[2])
+    client.ask("INCR bad")
+    for _ in range(20):
+        if shard.raft.is_halted:
+            break
+        client.ask("SET other 1")
+        fleet.tick_all()
+    assert shard.raft.is_halted
+    unfinished = shard.applied.index + 1
+    assert shard.raft.drop_entries(unfinished) == unfinished
+    assert shard.raft.last_index == shard.applied.index
