@@ -88,6 +88,8 @@ class ClusterMetadata(msgspec.Struct, frozen=True, array_like=True):
     lack this field, so it must not affect which of their changes make a new version of the table."""
     min_replicas_hold: bool = False
     """Like `eviction_hold`, for a version that ignored `min-replicas-to-write`."""
+    predates_redis_8: bool = False
+    """Whether a member ever ran a version that answered as Redis 7.0, so that clients may rely on those replies."""
 
     def after(self, change: Change) -> ClusterMetadata:
         """Return the version after `change`, or `self` if it has no effect. Raises RefusedError."""
@@ -188,6 +190,7 @@ class ClusterMetadata(msgspec.Struct, frozen=True, array_like=True):
             self._next({**self.nodes, change.node: announced}),
             eviction_hold=self.eviction_hold or change.level < EVICTIONS,
             min_replicas_hold=self.min_replicas_hold or change.level < REDIS_8,
+            predates_redis_8=self.predates_redis_8 or change.level < REDIS_8,
         )
 
     def _admit(self, change: Admit) -> ClusterMetadata:

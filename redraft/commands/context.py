@@ -51,6 +51,7 @@ class Context:
         "count_lookups",
         "database",
         "db",
+        "extends_replies",
         "in_transaction",
         "key_cursors",
         "keyspace",
@@ -94,6 +95,8 @@ class Context:
         """The key for which a blocked command is being retried. The retry must ignore its other keys."""
         self.replies = ReplyBudget()
         """This node's reply size limit. Replicated state must not depend on it."""
+        self.extends_replies: Callable[[], bool] = lambda: True
+        """Whether reads may return the fields that Redis 7.2 added to older replies."""
         self.redis_version: Callable[[], RedisVersion] = lambda: NEWEST_REDIS
         """Returns the version that this node reports; only for reads. Replicated state must not depend on it."""
         self.scripts: Any = None

@@ -33,10 +33,6 @@ _xinfo = partial(
 )
 
 
-def _reports_activity(context: Context) -> bool:
-    return context.redis_version() >= (7, 2)
-
-
 def _reports_feature(context: Context, *, is_used: bool) -> bool:
     return context.redis_version() >= ((7, 2) if is_used else (8, 8))
 
@@ -47,7 +43,7 @@ def _saturated(count: int | None) -> int | None:
 
 
 def _seen_ms(context: Context, group: Group, consumer: bytes) -> int:
-    return group.last_attempt_ms(consumer) if _reports_activity(context) else group.seen_ms[consumer]
+    return group.last_attempt_ms(consumer) if context.extends_replies() else group.seen_ms[consumer]
 
 
 def _idempotence_fields(context: Context, stream: Stream) -> list[tuple[bytes, int]]:
@@ -110,7 +106,7 @@ def _group_in_full(context: Context, stream: Stream, name: bytes, group: Group, 
         own = [[format_id(number), *group.pending[number][1:3]] for number in islice(owned, max_count)]
         seen_ms = _seen_ms(context, group, consumer)
         fields = Map([(b"name", consumer), (b"seen-time", seen_ms), (b"pel-count", len(owned)), (b"pending", own)])
-        if _reports_activity(context):
+        if context.extends_replies():
             fields.append((b"active-time", group.last_active_ms(consumer)))
         consumers.append(fields)
     nacked = len(group.owned_by(None))
@@ -157,7 +153,7 @@ def xinfo_consumers(context: Context, argv: list[bytes]) -> Any:
 def _consumer(context: Context, group: Group, name: bytes) -> Map:
     idle_ms = max(0, context.clock_ms - _seen_ms(context, group, name))
     fields = Map([(b"name", name), (b"pending", len(group.owned_by(name))), (b"idle", idle_ms)])
-    if _reports_activity(context):
+    if context.extends_replies():
         active_ms = group.last_active_ms(name)
         fields.append((b"inactive", NEVER if active_ms == NEVER else max(0, context.clock_ms - active_ms)))
     return fields

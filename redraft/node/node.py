@@ -260,6 +260,7 @@ class Node(NodeServices[ShardContext]):
         shard = self._factories.shard(group, raft, keyspace, applied, self.table, self.clock.monotonic_ns, self.random)
         shard.first_ownership = first_ownership
         shard.executor.read_context.redis_version = self.redis_version
+        shard.executor.read_context.extends_replies = self.extends_replies
         shard.executor.read_context.key_cursors = KeyCursors(self.random, self._scans_in_key_order)
         shard_ctx = ShardContext(self, shard, stored.storage, partial(SessionContext, self), self._factories)
         self.shards.append(shard_ctx)

@@ -67,7 +67,7 @@ def test_idle_counts_from_the_last_attempt_and_inactive_from_the_last_delivery(s
         shell.run(attempt)
         shell.now_ms += 7
         assert shell.run("XINFO CONSUMERS s g")[0][2:] == [(b"idle", 7), (b"inactive", shell.now_ms - NOW_MS)]
-    shell.context.redis_version = lambda: REDIS_7_0
+    shell.context.extends_replies = lambda: False
     assert shell.run("XINFO CONSUMERS s g")[0][2:] == [(b"idle", 321)]
 
 

@@ -138,3 +138,15 @@ def test_the_wait_of_an_option_ends_without_a_leader() -> None:
     assert say(fleet, client, "SET k v IFNE x") == []
     fleet.pass_time(3 * TIMEOUT_MS)
     assert [*map(str, client.replies())] == [NO_LEADER]
+
+
+def test_an_upgraded_cluster_keeps_its_xinfo_fields_until_the_version_is_set() -> None:
+    fleet = mixed_fleet()
+    restart(fleet, 3)
+    fleet.pass_time(5000)
+    client = fleet[1].connect()
+    say(fleet, client, "XGROUP CREATE s g $ MKSTREAM", "XGROUP CREATECONSUMER s g c")
+    assert b"redis_version:8.6.0" in say(fleet, client, "INFO server")[0]
+    for version, added in ("auto", []), ("8.6.0", [b"inactive"]), ("7.0.15", []):
+        _, [consumer] = say(fleet, client, f"CONFIG SET redis-version {version}", "XINFO CONSUMERS s g")
+        assert consumer[::2] == [b"name", b"pending", b"idle", *added]

@@ -21,7 +21,7 @@ from redraft.node.base.credentials import Cluster
 from redraft.node.base.events import Event
 from redraft.node.base.process_info import NoProcess, ProcessInfo
 from redraft.node.base.user_directory import UserDirectory
-from redraft.redis_version import RedisVersion, reported_version
+from redraft.redis_version import AUTO, RedisVersion, reported_version
 from redraft.shard.shard import Shard
 
 S_co = TypeVar("S_co", bound="ShardState", covariant=True)
@@ -116,6 +116,13 @@ class NodeState(Generic[S_co]):
         supported = self.config.supported_level  # newer commands wait for a level that is still unknown
         level = supported if self.config.table.may_have_level(supported) else self.table.level
         return reported_version(self.settings.redis_version, level)
+
+    def extends_replies(self) -> bool:
+        """Whether XINFO and ACL LOG have the fields of Redis 7.2. Some older clients reject them, so an upgraded
+        cluster adds them only if `redis-version` is set."""
+        if self.config.table.predates_redis_8 and self.settings.redis_version == AUTO:
+            return False
+        return self.redis_version() >= (7, 2)
 
     def is_sharded(self) -> bool:
         """Whether more than one shard is listed."""

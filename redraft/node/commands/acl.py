@@ -172,7 +172,7 @@ def _format_log(node: Node, count: int, parts: list[list[Denial]]) -> Any:
                 (b"username", entry.user),
                 (b"age-seconds", DoubleText(b"%.3f" % ((node.steady_ms - entry.time_ms) / 1000))),
                 (b"client-info", entry.client.encode("latin-1")),
-                *(_identity_fields(entry) if node.redis_version() >= (7, 2) else ()),
+                *(_identity_fields(entry) if node.extends_replies() else ()),
             ]
         )
         for entry in entries[:count]
