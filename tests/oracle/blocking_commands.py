@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from hypothesis import strategies as st
 
-from oracle.commands import Command, extended, joined, log_throttle, words
+from oracle.commands import Command, extended, joined, weighted, words
 from oracle.drawing import long_lists
 
 CLIENTS = [b"0", b"1", b"2"]
@@ -21,9 +21,9 @@ IDS = [b"1-1", b"1-2", b"2-0", b"3-5", b"5-0", b"7-7", b"9-1", b"12-*"]
 
 client = st.sampled_from(CLIENTS)
 some_list, other_key = st.sampled_from(LISTS), st.sampled_from(KEYS)
-a_list = log_throttle(9, some_list, other_key)
-a_sorted_set = log_throttle(9, st.sampled_from(SORTED_SETS), other_key)
-a_stream = log_throttle(9, st.sampled_from(STREAMS), other_key)
+a_list = weighted(9, some_list, other_key)
+a_sorted_set = weighted(9, st.sampled_from(SORTED_SETS), other_key)
+a_stream = weighted(9, st.sampled_from(STREAMS), other_key)
 element = st.sampled_from([b"a", b"b", b"c", b"1", b""])
 score = st.sampled_from([b"1", b"2", b"-1", b"inf"])
 number = st.sampled_from(IDS)
@@ -79,9 +79,7 @@ ends: st.SearchStrategy[Command] = st.one_of(
     words("UNBLOCK", client, "TIMEOUT"),
 )  # fmt: skip
 
-command = log_throttle(
-    8, st.one_of(waits, feeds), log_throttle(4, feeds, changes), changes, log_throttle(2, transactions, ends)
-)
+command = weighted(8, st.one_of(waits, feeds), weighted(4, feeds, changes), changes, weighted(2, transactions, ends))
 step: st.SearchStrategy[Command] = st.builds(lambda words, sender: (*words, sender), command, client)
 
 

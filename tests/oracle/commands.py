@@ -85,7 +85,7 @@ def joined(*parts: st.SearchStrategy[Command]) -> st.SearchStrategy[Command]:
     return st.tuples(*parts).map(lambda drawn: tuple(word for part in drawn for word in part))
 
 
-def log_throttle(times: int, usual: st.SearchStrategy[T], *others: st.SearchStrategy[T]) -> st.SearchStrategy[T]:
+def weighted(times: int, usual: st.SearchStrategy[T], *others: st.SearchStrategy[T]) -> st.SearchStrategy[T]:
     """Choose `usual` with a higher weight than the others. `one_of` cannot, because it deduplicates strategies."""
     rows = [usual, *others]
     return st.sampled_from([0] * times + list(range(1, len(rows)))).flatmap(lambda number: rows[number])

@@ -25,8 +25,8 @@ from oracle.commands import (
     Command,
     cased,
     joined,
-    log_throttle,
     slipping,
+    weighted,
     with_times_apart,
 )
 from oracle.drawing import long_lists
@@ -171,7 +171,7 @@ class Grammar:
         if kind == "key":
             return st.tuples(self.key)
         good, odd = OF_COMMAND_AND_NAME.get((self.name, name)) or OF_NAME.get(name) or GOOD_AND_ODD[kind]
-        return st.tuples(log_throttle(15, st.sampled_from(good), st.sampled_from(odd)))
+        return st.tuples(weighted(15, st.sampled_from(good), st.sampled_from(odd)))
 
     def words(self, argument: dict[bytes, Any]) -> st.SearchStrategy[Command]:
         """Generate an argument with its token, possibly omitted if optional or repeated if variadic."""
@@ -199,7 +199,7 @@ class Grammar:
             if argument[b"name"] == b"numkeys":
                 keys = self.words(following)
                 right = keys.map(lambda drawn: (b"%d" % len(drawn), *drawn))
-                parts.append(log_throttle(9, right, joined(self.word(argument), keys)))
+                parts.append(weighted(9, right, joined(self.word(argument), keys)))
             elif before.get(b"name") != b"numkeys":
                 parts.append(self.words(argument))
         return joined(*parts)
@@ -220,7 +220,7 @@ def commands() -> dict[str, st.SearchStrategy[Command]]:
         if b"subcommands" in document:
             continue
         own = OF_GROUP.get(document[b"group"].decode())
-        grammar = Grammar(name, log_throttle(6, st.sampled_from(own), any_key) if own else any_key)
+        grammar = Grammar(name, weighted(6, st.sampled_from(own), any_key) if own else any_key)
         head = st.tuples(*(cased(word.upper()) for word in name.split("|")))
         found[name] = slipping(joined(head, grammar.row(document.get(b"arguments", ()))))
     return found
@@ -234,7 +234,7 @@ def _steps() -> st.SearchStrategy[list[Command]]:
         lambda drawn: [(b"MULTI",), *(each for step in drawn for each in step), (b"EXEC",)]
     )
     part = st.sampled_from([(b"MULTI",), (b"EXEC",), (b"DISCARD",), (b"WATCH", b"text", b"list"), *FIXTURES])
-    return log_throttle(20, one.map(with_what_follows), transaction, part.map(lambda drawn: [drawn]))
+    return weighted(20, one.map(with_what_follows), transaction, part.map(lambda drawn: [drawn]))
 
 
 def with_what_follows(command: Command) -> list[Command]:

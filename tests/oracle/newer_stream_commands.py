@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from hypothesis import strategies as st
 
-from oracle.commands import Command, joined, log_throttle, with_options, words
+from oracle.commands import Command, joined, weighted, with_options, words
 from oracle.drawing import long_lists
 
 FUTURE_MS = 9_000_000_000_000
@@ -15,15 +15,15 @@ STREAMS, GROUPS, CONSUMERS = [b"s1", b"s2"], [b"g1", b"g2"], [b"c1", b"c2"]
 IDS = [b"%d-%d" % (FUTURE_MS, number) for number in range(12)]
 
 stream = st.sampled_from([b"s1", b"s1", b"s2"])
-key = log_throttle(8, stream, st.sampled_from([b"text", b"none"]))
-group = log_throttle(10, st.sampled_from([b"g1", *GROUPS]), st.just(b"none"))
+key = weighted(8, stream, st.sampled_from([b"text", b"none"]))
+group = weighted(10, st.sampled_from([b"g1", *GROUPS]), st.just(b"none"))
 consumer = st.sampled_from(CONSUMERS)
-number = log_throttle(20, st.sampled_from(IDS), st.sampled_from([b"0", b"1-1", b"x", b"-"]))
+number = weighted(20, st.sampled_from(IDS), st.sampled_from([b"0", b"1-1", b"x", b"-"]))
 count = st.sampled_from([b"0", b"1", b"1", b"2", b"2", b"3", b"5", b"7", b"-1", b"x", b"99999999999"])
 idle = st.sampled_from([b"0", b"0", b"1000000", b"1000000", b"%d" % FUTURE_MS, b"-1", b"x"])
 name = st.sampled_from([b"a", b"a", b"a", b"b", b"b", b"ab", b""])
 policy = st.sampled_from([(b"KEEPREF",), (b"delref",), (b"ACKED",), (b"ACKED",), ()])
-ids = log_throttle(
+ids = weighted(
     6,
     st.one_of(words("IDS", "1", number), words("IDS", "3", number, number, number)),
     words("IDS", count, number, number),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from hypothesis import strategies as st
 
-from oracle.commands import Command, extended, joined, log_throttle, slipping, with_options, words
+from oracle.commands import Command, extended, joined, slipping, weighted, with_options, words
 from oracle.drawing import long_lists
 
 KEYS = [b"s1", b"s1", b"s2", b"text", b"none"]
@@ -46,8 +46,8 @@ CONSUMERS = [b"c1", b"c2", b"c3"]
 
 key = st.sampled_from(KEYS)
 near = st.sampled_from(IDS)
-number = log_throttle(2, near, st.sampled_from(ODD_IDS))
-new = log_throttle(
+number = weighted(2, near, st.sampled_from(ODD_IDS))
+new = weighted(
     2, near, st.sampled_from([b"11-*", b"1-*", b"12-1", b"13", b"14-9", b"20-*"]),
     st.sampled_from([word for word in ODD_IDS if word != b"*"]),
 )  # fmt: skip
@@ -168,5 +168,5 @@ command: st.SearchStrategy[Command] = st.one_of(
 
 def sequence(most: int) -> st.SearchStrategy[list[Command]]:
     """Generate between `most` / 2 and `most` steps, each a command or a batch of entries."""
-    step = log_throttle(30, slipping(command).map(lambda each: [without_last_id(each)]), crowd)
+    step = weighted(30, slipping(command).map(lambda each: [without_last_id(each)]), crowd)
     return long_lists(step, most // 2, most).map(lambda taken: [each for step in taken for each in step])

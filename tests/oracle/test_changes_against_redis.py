@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Sequence
-from itertools import pairwise
+from itertools import pairwise, product
 
 import pytest
 from hypothesis import given, settings
@@ -15,6 +15,7 @@ from oracle.commands import Command
 from oracle.comparing import Typed, TypedConnection, connect, same_examples
 from oracle.drawing import long_lists
 from oracle.families import FAMILIES, PLAIN
+from oracle.stream_commands import CONSUMERS, GROUPS, KEYS
 from support.processes import RedisServer, ReplyError, Server, as_bytes
 from support.tries import tries
 
@@ -50,6 +51,15 @@ def keys_of(commands: Sequence[Command]) -> list[bytes]:
     return sorted({as_bytes(word) for command in commands for word in command[1:] if len(word) < 20})
 
 
+def with_consumers(commands: Sequence[Command]) -> Iterator[Command]:
+    """Create the consumers before each stream read or claim. Redis 7.0 does not if it finds nothing; Redis 8 does."""
+    for command in commands:
+        if as_bytes(command[0]).upper() in (b"XREADGROUP", b"XCLAIM", b"XAUTOCLAIM"):
+            named = [sorted({*names} & {*command}) for names in (KEYS, GROUPS, CONSUMERS)]
+            yield from ((b"XGROUP", b"CREATECONSUMER", *each) for each in product(*named))
+        yield command
+
+
 def effects(connection: TypedConnection, commands: Sequence[Command]) -> list[Typed]:
     """Return whether each command failed, invalidated a watch and counted as a change. Hits and misses are included
     only on success, since failures stop at varying points."""
@@ -73,6 +83,7 @@ def effects(connection: TypedConnection, commands: Sequence[Command]) -> list[Ty
 
 def agree(ours_port: int, theirs_port: int, commands: Sequence[Command]) -> None:
     """Assert that each command changes keys on both servers or on neither."""
+    commands = list(with_consumers(commands))
     ours, theirs = connect(ours_port, 2), connect(theirs_port, 2)
     try:
         pairs = zip(commands, effects(ours, commands), effects(theirs, commands), strict=True)

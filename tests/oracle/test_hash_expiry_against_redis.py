@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from oracle import test_changes_against_redis as changes
 from oracle import test_events_against_redis as events
-from oracle.commands import Command, log_throttle, sequences
+from oracle.commands import Command, sequences, weighted
 from oracle.comparing import Allowances, Typed, scanned, unordered, unordered_pairs
 from oracle.drawing import long_lists
 from oracle.hash_expiry_commands import FIELDS, command, relative, valkey_command
@@ -45,7 +45,7 @@ ALLOWANCES: Allowances = {
 def sequence(most: int) -> st.SearchStrategy[list[Command]]:
     """Sequences with either absolute or relative times."""
     absolute = sequences(command, most).map(lambda commands: commands + DEADLINES)
-    return log_throttle(3, absolute, long_lists(relative(10**6, 10**8), most // 2, most))
+    return weighted(3, absolute, long_lists(relative(10**6, 10**8), most // 2, most))
 
 
 @pytest.fixture(scope="module")
