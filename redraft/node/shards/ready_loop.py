@@ -157,6 +157,8 @@ class ReadyLoop:
 
     def end_tick(self, *, idle: bool) -> None:
         """Run this tick's background work. `idle` means that there was no input."""
+        if self._repair.is_active and self._node.is_repairing_log:  # `drive_raft` is suspended meanwhile
+            self._repair.step()
         self._shard.is_speculation_paused = False
         monotonic_ns = self._node.clock.monotonic_ns
         self._flusher.step(has_input=not idle)

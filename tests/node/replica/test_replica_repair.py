@@ -7,7 +7,9 @@ from typing import Any
 import pytest
 
 from redraft.error_codes import REPLICA_CORRUPT, VALUE_LOST
+from redraft.errors import CorruptDataError
 from redraft.keyspace.cache.replacement import unload
+from redraft.raft.log import Gap
 from support.fleet import Fleet, say
 from support.world import World
 
@@ -194,7 +196,7 @@ def test_a_halted_replica_passes_on_entries_that_only_it_has() -> None:
     assert_repaired(fleet, 2, [b"1", b"2", b"1"])
 
 
-def test_a_halted_replica_can_drop_the_entry_that_it_did_not_finish() -> None:
+def halted_follower() -> World:
     fleet = Fleet()
     fleet.elect()
     client, shard = fleet[1].connect(), fleet[2].node.shards[0].shard
@@ -208,6 +210,19 @@ def test_a_halted_replica_can_drop_the_entry_that_it_did_not_finish() -> None:
         client.ask("SET other 1")
         fleet.tick_all()
     assert shard.raft.is_halted
+    return fleet[2]
+
+
+def test_a_halted_replica_stops_the_node_if_its_applied_entries_are_corrupt_too() -> None:
+    world = halted_follower()
+    shard = world.node.shards[0].shard
+    world.node.log_repair.on_corruption("injected", {shard.group: Gap(shard.applied.index, shard.applied.index)})
+    with pytest.raises(CorruptDataError, match="both the image and the log"):
+        world.tick()
+
+
+def test_a_halted_replica_can_drop_the_entry_that_it_did_not_finish() -> None:
+    shard = halted_follower().node.shards[0].shard
     unfinished = shard.applied.index + 1
     assert shard.raft.drop_entries(unfinished) == unfinished
     assert shard.raft.last_index == shard.applied.index
