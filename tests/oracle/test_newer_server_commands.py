@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -18,10 +18,10 @@ valkey9 = pytest.mark.parametrize("ports", ["valkey9"], indirect=True)
 
 
 @pytest.fixture
-def ports(request: pytest.FixtureRequest, server: Server, tmp_path: Path) -> Iterator[tuple[int, int]]:
-    """The ports of redraft and of a fresh oracle."""
+def ports(request: pytest.FixtureRequest, start: Callable[..., Server], tmp_path: Path) -> Iterator[tuple[int, int]]:
+    """The ports of redraft and of an oracle. Both are fresh, because the tests change settings."""
     oracle = RedisServer(tmp_path / "oracle", program=server_program(request.param))
-    yield server.port, oracle.port
+    yield start().port, oracle.port
     oracle.stop()
 
 
