@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from support.processes import RedisServer, Server
+from support.processes import Connection, RedisServer, Server
 from support.releases import server_program
 
 
@@ -24,6 +24,15 @@ def server(shared_server: Server) -> Server:
     with shared_server.client() as client:
         client.function_flush()
     return shared_server
+
+
+@pytest.fixture(scope="module")
+def redis_server(redis_server: RedisServer) -> RedisServer:
+    """Likewise, the shared Redis without earlier function libraries."""
+    connection = Connection(redis_server.port)
+    connection("FUNCTION", "FLUSH")
+    connection.close()
+    return redis_server
 
 
 @pytest.fixture(scope="session")
