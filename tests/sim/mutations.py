@@ -305,7 +305,7 @@ MUTATIONS = (
         ("keyspace/undo_log.py", "value if change_tracking.maybe_track(value) else value.copy()", "value"),
         ("keyspace/undo_log.py", "if value is copy:", "if False:"),
     )),
-    Mutation("scripts-draw-anew", "speculative execution and apply use different random seeds", (
+    Mutation("scripts-get-another-seed", "speculative execution and apply use different random seeds", (
         ("shard/speculation.py", "entry.EntryHeader(time_ms, seed,", "entry.EntryHeader(time_ms, seed + 1,"),
     )),
     Mutation("blind-writes-unseen", "a script does not see an earlier script's blind writes in its batch", (

@@ -1,6 +1,6 @@
 """The in-process connections over which HTTP requests execute commands.
 
-Commands take the normal client path, so the user's rights are enforced there. A connection is logged in anew for each
+Commands take the normal client path, so the user's rights are enforced there. A connection is authenticated for each
 use. One that failed, or was abandoned with replies pending, is not reused.
 """
 
