@@ -1,3 +1,3 @@
 """redraft: a Redis-protocol database that keeps every acknowledged write."""
 
-__version__ = "0.2.0"
+__version__ = "0.3.0"

@@ -101,7 +101,7 @@ spec:
             matchLabels: {app.kubernetes.io/name: redraft, app.kubernetes.io/instance: redraft}
       containers:
         - name: redraft
-          image: redraft:0.2.0
+          image: redraft:0.3.0
           command:
             - /bin/sh
             - -ec

@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 
 from redraft.cli.common.client import NodeClient, pairs
 from redraft.errors import UserError
+from redraft.levels import SHARDS
 from support.processes import START_SECONDS, free_port
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -23,13 +24,21 @@ class Release(NamedTuple):
     """A released commit and the features that the scenarios depend on."""
 
     commit: str
-    has_shards: bool
+    version: str
+    level: int
+    """The highest feature level that it supports."""
     has_backups: bool
+
+    @property
+    def has_shards(self) -> bool:
+        """Whether it can run several shards."""
+        return self.level >= SHARDS
 
 
 RELEASES = (
-    Release("da765e1", has_shards=False, has_backups=False),
-    Release("5cc3861f", has_shards=True, has_backups=True),
+    Release("da765e1", "0.1.0", level=1, has_backups=False),
+    Release("5cc3861f", "0.1.0", level=18, has_backups=True),
+    Release("001b2dbb", "0.2.0", level=22, has_backups=True),
 )
 
 

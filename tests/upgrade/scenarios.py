@@ -8,14 +8,15 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
-from redraft import __version__
 from redraft.cli.common.client import pairs
 from redraft.errors import UserError
-from redraft.levels import NEWEST
+from redraft.levels import NEWEST, REDIS_8
 from upgrade.dataset import Writer, assert_contents, populate, read_all
 from upgrade.releases import CURRENT, Build, Node, Release, wait_for
 
 SCRIPT = "return redis.call('INCR', KEYS[1])"
+REDIS_7_RESULTS, REDIS_8_RESULTS = (b"before", False), (b"after", True)
+"""What `_changed_results` returns for writes logged below the feature level `REDIS_8`, and from it on."""
 
 
 class Upgrade:
@@ -24,6 +25,7 @@ class Upgrade:
     def __init__(self, release: Release, old: Build, directory: Path) -> None:
         self._release, self._old, self._directory = release, old, directory
         self._sharding = ("--initial-shards", 3) if release.has_shards else ()
+        self._old_results = REDIS_8_RESULTS if release.level >= REDIS_8 else REDIS_7_RESULTS
         self._nodes: list[Node] = []
 
     def close(self) -> None:
@@ -34,13 +36,13 @@ class Upgrade:
     def restart(self) -> None:
         """A crashed node's image and log open in the new version, and survive its own crash."""
         node = self._node().start(self._old, *self._sharding).wait_ready()
-        assert node.status()["version"] != __version__, "the release must have another version number"
+        assert node.status()["version"] == self._release.version
         for name in ("old", "new"):
             populate(node, f"{name}-image")
             node("SAVE")
             populate(node, f"{name}-log")
             results = _log_changed_commands(node, name)
-            assert results == ((b"before", False) if name == "old" else (b"after", True)), results
+            assert results == (self._old_results if name == "old" else REDIS_8_RESULTS), results
             expected = read_all(node)
             node.kill()
             assert_contents(node.start(CURRENT).wait_ready(), expected)
@@ -65,7 +67,7 @@ class Upgrade:
                 self._choose_leaders(nodes, upgraded)
                 self._check_tools(nodes, upgraded)
                 populate(nodes[0], f"mixed-{upgraded}")
-                assert _log_changed_commands(nodes[0], f"mixed-{upgraded}") == (b"before", False)
+                assert _log_changed_commands(nodes[0], f"mixed-{upgraded}") == self._old_results
                 if self._release.has_shards:
                     assert nodes[0]("EVAL", SCRIPT, 1, f"data:script:{upgraded}") == 1
                 expected = read_all(nodes[-1]) | expected
@@ -77,7 +79,7 @@ class Upgrade:
         for node in nodes:
             assert_contents(node, expected)
             writer.assert_applied_once(node)
-            assert _log_changed_commands(node, node.address) == (b"after", True)
+            assert _log_changed_commands(node, node.address) == REDIS_8_RESULTS
         for shard in range(1, len(nodes[0]("REDRAFT", "SHARDS")) + 1):
             wait_for(f"equal replicas of shard {shard}", partial(_have_equal_digests, nodes, shard))
         self._old.run("status", "-a", nodes[0].address)
@@ -100,7 +102,7 @@ class Upgrade:
                 CURRENT.run("restore", "--from", source, "--dir", restored.directory)
                 assert_contents(restored.start(CURRENT).wait_ready(), expected)
                 assert _changed_results(restored, name) == results
-                assert _log_changed_commands(restored, "restored") == (b"after", True)
+                assert _log_changed_commands(restored, "restored") == REDIS_8_RESULTS
                 restored.kill()
 
     def _node(self) -> Node:
