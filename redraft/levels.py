@@ -38,6 +38,7 @@ with an error if restarted on their data directory. A new cluster starts at the 
 | 21    | Queries between nodes                                      | node.transport.queries         |
 | 21    | Events and changed keys of shards without a local replica  | node.feed                      |
 | 22    | Redis 8 and Valkey 9 commands; entry format 3              | shard.entry                    |
+| 23    | User changes record what configuration files declare       | cluster.users                  |
 """
 
 FIRST = 1
@@ -72,5 +73,6 @@ USERS = 21
 PEER_QUERIES = 21
 SHARD_FEED = 21
 REDIS_8 = 22
-NEWEST = 22
+DECLARED_USERS = 23
+NEWEST = 23
 """The highest level this version supports."""

@@ -7,6 +7,7 @@ peers.json        incarnations of known peers
 lives.json        log positions at recent boots, and any lost state (see `node.peers.amnesia`)
 promises.json     peers' durability watermarks; may be stale
 joining.json      the incarnation used in join requests; deleted once the node has an id
+access.state      the users that the configuration last declared (see `node.users.access_state`)
 log/              the Raft logs of all groups
 log.aside-1/      a log store being rebuilt, or the corrupt one it replaced (see `log_store`)
 shard-1/image/    the image of shard 1
@@ -42,7 +43,11 @@ RENAME_EXCHANGE = 2
 """The renameat2 flag (linux/fs.h) that swaps two paths atomically."""
 IDENTITY_FILES = ("node.json", "node.json.2")
 JOINING_FILE = "joining.json"
-OWN_NAMES = ("LOCK", "node.*", "peers.*", "lives.*", "promises.*", "joining.*", "log", "log.aside-*", "shard-*")
+ACCESS_FILE = "access.state"
+OWN_NAMES = (
+    "LOCK", "node.*", "peers.*", "lives.*", "promises.*", "joining.*", "access.state", "access.new", "log",
+    "log.aside-*", "shard-*",
+)  # fmt: skip
 """Patterns of the names that a node creates in its directory."""
 CHECKSUM = b',"crc32":'
 """Last field of an identity file: a checksum of the preceding bytes. Absent in older or manually edited files."""
@@ -139,6 +144,10 @@ class DataDirectory(LockedDirectory):
             temporary.replace(path)
         except OSError as error:
             raise _directory_error(self.path, error) from error
+
+    def read_access_state(self) -> bytes | None:
+        """Read the node's access state, if any. Raises StorageError."""
+        return self._read_or_none(ACCESS_FILE)
 
     def born_ns(self) -> int:
         """Return the lock file's birth time, which changes only if the directory is copied; 0 if unsupported."""
@@ -265,6 +274,14 @@ def joining_incarnation(path: Path) -> str:
         except OSError as error:
             raise _directory_error(path, error) from error
     return incarnation
+
+
+def save_access_state(path: Path, data: bytes) -> None:
+    """Write the access state durably. A joining node does so before it has an identity. Raises StorageError."""
+    try:
+        write_file(path / ACCESS_FILE, data)
+    except OSError as error:
+        raise _directory_error(path, error) from error
 
 
 def _read_json(path: Path, kind: type[T]) -> T | None:

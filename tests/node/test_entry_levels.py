@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from redraft.error_codes import LEVEL_TOO_LOW, NO_LEADER
-from redraft.levels import REDIS_8
+from redraft.levels import NEWEST, REDIS_8
 from redraft.node.clients.level_wait import TIMEOUT_MS
 from support.cross_shard import A, B
 from support.fleet import Fleet, deaf, say
@@ -15,7 +15,7 @@ from support.world import World
 SCRIPT = "EVAL return(redis.call(ARGV[1],KEYS[1],unpack(ARGV,2))) 1"
 
 
-def restart(fleet: Fleet, node: int, level: int = REDIS_8) -> None:
+def restart(fleet: Fleet, node: int, level: int = NEWEST) -> None:
     fleet.kill(node)
     fleet[node].level = level
     fleet.start(node)
