@@ -1,9 +1,9 @@
 """The version is stated in `redraft/__init__.py`; files that cannot import it must agree."""
 
 import yaml
+from upgrade.releases import RELEASES, ROOT
 
 from redraft import __version__
-from upgrade.releases import RELEASES, ROOT
 
 KUBERNETES = ROOT / "contrib" / "kubernetes"
 

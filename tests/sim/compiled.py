@@ -80,7 +80,7 @@ warn_unused_ignores = false
 disable_error_code = ["type-arg", "no-any-return"]
 
 [[tool.mypy.overrides]]
-module = ["support.*", "oracle.*"]
+module = ["support.*", "oracle.*", "upgrade.*"]
 ignore_errors = true
 """
 SETUP = """

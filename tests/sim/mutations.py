@@ -36,8 +36,8 @@ SEEDS_FILE = "tests/sim/mutation_seeds.json"
 STALE_NAME_ERRORS = ("AttributeError", "NameError", "UnboundLocalError")
 """Exceptions that indicate a broken mutation rather than a detected bug."""
 COPIED = (
-    "redraft", "tests/sim", "tests/oracle", "tests/linearizability", "tests/support", "tools/in_venv.py",
-    "tools/simulate",
+    "redraft", "tests/sim", "tests/oracle", "tests/linearizability", "tests/support", "tests/upgrade",
+    "tools/in_venv.py", "tools/simulate",
 )  # fmt: skip
 
 

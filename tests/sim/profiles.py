@@ -8,6 +8,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any, TypeVar
 
+from upgrade.releases import RELEASES
+
 from sim.events import MS, SECOND
 
 T = TypeVar("T")
@@ -85,6 +87,7 @@ PROFILES: dict[str, dict[str, Any]] = {
     "eviction": {"evicts": True, "shard_counts": (2, 3, 4)},
     "pubsub": {"pubsub": True},
     "upgrade": {"upgrade": True},
+    **{f"upgrade-from-{each.level}": {"upgrade": True, "initial_level": each.level} for each in RELEASES},
     "relaxed-pipelines": {"relaxed_pipelines": True},
     "one-node": {"nodes": 1},
     "two-nodes": {"nodes": 2},

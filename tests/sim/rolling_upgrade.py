@@ -1,11 +1,15 @@
-"""Starts a cluster at an older feature level, and upgrades it node by node under load."""
+"""Starts a cluster at the feature level of a release, and upgrades it node by node under load."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from upgrade.releases import RELEASES
+
 from redraft.levels import NEWEST
 from sim.events import SECOND
+from sim.profiles import parameter
+from support.newer import NEWER
 
 if TYPE_CHECKING:
     from sim.chaos import Chaos
@@ -15,10 +19,14 @@ if TYPE_CHECKING:
 class RollingUpgrade:
     """Restarts one outdated machine every few seconds, and the remaining ones when the faults end."""
 
-    def __init__(self, cluster: Cluster, chaos: Chaos, level: int) -> None:
+    def __init__(self, cluster: Cluster, chaos: Chaos) -> None:
         self._cluster, self._chaos = cluster, chaos
         self._random = cluster.random("rolling upgrade")
-        cluster.initial_level = level
+        is_sharded = len(cluster.first_groups) > 2 or cluster.copies > 0
+        levels = [release.level for release in RELEASES if release.has_shards or not is_sharded]
+        level = parameter("initial_level", cluster.random("release").choice(levels))
+        cluster.initial_level = max(level, min(levels))  # a profile may name a release without shards
+        self.target_level = NEWEST if cluster.initial_level < NEWEST else NEWER
         for machine in cluster.machines.values():
             machine.level = cluster.initial_level
 
@@ -31,14 +39,18 @@ class RollingUpgrade:
         while self._upgrade_next():
             pass
 
+    def is_complete(self) -> bool:
+        """Whether the cluster has reached the new feature level."""
+        return any(machine.node.config.table.level >= self.target_level for machine in self._cluster.up())
+
     def _on_due(self, _: object) -> None:
         if self._chaos.copied is not None or self._upgrade_next():
             self.start()
 
     def _upgrade_next(self) -> bool:
         for machine in self._cluster.machines.values():
-            if machine.level < NEWEST:
-                machine.level = NEWEST
+            if machine.level < self.target_level:
+                machine.level = self.target_level
                 if machine.up:
                     machine.kill()
                     machine.start()

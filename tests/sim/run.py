@@ -11,7 +11,6 @@ from contextlib import contextmanager
 from random import Random
 from typing import Any, NamedTuple
 
-from redraft.levels import NEWEST, REDIS_8, TRANSACTIONS
 from sim.any_commands import draws_redis_8
 from sim.cache_budgets import CacheBudgets
 from sim.caching import CachingWorkload
@@ -78,8 +77,7 @@ CROSS_SLOT_SHARE = 0.8
 TRANSACTION_SHARE = 0.8
 """Fraction of multi-shard runs with the cross-shard workloads."""
 UPGRADE_SHARE = 0.2
-"""Fraction of multi-shard runs that start before the feature level of cross-shard transactions, and of the other runs
-with Redis 8 commands that start before their level."""
+"""Fraction of multi-shard runs with a rolling upgrade, and of the remaining runs with Redis 8 commands."""
 REDIS_8_SHARE = 0.5
 """Fraction of the runs with Redis 8 commands that have workloads dedicated to them."""
 SPLIT_SHARE = 0.1
@@ -266,6 +264,7 @@ class Run:
             LongJobs(self.clients, self.chaos),
             ShardAdmin(self.clients, self.chaos),
         ]
+        self.upgrade: RollingUpgrade | None = None
         self.transactions: TransactionWorkload | None = None
         if not self.cluster.is_single_shard:
             self._add_transactions()
@@ -289,19 +288,21 @@ class Run:
         if self._keeps_guarantees:
             self.workloads.append(ValueWorkload(self.clients))
 
+    def _draw_upgrade(self, random: Random) -> None:
+        if parameter("upgrade", random.random() < UPGRADE_SHARE) and not self.chaos.only_loads and self.upgrade is None:
+            self.upgrade = RollingUpgrade(self.cluster, self.chaos)
+            self.moves.append(self.upgrade)
+
     def _add_redis_8(self) -> None:
         random, chaos = self.cluster.random("redis 8"), self.chaos
-        upgrades = parameter("upgrade", random.random() < UPGRADE_SHARE) and not chaos.only_loads
-        if upgrades and self.cluster.initial_level == NEWEST:
-            self.moves.append(RollingUpgrade(self.cluster, chaos, REDIS_8 - 1))
+        self._draw_upgrade(random)
         if parameter("redis_8", random.random() < REDIS_8_SHARE) and self._keeps_guarantees:
             self.workloads.append(FieldWorkload(self.clients, self.expiry if chaos.checks_time else None))
             self.workloads.append(CommandBursts(self.clients))
 
     def _add_transactions(self) -> None:
         random, chaos = self.cluster.random("transaction options"), self.chaos
-        if parameter("upgrade", random.random() < UPGRADE_SHARE) and not chaos.only_loads:
-            self.moves.append(RollingUpgrade(self.cluster, chaos, TRANSACTIONS - 1))
+        self._draw_upgrade(random)
         if parameter("transactions", random.random() < TRANSACTION_SHARE) and self._keeps_guarantees:
             self.transactions = TransactionWorkload(self.clients)
             self.clients.others.append(self.transactions)
@@ -372,6 +373,8 @@ class Run:
             for machine in cluster.up():  # migrations stall if memory is full and nothing is evictable
                 SingleRequest(cluster, machine, ("CONFIG", "SET", "maxmemory", 0))
         cluster.settle(SETTLE_NS)
+        if self.upgrade is not None:
+            cluster.run_until(self.upgrade.is_complete, SETTLE_NS, "the feature level does not rise after an upgrade")
         self.user_changes.verify(SETTLE_NS)
         cluster.run_until(cluster.expiry_is_done, SETTLE_NS, "a leader keeps expired keys")
         cluster.run_until(cluster.takes_writes, SETTLE_NS, "writes are refused although all disks have free space")

@@ -20,7 +20,7 @@ from sim.run import Run
 
 @pytest.fixture(autouse=True)
 def profiles() -> Iterator[None]:
-    use_profiles(["redis8", "light", "idle", "busy-values", "budgets", "upgrade"])
+    use_profiles(["redis8", "light", "idle", "busy-values", "budgets", "upgrade-from-18"])
     yield
     use_profiles([])
 

@@ -1,0 +1,39 @@
+"""Simulated upgrades start at the feature levels of the releases, and raise the level."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+
+from sim.events import MS, SECOND
+from sim.profiles import use_profiles
+from sim.run import Run
+
+
+@pytest.fixture(autouse=True)
+def _reset_profiles() -> Iterator[None]:
+    yield
+    use_profiles([])
+
+
+@pytest.mark.parametrize(("shards", "levels"), [(1, {1, 18, 22}), (2, {18, 22})])
+def test_upgrades_start_at_released_levels(shards: int, levels: set[int]) -> None:
+    use_profiles(["redis8", "upgrade"])
+    runs = [Run(seed, shards=shards) for seed in range(15)]
+    assert {run.cluster.initial_level for run in runs if run.upgrade} == levels
+
+
+@pytest.mark.parametrize("level", [1, 18, 22])
+def test_a_cluster_runs_at_the_released_level_and_then_at_a_higher_one(level: int) -> None:
+    use_profiles(["redis8", "light", "idle", f"upgrade-from-{level}"])
+    run, seen = Run(1), set[int]()
+
+    def sample(_: object) -> None:
+        seen.update(each.node.config.table.level for each in run.cluster.up() if each.node.config.table.version)
+        run.cluster.events.after(100 * MS, sample)
+
+    sample(None)
+    run.go(8 * SECOND)
+    assert level in seen
+    assert max(seen) > level
