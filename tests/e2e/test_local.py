@@ -162,8 +162,12 @@ def test_nodes_whose_ports_are_taken_are_not_started(local: Callable[..., Local]
     assert plan.read_text() == before, "the next start goes by it"
     second = local()
     assert second.wait() == 1
-    assert re.fullmatch(r"redraft: cannot listen on 127\.0\.0\.1 port \d+: Address already in use\n", second.output)
+    assert re.fullmatch(r"redraft: the directory \S+ is in use by another process \(pid \d+\)\n", second.output)
     assert running.signal(signal.SIGTERM) == 0
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        third = local("--port", taken.getsockname()[1])
+        assert (third.wait(), plan.read_text()) == (1, before)
+    assert re.fullmatch(r"redraft: cannot listen on 127\.0\.0\.1 port \d+: Address already in use\n", third.output)
 
 
 def test_a_new_cluster_with_a_missing_node_is_not_reported_as_ready(

@@ -22,6 +22,7 @@ from redraft.config.settings import Settings
 from redraft.errors import StorageError, UserError
 from redraft.server.net.listeners import check_ports
 from redraft.server.processes.local_cluster import Child, LocalCluster
+from redraft.server.processes.supervisor_lock import supervisor_lock
 from redraft.storage.directory import make_directory, read_identity
 
 FILE, PROCESSES_FILE = "local.json", "processes.json"
@@ -76,25 +77,33 @@ def run(arguments: list[str]) -> int:
     settings = _settings(options.options)
     path = Path(options.dir)
     check_directory_mode(path, FILE)
-    try:
-        make_directory(path)
-        _check_complete(path, options.nodes)
-        # Another process that listens on one of the ports would be mistaken for our node.
-        plan = make_plan(path / FILE, options.nodes, options.port, lambda ports: check_ports(settings, ports))
-    except OSError as error:
-        raise StorageError(f"the directory {path} cannot be used: {error.strerror or error}") from error
+    with ExitStack() as stack:
+        try:
+            make_directory(path)
+            _check_complete(path, options.nodes)
+            lock = stack.enter_context(supervisor_lock(path))
+            # Another process that listens on one of the ports would be mistaken for our node.
+            plan = make_plan(path / FILE, options.nodes, options.port, lambda ports: check_ports(settings, ports))
+        except OSError as error:
+            raise StorageError(f"the directory {path} cannot be used: {error.strerror or error}") from error
+        secret = settings.cluster_secret or plan.secret.encode()
+        children = _children(path, plan, settings, options.options)
+        return LocalCluster(children, lock, settings.requirepass, secret=secret).run()
+
+
+def _children(path: Path, plan: Plan, settings: Settings, words: list[str]) -> list[Child]:
+    """The nodes to run. `words` are the options that all of them get."""
     members = ",".join(f"{number}=127.0.0.1:{port}" for number, port in enumerate(plan.ports, 1))
-    children = [
+    return [
         Child(
             f"n{number}",
             f"127.0.0.1:{port}",
             ("--port", str(port), "--dir", str(path / f"n{number}"), "--node-id", str(number),
-             "--initial-cluster", members, *options.options, "--http-port", str(_http_port(settings, number))),
+             "--initial-cluster", members, *words, "--http-port", str(_http_port(settings, number))),
             f"cluster-secret {plan.secret}\n",
         )
         for number, port in enumerate(plan.ports, 1)
     ]  # fmt: skip
-    return LocalCluster(children, settings.requirepass, secret=settings.cluster_secret or plan.secret.encode()).run()
 
 
 def _settings(words: list[str]) -> Settings:

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Collection
+from contextlib import ExitStack
 from pathlib import Path
 
 from redraft.cli.commands.local import PROCESSES_FILE, Plan, check_directory_mode, make_plan
@@ -26,6 +27,7 @@ from redraft.server.net.certificates import Certificates
 from redraft.server.net.listeners import borrowed_ports, check_ports
 from redraft.server.processes.control_server import ControlServer
 from redraft.server.processes.local_cluster import Child, LocalCluster
+from redraft.server.processes.supervisor_lock import supervisor_lock
 from redraft.server.startup.identity import (
     are_on_one_host,
     check_may_bootstrap,
@@ -69,20 +71,22 @@ def run(settings: Settings) -> int:
         if not _joins_cluster(settings) and are_on_one_host(machines):
             _probe_for_members(settings, ports, _members(machines, len(ports)))
 
-    try:
-        make_directory(path)
-        cores = min(usable_cpus(), MAX_PROCESSES)
-        count = settings.processes or (None if file.exists() else cores)
-        plan = make_plan(file, count, port + 1, probe, has_secret=not _joins_cluster(settings))
-    except OSError as error:
-        raise StorageError(f"the directory {path} cannot be used: {error.strerror or error}") from error
-    host = _bound_host(settings)
-    local_host = ANY_HOST.get(host, host)
-    children = _children(settings, plan, port, local_host, machines)
-    secret = _generated_secret(settings, plan).encode()
-    return LocalCluster(
-        children, settings.requirepass, _address(local_host, port), context, ControlServer(settings), secret
-    ).run()
+    with ExitStack() as stack:
+        try:
+            make_directory(path)
+            lock = stack.enter_context(supervisor_lock(path))
+            cores = min(usable_cpus(), MAX_PROCESSES)
+            count = settings.processes or (None if file.exists() else cores)
+            plan = make_plan(file, count, port + 1, probe, has_secret=not _joins_cluster(settings))
+        except OSError as error:
+            raise StorageError(f"the directory {path} cannot be used: {error.strerror or error}") from error
+        host = _bound_host(settings)
+        local_host = ANY_HOST.get(host, host)
+        children = _children(settings, plan, port, local_host, machines)
+        secret = _generated_secret(settings, plan).encode()
+        return LocalCluster(
+            children, lock, settings.requirepass, _address(local_host, port), context, ControlServer(settings), secret
+        ).run()
 
 
 def _probe_for_members(settings: Settings, ports: list[int], initial_members: Collection[int]) -> None:

@@ -9,6 +9,7 @@ from redraft.config.options import BY_NAME, OPTIONS
 from redraft.config.scalar_types import Bool, Enum, Secret
 from redraft.config.settings import Settings, help_text
 from redraft.server.app import App
+from redraft.server.processes.parent_pipe import stop_with_parent
 from redraft.server.system.allocator import use_one_arena
 from redraft.server.system.logs import start_logging
 
@@ -48,6 +49,7 @@ def run(words: list[str]) -> int:
     if _wants_help(words):
         print(_HEAD + help_text() + _EXAMPLES, end="")
         return 0
+    stop_with_parent()  # first, since a parent that dies may leave an incomplete configuration
     settings = Settings.from_command_line([word for word in words if word not in (CHECK, PRINT)])
     if PRINT in words:
         print(settings.text(), end="")

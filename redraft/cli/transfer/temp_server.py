@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import secrets
 import subprocess
@@ -15,6 +16,7 @@ from pathlib import Path
 from redraft.cli.common.client import Credentials, NodeClient
 from redraft.errors import UserError
 from redraft.node.users.replica import RECOVERY_USER
+from redraft.server.processes.parent_pipe import ParentPipe
 
 STOP_SECONDS = 10.0
 CACHE_BYTES = 64 << 20
@@ -28,9 +30,11 @@ def temporary_server(path: Path) -> Iterator[Callable[[], NodeClient]]:
     UserError."""
     password = secrets.token_hex(16)
     command = [sys.executable, "-P", "-m", "redraft", "server"]  # -P: nothing of the current directory is imported
+    pipe = ParentPipe()
     process = subprocess.Popen(
         [*command, "-", "--dir", str(path), "--port", "0", "--bind", "127.0.0.1"],
         stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, process_group=0,
+        env=os.environ | pipe.environment, pass_fds=(pipe.descriptor,),
     )  # fmt: skip
     assert process.stdin is not None
     assert process.stdout is not None
@@ -43,7 +47,7 @@ def temporary_server(path: Path) -> Iterator[Callable[[], NodeClient]]:
         reading.start()
         yield partial(NodeClient, address, Credentials(RECOVERY_USER.decode(), password), None)
     finally:
-        process.terminate()
+        pipe.close()
         try:
             process.wait(STOP_SECONDS)
         except subprocess.TimeoutExpired:

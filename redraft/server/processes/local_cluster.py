@@ -2,7 +2,7 @@
 
 Each child's output is prefixed with its name, and exits are reported. With `processes`, a failed child restarts with
 backoff; otherwise it stays down, so that failover can be observed. Children have their own process groups, so Ctrl-C
-reaches only the supervisor, which stops them one by one. They survive a SIGKILL of the supervisor.
+reaches only the supervisor, which stops them one by one. If it dies, they all shut down (`parent_pipe`).
 
 With `processes`, only the supervisor notifies systemd: ready once every child has loaded its data, alive while every
 child responds.
@@ -31,6 +31,7 @@ from redraft.server.loop.peer_dialer import ask
 from redraft.server.net.stream import connect
 from redraft.server.processes.control_messages import FD_VARIABLE
 from redraft.server.processes.control_server import ControlServer
+from redraft.server.processes.parent_pipe import ParentPipe
 from redraft.server.system import capacity, sd_notify
 
 LEADER_SECONDS = 10.0
@@ -43,6 +44,8 @@ MIN_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS = 0.5, 30.0
 """Minimum and maximum restart backoff."""
 BACKOFF_RESET_SECONDS = 60.0
 """Uptime after which a node's restart backoff is reset."""
+EXIT_TIMEOUT_SECONDS = 10.0
+"""How long the nodes may take to shut down after an error in the supervisor."""
 WATCHDOG_SECONDS = 0.5
 STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
@@ -65,6 +68,7 @@ class LocalCluster:
     def __init__(
         self,
         children: Sequence[Child],
+        lock: int,
         password: bytes,
         address: str = "",
         context: ssl.SSLContext | None = None,
@@ -73,14 +77,16 @@ class LocalCluster:
     ) -> None:
         """`address` is the shared client address; setting it enables restarts of failed nodes. `context` enables TLS
         connections to the nodes. With `control`, the nodes share one configuration. `secret` is their
-        `cluster-secret`, unless that configuration has one."""
+        `cluster-secret`, unless that configuration has one. They inherit `lock` (`supervisor_lock`)."""
         self._children = children
+        self._lock = lock
         self._password = password
         self._secret = secret
         self._address = address
         self._context = context
         self._width = max(len(child.name) for child in children)
         self._processes: dict[str, trio.Process] = {}
+        self._pipes: dict[str, ParentPipe] = {}
         self._stopping = trio.Event()
         self._starting = trio.Lock()
         """Held while a node is restarted, so that `_stop` does not miss it."""
@@ -114,14 +120,21 @@ class LocalCluster:
                             running.start_soon(self._supervise, child, nursery)
                     nursery.cancel_scope.cancel()
         finally:
+            for pipe in self._pipes.values():
+                pipe.close()
             with trio.CancelScope(shield=True):
+                with trio.move_on_after(EXIT_TIMEOUT_SECONDS):
+                    for process in self._processes.values():
+                        await process.wait()
                 for process in self._processes.values():
                     if process.poll() is None:
                         process.kill()
                         await process.wait()
 
     async def _start(self, child: Child, nursery: trio.Nursery) -> trio.Process:
-        environment, configuration, inherited = dict(os.environ), child.configuration, []
+        pipe = self._pipes[child.name] = ParentPipe()
+        environment, inherited = os.environ | pipe.environment, [pipe.descriptor, self._lock]
+        configuration = child.configuration
         environment[capacity.SHARES_VARIABLE] = str(len(self._children))
         with ExitStack() as stack:
             if self._control is not None:
@@ -211,6 +224,7 @@ class LocalCluster:
         if rest:
             self._print(child.name, rest.decode(errors="replace"))
         status = await process.wait()
+        self._pipes[child.name].close()
         how = f"was killed by {signal.Signals(-status).name}" if status < 0 else f"exited with status {status}"
         # A node that SIGTERM kills before it handles signals has changed nothing yet.
         if self._stopping.is_set() and status in (0, -signal.SIGTERM):
@@ -241,10 +255,9 @@ class LocalCluster:
         """Stop the nodes one by one, in reverse order."""
         async with self._starting:
             pass  # Wait for a restart in progress, so that its process is stopped too.
-        for process in reversed(self._processes.values()):
-            if process.poll() is None:
-                process.terminate()
-                await process.wait()
+        for name, process in reversed(self._processes.items()):
+            self._pipes[name].close()
+            await process.wait()
 
     async def _announce(self) -> None:
         """Print how to connect, once all running nodes respond and one leads. Until then a new cluster is still
