@@ -68,8 +68,12 @@ class StoppedDirectory(LockedDirectory):
 
     def image(self, group: GroupId) -> ImageReader:
         """Open a shard's image, or its pending replacement. Raises StorageError, CorruptDataError."""
+        return ImageReader(self.image_path(group))
+
+    def image_path(self, group: GroupId) -> Path:
+        """The path of a shard's image, or of its pending replacement."""
         is_replaced = self._has(group, NEW_IMAGE_MARKER) and self._has(group, NEW_IMAGE)
-        return ImageReader(self.path / f"shard-{group}" / (NEW_IMAGE if is_replaced else "image"))
+        return self.path / f"shard-{group}" / (NEW_IMAGE if is_replaced else "image")
 
     def was_never_written(self, group: GroupId) -> bool:
         """Whether a shard's image directory exists but is empty. A node with many shards creates images lazily."""

@@ -115,6 +115,16 @@ def fragments(data: bytes, file_number: int) -> Iterator[Fragment]:
             at = end
 
 
+def encode_file(record: bytes) -> bytes:
+    """The contents of a file with one record."""
+    data, room = b"", BLOCK_BYTES - _HEADER.size
+    for at in range(0, len(record), room):
+        piece, is_last = record[at : at + room], at + room >= len(record)
+        kind, _ = (LAST if is_last else MIDDLE) if at else (WHOLE if is_last else FIRST)
+        data += _HEADER.pack(_masked(_crc32c(bytes((kind,)) + piece)), len(piece), kind) + piece
+    return data
+
+
 def _read_string(data: bytes, at: int) -> tuple[bytes, int]:
     """A string with a varint length prefix, and the offset after it, which is past the end if it is malformed."""
     length = 0
