@@ -6,22 +6,44 @@ import os
 from collections.abc import Iterable
 
 from redraft.acl.rules import RuleError, apply_rules, check_name
-from redraft.acl.user import User, new_user
+from redraft.acl.user import DEFAULT_USER, User, default_user, new_user
 from redraft.commands.table import CommandTable
-from redraft.config.access_rules import ALL_DATABASES, is_disabled_user
+from redraft.config.access_rules import ALL_DATABASES, extract_requirepass, is_disabled_user
 from redraft.config.file import Line
 from redraft.config.settings import Settings
 from redraft.errors import CommandError, UserError
 
 
 def configured_users(settings: Settings, table: CommandTable) -> dict[bytes, User]:
-    """The users that a node's configuration declares; a later line replaces an earlier one. Raises UserError."""
+    """The users that a node's configuration declares, except by setting `requirepass`. Raises UserError."""
+    return declared_users(settings.user_lines, settings, table)
+
+
+def declared_rules(settings: Settings, table: CommandTable) -> dict[str, dict[bytes, bytes]]:
+    """The canonical rules of all `user` lines, by origin and name. Raises UserError."""
+    return {
+        origin: {name: user.describe() for name, user in declared_users(lines, settings, table).items()}
+        for origin, lines in settings.user_sources.lines.items()
+    }
+
+
+def duplicate_error(line: Line) -> UserError:
+    """The error for a line that repeats a user."""
+    return line.error(f"Duplicate user '{line.words[0]}' found")
+
+
+def declared_users(lines: Iterable[Line], settings: Settings, table: CommandTable) -> dict[bytes, User]:
+    """The users of some lines; a later line replaces an earlier one. Raises UserError."""
     users = {}
-    for line in settings.user_lines:
+    for line in lines:
         try:
             user = _parse(line, settings, table)
         except UserError:
-            if not is_disabled_user(line):  # earlier releases accept these without validating them
+            # Earlier releases accept these two kinds of lines without validating them.
+            password, others = extract_requirepass([line], b"", all_channels=settings.grants_all_channels)
+            if not others or (line.words[0] == DEFAULT_USER.decode() and line.words not in _declarations(settings)):
+                users[DEFAULT_USER] = default_user(settings.requirepass if others else password)
+            elif not is_disabled_user(line):
                 raise
         else:
             users[user.name] = user
@@ -34,8 +56,12 @@ def users_in_file(lines: Iterable[Line], settings: Settings, table: CommandTable
     for line in lines:
         user = _parse(line, settings, table)
         if users.setdefault(user.name, user) is not user:
-            raise line.error(f"Duplicate user '{line.words[0]}' found")
+            raise duplicate_error(line)
     return users
+
+
+def _declarations(settings: Settings) -> set[tuple[str, ...]]:
+    return {line.words for line in settings.user_lines}
 
 
 def _parse(line: Line, settings: Settings, table: CommandTable) -> User:

@@ -168,7 +168,7 @@ def _add_command_rule(selector: Selector, rule: bytes, table: CommandTable | Non
 
 def _validate_command_rule(rule: bytes, table: CommandTable) -> None:
     name = rule[1:]
-    if name.startswith(b"@") and name[1:].decode("latin-1") in REDIS_CATEGORIES:
+    if name.startswith(b"@") and name[1:].decode("latin-1") in (*REDIS_CATEGORIES, *absent.CATEGORIES):
         return
     if _is_command(name, table):
         return
@@ -186,7 +186,7 @@ def _validate_command_rule(rule: bytes, table: CommandTable) -> None:
 
 def _is_command(name: bytes, table: CommandTable) -> bool:
     """Whether a rule may name a command. Those that only Redis has count, so that its ACL files load."""
-    return name in absent.REASONS or (not name.endswith(b"|") and table.find(name) is not None)
+    return bool(absent.explain(name)) or (not name.endswith(b"|") and table.find(name) is not None)
 
 
 def _with(items: tuple[bytes, ...], item: bytes) -> tuple[bytes, ...]:

@@ -33,6 +33,11 @@ class User:
     payload_flag: bytes = b""
     """`sanitize-payload`, `skip-sanitize-payload` or empty. Only reported: RESTORE always validates its payload."""
 
+    @property
+    def is_anonymous(self) -> bool:
+        """Whether anyone can log in as this user."""
+        return self.enabled and self.nopass
+
     def accepts(self, password: bytes) -> bool:
         """Whether the user may log in with this password."""
         digest = hash_password(password)

@@ -58,6 +58,8 @@ def describe_change(change: Change) -> str:
             return "eviction is enabled"
         case ConfirmMinReplicas():
             return "min-replicas-to-write is enforced"
+        case ChangeUsers() if not change.users:
+            return "the users of a configuration file are recorded"
         case ChangeUsers():
             return ", ".join(
                 f"user {name.decode(errors='replace')!r} is {'deleted' if rules is None else 'set'}"

@@ -13,6 +13,8 @@ import msgspec
 
 Rules = bytes
 """The ACL rules that build a user from scratch. Passwords appear only as hashes."""
+Definitions = dict[bytes, Rules | None]
+"""Rules by user name; None means that there is no such user."""
 CONFLICT = "the users were changed concurrently"
 
 
@@ -27,6 +29,8 @@ class ChangeUsers(msgspec.Struct, frozen=True, array_like=True, tag="users"):
     """The proposer's wall clock, for point-in-time restores."""
     reads_all: bool = False
     """Whether a concurrent change to any other user is a conflict, too."""
+    declared: Definitions = {}
+    """What the proposer's files now say about some users; it changes none of them. Needs level `DECLARED_USERS`."""
 
 
 class UserRecord(msgspec.Struct, frozen=True, array_like=True):
@@ -43,6 +47,18 @@ class UserTable:
         self.records = dict(records or {})
         self.index = max((record.index for record in self.records.values()), default=0)
         """The log index of the last change."""
+        self.declared: dict[bytes, UserRecord] = {}
+        """What any node's files last said about each user."""
+        self.history: set[tuple[bytes, Rules | None]] = set()
+        """Every definition that a user has had."""
+
+    def undeclared(self, edits: Definitions, after: int) -> Definitions:
+        """The edits that no node has declared after a log index."""
+        return {
+            name: rules
+            for name, rules in edits.items()
+            if (last := self.declared.get(name)) is None or last.index <= after or last.rules != rules
+        }
 
     def conflicts_with(self, change: ChangeUsers) -> bool:
         """Whether a change is based on outdated definitions."""
@@ -55,5 +71,7 @@ class UserTable:
         if self.conflicts_with(change):
             return False
         self.records |= {name: UserRecord(index, rules) for name, rules in change.users.items()}
+        self.declared |= {name: UserRecord(index, rules) for name, rules in change.declared.items()}
+        self.history.update(change.users.items())
         self.index = index
         return True

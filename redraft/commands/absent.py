@@ -28,6 +28,9 @@ _MODULE_REASONS = {
 }
 """By the prefix of the module's commands."""
 
+CATEGORIES = ("array", "json", "search", "timeseries", "bloom", "cuckoo", "cms", "topk", "tdigest")
+"""The ACL categories of Redis 8 that contain only unsupported commands."""
+
 
 def explain(name: bytes) -> str | None:
     """The end of the error text for a full lower-case command name, or None if the name is simply unknown."""

@@ -1,7 +1,7 @@
 """Reads `user` lines and `aclfile`, and recognizes the lines that only spell out `requirepass`.
 
-Such a line gives the default user every permission and at most one password. It sets `requirepass`, so it is local to
-the node and can authenticate peers. All other lines declare users (`acl.files`).
+Such a line gives the default user every permission and at most one password. It sets `requirepass`, and so can
+authenticate peers. If it has the password in clear text, it also declares that user, like other lines (`acl.files`).
 """
 
 from __future__ import annotations
@@ -76,6 +76,18 @@ def extract_requirepass(lines: Iterable[Line], requirepass: bytes, *, all_channe
     return requirepass, declarations
 
 
+def clear_password(words: Sequence[str], *, all_channels: bool = False) -> bytes:
+    """The `requirepass` that the arguments of a `user` line set by themselves; empty if there is none."""
+    return (words[0] == DEFAULT_USER and _as_requirepass(_evaluate(words[1:], all_channels), b"")) or b""
+
+
+def with_clear_password(words: Sequence[str], password: bytes) -> list[str] | None:
+    """Rewrite the words of an ACL LIST line so that they set `requirepass`; None if that would change the user."""
+    hashed = f"#{password_digest(password)}"
+    clear = [f">{os.fsdecode(password)}" if word == hashed else word for word in words]
+    return clear if password and clear_password(clear[1:]) == password else None
+
+
 def is_disabled_user(line: Line) -> bool:
     """Whether a line declares a named user who clearly cannot log in."""
     name, *rules = line.words
@@ -84,11 +96,11 @@ def is_disabled_user(line: Line) -> bool:
     return name != DEFAULT_USER and is_off and not user.has_other_rules
 
 
-def replace_user_lines(lines: Sequence[str], users: Sequence[bytes]) -> list[str]:
+def replace_user_lines(lines: Sequence[str], users: Sequence[bytes], password: bytes) -> list[str]:
     """Replace the `user` lines of a configuration by `users`, which are in the format of ACL LIST. A line for the
-    default user stays unless it is replaced, because it may set `requirepass`."""
+    default user stays unless it is replaced, because it may set `requirepass`. It keeps doing so for `password`."""
     words = [os.fsdecode(user).split(" ") for user in users]
-    unwritten = {each[1]: " ".join(map(quote, each)) for each in words}
+    unwritten = {each[1]: " ".join(map(quote, with_clear_password(each, password) or each)) for each in words}
     keeps_default = DEFAULT_USER not in unwritten
     result = []
     for raw in lines:

@@ -51,6 +51,8 @@ class Line(NamedTuple):
     location: str
     exit_code: int = 1
     """The process exit code if this line is invalid."""
+    file: str = ""
+    """The file that contains the line; empty for the command line."""
 
     def error(self, reason: object) -> UserError:
         """Build the error that rejects this line."""
@@ -158,7 +160,7 @@ def parse_text(text: str, name: str, depth: int = 0, *, quoting: bool = True) ->
         if words is None:
             raise UserError(f"redraft: {location}: Unbalanced quotes in configuration line")
         if words[0].lower() != "include":
-            yield Line(words[0].lower(), tuple(map(_for_locale, words[1:])), location)
+            yield Line(words[0].lower(), tuple(map(_for_locale, words[1:])), location, file=name)
             continue
         if len(words) != 2 or depth >= MAX_INCLUDE_DEPTH:
             raise UserError(

@@ -209,7 +209,7 @@ class Node(NodeServices[ShardContext]):
         self.busy_input = BusyInput(self, self.busy, self.registry, self.shards[0])
         self.receive = self.input.receive
         self.user_service = UserService(self)
-        self.startup_gate = StartupGate(self, self.registry, self.access, self.receive)
+        self.startup_gate = StartupGate(self, self.registry, self.access, self.members, self.receive)
         if len(self.shards) > 1:
             self._enable_routing()
         self._subscribe()

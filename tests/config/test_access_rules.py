@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from redraft.acl.files import configured_users
-from redraft.cli.commands.check_config import validate
+from redraft.cli.commands.check_config import report, validate
 from redraft.config.settings import Settings
 from redraft.errors import CommandError, UserError
 from redraft.node.commands.all import TABLE
@@ -80,7 +80,7 @@ def test_other_rules_declare_users(tmp_path: Path, source: str, rules: str) -> N
 
 
 def test_a_disabled_user_may_name_unknown_commands(tmp_path: Path) -> None:
-    assert configured_users(load(tmp_path, "file", "retired off +json.get"), TABLE) == {}
+    assert configured_users(load(tmp_path, "file", "retired off +graph.query"), TABLE) == {}
 
 
 def test_an_aclfile_has_no_quoting(tmp_path: Path) -> None:
@@ -125,3 +125,19 @@ def test_unsupported_tls_features_may_only_be_turned_off(name: str, off: str, on
     assert Settings(**{name: off}).text() == Settings().text()
     with pytest.raises(UserError, match="cannot be enforced"):
         Settings(**{name: on})
+
+
+@pytest.mark.parametrize("name", ["@array", "@json", "@search", "@timeseries", "@bloom", "@tdigest", "json.get"])
+def test_rules_may_name_what_only_redis_8_has(tmp_path: Path, name: str) -> None:
+    (user,) = configured_users(load(tmp_path, "aclfile", f"app on +{name}"), TABLE).values()
+    assert user.describe() == f"on resetchannels -@all +{name}".encode()
+    assert all("no_auth" in each.flags for each in TABLE if user.permissions.allows_command(each))
+
+
+@pytest.mark.parametrize("source", ["file", "aclfile", "include"])
+@pytest.mark.parametrize("rules", ["app on >hunter2", f"default on >hunter2 {ALL}"])
+def test_check_config_rejects_a_duplicate_user(tmp_path: Path, source: str, rules: str) -> None:
+    settings = load(tmp_path, source, f"{rules}\nuser {rules}")
+    validate(settings)
+    with pytest.raises(UserError, match=r"line 2.*Duplicate user"):
+        report(settings)

@@ -254,6 +254,7 @@ class World:
         self.image = DictStorage(self.log)
         self._is_put_back = False
         self.lives: bytes | None = None
+        self.access_state: bytes | None = None
         self.born_ns = 0
         """Creation time of the data directory; 0 means unknown."""
         self.promises: bytes | None = None
@@ -281,6 +282,7 @@ class World:
         self.node.state_loss.born_ns = self.born_ns
         self.node.state_loss.save_boot_history = lambda data: setattr(self, "lives", data)
         self.node.state_loss.peer_watermarks.save = lambda data: setattr(self, "promises", data)
+        self.node.user_service.store.open(self.access_state, lambda data: setattr(self, "access_state", data))
         self.node.state_loss.begin()
         begin_to_serve(self.node, self._write)
 

@@ -6,7 +6,7 @@ import os
 from collections.abc import Iterator
 from pathlib import Path
 
-from redraft.acl.files import configured_users
+from redraft.acl.files import configured_users, duplicate_error
 from redraft.acl.user import DEFAULT_USER
 from redraft.cli.commands.local import check_directory_mode
 from redraft.cli.commands.processes import check as check_processes
@@ -18,7 +18,7 @@ from redraft.node.users.definitions import is_open
 from redraft.node.users.peer_guard import NEEDS_SECRET
 from redraft.server.net.certificates import Certificates
 from redraft.server.startup.identity import check_may_bootstrap, initial_member_id, parse_initial_members
-from redraft.storage.directory import read_identity
+from redraft.storage.directory import read_identity, read_peers
 
 
 def validate(settings: Settings) -> None:
@@ -35,6 +35,8 @@ def validate(settings: Settings) -> None:
 def report(settings: Settings) -> None:
     """`--check-config`: print warnings and the verdict. Raises UserError or StorageError if a start would fail."""
     validate(settings)
+    for line in settings.user_sources.duplicates():  # a start only warns, because earlier releases accept them
+        raise duplicate_error(line)
     Certificates(settings)
     _check_ports(settings)
     if os.path.lexists(settings.dir) and not os.path.isdir(settings.dir):
@@ -65,8 +67,15 @@ def _check_users(settings: Settings) -> None:
     members = len(parse_initial_members(settings))
     has_peers = members > 1 or (members and settings.processes != 1) or settings.join or settings.await_cluster
     default = configured_users(settings, TABLE).get(DEFAULT_USER)
-    if has_peers and default is not None and not (is_open(default) or settings.peer_key):
+    if has_peers and default is not None and not (is_open(default) or settings.peer_key or _runs_alone(settings)):
         raise UserError(f"redraft: {NEEDS_SECRET}, or anyone could connect as a node", exit_code=2)
+
+
+def _runs_alone(settings: Settings) -> bool:
+    """Whether the directory belongs to a node that was founded alone and has never met another."""
+    path = Path(settings.dir)
+    identity = read_identity(path)
+    return identity is not None and {*identity.first_voters, *read_peers(path, identity)} <= {identity.node_id}
 
 
 def _check_ports(settings: Settings) -> None:

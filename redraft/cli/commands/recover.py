@@ -29,6 +29,7 @@ from redraft.server.recovery.force_new_cluster import (
     recover,
     resolve_transactions,
 )
+from redraft.server.recovery.logins import describe_logins, possible_logins
 from redraft.server.recovery.restore import require_empty, table_after
 from redraft.server.store.shard_storage import open_shard, shard_groups
 from redraft.slots import SlotRanges
@@ -112,6 +113,8 @@ def _merge(paths: list[Path], new: Path, *, yes: bool) -> int:
         confirm(CONFIRMATION, yes=yes)
         merge_survivors.merge(chosen, images, new)
         lost = _slots_of(chosen[METADATA_GROUP].store, {*map(GroupId, range(1, count + 1))} - chosen.keys())
+        logins = possible_logins(entries_after(chosen[METADATA_GROUP].store, METADATA_GROUP))
+    print(*describe_logins(logins), sep="\n")
     if not all(image.is_whole for image in images.values()):
         print(_repair_first(new))
     print(*after_recovery(str(new), lost), sep="\n")
@@ -171,6 +174,8 @@ def _recover(path: Path, *, yes: bool) -> int:
             confirm(CONFIRMATION, yes=yes)
             recover(directory, store, images)
         print(f"node {directory.identity.node_id} is now the only member of cluster {directory.identity.cluster_id}")
+        logins = possible_logins(entries_after(store, METADATA_GROUP), directory.read_access_state())
+        print(*describe_logins(logins), sep="\n")
         if damaged:
             print(_repair_first(path))
         print(*after_recovery(str(path), _slots_of(store, elsewhere)), sep="\n")

@@ -38,6 +38,7 @@ from redraft.errors import CommandError, DirectoryInUseError
 from redraft.ids import GroupId
 from redraft.node.commands.moves import read_slots
 from redraft.raft.messages import Entry
+from redraft.server.recovery.logins import describe_logins, names_of, possible_logins
 from redraft.server.recovery.restore import RestoredShard, require_empty, restore
 from redraft.slots import SlotRanges
 
@@ -155,6 +156,10 @@ def _restore(options: argparse.Namespace, path: Path, *, dry_run: bool = False) 
     elif backup.chain:
         lines.append(f"it has every write acknowledged until {until}")
     result = {"backup": backup.name, "until": until, "partial": plan.is_partial, "dry-run": dry_run}
+    if options.dir:
+        logins = possible_logins(config.entries)
+        result["logins"] = {"password": names_of(logins, nopass=False), "nopass": names_of(logins, nopass=True)}
+        lines += describe_logins(logins)
     return result | {"transactions": transactions}, lines + transactions
 
 

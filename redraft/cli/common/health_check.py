@@ -85,6 +85,7 @@ def check_cluster(node: NodeClient, connect: Connect) -> HealthReport:
         row = _row(summary.member, probe)
         rows.append(_with_shard_counts(row, summary) if len(view.shards) > 1 else row)
         problems += _node_problems(summary.member, probe, has_leader=has_leader)
+        problems += _access_problems(summary.member, probe.status)
     statuses = [found.probes[row["id"]].status for row in rows]
     archivers = {each.get("archive-status", "off") for each in statuses}
     if has_leader and "standby" in archivers and archivers <= {"standby", "off"}:
@@ -125,7 +126,13 @@ def check_node(node: NodeClient) -> HealthReport:
         return HealthReport(here, [], DEGRADED, [problem])
     problems = _node_problems(member, Probe(here), has_leader=False)
     state = DEGRADED if problems else HEALTHY
-    return HealthReport(here, [_row(member, Probe(here))], state, problems, warnings=_warnings([here]))
+    warnings = [*_access_problems(member, here), *_warnings([here])]  # a restart would not help
+    return HealthReport(here, [_row(member, Probe(here))], state, problems, warnings=warnings)
+
+
+def _access_problems(member: MemberStatus, status: Row) -> list[str]:
+    warning = status.get("access-warning")
+    return [f"node {member.id} at {member.address}: {warning}"] if warning else []
 
 
 def _row(known: MemberStatus, probe: Probe) -> Row:

@@ -82,7 +82,7 @@ class AccessControl:
     def log_out(self, session: Session) -> None:
         """Put a session into the state of a new connection."""
         self.assign(session, DEFAULT_USER, self._users.default.permissions)
-        session.set_authenticated(not self._users.requires_auth)
+        session.set_authenticated(self._users.admits_anonymous)
 
     def authenticate(
         self, session: Session, name: bytes, password: bytes, command: bytes = b"AUTH", context: str = "toplevel"
@@ -127,7 +127,7 @@ class AccessControl:
             self.assign(session, session.user, (user or new_user(session.user)).permissions)
             if session.link is not None:
                 continue  # a peer, or a client whose input is held during startup
-            if not (session.authenticated or self._users.requires_auth):
+            if not session.authenticated and self._users.admits_anonymous:
                 session.set_authenticated(True)
             if session.multi:
                 session.begin_multi([(self._queued_command(session, *call), call[1]) for call in session.multi])

@@ -9,6 +9,7 @@ from typing import Any
 
 from redraft.commands.command import Command
 from redraft.errors import CommandError
+from redraft.node.admission.unconfirmed import check_confirmed
 from redraft.node.base.read_permit import ReadPermit
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.incremental import IncrementalRunner
@@ -65,6 +66,8 @@ class SessionCommands:
         context.session, context.permit, context.in_transaction = session, permit, in_transaction
         started = node.clock.monotonic_ns()
         try:
+            if "admin" in command.flags and not session.is_internal:
+                check_confirmed(node.users, session.user, command)
             reply = (handler or command.handler)(context, argv)  # type: ignore[misc]
         except CommandError as error:
             reply = error

@@ -5,7 +5,7 @@ Invariant: the default user exists. Unless it is among the given users, it is un
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 
 from redraft.acl.user import DEFAULT_USER, User, default_user
 from redraft.config.settings import Settings
@@ -21,6 +21,10 @@ class UserDirectory:
         self._users = {DEFAULT_USER: default_user(settings.requirepass)}
         self.changed: Event[[frozenset[bytes]]] = Event()
         """The users with these names were added, changed or deleted."""
+        self.is_provisional = False
+        """Whether the node is still waiting for the cluster's users, so that nobody logs in without a password."""
+        self.why_unconfirmed: Callable[[], str] = str
+        """Returns why the users may be outdated, or an empty string. Both fields are set by the startup gate."""
         settings.on_change("requirepass", lambda: self.replace_all(self._given))
 
     def __iter__(self) -> Iterator[User]:
@@ -35,7 +39,17 @@ class UserDirectory:
     @property
     def requires_auth(self) -> bool:
         """Whether a new connection must authenticate."""
-        return not (self.default.enabled and self.default.nopass)
+        return not self.default.is_anonymous
+
+    @property
+    def admits_anonymous(self) -> bool:
+        """Whether a connection counts as logged in without AUTH right now."""
+        return not (self.requires_auth or self.is_provisional)
+
+    def why_untrusted(self, name: bytes) -> str:
+        """For a user that needs no password, why that may no longer be so; otherwise an empty string."""
+        user = self._users.get(name)
+        return self.why_unconfirmed() if user is not None and user.nopass else ""
 
     def get(self, name: bytes) -> User | None:
         """The user with this name, if there is one."""
@@ -44,7 +58,9 @@ class UserDirectory:
     def authenticate(self, name: bytes, password: bytes) -> User | None:
         """The user with this name, if it is enabled and accepts the password."""
         user = self._users.get(name)
-        return user if user is not None and user.accepts(password) else None
+        if user is None or (user.nopass and self.is_provisional):
+            return None
+        return user if user.accepts(password) else None
 
     def replace_all(self, users: Iterable[User]) -> None:
         """Replace all users. Unchanged ones keep their identity, and thus their compiled permissions."""

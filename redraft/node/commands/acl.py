@@ -10,12 +10,13 @@ from typing import Any
 from redraft.acl.messages import dry_run_text
 from redraft.acl.permissions import Reason
 from redraft.acl.selector import Selector
-from redraft.commands import errors, parse
+from redraft.commands import absent, errors, parse
 from redraft.commands.command import REDIS_CATEGORIES
-from redraft.commands.table import TABLE, command, container
+from redraft.commands.table import command, container
 from redraft.errors import CommandError
 from redraft.node.clients.gather import CHANGE, acknowledge, node_operation
 from redraft.node.commands.command import public_commands
+from redraft.node.commands.secrets import wrapped_secrets
 from redraft.node.node import Node, SessionContext
 from redraft.node.stats.acl_log import AclLog, Denial
 from redraft.resp.reply import OK, DoubleText, Map, SetReply
@@ -46,7 +47,7 @@ def cat(context: SessionContext, argv: list[bytes]) -> Any:
     if len(argv) == 2:
         return [category.encode() for category in REDIS_CATEGORIES]
     wanted = argv[2].lower().decode("latin-1")
-    if wanted not in REDIS_CATEGORIES:
+    if wanted not in (*REDIS_CATEGORIES, *absent.CATEGORIES):
         raise CommandError(f"ERR Unknown category '{errors.printable(argv[2], 128)}'")
     return [each.name.encode() for each in public_commands(context) if wanted in each.acl_categories()]
 
@@ -77,13 +78,6 @@ def getuser(context: SessionContext, argv: list[bytes]) -> Any:
 def _selector_fields(selector: Selector) -> Map:
     rules = {b"commands": selector.commands, b"keys": selector.key_rules(), b"channels": selector.channel_rules()}
     return Map([(name, b" ".join(words)) for name, words in rules.items()])
-
-
-def wrapped_secrets(argv: list[bytes]) -> range:
-    """The positions to redact in a command whose fourth argument starts another call: all that call's arguments, if it
-    can contain a password or is unknown."""
-    wrapped = TABLE.maybe_called(argv[3:])
-    return range(4, len(argv) if wrapped is None or wrapped.secrets else 0)
 
 
 @_admin(

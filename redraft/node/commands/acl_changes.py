@@ -10,10 +10,11 @@ from redraft.acl.files import users_in_file
 from redraft.acl.rules import apply_rules, check_name
 from redraft.acl.user import DEFAULT_USER, new_user
 from redraft.commands.table import TABLE, command
-from redraft.config.access_rules import read_acl_file
-from redraft.config.file import ENCODING, write_atomically
+from redraft.config.access_rules import clear_password, read_acl_file
+from redraft.config.user_sources import ACL_FILE
 from redraft.errors import CommandError, UserError, reason_of
 from redraft.levels import USERS
+from redraft.node.commands.secrets import subcommand_arguments
 from redraft.node.node import SessionContext
 from redraft.node.users.definitions import Users
 from redraft.node.users.editor import Changes
@@ -31,13 +32,17 @@ _NOT_SAVED = "ERR There was an error trying to save the ACLs. Please check the s
 _HAS_REQUIREPASS = (
     'ERR the default user cannot be nopass while requirepass is set; run CONFIG SET requirepass "" instead'
 )
+_INHERITS_PASSWORD = (
+    "ERR the default user cannot be nopass while this node inherits a password;"
+    ' run CONFIG SET requirepass "" on all nodes'
+)
 
 _sub = partial(command, flags="admin noscript loading stale", group="server", since="6.0.0", traits="after_replies")
 
 
 @_sub(
     "ACL SETUSER", -3, summary="Create or modify a user on all nodes", complexity="O(N) where N is the number of users",
-    syntax="username [rule...]", secrets=lambda argv: range(2, len(argv)), level=USERS,
+    syntax="username [rule...]", secrets=subcommand_arguments, level=USERS,
     history="6.2.0 Takes channel patterns; 7.0.0 Takes selectors, and key patterns for reading or writing",
 )  # fmt: skip
 def setuser(context: SessionContext, argv: list[bytes]) -> Any:
@@ -48,8 +53,10 @@ def setuser(context: SessionContext, argv: list[bytes]) -> Any:
     def edit(users: Users) -> Changes:
         user = users.get(name) or new_user(name, all_channels=all_channels)
         user = apply_rules(user, argv[3:], TABLE, all_channels=all_channels)
-        if name == DEFAULT_USER and user.enabled and user.nopass and settings.requirepass:
+        if name == DEFAULT_USER and user.is_anonymous and settings.requirepass:
             raise CommandError(_HAS_REQUIREPASS)
+        if name == DEFAULT_USER and user.is_anonymous and context.node.user_service.store.state.inherited is not None:
+            raise CommandError(_INHERITS_PASSWORD)
         return {name: user}
 
     return context.node.user_service.requests.execute(context, edit)
@@ -80,31 +87,34 @@ def deluser(context: SessionContext, argv: list[bytes]) -> Any:
 def load(context: SessionContext, argv: list[bytes]) -> Any:
     node = context.node
     try:
-        loaded = users_in_file(read_acl_file(_acl_path(context)), node.settings, TABLE)
+        lines = read_acl_file(_acl_path(context))
+        loaded = users_in_file(lines, node.settings, TABLE)
     except UserError as error:
         reason = str(error).removeprefix("redraft: ").encode(errors="replace").decode("latin-1")
         raise CommandError(f"ERR {reason}. {_NOT_LOADED}") from None
+    has_password = any(clear_password(line.words, all_channels=node.settings.grants_all_channels) for line in lines)
 
     def edit(users: Users) -> Changes:
         changes = dict.fromkeys(users) | loaded
         # Unlike in Redis, a file without the default user leaves it alone instead of removing its password.
         default = loaded.get(DEFAULT_USER)
         record = node.config.users.records.get(DEFAULT_USER)
-        if default is None or (record is None and default == users[DEFAULT_USER]):
+        if default is None or (record is None and default == users[DEFAULT_USER] and not has_password):
             del changes[DEFAULT_USER]
         return changes
 
-    return node.user_service.requests.execute(context, edit, reads_all=True)
+    rules = {name: user.describe() for name, user in loaded.items()}
+    on_commit = partial(node.user_service.sync.on_file_synced, ACL_FILE, rules)
+    return node.user_service.requests.execute(context, edit, reads_all=True, on_commit=on_commit)
 
 
 @_sub(
     "ACL SAVE", 2, summary="Write the users to this node's ACL file", complexity="O(N) where N is the number of users"
 )
 def save(context: SessionContext, argv: list[bytes]) -> Any:
-    path, users = _acl_path(context), context.node.user_service.replica.users()
-    text = b"".join(users[name].line() + b"\n" for name in sorted(users))
+    path = _acl_path(context)
     try:
-        write_atomically(path, text.decode(ENCODING, "surrogateescape"))
+        context.node.user_service.writer.save_acl_file(path)
     except OSError as error:
         log.warning("cannot write the ACL file %s: %s", path, reason_of(error))
         raise CommandError(_NOT_SAVED) from error

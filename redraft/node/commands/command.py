@@ -12,6 +12,7 @@ from redraft.commands.command import Command
 from redraft.commands.table import command, container
 from redraft.common import glob
 from redraft.errors import CommandError
+from redraft.node.commands.secrets import wrapped_secrets
 from redraft.node.node import SessionContext
 from redraft.resp.budget import collect
 from redraft.resp.reply import Map, SetReply, Status
@@ -104,13 +105,25 @@ def list_(context: SessionContext, argv: list[bytes]) -> Any:
     raise CommandError(errors.SYNTAX)
 
 
-@_sub("COMMAND GETKEYS", -4, since="2.8.13", summary="List the keys in a full command line")
+@_sub(
+    "COMMAND GETKEYS",
+    -4,
+    since="2.8.13",
+    summary="List the keys in a full command line",
+    secrets=partial(wrapped_secrets, start=2),
+)
 def getkeys(context: SessionContext, argv: list[bytes]) -> Any:
     _, words, positions = _keys_of(context, argv)
     return [words[position] for position in positions]
 
 
-@_sub("COMMAND GETKEYSANDFLAGS", -4, since="7.0.0", summary="List a command line's keys and access flags")
+@_sub(
+    "COMMAND GETKEYSANDFLAGS",
+    -4,
+    since="7.0.0",
+    summary="List a command line's keys and access flags",
+    secrets=partial(wrapped_secrets, start=2),
+)
 def getkeysandflags(context: SessionContext, argv: list[bytes]) -> Any:
     declared, words, positions = _keys_of(context, argv)
     uses = key_uses.uses(declared, words)

@@ -11,7 +11,7 @@ from typing import Any
 
 from redraft.commands import errors
 from redraft.commands.table import command, container
-from redraft.config.options import BY_NAME
+from redraft.config.options import FOR_CONFIG
 from redraft.config.scalar_types import Secret
 from redraft.errors import CommandError
 from redraft.node.base.shared_config import ConfigRequest, RewriteConfig, SetConfig
@@ -34,13 +34,27 @@ container("CONFIG", -2, group="server", since="2.0.0", summary="Read and change 
 )  # fmt: skip
 def get(context: SessionContext, argv: list[bytes]) -> Any:
     found = context.node.settings.get(argv[2:])
+    if context.node.users.why_untrusted(context.session.user):
+        found = [(name, value) for name, value in found if not _may_be_secret(name)]
     return Map([(name.encode(), os.fsencode(value)) for name, value in found])
 
 
+def _may_be_secret(name: str) -> bool:
+    option = FOR_CONFIG.get(name.lower())
+    return option is None or isinstance(option.kind, Secret)
+
+
 def _passwords(argv: list[bytes]) -> Iterator[int]:
+    """Yield the positions of secret values, of URLs, and of everything after an unknown name."""
+    if len(argv) % 2:  # names and values cannot be told apart
+        yield from range(3, len(argv))
+        return
     for position in range(2, len(argv), 2):
-        option = BY_NAME.get(argv[position].decode("latin-1").lower())
-        if option is not None and isinstance(option.kind, Secret):
+        name = argv[position].decode("latin-1").lower()
+        if name not in FOR_CONFIG:
+            yield from range(position + 1, len(argv))
+            return
+        if _may_be_secret(name) or b"://" in argv[position + 1]:
             yield position + 1
 
 
@@ -69,7 +83,7 @@ def _reset_statistics(node: Node, request: None) -> None:
 
 @_sub("CONFIG REWRITE", 2, since="2.8.0", summary="Save the current settings to the configuration file")
 def rewrite(context: SessionContext, argv: list[bytes]) -> Any:
-    return _execute(context, RewriteConfig(context.node.user_service.lines()))
+    return _execute(context, RewriteConfig(context.node.user_service.writer.config_lines()))
 
 
 def _execute(context: SessionContext, request: ConfigRequest) -> Any:
@@ -112,5 +126,7 @@ def _succeeded(node: Node, request: ConfigRequest) -> Edit | None:
             if name in named:
                 log.warning("%s has no effect: %s", name, reason)
         if "requirepass" in named:
-            return node.user_service.requirepass_edit()
+            return node.user_service.on_requirepass_set()
+    else:
+        node.user_service.writer.on_config_rewritten(request.users)
     return None

@@ -352,5 +352,6 @@ def status(context: SessionContext, argv: list[bytes]) -> Any:
             (b"shards-held", found.shards_held),
             (b"shards-led", found.shards_led),
             (b"oldest-undecided-ms", oldest_undecided_ms(node)),
+            (b"access-warning", node.user_service.passwords.warning.encode()),
         ]
     )

@@ -18,8 +18,8 @@ from redraft.errors import CommandError
 from redraft.keyspace import idempotency
 from redraft.levels import IDEMPOTENT_WRITES
 from redraft.node.clients.session import Session
-from redraft.node.commands.acl import wrapped_secrets
 from redraft.node.commands.scripting import scripts_of
+from redraft.node.commands.secrets import wrapped_secrets
 from redraft.node.replica.min_replicas import needs_replicas
 from redraft.resp.encoder import encode
 from redraft.shard.script_context import ScriptContext

@@ -14,6 +14,7 @@ from redraft.commands.table import command, container
 from redraft.errors import CommandError
 from redraft.node.admission.redirect import host_and_port
 from redraft.node.commands.cluster import name_of
+from redraft.node.commands.secrets import subcommand_arguments
 from redraft.node.node import SessionContext
 from redraft.node.peers.fencing import SILENCE_MS
 from redraft.node.sentinel.topology import Address, Instance, Topology
@@ -180,5 +181,9 @@ def _refuse(context: SessionContext, argv: list[bytes]) -> Any:
 
 for _name in _UNSUPPORTED_HINTS:
     _sub(
-        f"SENTINEL {_name}", -2, summary="Not supported; the error names the redraft equivalent", syntax="[argument...]"
+        f"SENTINEL {_name}",
+        -2,
+        summary="Not supported; the error names the redraft equivalent",
+        syntax="[argument...]",
+        secrets=subcommand_arguments,
     )(_refuse)

@@ -19,6 +19,7 @@ from redraft.node.admission.redirect import host_and_port
 from redraft.node.base.state import ShutdownRequest
 from redraft.node.clients.gather import CHANGE, DISK_WORK, acknowledge, async_node_operation, node_operation
 from redraft.node.clients.session import NO_REPLY, Blocked
+from redraft.node.commands.secrets import subcommand_arguments
 from redraft.node.node import Node, SessionContext
 from redraft.node.status import replication, totals
 from redraft.resp.reply import Status, Verbatim
@@ -211,5 +212,5 @@ for _name, _arity, _since, _syntax in (
     command(
         f"MODULE {_name}", _arity, "admin noscript no_async_loading", group="server", since=_since,
         summary="Return an error: modules are not supported", enabled_by="enable-module-command",
-        syntax=_syntax,
+        syntax=_syntax, secrets=subcommand_arguments,
     )(_refuse_module)  # fmt: skip

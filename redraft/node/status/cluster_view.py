@@ -88,6 +88,8 @@ def _replica_report(node: Node, shard_ctx: ShardContext) -> ReplicaReport:
 def _problems(node: Node) -> Iterator[str]:
     if node.integrity.unrepaired:
         yield f"unrepaired corruption in {', '.join(sorted(node.integrity.unrepaired))}"
+    if warning := node.user_service.passwords.warning:
+        yield warning
     if node.clock_offsets.is_skewed:
         yield "its clock is out of sync"
     if (free := node.process.disk_free_percent()) < FREE_PERCENT:

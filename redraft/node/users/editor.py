@@ -16,10 +16,10 @@ from types import NoneType
 
 from redraft.acl.user import User
 from redraft.cluster.descriptions import describe_change
-from redraft.cluster.users import CONFLICT, ChangeUsers, Rules
+from redraft.cluster.users import CONFLICT, ChangeUsers, Definitions, Rules
 from redraft.errors import CommandError
 from redraft.ids import NodeId
-from redraft.levels import USERS
+from redraft.levels import DECLARED_USERS, USERS
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.base.timers import Timers
 from redraft.node.peers.metadata_proposals import PROPOSAL_TIMEOUT_MS, Done, MetadataProposals
@@ -51,6 +51,8 @@ class _Request:
     done: Done
     reads_all: bool
     deadline_ns: int
+    declares: Callable[[], Definitions]
+    on_commit: Callable[[], None]
     names: tuple[bytes, ...] = ()
 
 
@@ -80,11 +82,20 @@ class UserEditor:
         self._is_retry_due = False
         queries.serve(LAST_INDEX, lambda sender, _: self._config.raft.last_index)
 
-    def submit(self, edit: Edit, done: Done, *, reads_all: bool = False) -> None:
+    def submit(
+        self,
+        edit: Edit,
+        done: Done,
+        *,
+        reads_all: bool = False,
+        declares: Callable[[], Definitions] = dict,
+        on_commit: Callable[[], None] = lambda: None,
+    ) -> None:
         """Queue an edit. `done` is called, perhaps immediately, when it has failed or holds on all reachable nodes.
-        `reads_all` says that the edit depends on more users than it returns."""
+        `reads_all` says that the edit depends on more users than it returns. `declares` is called after each
+        evaluation, for `ChangeUsers.declared`. `on_commit` is called before the next edit is evaluated."""
         deadline_ns = self._clock.monotonic_ns() + PROPOSAL_TIMEOUT_MS * 1_000_000
-        self._queue.append(_Request(edit, done, reads_all, deadline_ns))
+        self._queue.append(_Request(edit, done, reads_all, deadline_ns, declares, on_commit))
         self._run()
 
     def on_applied(self) -> None:
@@ -118,9 +129,11 @@ class UserEditor:
 
     def _commit(self, request: _Request, wanted: dict[bytes, Rules | None]) -> None:
         self._is_waiting, request.names = True, tuple(wanted)
-        if changed := {name: rules for name, rules in wanted.items() if self._differs(name, rules)}:
+        changed = {name: rules for name, rules in wanted.items() if self._differs(name, rules)}
+        declared = request.declares() if self._config.table.level >= DECLARED_USERS else {}
+        if changed or declared:
             reads_all = request.reads_all or changed != wanted
-            change = ChangeUsers(changed, self._config.users.index, self._clock.now_ms(), reads_all)
+            change = ChangeUsers(changed, self._config.users.index, self._clock.now_ms(), reads_all, declared)
             self._proposals.propose(change, partial(self._on_decided, change))
         else:
             raft = self._config.raft
@@ -161,6 +174,7 @@ class UserEditor:
     def _finish(self, error: CommandError | None) -> None:
         request, self._is_waiting = self._queue.popleft(), False
         if error is None:
+            request.on_commit()
             self._replica.publish(request.names, partial(request.done, None))
         else:
             request.done(error)

@@ -15,6 +15,11 @@ from redraft.node.users.definitions import is_open, with_password
 NEEDS_SECRET = "a cluster whose default user is restricted needs cluster-secret on all nodes"
 
 
+def has_other_servers(node: NodeState[ShardState]) -> bool:
+    """Whether the cluster has members that do not share this node's configuration."""
+    return len(node.config.raft.conf.members()) > max(1, len(node.settings.shared_port_nodes))
+
+
 class PeerGuard:
     """Checks that a node with a restricted default user has a key for its peers."""
 

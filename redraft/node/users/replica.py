@@ -18,6 +18,7 @@ from redraft.acl.user import User, default_user
 from redraft.cluster.metadata_group import user_changes
 from redraft.cluster.users import Rules, UserRecord, UserTable
 from redraft.ids import NodeId
+from redraft.node.base.events import Event
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.transport.queries import PeerQueries, QueryKind
@@ -47,6 +48,8 @@ class UserReplica:
         self._unapplied: Records = {}
         self._staged: Records = {}
         self._installed_index = 0
+        self.installed: Event[[]] = Event()
+        """The directory was updated, perhaps without a change."""
         queries.serve(CHANGED_USERS, self._receive)
         queries.serve(ALL_USERS, self._catch_up)
 
@@ -74,6 +77,7 @@ class UserReplica:
         if password := self._node.settings.acl_recovery_password:
             users[RECOVERY_USER] = replace(default_user(password), name=RECOVERY_USER)
         self._node.users.replace_all(users.values())
+        self.installed.emit()
 
     def stage(self, changes: Mapping[bytes, Rules | None]) -> None:
         """Replace the uncommitted changes that are in effect on this node."""
@@ -115,6 +119,7 @@ class UserReplica:
         """Honor the changes up to `last_index` until they are applied or overwritten."""
         applied = self._config.users
         table = UserTable(applied.records)
+        table.index = applied.index  # the last change may have defined no user
         for index, change in user_changes(self._config.raft.unapplied()):
             if index <= last_index:
                 table.apply(change, index)

@@ -33,6 +33,7 @@ log = logging.getLogger("redraft.cluster")
 class _Transaction:
     barrier: Segment
     edits: list[Edit] = field(default_factory=list)
+    on_commit: list[Callable[[], None]] = field(default_factory=list)
     staged: dict[bytes, User | None] = field(default_factory=dict)
 
 
@@ -57,18 +58,27 @@ class UserRequests:
         self._uncommitted: list[_Transaction] = []
 
     def execute(
-        self, context: CallContext, edit: Edit, reply: Callable[[], Reply] = lambda: OK, *, reads_all: bool = False
+        self,
+        context: CallContext,
+        edit: Edit,
+        reply: Callable[[], Reply] = lambda: OK,
+        *,
+        reads_all: bool = False,
+        on_commit: Callable[[], None] = lambda: None,
     ) -> Reply:
         """Run an edit for a command. Returns the reply or NO_REPLY. Raises CommandError."""
         session, edit = context.session, partial(self._guarded, edit)
         changes = edit(self._replica.users())  # invalid rules are rejected even without a quorum
         if context.in_transaction:
             self._stage(session, edit, changes)
+            self.collecting[session].on_commit.append(on_commit)
             return reply()
         outcome: list[Reply] = []
         blocked = Blocked("user change")
 
         def done(error: CommandError | None) -> None:
+            if error is None:
+                on_commit()
             outcome.append(error or reply())
             if session.blocked is blocked:
                 self._registry.unblock(session, outcome[0])
@@ -119,6 +129,8 @@ class UserRequests:
     def _release(self, transaction: _Transaction, error: CommandError | None) -> None:
         self._uncommitted.remove(transaction)
         self._restage()
+        for callback in transaction.on_commit if error is None else ():
+            callback()
         session = transaction.barrier.session
         if session.closed:
             return

@@ -3,6 +3,8 @@
 A node that finds no leader in time continues with the users on its disk, so that operators can inspect it. A joining
 node has none, so it rejects clients until it has heard from the leader. Peers and sidecars pass, unauthenticated: they
 prove their key next.
+
+The users are unconfirmed (`admission.unconfirmed`) until the node has caught up, and whenever it is cut off later.
 """
 
 from __future__ import annotations
@@ -10,6 +12,8 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 
+from redraft.cluster.view_assembly import is_quorum
+from redraft.error_codes import NO_QUORUM
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE
 from redraft.levels import USERS
@@ -17,6 +21,7 @@ from redraft.node.admission.access_control import AccessControl
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import NO_REPLY, Blocked, Session
+from redraft.node.peers.members import Members
 
 HOLD_NS = 1_500_000_000
 POLL_NS = 20_000_000
@@ -51,23 +56,47 @@ class StartupGate:
         node: NodeState[ShardState],
         registry: SessionRegistry,
         access: AccessControl,
+        members: Members,
         receive: Callable[[Session, bytes], None],
     ) -> None:
         """`receive` processes a client's bytes."""
         self._node = node
         self._registry = registry
         self._access = access
+        self._members = members
         self._receive = receive
         self._held: dict[Session, _HeldInput] = {}
         self._deadline_ns = 0
-        self.is_closed = False
+        self._is_catching_up = False
+        node.users.why_unconfirmed = self._why_unconfirmed
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether new clients are held."""
+        return self._node.users.is_provisional
 
     def close(self) -> None:
         """Start holding new clients, unless no other node can have restricted the default user."""
-        node = self._node
-        if node.settings.peer_key and not node.config.raft.is_alone and node.config.table.can_raise_level_to(USERS):
-            self.is_closed, self._deadline_ns = True, node.clock.monotonic_ns() + HOLD_NS
+        if self._depends_on_peers():
+            self._node.users.is_provisional = self._is_catching_up = True
+            self._deadline_ns = self._node.clock.monotonic_ns() + HOLD_NS
             self._poll()
+
+    def _depends_on_peers(self) -> bool:
+        config = self._node.config
+        return (
+            bool(self._node.settings.peer_key) and not config.raft.is_alone and config.table.can_raise_level_to(USERS)
+        )
+
+    def _why_unconfirmed(self) -> str:
+        if not self._depends_on_peers():
+            return ""
+        raft = self._node.config.raft
+        reached = [*filter(self._members.is_reachable, raft.conf.members())]
+        follows_leader = raft.leader is None and raft.leader_id in reached
+        if not (follows_leader or is_quorum(raft.conf, reached)):
+            return NO_QUORUM.message(nodes=", ".join(str(each) for each in raft.conf.voters if each not in reached))
+        return "it has not caught up with a leader since its start; retry" if self._is_catching_up else ""
 
     def hold(self, session: Session) -> None:
         """Hold a new connection if the gate is closed."""
@@ -88,16 +117,17 @@ class StartupGate:
         raft, is_late = node.config.raft, now_ns >= self._deadline_ns
         is_joining = node.id not in raft.first_conf.voters and node.id not in node.config.table.nodes
         is_current = bool(raft.leader_id) and node.config.applied_term == raft.term
+        self._is_catching_up = not is_current
         if is_current or (is_late and not is_joining):
-            self.is_closed = False
+            node.users.is_provisional = False
             while self._held:
                 self._release(next(iter(self._held)))
-            return
-        if is_late:
+        elif is_late:
             self._deadline_ns = now_ns + HOLD_NS
             for session in [session for session, held in self._held.items() if held.data]:
                 self._reject(session)
-        self._registry.timers.at(now_ns + POLL_NS, self._poll)
+        if self._is_catching_up:
+            self._registry.timers.at(now_ns + POLL_NS, self._poll)
 
     def _take(self, session: Session) -> bytes:
         session.link = None
@@ -106,8 +136,6 @@ class StartupGate:
 
     def _release(self, session: Session) -> None:
         self._access.log_out(session)
-        if self.is_closed:
-            session.set_authenticated(False)
         if data := self._take(session):
             self._receive(session, data)
 

@@ -14,9 +14,9 @@ from typing import NamedTuple
 
 import trio
 
-from redraft.acl.files import configured_users
 from redraft.acl.user import DEFAULT_USER, User
 from redraft.cluster.invitation import SHARED_PORT, Invitation, JoinInvitation, parse_join_invitation, read_invitation
+from redraft.cluster.users import UserTable
 from redraft.commands import errors
 from redraft.config.settings import Settings
 from redraft.errors import CommandError
@@ -25,6 +25,7 @@ from redraft.node.base.user_directory import UserDirectory
 from redraft.node.commands.all import TABLE
 from redraft.node.transport.handshake import NONCE_BYTES
 from redraft.node.transport.login import LOGIN, is_valid_login
+from redraft.node.users.access_state import AccessStore
 from redraft.node.users.definitions import UserDefinitions
 from redraft.node.users.node_logins import NODE_USER
 from redraft.redis_version import reported_version
@@ -103,7 +104,7 @@ class _StubServer:
         self._certificates = certificates
         self._clients = 0
         self._users = UserDirectory(settings)
-        self._users.replace_all(UserDefinitions(settings, configured_users(settings, TABLE)).effective({}).values())
+        self._users.replace_all(UserDefinitions(settings, TABLE, UserTable(), AccessStore()).effective({}).values())
         self.invitation: Invitation | JoinInvitation | None = None
         self.invited = trio.Event()
 

@@ -20,11 +20,12 @@ from redraft.error_codes import NOT_BOOTSTRAPPED
 from redraft.errors import UserError, reason_of
 from redraft.levels import NEWEST
 from redraft.node.transport.handshake import HandshakeError, join_proof
+from redraft.node.users.access_state import AccessState
 from redraft.server.loop.node_login import log_in
-from redraft.server.loop.peer_dialer import PeerClosedError, ask
+from redraft.server.loop.peer_dialer import PeerClosedError, ask, ask_or_error
 from redraft.server.net.connection import Listener
 from redraft.server.net.stream import Stream, connect
-from redraft.storage.directory import FORMAT, JOINING_FILE, NodeIdentity, joining_incarnation
+from redraft.storage.directory import FORMAT, JOINING_FILE, NodeIdentity, joining_incarnation, save_access_state
 
 log = logging.getLogger("redraft.cluster")
 
@@ -115,17 +116,32 @@ async def _check_addresses(stream: Stream, address: str) -> None:
             )
 
 
+async def _passwords_to_inherit(stream: Stream, settings: Settings) -> tuple[bytes, ...] | None:
+    """Read `AccessState.inherited` from a member, so that this node is protected from its first client on. Raises
+    OSError, HandshakeError."""
+    if settings.requirepass or not settings.cluster_secret:
+        return None
+    reply = await ask_or_error(stream, b"ACL", b"GETUSER", b"default")
+    if isinstance(reply, list):
+        fields = dict(zip(reply[::2], reply[1::2], strict=False))
+        return None if b"nopass" in fields.get(b"flags", ()) else tuple(fields.get(b"passwords", ()))
+    # ACL is renamed there, so the passwords must come over the peer links.
+    return None if "without any password" in str(await ask_or_error(stream, b"AUTH", b"")) else ()
+
+
 async def _try_join(settings: Settings, address: str, context: ssl.SSLContext | None) -> NodeIdentity:
     async with await connect(settings.join, context) as stream:
         await log_in(stream, settings.cluster_secret, settings.requirepass)
         if not stream.is_local:
             await _check_addresses(stream, address)
+        inherited = await _passwords_to_inherit(stream, settings)
         incarnation = joining_incarnation(Path(settings.dir))
         proof = join_proof(settings.cluster_secret, address, incarnation)
         reply = await ask(stream, b"REDRAFT", b"JOIN", address.encode(), incarnation.encode(), proof, b"%d" % NEWEST)
     if not isinstance(reply, list) or len(reply) < 4:
         raise HandshakeError("unexpected reply to REDRAFT JOIN")
     number, cluster_id, first_voters, addresses, *rest = reply
+    save_access_state(Path(settings.dir), AccessState(inherited=inherited).encode())
     log.info("joined the cluster as node %d", number)
     return NodeIdentity(
         FORMAT,

@@ -15,9 +15,10 @@ from redraft.cluster.view import ClusterView
 from redraft.common.activity import Activity
 from redraft.common.addresses import is_wildcard
 from redraft.common.metric import Family
-from redraft.errors import reason_of
+from redraft.errors import CommandError, reason_of
 from redraft.http.view import ClusterState, DeniedError, UnavailableError
 from redraft.node.admission.redirect import host_and_port
+from redraft.node.admission.unconfirmed import check_confirmed
 from redraft.node.node import Node
 from redraft.node.status.cluster_activity import ClusterActivity
 from redraft.node.status.cluster_view import gather_view
@@ -107,8 +108,9 @@ class NodeView:
     def permits(self, command: Words) -> bool:
         """Whether the user's credentials are still valid and its rules allow a call."""
         try:
+            self._require_confirmed(command)
             return self._violation(command) is None
-        except DeniedError:
+        except (DeniedError, UnavailableError):
             return False
 
     def require(self, *commands: Words) -> None:
@@ -118,6 +120,12 @@ class NodeView:
                 assert self._caller is not None
                 self._node.access.denials.record_violation(violation, self._caller.name, self._caller.client)
                 raise DeniedError(denial_text(violation).removeprefix("NOPERM "))
+
+    def _require_confirmed(self, command: Words) -> None:
+        try:
+            check_confirmed(self._node.users, self.user_name, self._node.table.lookup_forwarded(list(command)))
+        except CommandError as error:
+            raise UnavailableError(error.text.removeprefix("CLUSTERDOWN ")) from None
 
     def _violation(self, command: Words) -> Violation | None:
         argv = list(command)
@@ -174,6 +182,7 @@ class NodeView:
         """Ask a node started with `await-cluster` to join. Return an error message, or an empty string on success."""
         settings = self._node.settings
         self.require((b"REDRAFT", b"INVITE", b""))
+        self._require_confirmed((b"REDRAFT", b"INVITE", b""))
         if settings.peer_key:  # the caller chooses the address that receives the password or a login proof
             self.require((b"CONFIG", b"GET", b"requirepass"))
         here = self._node.members.address(self._node.id)

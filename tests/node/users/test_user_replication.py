@@ -76,7 +76,8 @@ def test_the_log_has_only_hashes_and_effective_changes(fleet: Fleet) -> None:
     assert b"hunter2" not in entry.data
 
 
-def test_an_isolated_node_does_not_mistake_a_change_for_a_no_op(fleet: Fleet) -> None:
+def test_an_isolated_node_does_not_mistake_a_change_for_a_no_op() -> None:
+    fleet = started()
     run(fleet, 1, "ACL SETUSER app off")
     fleet.cut(3)
     assert run(fleet, 1, "ACL SETUSER app on") == [b"OK"]

@@ -1,0 +1,137 @@
+"""Carries the users of a node's configuration over to the cluster: new names, and edits (`file_edits`).
+
+An edit is enforced locally at once, and stays in the access state until it is committed. Nodes may find the same
+edit, in a shared file or in copies of one. The log therefore records what the files declare, and a node skips an edit
+that was recorded since it last compared its files: repeating it could undo a later change.
+"""
+
+from __future__ import annotations
+
+import logging
+from functools import partial
+
+from redraft.acl.user import DEFAULT_USER
+from redraft.cluster.users import Definitions, Rules
+from redraft.errors import CommandError
+from redraft.levels import USERS
+from redraft.node.base.state import NodeState, ShardState
+from redraft.node.users.access_state import AccessStore
+from redraft.node.users.definitions import UserDefinitions, Users
+from redraft.node.users.editor import Changes, UserEditor
+from redraft.node.users.file_edits import merged, note_edits
+from redraft.node.users.peer_guard import NEEDS_SECRET, PeerGuard
+from redraft.node.users.replica import UserReplica
+
+log = logging.getLogger("redraft.cluster")
+
+
+class FileSync:
+    """Commits what a node's files declare."""
+
+    def __init__(
+        self,
+        node: NodeState[ShardState],
+        store: AccessStore,
+        definitions: UserDefinitions,
+        replica: UserReplica,
+        editor: UserEditor,
+        guard: PeerGuard,
+    ) -> None:
+        self._node = node
+        self._store = store
+        self._definitions = definitions
+        self._replica = replica
+        self._editor = editor
+        self._guard = guard
+        self._is_due = False
+        self._is_reread = True
+        self._holds_back_default = False
+        self._unannounced: Definitions = {}
+
+    def read(self) -> None:
+        """Compare the configuration with the last one; called once the log is replayed."""
+        state, run = self._store.state, self._node.settings.user_sources.parent_run
+        self._is_reread = not run or run != state.parent_run
+        if self._is_reread:
+            note_edits(self._node, self._definitions, state)
+        state.parent_run, self._definitions.is_importing = run, self._is_reread
+        self._store.save()
+        self._is_due = bool(state.pending or any(self._definitions.declared.values()))
+
+    def step(self) -> None:
+        """Start committing, as soon as the feature level allows it."""
+        if self._is_due and self._node.config.table.level >= USERS:
+            self._is_due = False
+            self._editor.submit(
+                self._changes, self._on_done, declares=self._committable_edits, on_commit=self._on_commit
+            )
+
+    def known(self, origin: str) -> dict[bytes, Rules]:
+        """The users of an origin, as last read or written."""
+        return dict((self._store.state.declared or {}).get(origin, {}))
+
+    def on_file_synced(self, origin: str, users: dict[bytes, Rules]) -> None:
+        """Record the content of a file that was just written or loaded, so that no node takes it for an edit."""
+        state, before = self._store.state, self.known(origin)
+        state.declared = (state.declared or {}) | {origin: users}
+        self._store.save()
+        if len(self._node.config.table.nodes) > 1 and self._node.config.table.level >= USERS:
+            logged, was_idle = self._node.config.users.declared, not self._unannounced
+            for name in {**logged, **before, **users}:
+                rules = users.get(name)
+                if before.get(name) != rules or (name in logged and logged[name].rules != rules):
+                    self._unannounced[name] = rules
+            if was_idle:
+                self._announce()
+
+    def _announce(self) -> None:
+        if declared := dict(self._unannounced):
+            self._editor.submit(lambda users: {}, partial(self._on_announced, declared), declares=lambda: declared)
+
+    def _on_announced(self, declared: Definitions, error: CommandError | None) -> None:
+        if error is None:
+            self._unannounced = dict(item for item in self._unannounced.items() if item not in declared.items())
+        self._announce()
+
+    def _changes(self, users: Users) -> Changes:
+        definitions, records = self._definitions, self._node.config.users.records
+        added = definitions.additions(definitions.to_replicate(), records)
+        changes = {**added, **definitions.edited_users()}
+        default = changes.get(DEFAULT_USER)
+        self._holds_back_default = default is not None and self._guard.cuts_off_peers(default)
+        if self._holds_back_default:
+            del changes[DEFAULT_USER]  # one misconfigured node must not partition the others
+        return changes
+
+    def _committable_edits(self) -> Definitions:
+        return {name: rules for name, rules in self._definitions.edits().items() if not self._is_held_back(name)}
+
+    def _is_held_back(self, name: bytes) -> bool:
+        return name == DEFAULT_USER and self._holds_back_default
+
+    def _on_done(self, error: CommandError | None) -> None:
+        if error is not None:
+            self._is_due = True
+            self.step()
+
+    def _on_commit(self) -> None:
+        state = self._store.state
+        state.pending = {name: rules for name, rules in state.pending.items() if self._is_held_back(name)}
+        self._definitions.is_importing = self._holds_back_default
+        if self._is_reread:
+            state.index = self._node.config.users.index
+        self._store.save()
+        self._replica.install()
+        self._warn_of_differences()
+
+    def _warn_of_differences(self) -> None:
+        if self._holds_back_default:
+            log.warning("the declared default user holds on this node only: %s", NEEDS_SECRET)
+        records, wanted = self._replica.records(), self._definitions.to_replicate()
+        declared = merged(map(self.known, self._definitions.declared))
+        if ignored := [name for name in wanted if name in records and records[name].rules != declared.get(name)]:
+            log.warning(
+                "the configuration differs from the cluster's users, which take precedence: %s; "
+                "apply it with ACL LOAD or ACL SETUSER",
+                ", ".join(repr(name.decode(errors="replace")) for name in ignored),
+            )

@@ -1,0 +1,61 @@
+"""A node that cannot confirm its users gives anonymous clients no secret and no control."""
+
+from __future__ import annotations
+
+import pytest
+
+from redraft.node.admission.unconfirmed import ALLOWED
+from redraft.node.commands.all import TABLE
+from support.access import ALL, administer, run
+from support.fleet import Fleet
+from support.shards import FourShardWorld
+from support.world import World
+
+REFUSED = (
+    "CONFIG SET requirepass mine", "CONFIG SET read-consistency stale", "CONFIG REWRITE", "ACL LIST", "ACL LOG",
+    "ACL GETUSER admin", "ACL SETUSER me on", "ACL DELUSER admin", "ACL LOAD", "ACL SAVE", "MONITOR", "SLOWLOG GET",
+    "REDRAFT ENTRIES 0 1", "REDRAFT REMOVE 1", "CLIENT PAUSE 1000",
+)  # fmt: skip
+
+
+def isolated(world: type[World], *, restarts: bool) -> Fleet:
+    fleet = Fleet(world=world, cluster_secret="hunter2", masterauth="hunter2", user=f"admin on >root {ALL}")
+    fleet.pass_time(3000)
+    administer(fleet, 1, f"ACL SETUSER guest on nopass {ALL}")
+    fleet.cut(3)
+    if restarts:
+        fleet.kill(3)
+        fleet.start(3)
+        fleet[3].node.startup_gate.close()
+    return fleet
+
+
+@pytest.mark.parametrize("world", [World, FourShardWorld])
+@pytest.mark.parametrize("restarts", [False, True])
+def test_only_a_password_gives_control_until_the_node_reconnects(world: type[World], restarts: bool) -> None:
+    fleet = isolated(world, restarts=restarts)
+    fleet.pass_time(2000)
+    for login in ("PING", "AUTH default any", "AUTH guest any"):
+        replies = run(fleet, 3, login, *REFUSED)[1:]
+        assert ["cannot confirm its users" in str(each) for each in replies] == [True] * len(REFUSED)
+        shown = str(run(fleet, 3, login, "CONFIG GET * CLUSTER-SECRET", "REDRAFT STATUS", "INFO everything"))
+        assert ("maxmemory" in shown, "node-id" in shown, "hunter2" in shown) == (True, True, False)
+    assert "hunter2" not in str(run(fleet, 3, "MULTI", "CONFIG GET *", "CONFIG SET timeout 9", "EXEC"))
+    assert fleet[3].settings.timeout == 0
+    assert run(fleet, 3, "AUTH admin root", "CONFIG GET cluster-secret")[1] == [b"cluster-secret", b"hunter2"]
+    administer(fleet, 3, "CONFIG SET maxclients 99")
+    fleet.heal()
+    fleet.pass_time(3000)
+    assert run(fleet, 3, "CONFIG SET timeout 9", "CONFIG GET masterauth") == [b"OK", [b"masterauth", b"hunter2"]]
+
+
+@pytest.mark.parametrize("login", ["RESET", "AUTH default any", "HELLO 2 AUTH guest any"])
+def test_a_connection_that_passes_the_startup_gate_as_a_node_needs_the_key(login: str) -> None:
+    fleet = isolated(World, restarts=True)
+    client = fleet[3].connect()
+    fleet[3].node.startup_gate.hold(client.session)
+    assert "NOAUTH" in str(client.pipeline("REDRAFT LOGIN", login, "ECHO a")[2])
+
+
+def test_the_allowed_commands_exist() -> None:
+    assert all(TABLE.find(name.encode()) for name in ALLOWED)
