@@ -163,8 +163,8 @@ _EFFECTIVE = (
          "peers and must be the same on all nodes: after CONFIG SET, peers cannot reconnect until they have the new "
          "value too."),
     _row(CLIENTS, "aclfile", _TEXT, "",
-         "File of ACL users, for ACL LOAD and ACL SAVE. At startup, the users in this file and in user lines are added "
-         "to the cluster, unless it already has or had users of those names.",
+         "File of ACL users, for ACL LOAD and ACL SAVE. At startup, new users in this file and in user lines are added "
+         "to the cluster, and so are the changes since this node last read them.",
          mutable=False),
     _row(CLIENTS, "acl-recovery-password", Secret(), "",
          "Password of an extra user named recovery, with all rights on this node only. It lets a locked-out operator "

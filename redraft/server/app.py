@@ -72,7 +72,7 @@ from redraft.server.transfer.migrate import MigrateRunner
 from redraft.server.transfer.rdb_sync import CheckpointExporter
 from redraft.server.transfer.snapshot_queue import SnapshotQueue
 from redraft.server.transfer.snapshots import SnapshotReceiver, SnapshotStaging, send_snapshot
-from redraft.storage.directory import FORMAT, FORMAT_WITH_CHECKSUMS, DataDirectory, NodeIdentity
+from redraft.storage.directory import FORMAT, FORMAT_WITH_CHECKSUMS, DataDirectory, NodeIdentity, save_access_state
 from redraft.storage.group_log import GroupLog
 from redraft.storage.log_store import LogStore, measure_fsync_us
 from redraft.storage.open_images import OpenImages
@@ -264,6 +264,7 @@ class App:
         if persists:
             persistence.write_now(persists)
             node.on_persisted(persists)
+        node.user_service.store.open(directory.read_access_state(), partial(save_access_state, directory.path))
         begin_to_serve(node, persistence.write_now)
         store.enable_rebuild(node.log_repair, threading.Lock)
         node.statistics.keys_loaded = sum(shard_ctx.shard.keyspace.statistics()["keys"] for shard_ctx in node.shards)

@@ -11,6 +11,7 @@ processes each, the first runs nodes 1 and 3. Processes that joined a cluster re
 
 from __future__ import annotations
 
+import secrets
 import socket
 from collections.abc import Collection
 from contextlib import ExitStack
@@ -128,6 +129,7 @@ def _children(settings: Settings, plan: Plan, port: int, local_host: str, machin
     count = len(plan.ports)
     machine, here = _machine(settings, port, machines)
     common = settings.text() + settings.overrides(each for each in OPTIONS if each.ignored_reason or each.hidden)
+    common += settings.user_sources.directive(parent_run=secrets.token_hex(8))
     max_machine = max(machines, default=machine)
     members = _members(machines or {machine: here}, count)
     shared: dict[str, object] = {

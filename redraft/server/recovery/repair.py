@@ -49,7 +49,7 @@ from redraft.server.recovery.restore import table_after
 from redraft.server.recovery.transactions import Resolution, ShardHistory, resolve
 from redraft.server.store.shard_storage import DiskShardStorage, point_of, shard_groups
 from redraft.shard.shard import AppliedPoint, FlushPoint
-from redraft.storage.directory import DataDirectory, NodeIdentity, read_peers
+from redraft.storage.directory import ACCESS_FILE, DataDirectory, NodeIdentity, read_peers, save_access_state
 from redraft.storage.image import Image
 from redraft.storage.image_reader import ImageReader
 from redraft.storage.image_records import PART_BYTES
@@ -266,6 +266,8 @@ def _salvage_metadata(old: StoppedDirectory, new: DataDirectory) -> list[str]:
             new.save_incarnation(node, incarnation)
     except CorruptDataError as error:
         damage.append(f"{error}: the file is dropped, which loses no keys")
+    if (access := old.path / ACCESS_FILE).exists():  # it may hold the default user's only password
+        save_access_state(new.path, access.read_bytes())
     lives = old.path / "lives.json"
     try:
         if lives.exists():
