@@ -198,10 +198,10 @@ def test_a_log_without_its_manifest_is_repaired(
     assert len(keys_of(open_node(directory))) == KEYS
 
 
-def test_logged_writes_survive_an_image_that_cannot_be_opened(
+def test_logged_writes_survive_the_loss_of_all_image_files(
     directory: Path, repair: Callable[..., Any], open_node: Callable[..., Any]
 ) -> None:
-    (directory / IMAGE / "CURRENT").unlink()
+    shutil.rmtree(directory / IMAGE)
     status, said = repair(directory, "--yes")
     assert status == 0, said
     assert "the whole image is discarded" in said

@@ -222,7 +222,7 @@ def test_a_shard_whose_image_is_lost_keeps_its_imported_slots(case: Case) -> Non
     flush(node)
     write(node, KEYS[100:])
     case.kill()
-    (case.path / "shard-2" / "image" / "CURRENT").unlink()
+    shutil.rmtree(case.path / "shard-2" / "image")
     assert "shard 2: the writes up to entry" in case.repair()
     assert case.served() == {*LOW, *KEYS[100:]}
 
@@ -261,7 +261,19 @@ def test_a_lost_image_is_refused_if_the_metadata_cannot_determine_its_slots(case
     flush(node)
     say(node, [b"REDRAFT", b"MERGE", b"1", b"2"])
     case.kill()
-    (case.path / "shard-2" / "image" / "CURRENT").unlink()
+    shutil.rmtree(case.path / "shard-2" / "image")
     assert "it had a slot migration in progress" in case.refusal()
     case.lose(METADATA_GROUP, b"found")
     assert "the cluster metadata may be stale" in case.refusal()
+
+
+@pytest.mark.parametrize("group", [1, 2])
+def test_a_split_shard_without_its_newest_file_keeps_its_older_keys_and_its_slots(case: Case, group: int) -> None:
+    node = case.split()
+    flush(node)
+    write(node, KEYS[100:])
+    flush(node)
+    case.kill()
+    max(case.path.glob(f"shard-{group}/image/*.sst")).unlink()
+    assert f"keys of shard {group}, which a lost write may have changed or deleted" in case.repair()
+    assert case.served() == {*KEYS[:100], *(HIGH if group == 1 else LOW)}

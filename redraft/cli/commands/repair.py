@@ -13,19 +13,19 @@ from pathlib import Path
 
 from redraft.cli.common.offline import confirm, opened
 from redraft.cli.common.parser import Parser
+from redraft.cli.common.repair_report import KEYS_FILE, describe_keys, write_keys
 from redraft.common.plural import counted
 from redraft.errors import OLD_COPY, UserError, reason_of
-from redraft.ids import METADATA_GROUP, GroupId
-from redraft.keyspace.image_keys import key_of, slot_of
-from redraft.keyspace.keyspace import KeyspaceMeta
-from redraft.resp.quoting import quoted
+from redraft.ids import METADATA_GROUP
 from redraft.server.recovery.repair import RepairResult, members_of, rebuild_directory
 from redraft.server.store.shard_storage import shard_groups
 from redraft.storage.directory import OWN_NAMES, sync_directory
-from redraft.storage.salvage import LostKeys
+from redraft.storage.sst.merged import Doubt
 from redraft.storage.stopped import StoppedDirectory
 
 CONFIRMATION = "repair"
+MAX_DOUBT = {"auto": Doubt.POSSIBLE, "keep": Doubt.LIKELY, "drop": Doubt.NONE}
+"""The highest doubt with which a key is kept, by `--outdated`."""
 
 
 def build_parser() -> Parser:
@@ -40,6 +40,13 @@ def build_parser() -> Parser:
     )
     parser.add_argument("dir", help="the node's data directory")
     parser.add_argument("--yes", action="store_true", help="skip the confirmation prompt")
+    parser.add_argument(
+        "--outdated", choices=MAX_DOUBT, default="auto",
+        help=(
+            "what to do with keys that an unreadable part of an image may have changed or deleted (default: auto, "
+            "which keeps and lists them, except those that the corrupt file's Bloom filter matches)"
+        ),
+    )  # fmt: skip
     return parser
 
 
@@ -59,10 +66,12 @@ def run(arguments: list[str]) -> int:
         try:
             _require_alone(directory, scratch)
             shutil.rmtree(scratch, ignore_errors=True)
-            found = rebuild_directory(directory, new, scratch)
+            found = rebuild_directory(directory, new, scratch, MAX_DOUBT[options.outdated])
             if found.is_whole:
                 print(f"no corruption found in {path}: start the node")
                 return 0
+            if found.names_keys:
+                write_keys(new, found.images)
             print(_report(directory, found), end="")
             confirm(CONFIRMATION, yes=options.yes)
             kept = path.with_name(f"{path.name}.damaged-{time.strftime('%Y%m%d-%H%M%S')}")
@@ -145,21 +154,26 @@ def _report(directory: StoppedDirectory, found: RepairResult) -> str:
         for group in found.replayed
     ]
     for group, image in found.images.items():
-        lines += [_lost_keys(group, image.keyspace, lost) for lost in image.lost_keys]
+        lines += describe_keys(group, image)
     for group, hole in found.lost_entries:
         which = f"entry {hole.first}" if hole.first == hole.last else f"entries {hole.first} to {hole.last}"
         lines.append(f"lost: group {group}'s {which}: {hole.reason}")
     lines += [
         f"kept: {counted(image.keys, 'key', grouped=False)} of shard {group} as of entry {image.applied_index}"
         for group, image in found.images.items()
-        if group not in found.replayed
+        if image.applied_index or group not in found.replayed
     ]
     lines += [
         f"kept: {counted(count, 'entry', 'entries', grouped=False)} of group {group}'s log, "
         f"which ends with entry {last}"
         for group, (count, last) in found.entries.items()
     ]
-    lines += [*found.transactions, "", "Entries after a lost entry are replayed without its effects."]
+    lines += [*found.transactions, ""]
+    if found.lost_entries:
+        lines.append("Entries after a lost entry are replayed without its effects.")
+        lines.append("Keys that a lost entry changed or deleted may be outdated, and cannot be listed.")
+    if found.names_keys:
+        lines.append(f"{KEYS_FILE} in the repaired directory lists every affected key whose name is known.")
     if any(group == METADATA_GROUP for group, _ in found.lost_entries):
         lines.append("A lost entry of group 0 may have changed a user: check ACL LIST before admitting clients.")
     if len(found.images) > 1:
@@ -170,21 +184,3 @@ def _report(directory: StoppedDirectory, found: RepairResult) -> str:
         ]
     lines += ["The old directory is kept unchanged next to the new one.", ""]
     return "\n".join(lines)
-
-
-def _lost_keys(group: GroupId, keyspace: KeyspaceMeta, lost: LostKeys) -> str:
-    databases, has_slots = keyspace.numbers(), keyspace.has_slots
-
-    def named(key: bytes) -> str:
-        database = databases.get(key[:4])
-        name = quoted(key_of(key, has_slots=has_slots))
-        return f"{name} of {'no database' if database is None else f'database {database}'}"
-
-    def place(key: bytes) -> str:
-        return f"{named(key)}, slot {slot_of(key)}," if has_slots else named(key)
-
-    if lost.key:
-        return f"lost: shard {group}'s key {named(lost.key)}: {lost.reason}"
-    after = f"after {place(lost.after)}" if lost.after else "from the start"
-    before = f"before {place(lost.before)}" if lost.before else "to the end"
-    return f"lost: shard {group}'s keys {after} and {before.removesuffix(',')} (count unknown): {lost.reason}"

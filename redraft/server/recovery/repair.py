@@ -5,7 +5,7 @@ later entries keep their indexes; they apply to a state without the lost data (a
 is safe only because no other log can contradict the result. A member of a larger cluster may have acknowledged the lost
 entries, and must be replaced instead.
 
-If a log was never compacted, a corrupt image is discarded and nothing is lost.
+`repair_image` decides what is kept of each image.
 
 Shards are rebuilt independently, so their logs and the metadata log may end at different stages of a slot migration.
 The metadata log therefore gets a recovery entry, which makes the node resolve slot ownership at startup
@@ -23,7 +23,8 @@ from __future__ import annotations
 import secrets
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, closing, suppress
-from itertools import takewhile
+from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -36,14 +37,16 @@ from redraft.cluster.records import NodeRecord
 from redraft.cluster.table import ClusterMetadata
 from redraft.errors import CorruptDataError, StorageError
 from redraft.ids import METADATA_GROUP, NO_NODE, GroupId, Index, NodeId, Term
-from redraft.keyspace.cold.lost_values import is_loss_record
-from redraft.keyspace.keyspace import Keyspace, KeyspaceMeta
+from redraft.keyspace.keyspace import Keyspace
 from redraft.keyspace.transactions import EMPTY_LEDGER
 from redraft.node.peers.amnesia import without_former_groups
 from redraft.raft.errors import RaftError
 from redraft.raft.membership import Configurations, decode_change
 from redraft.raft.messages import ConfState, Entry, EntryKind, HardState, Position, SnapshotMeta
 from redraft.server.recovery.entry_decoding import decode_stored_entry
+from redraft.server.recovery.repair_image import ImageSource, SalvagedImage, copy_image, read_image
+from redraft.server.recovery.repair_meta import infer_keyspace
+from redraft.server.recovery.repair_replay import ReplayFilter
 from redraft.server.recovery.repair_slots import SalvagedShard, ownership_from_metadata, require_known_owners
 from redraft.server.recovery.restore import table_after
 from redraft.server.recovery.transactions import Resolution, ShardHistory, resolve
@@ -51,51 +54,41 @@ from redraft.server.store.shard_storage import DiskShardStorage, point_of, shard
 from redraft.shard.shard import AppliedPoint, FlushPoint
 from redraft.storage.directory import ACCESS_FILE, DataDirectory, NodeIdentity, read_peers, save_access_state
 from redraft.storage.image import Image
-from redraft.storage.image_reader import ImageReader
-from redraft.storage.image_records import PART_BYTES
 from redraft.storage.log_reader import LAST_NUMBER, GroupState, Hole, LogReader
 from redraft.storage.log_store import GroupUpdate, LogStore
-from redraft.storage.loss_journal import read_losses
 from redraft.storage.overwritten import find_overwritten
-from redraft.storage.salvage import LostKeys, open_log, readable
+from redraft.storage.salvage import open_log
+from redraft.storage.sst.merged import Doubt
 from redraft.storage.stopped import StoppedDirectory
-from redraft.values import codec
 
 BATCH_BYTES = 4 << 20
 SalvagedEntry = tuple[Entry, Hole | None]
 """A log entry, paired with its hole if it is a placeholder for an unreadable entry."""
 
 
-class SalvagedImage(NamedTuple):
-    """The result of salvaging one image."""
-
-    keys: int
-    applied_index: Index
-    """The applied index of the new image."""
-    lost_keys: list[LostKeys]
-    keyspace: KeyspaceMeta
-    """The image's metadata."""
-
-
 class RepairResult(NamedTuple):
     """The result of a repair: what was salvaged and what was lost."""
 
     damage: list[str]
-    """Descriptions of corruption that affects a whole store."""
+    """Descriptions of corruption that affects a store or a file."""
     images: dict[GroupId, SalvagedImage]
     entries: dict[GroupId, tuple[int, Index]]
     """Number of salvaged entries and last index, by group."""
     lost_entries: list[tuple[GroupId, Hole]]
     replayed: list[GroupId]
-    """Shards whose corrupt image was discarded because the log can rebuild it."""
+    """Shards whose corrupt image files were discarded because the log has their writes."""
     transactions: list[str]
     """The report on cross-shard transactions."""
 
     @property
     def is_whole(self) -> bool:
         """Whether no corruption was found."""
-        has_lost_keys = any(image.lost_keys for image in self.images.values())
-        return not (self.damage or self.lost_entries or self.replayed or has_lost_keys)
+        return not (self.damage or self.lost_entries or self.names_keys)
+
+    @property
+    def names_keys(self) -> bool:
+        """Whether a key whose name is known is lost or may be outdated."""
+        return any(image.lost or image.outdated for image in self.images.values())
 
 
 def members_of(directory: StoppedDirectory, scratch: Path) -> set[NodeId]:
@@ -129,8 +122,12 @@ def _salvage_log(directory: StoppedDirectory, scratch: Path, stack: ExitStack) -
 
 
 def _applied(directory: StoppedDirectory, group: GroupId) -> AppliedPoint:
-    point = None if group == METADATA_GROUP else _point(directory, group, [])
-    return AppliedPoint() if point is None else point.applied
+    """The log position of a group's image; the initial one if it does not open or was never flushed."""
+    if group != METADATA_GROUP:
+        with suppress(StorageError), directory.image(group) as image:
+            if meta := image.meta():
+                return point_of(image.path, meta).applied
+    return AppliedPoint()
 
 
 def _confs(identity: NodeIdentity, log: LogReader, state: GroupState, applied: AppliedPoint) -> Iterator[ConfState]:
@@ -149,23 +146,11 @@ def _confs(identity: NodeIdentity, log: LogReader, state: GroupState, applied: A
             yield confs.current
 
 
-def _point(directory: StoppedDirectory, group: GroupId, damage: list[str]) -> FlushPoint | None:
-    """Return the log position of a shard's image, or None if it is unreadable or was never flushed."""
-    if directory.was_never_written(group):
-        return None
-    try:
-        with directory.image(group) as image:
-            meta = image.meta()
-            return None if meta is None else point_of(image.path, meta)
-    except StorageError as error:
-        damage.append(f"shard {group}: {error}: the whole image is discarded")
-        return None
+def rebuild_directory(old: StoppedDirectory, new: Path, scratch: Path, max_doubt: Doubt) -> RepairResult:
+    """Salvage `old` into `new`, a durable directory that a node can start from. Keys with more than `max_doubt`
+    are dropped.
 
-
-def rebuild_directory(old: StoppedDirectory, new: Path, scratch: Path) -> RepairResult:
-    """Salvage `old` into `new`, a durable directory that a node can start from.
-
-    Raises StorageError, or UserError if slot ownership cannot be determined.
+    Raises OSError, StorageError, or UserError if slot ownership cannot be determined.
     """
     identity, groups = old.identity, shard_groups(old.identity)
     found = RepairResult([], {}, {}, [], [], [])
@@ -186,11 +171,9 @@ def rebuild_directory(old: StoppedDirectory, new: Path, scratch: Path) -> Repair
         found.entries[METADATA_GROUP] = _copy_log(changes, config, config.start, store, found.lost_entries)
         table = _table(changes)
         starts: dict[GroupId, tuple[GroupState, SnapshotMeta, FlushPoint | None]] = {}
-        for group in groups:
-            state, point = states[group], _point(old, group, damage)
-            if point is not None and _log_covers_image(log, state, point) and _needs_replay(old, group):
-                found.replayed.append(group)
-                point = None
+        sources = {group: _choose_source(old, log, states[group], max_doubt, stack) for group in groups}
+        for group, source in sources.items():
+            state, point = states[group], source.point
             base = state.start
             if point is not None and point.applied.index < base.index:
                 # The image has lost flushes: keep it, and treat the compacted entries after it as lost.
@@ -209,22 +192,18 @@ def rebuild_directory(old: StoppedDirectory, new: Path, scratch: Path) -> Repair
         shards: dict[GroupId, SalvagedShard] = {}
         for group, (state, base, point) in starts.items():
             entries = _with_outcomes(_fill_holes(log, state, base), group, base.index, resolution)
+            source, uncertain = sources[group], set[bytes]()
+            if point is not None and source.lacks_meta and any(source.records()):
+                entries = _without_repeats(entries, ReplayFilter(source, point.keyspace), uncertain)
             found.entries[group] = _copy_log(entries, state, base, store, found.lost_entries)
-            has_lost_image = point is None and base.index > 0
-            if has_lost_image:
-                damage.append(f"shard {group}: the writes up to entry {base.index} are lost: only the image had them")
-                empty = Keyspace()
-                if len(groups) > 1:
-                    empty.ownership = ownership_from_metadata(
-                        table, group, is_log_intact=is_log_intact and not found.lost_entries
-                    )
-                point = FlushPoint(AppliedPoint(base.index, base.term, 0, base.conf), empty.meta())
-            image = found.images[group] = _salvage_image(
-                None if has_lost_image else old, directory, store, group, point
-            )
-            shards[group] = SalvagedShard(image.keyspace.ownership, has_lost_image, _fill_holes(log, state, base))
+            if point is not None and source.lacks_meta and len(groups) > 1:
+                owned = ownership_from_metadata(table, group, is_log_intact=is_log_intact and not found.lost_entries)
+                source.point = FlushPoint(point.applied, msgspec.structs.replace(point.keyspace, ownership=owned))
+            image = found.images[group] = _salvage_image(source, directory, store, group, max_doubt)
+            image.outdated.update(uncertain)
+            shards[group] = SalvagedShard(image.keyspace.ownership, source.lacks_meta, _fill_holes(log, state, base))
         if len(groups) > 1:
-            if damage or found.lost_entries:
+            if damage or found.lost_entries or any(source.lacks_meta for source in sources.values()):
                 require_known_owners(table, shards)
             _append_slot_recovery(identity, store)
         store.sync()
@@ -235,7 +214,9 @@ def rebuild_directory(old: StoppedDirectory, new: Path, scratch: Path) -> Repair
         damage.append(f"{refusal}: if a group had entries after the last salvaged one, they are lost")
     elif refusal and not (damage or found.lost_entries):
         damage.append(f"{refusal}: the image already contains those writes, so nothing is lost")
+    damage += [f"shard {group}: {fault}" for group, source in sources.items() for fault in source.faults]
     damage += metadata_damage
+    found.replayed.extend(group for group, source in sources.items() if source.is_replayed)
     return found
 
 
@@ -258,6 +239,14 @@ def _with_outcomes(
         yield Entry(Index(last + 1), Term(0), EntryKind.NORMAL, resolution.appended[group]), None
 
 
+def _without_repeats(
+    entries: Iterable[SalvagedEntry], replay: ReplayFilter, uncertain: set[bytes]
+) -> Iterator[SalvagedEntry]:
+    """Filter the entries, and then add the affected keys to `uncertain`."""
+    yield from ((replay.filter(entry), hole) for entry, hole in entries)
+    uncertain |= replay.uncertain_keys()
+
+
 def _salvage_metadata(old: StoppedDirectory, new: DataDirectory) -> list[str]:
     """Copy the known peers, and report the metadata files that would prevent a start. A lone node needs neither."""
     damage = []
@@ -277,32 +266,37 @@ def _salvage_metadata(old: StoppedDirectory, new: DataDirectory) -> list[str]:
     return damage
 
 
-def _log_covers_image(log: LogReader, state: GroupState, point: FlushPoint) -> bool:
-    """Whether the log is intact from its first entry up to the image's applied index."""
-    if state.start.index:
+def _log_covers(log: LogReader, state: GroupState, after: Index, point: FlushPoint | None) -> bool:
+    """See `repair_image.LogCheck`."""
+    if not state.start.index <= after <= state.last:
         return False
-    whole = takewhile(lambda filled: filled[1] is None, _fill_holes(log, state, state.start))
-    return any((entry.index, entry.term) == (point.applied.index, point.applied.term) for entry, _ in whole)
+    for entry, hole in _fill_holes(log, state, SnapshotMeta(after)):
+        if hole is not None:
+            return False
+        if point is not None and entry.index == point.applied.index:
+            return entry.term == point.applied.term
+    return point is None or point.applied.index == after
 
 
-def _needs_replay(directory: StoppedDirectory, group: GroupId) -> bool:
-    with directory.image(group) as image:
-        if read_losses(image.path):
-            return False  # a replay of the whole log would execute the writes that failed on these values
-        return any(isinstance(found, LostKeys) for found in readable(image))
-
-
-def _with_losses(image: ImageReader) -> Iterator[tuple[bytes, bytes] | LostKeys]:
-    """Like `readable`, with the records of the image's loss journal merged in."""
-    losses = read_losses(image.path)
-    pending = sorted(losses.items(), reverse=True)
-    yield from (LostKeys(b"", b"", "the running node could not read its value", key) for key in sorted(losses))
-    for found in readable(image):
-        while pending and not isinstance(found, LostKeys) and pending[-1][0] <= found[0]:
-            yield pending.pop()
-        if isinstance(found, LostKeys) or found[0] not in losses:
-            yield found
-    yield from reversed(pending)
+def _choose_source(
+    old: StoppedDirectory, log: LogReader, state: GroupState, max_doubt: Doubt, stack: ExitStack
+) -> ImageSource:
+    """Read a shard's image, and supply a flush point if it has lost its own."""
+    start, source = state.start, ImageSource()
+    if not old.was_never_written(state.group):
+        source = read_image(old.image_path(state.group), start.index, partial(_log_covers, log, state), stack)
+    applied = AppliedPoint(start.index, start.term, 0, start.conf)
+    if source.lacks_meta and max_doubt > Doubt.NONE and any(source.records()):
+        keyspace, notes = infer_keyspace(source)
+        if source.point is not None and source.point.applied.index > start.index:
+            applied = source.point.applied
+        return replace(source, point=FlushPoint(applied, keyspace), faults=source.faults + notes)
+    if source.point is not None and not source.lacks_meta:
+        return source
+    if not start.index:
+        return ImageSource(faults=source.faults, is_replayed=source.is_replayed)
+    loss = f"the writes up to entry {start.index} are lost: the whole image is discarded"
+    return ImageSource(FlushPoint(applied, Keyspace().meta()), faults=[*source.faults, loss], lacks_meta=True)
 
 
 def _proposed(identity: NodeIdentity, change: Change) -> bytes:
@@ -343,17 +337,13 @@ def _append_slot_recovery(identity: NodeIdentity, store: LogStore) -> None:
 
 
 def _salvage_image(
-    old: StoppedDirectory | None, new: DataDirectory, store: LogStore, group: GroupId, point: FlushPoint | None
+    source: ImageSource, new: DataDirectory, store: LogStore, group: GroupId, max_doubt: Doubt
 ) -> SalvagedImage:
-    """Write a shard's new image at `point`; it is empty if `old` is None."""
-    if point is None:
-        return SalvagedImage(0, Index(0), [], Keyspace().meta())
-    lost: list[LostKeys] = []
-    with ExitStack() as stack:
-        reader = None if old is None else stack.enter_context(old.image(group))
-        image = stack.enter_context(closing(Image(new.image_path(group))))
-        keys = _copy_image(reader, DiskShardStorage(image, store, group), point, lost)
-    return SalvagedImage(keys, point.applied.index, lost, point.keyspace)
+    """Write a shard's new image, unless the shard starts empty."""
+    if source.point is None:
+        return SalvagedImage(0, Index(0), Keyspace().meta(), [], {}, set())
+    with closing(Image(new.image_path(group))) as image:
+        return copy_image(source, DiskShardStorage(image, store, group), source.point, max_doubt)
 
 
 def _startup_error(log: Path) -> str:
@@ -363,34 +353,6 @@ def _startup_error(log: Path) -> str:
     except StorageError as error:
         return str(error)
     return ""
-
-
-def _copy_image(reader: ImageReader | None, storage: DiskShardStorage, point: FlushPoint, lost: list[LostKeys]) -> int:
-    """Copy the readable records, if there is a reader, into the new image. Return the number of keys."""
-    writer = storage.writer()
-    named = point.keyspace.prefixes()
-    keys = 0
-    for found in () if reader is None else _with_losses(reader):
-        if isinstance(found, LostKeys):
-            lost.append(found)
-            continue
-        key, record = found
-        if key[:4] not in named:
-            continue
-        try:
-            if not is_loss_record(record):
-                codec.decode(record)
-        except CorruptDataError as error:
-            lost.append(LostKeys(b"", b"", str(error), key))
-            continue
-        keys += 1
-        if len(record) > PART_BYTES:
-            for _ in writer.put_pieces(key, (record,)):
-                pass
-        else:
-            writer.put(key, record)
-    writer.finish(point)
-    return keys
 
 
 def _copy_log(

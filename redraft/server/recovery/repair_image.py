@@ -1,0 +1,177 @@
+"""Decides what `redraft repair` takes from a shard's image, and copies it. In order of preference:
+
+1. The whole image, if all its records are readable.
+2. An earlier intact state, or none, from which the log rebuilds the rest without loss.
+3. The newest readable version of each key (`storage.sst.merged`). The keys that are not proven current are named.
+
+If the last case lacks the newest meta record, `repair_meta` replaces it.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, suppress
+from dataclasses import dataclass, field
+from functools import partial
+from pathlib import Path
+from typing import NamedTuple
+
+from redraft.errors import CorruptDataError, StorageError
+from redraft.ids import Index
+from redraft.keyspace.cold.lost_values import is_loss_record
+from redraft.keyspace.keyspace import KeyspaceMeta
+from redraft.server.store.shard_storage import DiskShardStorage, point_of
+from redraft.shard.shard import FlushPoint
+from redraft.storage.image_reader import ImageReader
+from redraft.storage.image_records import PART_BYTES, decode_meta
+from redraft.storage.loss_journal import read_losses
+from redraft.storage.sst.file_order import FileOrder, order_files
+from redraft.storage.sst.merged import Doubt, MergedImage, Record
+from redraft.storage.sst.table import Gap, Table
+from redraft.values import codec
+
+LogCheck = Callable[[Index, FlushPoint | None], bool]
+"""Whether the log is intact from after an index up to a flush point, or up to its own end if that is None."""
+
+
+@dataclass
+class ImageSource:
+    """What is readable of an image."""
+
+    point: FlushPoint | None = None
+    """None if the shard starts empty."""
+    records: Callable[[], Iterator[Record]] = lambda: iter(())
+    faults: list[str] = field(default_factory=list)
+    gaps: list[tuple[Gap, str]] = field(default_factory=list)
+    """The unreadable ranges, each with its cause."""
+    losses: dict[bytes, bytes] = field(default_factory=dict)
+    """The loss journal."""
+    is_replayed: bool = False
+    """Whether the log replaces the corrupt files."""
+    lacks_meta: bool = False
+    """Whether the newest meta record is lost. `point` is then from an older one, if any."""
+    before_log: frozenset[Table] = frozenset()
+    """With `lacks_meta`: the files known to hold no effect of an entry that is still in the log."""
+
+
+class SalvagedImage(NamedTuple):
+    """The result of salvaging one image. Keys are image keys."""
+
+    keys: int
+    applied_index: Index
+    """The applied index of the new image."""
+    keyspace: KeyspaceMeta
+    gaps: list[tuple[Gap, str]]
+    lost: dict[bytes, str]
+    """The lost keys whose names are known, each with the cause."""
+    outdated: set[bytes]
+    """The kept keys that may be outdated, or may have been deleted."""
+
+
+def read_image(path: Path, log_start: Index, log_covers: LogCheck, stack: ExitStack) -> ImageSource:
+    """Examine an image. The result is valid until `stack` closes. Raises OSError, StorageError."""
+    source = ImageSource(losses=read_losses(path))
+    error, is_behind_log = "", False
+    try:
+        with ImageReader(path) as image:
+            meta = image.meta()
+            is_behind_log = (meta.applied_index if meta else 0) < log_start
+            source.point = None if meta is None else point_of(path, meta)
+            for _ in image.items():
+                pass
+    except StorageError as failure:
+        error = str(failure)
+    order = order_files(path, is_usable=not (error or is_behind_log))
+    source.faults = [f"{table.path} {table.fault}" for table in order.tables if table.fault]
+    if not (error or source.faults) and order.last_sequence is not None:
+        source.records = partial(_intact_records, path)
+        return source
+    source.faults = source.faults or [error or f"the manifest of {path} lacks the latest flushes"]
+    merged = MergedImage(order, stack)
+    source.point, is_current = _point(path, merged)
+    is_whole = is_current and _is_complete(order)
+    # A replay would execute the writes that failed on the values in a loss journal.
+    if not (is_whole or source.losses):
+        newest = source.point if is_current else None
+        for earlier, point in _earlier_points(path, order):
+            if _is_complete(earlier) and log_covers(point.applied.index, newest):
+                return ImageSource(point, MergedImage(earlier, stack).records, source.faults, is_replayed=True)
+        if log_covers(Index(0), source.point) and (is_current or log_covers(Index(0), None)):
+            return ImageSource(faults=source.faults, is_replayed=True)
+    source.records, source.lacks_meta = merged.records, not is_current
+    source.gaps = [(gap, f"{table.path.name} {table.fault}") for table in order.tables for gap in table.gaps]
+    if source.lacks_meta:
+        states = (each for each, point in _earlier_points(path, order) if point.applied.index <= log_start)
+        source.before_log = next((frozenset(each.tables) for each in states), frozenset())
+    if order.last_sequence is None:
+        source.faults.append(
+            "the image's manifest is corrupt, so its files were ordered by their contents; if a file is missing too, "
+            "any key may be lost or outdated"
+        )
+    return source
+
+
+def _is_complete(order: FileOrder) -> bool:
+    return order.last_sequence is not None and all(table.is_complete for table in order.tables)
+
+
+def _intact_records(path: Path) -> Iterator[Record]:
+    with ImageReader(path) as image:
+        yield from (Record(key, value) for key, value in image.items())
+
+
+def _point(path: Path, image: MergedImage) -> tuple[FlushPoint | None, bool]:
+    """The newest readable flush point, and whether it is current."""
+    if (record := image.meta()) and record.value:
+        with suppress(CorruptDataError):
+            return point_of(path, decode_meta(path, record.value)), not record.doubt
+    return None, False
+
+
+def _earlier_points(path: Path, order: FileOrder) -> Iterator[tuple[FileOrder, FlushPoint]]:
+    for earlier in order.earlier_states():
+        with ExitStack() as stack:
+            point, is_current = _point(path, MergedImage(earlier, stack))
+        if point and is_current:
+            yield earlier, point
+
+
+def copy_image(source: ImageSource, storage: DiskShardStorage, point: FlushPoint, max_doubt: Doubt) -> SalvagedImage:
+    """Write the new image, without the records whose doubt exceeds `max_doubt`. Raises OSError, StorageError."""
+    writer, prefixes = storage.writer(), point.keyspace.prefixes()
+    lost = dict.fromkeys(sorted(source.losses), "the running node could not read its value")
+    keys, outdated = 0, set()
+    readable = (record for record in source.records() if record.key not in source.losses)
+    for record in heapq.merge(readable, [Record(*each) for each in sorted(source.losses.items())]):
+        if record.key[:4] not in prefixes:
+            continue
+        if reason := _rejection(record, max_doubt):
+            lost[record.key] = reason
+            continue
+        assert record.value is not None
+        keys += 1
+        if record.doubt:
+            outdated.add(record.key)
+        if len(record.value) > PART_BYTES:
+            for _ in writer.put_pieces(record.key, (record.value,)):
+                pass
+        else:
+            writer.put(record.key, record.value)
+    writer.finish(point)
+    gaps = [(gap, why) for gap, why in source.gaps if any(gap.low[:4] <= each <= gap.high for each in prefixes)]
+    return SalvagedImage(keys, point.applied.index, point.keyspace, gaps, lost, outdated)
+
+
+def _rejection(record: Record, max_doubt: Doubt) -> str:
+    """Why a record is not kept; empty if it is."""
+    if record.value is None:
+        return "a part of its value is unreadable"
+    if record.doubt > max_doubt:
+        return "an unreadable write may have changed or deleted it; --outdated keep restores its earlier value"
+    try:
+        if not is_loss_record(record.value):
+            codec.decode(record.value)
+    except CorruptDataError as error:
+        return str(error)
+    return ""
