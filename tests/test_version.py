@@ -1,6 +1,7 @@
 """The version is stated in `redraft/__init__.py`; files that cannot import it must agree."""
 
 import yaml
+from redraft.levels import NEWEST
 from upgrade.releases import RELEASES, ROOT
 
 from redraft import __version__
@@ -21,6 +22,6 @@ def test_no_release_has_this_version() -> None:
 
 def test_the_upgrade_guide_lists_every_release_and_this_version() -> None:
     guide = (ROOT / "docs/upgrading.md").read_text()
-    assert f"| {__version__} | " in guide
+    assert f"| {__version__} | {NEWEST} |" in guide
     for release in RELEASES:
         assert f"| {release.version}, commit `{release.commit}` | {release.level} |" in guide
