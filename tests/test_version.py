@@ -1,10 +1,10 @@
 """The version is stated in `redraft/__init__.py`; files that cannot import it must agree."""
 
 import yaml
-from redraft.levels import NEWEST
 from upgrade.releases import RELEASES, ROOT
 
 from redraft import __version__
+from redraft.levels import NEWEST
 
 KUBERNETES = ROOT / "contrib" / "kubernetes"
 

@@ -1,4 +1,4 @@
-"""`redraft repair DIR`: salvage the readable data in the corrupt directory of a single-node cluster.
+"""`redraft repair DIR`: salvage the readable data in a corrupt directory, if no other node has it.
 
 Exit status: 0 repaired or not corrupt; 1 cannot be repaired; 2 usage error or not confirmed; 3 a node is running in the
 directory.
@@ -18,6 +18,7 @@ from redraft.common.plural import counted
 from redraft.errors import OLD_COPY, UserError, reason_of
 from redraft.ids import METADATA_GROUP
 from redraft.server.recovery.repair import RepairResult, members_of, rebuild_directory
+from redraft.server.recovery.repair_member import rebuild_member
 from redraft.server.store.shard_storage import shard_groups
 from redraft.storage.directory import OWN_NAMES, sync_directory
 from redraft.storage.sst.merged import Doubt
@@ -34,7 +35,8 @@ def build_parser() -> Parser:
         prog="redraft repair",
         description=(
             "Rebuild the corrupt directory of a single-node cluster from its readable data. Reports what is lost, "
-            "and keeps the old directory next to the new one."
+            "and keeps the old directory next to the new one. On a cluster member, it repairs only the images of "
+            "shards that have no other replica."
         ),
         examples=("redraft repair redraft-data",),
     )
@@ -64,9 +66,7 @@ def run(arguments: list[str]) -> int:
             if left.exists():
                 raise UserError(f"redraft: {left} already exists, possibly from an interrupted repair; remove it")
         try:
-            _require_alone(directory, scratch)
-            shutil.rmtree(scratch, ignore_errors=True)
-            found = rebuild_directory(directory, new, scratch, MAX_DOUBT[options.outdated])
+            found = _rebuild(directory, new, scratch, MAX_DOUBT[options.outdated])
             if found.is_whole:
                 print(f"no corruption found in {path}: start the node")
                 return 0
@@ -128,8 +128,8 @@ def _replace(path: Path, new: Path, kept: Path) -> None:
         ) from error
 
 
-def _require_alone(directory: StoppedDirectory, scratch: Path) -> None:
-    """Raise UserError if the node's cluster has, or may have, other members."""
+def _rebuild(directory: StoppedDirectory, new: Path, scratch: Path, max_doubt: Doubt) -> RepairResult:
+    """Build the repaired directory. Raises UserError if other members may rely on the corrupt data."""
     path, node = directory.path, directory.identity.node_id
     if any(map(directory.has_obsolete_log, shard_groups(directory.identity))):
         raise UserError(
@@ -137,13 +137,17 @@ def _require_alone(directory: StoppedDirectory, scratch: Path) -> None:
             "Delete it, and join again"
         )
     members = members_of(directory, scratch)
-    if len(members) > 1:
+    shutil.rmtree(scratch, ignore_errors=True)
+    if len(members) == 1:
+        return rebuild_directory(directory, new, scratch, max_doubt)
+    if (found := rebuild_member(directory, new, max_doubt)) is None:
         names = " ".join(map(str, sorted(members)))
         raise UserError(
             f"redraft: node {node} is one of the members {names}, so it must not drop entries that it "
             "acknowledged.\n  The other members have its data. Start a new node with --join in an empty directory, "
             f"and run\n  redraft replace {node} NEW. If a majority is permanently lost, see redraft recover."
         )
+    return found
 
 
 def _report(directory: StoppedDirectory, found: RepairResult) -> str:
@@ -176,7 +180,7 @@ def _report(directory: StoppedDirectory, found: RepairResult) -> str:
         lines.append(f"{KEYS_FILE} in the repaired directory lists every affected key whose name is known.")
     if any(group == METADATA_GROUP for group, _ in found.lost_entries):
         lines.append("A lost entry of group 0 may have changed a user: check ACL LIST before admitting clients.")
-    if len(found.images) > 1:
+    if len(found.images) > 1 and METADATA_GROUP in found.entries:
         lines += [
             "Group 0 is the cluster metadata; group N is shard N.",
             "The counts may include leftover keys of slots that have migrated to another shard.",

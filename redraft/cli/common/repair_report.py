@@ -33,7 +33,7 @@ def describe_keys(group: GroupId, image: SalvagedImage) -> Iterator[str]:
     if outdated:
         yield (
             f"may be outdated: {counted(len(outdated), 'key', grouped=False)} of shard {group}, which a lost write "
-            "may have changed or deleted; --outdated drop omits such keys"
+            "may have changed or deleted (see --outdated)"
         )
         yield from (f"  {_name(keyspace, key)}" for key in sorted(outdated)[:SHOWN_KEYS])
     if len(outdated) > SHOWN_KEYS:

@@ -168,7 +168,7 @@ def _rejection(record: Record, max_doubt: Doubt) -> str:
     if record.value is None:
         return "a part of its value is unreadable"
     if record.doubt > max_doubt:
-        return "an unreadable write may have changed or deleted it; --outdated keep restores its earlier value"
+        return "an unreadable write may have changed or deleted it (see --outdated)"
     try:
         if not is_loss_record(record.value):
             codec.decode(record.value)

@@ -30,7 +30,7 @@ def infer_keyspace(source: ImageSource) -> tuple[KeyspaceMeta, list[str]]:
     empty = chain([number for number, each in generations.items() if each not in sizes], count(len(generations)))
     notes = [
         "the image's newest meta record is lost: scripts, functions and the effects of FLUSHDB, FLUSHALL and SWAPDB "
-        "may be outdated"
+        "may be outdated; --outdated drop would discard the whole image"
     ]
     for generation, number in zip(unknown, empty, strict=False):
         generations[number] = generation
