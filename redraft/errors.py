@@ -43,7 +43,7 @@ class CorruptDataError(StorageError):
 
 CORRUPTION_ADVICE = (
     "replace a cluster node that has corrupt files (redraft replace OLD NEW); repair a standalone node (redraft "
-    "repair DIR)"
+    "repair DIR), or one with the only replica of a shard"
 )
 """Advice printed when a `CorruptDataError` stops a node."""
 
