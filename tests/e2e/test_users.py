@@ -1,22 +1,27 @@
-"""Real processes whose default user is off: sidecars, the command line, backups, joining and lockout recovery."""
+"""Real processes with access rules: sidecars, the command line, backups, joining and lockout recovery."""
 
 from __future__ import annotations
 
+import os
+import signal
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Any
+from urllib.request import urlopen
 
 import pytest
 
 from redraft.cli.backup.plan import plan_restore
 from redraft.cli.backup.store import opened
+from support.access import ALL
 from support.processes import Connection, Server, free_port, run_redraft
 from support.real_cluster import eventually
 
 USERS = "user default off\nuser admin on >hunter2 ~* &* +@all\n"
 ADMIN = "AUTH admin hunter2"
+SECRET = ("--cluster-secret", "secret")
 Start = Callable[..., Server]
 
 
@@ -113,3 +118,73 @@ def test_migrate_does_not_depend_on_the_rights_of_the_default_user(start: Start,
     source, target = (each.wait_ready().port for each in servers)
     assert ask(source, ADMIN, "SET k v", f"MIGRATE 127.0.0.1 {target} k 0 60000") == b"OK"
     assert (ask(source, ADMIN, "GET k"), ask(target, "GET k")) == (None, b"v")
+
+
+def is_closed(port: int) -> bool:
+    return str(ask(port, "GET k")).startswith(("NOAUTH", "LOADING"))
+
+
+def test_a_new_member_inherits_requirepass_and_an_open_one_is_named(
+    start: Start, capsys: pytest.CaptureFixture[str]
+) -> None:
+    port, http = free_port(), free_port()
+    options = ("--port", port, "--http-port", http, "--initial-shards", 2, *SECRET)
+    first = start("first", *options, "--requirepass", "old").wait_ready()
+    second = start("second", "--join", f"127.0.0.1:{port}", *SECRET).wait_ready()
+    assert is_closed(second.port)
+    assert ask(port, "AUTH old", "CONFIG SET requirepass new") == b"OK"
+    eventually(lambda: ask(second.port, "AUTH new", "SET k v") == b"OK")
+    second.stop()
+    second = start("second", *SECRET).wait_ready()
+    assert is_closed(second.port)
+
+    assert ask(second.port, "AUTH new", "CONFIG SET requirepass new") == b"OK"
+    first.stop()
+    start("first", *options).wait_printed(f"node 1 at 127.0.0.1:{port} accepts clients without a password")
+    problem = f"node 1 at 127.0.0.1:{port}: it accepts clients without a password"
+    assert not succeeds("health", "-a", f"127.0.0.1:{second.port}", "--password", "new")
+    assert problem in capsys.readouterr().out
+    with urlopen(f"http://127.0.0.1:{http}/") as page:
+        assert problem in page.read().decode()
+
+
+def test_a_declared_password_survives_restore_and_recovery(
+    start: Start, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    (tmp_path / "acl").write_text(f"user default on >pw {ALL}\n")
+    server = start("node", "--aclfile", tmp_path / "acl").wait_ready()
+    assert ask(server.port, "AUTH pw", "SET k v") == b"OK"
+    assert succeeds("backup", "-a", f"redis://:pw@127.0.0.1:{server.port}", "--to", tmp_path / "backup")
+    server.stop()
+    for name, *words in (
+        ("restore", "--from", tmp_path / "backup", "--dir"),
+        ("recover", "--yes", "--dir", tmp_path / "node", "--to"),
+    ):
+        assert succeeds(name, *words, tmp_path / str(name))
+        assert "can log in with their passwords: default\n" in capsys.readouterr().out
+        port = start(name).wait_ready().port
+        assert (is_closed(port), ask(port, "AUTH pw", "GET k")) == (True, b"v")
+
+
+def test_processes_restart_from_a_saved_and_edited_file(start: Start, tmp_path: Path) -> None:
+    port, path = free_port(3), tmp_path / "acl"
+    path.write_text(f"user default on >old {ALL}\nuser leaver on >x\n")
+    options = ("--port", port, "--processes", 2, "--aclfile", path)
+    server = start("data", *options)
+    server.wait_printed("ready; try")
+    changes = ("ACL SETUSER kept", "ACL SETUSER gone", "CONFIG SET requirepass new", "ACL SAVE", "ACL DELUSER gone")
+    assert ask(port + 1, "AUTH old", *changes) == 1
+    os.kill(int((tmp_path / "data/p1/LOCK").read_text()), signal.SIGKILL)
+
+    def has_users(*names: bytes) -> bool:
+        try:
+            calls = ("AUTH new", "ACL DELUSER nobody", "ACL USERS")  # the deletion waits for the startup's changes
+            return all(ask(port + number, *calls) == [*names] for number in (1, 2))
+        except OSError:
+            return False
+
+    eventually(lambda: has_users(b"default", b"kept", b"leaver"))
+    server.stop()
+    path.write_text("".join(line for line in path.read_text().splitlines(True) if "leaver" not in line))
+    start("data", *options).wait_printed("ready; try")
+    assert has_users(b"default", b"kept")

@@ -79,6 +79,7 @@ class Disk:
         self.met: dict[NodeId, str] = {}
         self.boot_history: bytes | None = None
         """The node's boot epochs. Each change is durable immediately."""
+        self.access_state: bytes | None = None
         self.watermarks: bytes | None = None
         """The durability watermarks of peers."""
         self.logs = {group: MemoryStorage() for group in groups}
@@ -187,6 +188,10 @@ class Disk:
     def save_boot_history(self, data: bytes) -> None:
         """Durably replace the boot history file."""
         self.boot_history = data
+
+    def save_access_state(self, data: bytes) -> None:
+        """Durably replace the access state file."""
+        self.access_state = data
 
     def save_watermarks(self, data: bytes) -> None:
         """Replace the watermark file."""

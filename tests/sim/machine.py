@@ -310,6 +310,7 @@ class Machine:
                     (each for each in identity.first_voters if each != identity.node), disk.bootstrapped
                 )
             node.state_loss.peer_watermarks.save = disk.save_watermarks
+            node.user_service.store.open(disk.access_state, disk.save_access_state)
             node.state_loss.begin()
             node.migrations = SlowMigrationManager(
                 self, node, node.payload_elision, node.proposals, node.registry, node.peers, node.slot_map

@@ -2,6 +2,9 @@
 
 Every change adds a key pattern of its own to one of a few users, and some delete a user whose name is not used again.
 In the end all nodes must agree, with every acknowledged change and no rejected one.
+
+Configurations are edited too: the user that a machine declares is replaced by a new one. After its next start,
+the old user must be gone and the new one present, unless a command deleted it, which no restart may undo.
 """
 
 from __future__ import annotations
@@ -17,12 +20,18 @@ from sim.single_request import SingleRequest
 if TYPE_CHECKING:
     from sim.chaos import Chaos
     from sim.clients import Clients
+    from sim.disk import Disk
     from sim.machine import Machine
 
 SHARE = 0.3
 FIRST_SEED = 590_000
 """Runs of lower seeds stay as they were, unless they ask for `users`."""
 SHARED_USERS = ("a", "b")
+
+
+def _declared_user(machine: Machine) -> str:
+    """The user in the configuration with which a machine's node started, if any."""
+    return next((line.words[0] for line in machine.node.settings.user_lines), "")
 
 
 class UserChanges(RecurringEvents):
@@ -33,6 +42,11 @@ class UserChanges(RecurringEvents):
         self._number = 0
         self.expected: dict[tuple[str, str], bool] = {}
         """Whether a user must or must not have a rule. Unknown outcomes are left out."""
+        self._edit_random = clients.cluster.random("user files")
+        self._declared: dict[Disk, list[str]] = {}
+        """The users that the node of each data directory has read, and that were then replaced."""
+        self._doomed: set[str] = set()
+        """The declared users for which a deletion was sent."""
 
     def happen(self, machine: Machine) -> bool:
         self._cluster.note_event(machine, "CHAOS users are changed")
@@ -50,7 +64,29 @@ class UserChanges(RecurringEvents):
                 self._number += 1
                 name, rule = self._random.choice((shared, shared, shared, f"u{self._number}")), f"~{self._number}"
                 SingleRequest(self._cluster, each, ("ACL", "SETUSER", name, rule), partial(self._on_set, name, rule))
+        self._edit_configuration(machine)
         return True
+
+    def _edit_configuration(self, machine: Machine) -> None:
+        current = _declared_user(machine)
+        if current and self._edit_random.random() < 0.4:
+            self._doomed.add(current)
+            SingleRequest(self._cluster, machine, ("ACL", "DELUSER", current), partial(self._on_revoked, current))
+            return
+        self._number += 1
+        machine.settings["user"] = f"f{self._number} on"
+        self._declared.setdefault(machine.disk, []).append(current)
+
+    def _on_revoked(self, name: str, reply: Any) -> None:
+        if reply == 1:
+            self.expected[name, "on"] = False
+
+    def _expect_edits(self) -> None:
+        for machine in self._cluster.up():
+            current = _declared_user(machine)
+            self.expected |= {(name, "on"): False for name in self._declared.get(machine.disk, ()) if name != current}
+            if current and current not in self._doomed:
+                self.expected.setdefault((current, "on"), True)
 
     def _on_set(self, name: str, rule: str, reply: Any) -> None:
         require("internal error" not in str(reply), f"ACL SETUSER replied {reply!r}")
@@ -67,6 +103,7 @@ class UserChanges(RecurringEvents):
         if not self._number:
             return
         self._cluster.run_until(lambda: len(self._views()) == 1, timeout_ns, "the nodes disagree about the users")
+        self._expect_edits()
         (rules,) = self._views()
         for key, is_present in self.expected.items():
             problem = "an acknowledged user change is lost" if is_present else "a rejected or deleted rule is in effect"

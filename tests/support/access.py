@@ -6,6 +6,7 @@ from typing import Any
 
 from redraft.cli.commands.check_config import validate
 from redraft.config.settings import Settings
+from redraft.levels import NEWEST
 from support.acl import Argv, send
 from support.fleet import Fleet
 
@@ -25,7 +26,18 @@ def restart_all(fleet: Fleet, *arguments: object) -> Fleet:
     """Restart all nodes with one command line, and let them settle."""
     for node in fleet.worlds:
         restart(fleet, node, *arguments)
-    fleet.pass_time(3000)
+    return settled(fleet)
+
+
+def settled(fleet: Fleet) -> Fleet:
+    """Let time pass until the metadata group has a leader and the nodes have committed their files."""
+    groups = [each.node.config for each in fleet.worlds.values()]
+    for _ in range(100):
+        if all(each.raft.leader_id and each.table.level == NEWEST for each in groups):
+            break
+        groups[0].raft.campaign()
+        fleet.pass_time(100)
+    fleet.pass_time(100)
     return fleet
 
 
@@ -41,7 +53,7 @@ def run(fleet: Fleet, node: int, *calls: Argv | str) -> list[Any]:
     """Send a pipeline on a new connection and return the replies."""
     client = fleet[node].connect()
     send(client, *calls)
-    fleet.pass_time(200)
+    fleet.pass_time(50)
     return client.replies()
 
 

@@ -143,7 +143,7 @@ class UserEditor:
     def _differs(self, name: bytes, rules: Rules | None) -> bool:
         if (record := self._config.users.records.get(name)) is not None:
             return record.rules != rules
-        return rules is not None or name in self._definitions.configured
+        return rules is not None or name in self._definitions.configured or name in self._definitions.edits()
 
     def _on_decided(self, change: ChangeUsers, error: CommandError | None) -> None:
         if error is None:

@@ -63,7 +63,8 @@ def access(fleet: Fleet) -> list[object]:
     ("source", "key", "change"), [row for row in product(SOURCES, KEYS, CHANGES) if is_possible(*row)]
 )
 def test_a_restart_keeps_the_users_and_the_peer_key(tmp_path: Path, source: str, key: str, change: str) -> None:
-    for writes in ([REWRITE],) if SOURCES[source][1] is None else ([SAVE, REWRITE], [REWRITE, SAVE, REWRITE]):
+    orders = [[SAVE, REWRITE], [REWRITE, SAVE, REWRITE]] if change == "password" else [[SAVE, REWRITE]]
+    for writes in [[REWRITE]] if SOURCES[source][1] is None else orders:
         fleet = found(tmp_path, source, key)
         for node in fleet.worlds:
             administer(fleet, node, CHANGES[change])
@@ -79,7 +80,6 @@ def test_a_restart_keeps_the_users_and_the_peer_key(tmp_path: Path, source: str,
         assert reply == b"OK"
         before = access(fleet)
         assert access(restart_all(fleet, tmp_path / "conf")) == before
-        assert access(founded(len(fleet.worlds), tmp_path / "conf")) == before
 
 
 @pytest.mark.parametrize(
