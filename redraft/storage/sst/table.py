@@ -114,9 +114,15 @@ class Table:
         if data_bytes == 0:
             return blocks
         for handle in self._file.scan():
-            last_key = self._last_data_key(handle)
-            blocks.append((handle, last_key is not None))
-            if handle.end == data_bytes or last_key == self.bounds.high:
+            if data_bytes is None:
+                last_key = self._last_data_key(handle)
+                is_intact, is_last = last_key is not None, last_key == self.bounds.high
+            elif handle.end <= data_bytes:
+                is_intact, is_last = self._file.is_intact(handle), handle.end == data_bytes
+            else:
+                break
+            blocks.append((handle, is_intact))
+            if is_last:
                 return blocks
         return [*blocks, (Handle(0, 0), False)]
 
