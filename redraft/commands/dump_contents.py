@@ -105,8 +105,7 @@ def _content_of_group(name: bytes, group: Group) -> contents.StreamGroup:
 def _stream_of(content: StreamContent, limits: Thresholds) -> Stream:
     stream = Stream()
     for node in content.nodes:
-        stream.nodes += _nodes_of(node, stream.epoch, limits)
-    stream.size = sum([len(node.ids) for node in stream.nodes])
+        stream.add_nodes(_nodes_of(node, stream.epoch, limits))
     stream.last_id, stream.max_deleted_id = content.last_id, content.max_deleted_id
     stream.entries_added = content.entries_added
     for decoded in content.groups:
@@ -118,12 +117,10 @@ def _stream_of(content: StreamContent, limits: Thresholds) -> Stream:
 
 def _group_of(decoded: contents.StreamGroup) -> Group:
     group = Group(decoded.last_id, decoded.entries_read)
-    group.seen_ms = decoded.seen_ms
-    for consumer, (attempt_ms, active_ms) in decoded.activity.items():
-        if attempt_ms != group.seen_ms[consumer]:
-            group.polled_ms[consumer] = attempt_ms
-        if active_ms != group.seen_ms[consumer]:
-            group.active_ms[consumer] = active_ms
+    seen_ms, activity = decoded.seen_ms, decoded.activity.items()
+    polled_ms = {consumer: time_ms for consumer, (time_ms, _) in activity if time_ms != seen_ms[consumer]}
+    active_ms = {consumer: time_ms for consumer, (_, time_ms) in activity if time_ms != seen_ms[consumer]}
+    group.load_consumers(seen_ms, polled_ms, active_ms)
     for pending in decoded.pending:
         group.assign(pending.number, Pending(pending.consumer, pending.delivered_ms, pending.deliveries))
     for number, deliveries in decoded.released.items():
@@ -142,12 +139,9 @@ def _nodes_of(decoded: contents.StreamNode, epoch: object, limits: Thresholds) -
     """Rebuild a stream node, splitting it if the source server allowed larger nodes."""
     max_count = limits.stream_node_max_entries
     if not max_count or len(decoded.entries) + decoded.deleted <= max_count:
-        node = Node(epoch, decoded.first, decoded.entries[0][1])
-        node.last, node.deleted, node.names = decoded.last, decoded.deleted, decoded.names
-        node.ids = [number for number, _ in decoded.entries]
-        node.entries = [fields for _, fields in decoded.entries]
-        node.size_bytes = decoded.size_bytes
-        return [node]
+        header = decoded.first, decoded.last, decoded.deleted, decoded.size_bytes
+        ids, entries = [number for number, _ in decoded.entries], [fields for _, fields in decoded.entries]
+        return [Node.restore(epoch, header, decoded.names, ids, entries)]
     nodes: list[Node] = []
     for number, fields in decoded.entries:
         if nodes and len(nodes[-1].ids) < max_count:

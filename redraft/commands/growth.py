@@ -19,10 +19,11 @@ from redraft.commands.table import CommandTable
 from redraft.errors import CommandError
 from redraft.keyspace.sizes import value_bytes
 from redraft.rdb.expansion import expanded_bytes
+from redraft.values.pending import PENDING_ENTRY_BYTES
+from redraft.values.sorted_set import SortedSet
 from redraft.values.stream import Stream
 
 DENSE_HYPERLOGLOG_BYTES = 12_304
-PENDING_ENTRY_BYTES = 205
 
 Estimate = Callable[[Context, list[bytes]], int]
 
@@ -46,12 +47,11 @@ def _bitfield(context: Context, argv: list[bytes]) -> int:
 
 
 def _size(context: Context, key: bytes, members: int | None = None) -> int:
-    """The size of a value, or of a given number of its members."""
+    """The size of a value, or of a given number of the members of a sorted set."""
     value = context.get(key)
     if value is None:
         return 0
-    size = value_bytes(value)
-    return size if members is None or members >= len(value) else size * members // len(value)
+    return value.subset_bytes(members) if members is not None and isinstance(value, SortedSet) else value_bytes(value)
 
 
 def _sources(combine: Callable[[Iterable[int]], int], start: int, stop: int | None = None) -> Estimate:

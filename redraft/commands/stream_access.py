@@ -53,7 +53,7 @@ def record_poll(context: Context, key: bytes, name: bytes, group: Group, consume
         touch_consumer(context, key, group, consumer, is_active=False)
     elif context.now_ms - group.last_attempt_ms(consumer) >= POLL_RESOLUTION_MS:
         _, group = mutable_group(context, key, name, changes=0)
-        group.polled_ms[consumer] = context.now_ms
+        group.polled_ms[group.stored_name(consumer)] = context.now_ms
 
 
 def next_order(context: Context, group: Group) -> int:

@@ -239,7 +239,7 @@ def _claim(context: Context, group: Group, consumer: bytes, entries: list[Entry]
 
 def _deliver(context: Context, stream: Stream, group: Group, request: ReadRequest, count: int | None) -> list[Any]:
     """Deliver up to `count` new entries to a consumer."""
-    pending = Pending(request.consumer, context.now_ms, 1, next_order(context, group))
+    pending = Pending(group.stored_name(request.consumer), context.now_ms, 1, next_order(context, group))
     advance = stream_lag.advance if context.level >= REDIS_8 else stream_lag.advance_as_redis_7_0
     delivered = []
     for number, fields in islice(stream.walk(group.last_id + 1, MAX_ID), count):

@@ -169,8 +169,8 @@ def estimated_bytes(database: Database, key: bytes) -> int:
 def gather(database: Database, span: Span) -> SpanResult:
     """Read the keys of a span, including expired ones. Linear in their number, plus any sorting in the scan index.
 
-    The byte limit applies to encoded records, not to `value_bytes`: that estimate can miss a long member among short
-    ones, and differs between replicas. Raises ColdReadError.
+    The byte limit applies to encoded records, not to `value_bytes`: that estimate differs between replicas.
+    Raises ColdReadError.
     """
     bulk = Bulk(span.database, [], [], [], [])
     large: list[bytes] = []
@@ -205,16 +205,27 @@ def _maybe_strings(database: Database, keys: list[bytes], max_bytes: int) -> lis
     return strings if is_plain and max(map(len, strings)) <= max_bytes else None
 
 
-def portions(database: bytes, key: bytes, value: AnyValue, max_members: int, max_bytes: int) -> Iterator[Portion]:
-    """Split a large value into recipes of about `max_bytes` each. An indivisible value gets a single recipe."""
-    if isinstance(value, bytes | bytearray):
-        length, step = len(value), max_bytes
-    elif is_divisible(value):
-        length, step = len(value), min(max_members, max(1, max_bytes * len(value) // value.memory_bytes()))
-    else:
-        length = step = 1
-    # An empty stream still needs one portion.
-    return (Portion(database, key, start, start + step) for start in range(0, max(1, length), step))
+def portions(
+    database: bytes, key: bytes, value: AnyValue, deadline_ms: int | None, max_members: int, max_bytes: int
+) -> Iterator[tuple[Portion, Bulk]]:
+    """Split a large value into bulks of about `max_bytes` each, with their recipes. An indivisible value gets a single
+    one. Any change to the value invalidates the iterator."""
+    if not is_divisible(value):
+        length, step = (len(value), max_bytes) if isinstance(value, bytes | bytearray) else (1, 1)
+        for start in range(0, max(1, length), step):
+            portion = Portion(database, key, start, start + step)
+            yield portion, portion_of(value, deadline_ms, portion)
+        return
+    start, length = 0, max(1, len(value))  # an empty stream still needs one portion
+    step = mean_step = min(max_members, max(1, max_bytes * length // value.memory_bytes()))
+    while start < length:
+        part = value.portion(start, start + step)
+        if step > 1 and part.memory_bytes() > 2 * max_bytes:
+            step //= 2
+            continue
+        portion = Portion(database, key, start, start + step)
+        yield portion, _bulk_of(part, deadline_ms, portion)
+        start, step = portion.end, min(mean_step, 2 * step)
 
 
 def portion_of(value: AnyValue, deadline_ms: int | None, portion: Portion) -> Bulk:
@@ -223,5 +234,9 @@ def portion_of(value: AnyValue, deadline_ms: int | None, portion: Portion) -> Bu
         value = bytearray(value[portion.start : portion.end])
     elif is_divisible(value):
         value = value.portion(portion.start, portion.end)
+    return _bulk_of(value, deadline_ms, portion)
+
+
+def _bulk_of(part: AnyValue, deadline_ms: int | None, portion: Portion) -> Bulk:
     number = portion.database + CONTINUATION_SUFFIX if portion.start else portion.database
-    return Bulk(number, [], [], [portion.key], [codec.encode(value, deadline_ms)])
+    return Bulk(number, [], [], [portion.key], [codec.encode(part, deadline_ms)])

@@ -21,6 +21,7 @@ from typing import Any, Protocol, cast
 
 from redraft.keyspace.cold.marker import Cold, Stored
 from redraft.keyspace.deadlines import Deadlines
+from redraft.keyspace.decoded import DecodedCharge
 from redraft.keyspace.field_deadlines import FieldDeadlines
 from redraft.keyspace.key_order import KeyOrder
 from redraft.keyspace.scan_index import ScanIndex
@@ -37,7 +38,7 @@ from redraft.keyspace.sizes import (
     counted_bytes,
     value_bytes,
 )
-from redraft.values.packed import Packed, maybe_pack, unpack
+from redraft.values.packed import MAX_BYTES, Packed, maybe_pack, unpack
 from redraft.values.value import AnyValue
 
 SPARSE_BYTES = 120
@@ -105,7 +106,7 @@ class Footprint:
         """The part of `held_bytes` that is not in memory, and the number of those values."""
         self.records: dict[bytes, Packed] = {}
         """The records of the live small collections that have not changed since they were decoded."""
-        self.decoded: set[bytes] = set()
+        self.decoded: dict[bytes, DecodedCharge] = {}
         """Keys whose small collections stay live for now (`cache.packing`)."""
         self.packable: list[bytes] = []
         """Keys that may hold other live small collections."""
@@ -180,17 +181,18 @@ class Footprint:
         self.cold_bytes -= size
         self.cold_values -= 1
         if not isinstance(value, (bytes, bytearray)):
-            value.counted_bytes = size
-        elif type(value) is not bytes:
+            value.counted_bytes = value_bytes(value)  # it has lost any spare capacity
+        if type(value) is not bytes:
             self.held_bytes += counted_bytes(value) - size
 
     def all_bytes(self, keys: Keys) -> int:
         """Estimate the bytes that all keys and values take. Some changed collections are measured now; each that was
-        never measured is assumed to be as large as the lower quartile of these."""
+        never measured is assumed to be as large as the lower quartile of the small ones among these."""
         uncounted_bytes = 0
         if self.uncounted:
             sizes = self.count(MEASURED_PER_QUERY, keys.stored)
-            uncounted_bytes = sorted(sizes)[len(sizes) // 4] * (len(self.uncounted) - len(self._outdated))
+            small = sorted([size for size in sizes if size <= MAX_BYTES]) or [0]
+            uncounted_bytes = small[len(small) // 4] * (len(self.uncounted) - len(self._outdated))
         size = keys.size
         if not self._sampled_at_size // 2 < size < self._sampled_at_size * 2:
             self._sample_overhead(keys)
@@ -225,7 +227,7 @@ class Footprint:
 
     def count_large(self, stored: Callable[[bytes], Stored | None]) -> None:
         """Measure the uncounted values, but only a sample of those that were small when they were decoded."""
-        for key in self.uncounted - self.decoded:
+        for key in self.uncounted.difference(self.decoded):
             self.measure(key, stored(key))
         self.count(MEASURED_PER_QUERY, stored)
 
@@ -242,6 +244,8 @@ class Footprint:
                 self.packable.append(key)
         if not isinstance(value, (bytes, bytearray)):
             value.counted_bytes = size
+            if (charge := self.decoded.get(key)) is not None:
+                charge.update(record, value)
         self.held_bytes += size - self._outdated.pop(key, 0)
         return size
 
@@ -252,7 +256,7 @@ class Footprint:
             self.uncounted, self._outdated = set(), {}
 
         if not (self.records or self.decoded):
-            self.records, self.decoded = {}, set()
+            self.records, self.decoded = {}, {}
 
     def parts(self) -> tuple[set[bytes], dict[bytes, int], dict[bytes, Packed]]:
         """The footprint's containers of existing keys."""

@@ -479,7 +479,7 @@ class Shard:
                 self._time_ms = max(self._time_ms, time_ms)
                 keyspace = self.executor.keyspace
                 has_grown, self.executor.has_grown = self.executor.has_grown, False
-                keyspace.cache.on_applied(keyspace, keyspace.cache.limit_bytes if has_grown else len(committed.data))
+                keyspace.cache.on_applied(keyspace, len(committed.data), has_grown)
             elif committed.kind is EntryKind.CHANGE:
                 conf = self.raft.apply_change(committed)
                 table_version = int(decode_change(committed.data).context or table_version)

@@ -63,7 +63,7 @@ class TrackedHash(Hash):
         if position < 0:
             _record(self, partial(Hash.remove, self, field))
         else:
-            _record(self, partial(self.values.__setitem__, position, self.values[position]))
+            _record(self, partial(Hash.set, self, field, self.values[position], limits))
         return super().set(field, value, limits)
 
     update = set
@@ -88,6 +88,7 @@ def _inverse(moves: Moves) -> Moves:
 def _restore_field(value: Hash, field: bytes, position: int, content: bytes) -> None:
     value.undo_discard(field, position)
     _insert(value.values, position, content)
+    value.count_strings(added=[content])
 
 
 class TrackedExpiringHash(ExpiringHash):
@@ -223,7 +224,9 @@ def maybe_track(value: AnyValue) -> bool:
     if tracked_class is None or len(value) < LARGE:
         return False
     if isinstance(value, List):
-        _UNDO_LOGS[id(value)] = [partial(_restore_list, value, value.blocks, value.size, value._starts)]
+        _UNDO_LOGS[id(value)] = [
+            partial(_restore_list, value, value.blocks, value.size, value._starts, value.strings_total)
+        ]
         value.blocks = value.blocks.copy()
     elif isinstance(value, Members):
         _UNDO_LOGS[id(value)] = [partial(setattr, value, "compact", value.compact)]
@@ -231,8 +234,10 @@ def maybe_track(value: AnyValue) -> bool:
     return True
 
 
-def _restore_list(value: List, blocks: list[list[bytes]], size: int, starts: list[int] | None) -> None:
-    value.blocks, value.size, value._starts = blocks, size, starts
+def _restore_list(
+    value: List, blocks: list[list[bytes]], size: int, starts: list[int] | None, total: int | None
+) -> None:
+    value.blocks, value.size, value._starts, value.strings_total = blocks, size, starts, total
 
 
 def undo(value: AnyValue) -> None:

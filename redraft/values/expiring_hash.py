@@ -151,8 +151,8 @@ class ExpiringHash(Hash):
         return b"listpackex" if self.compact else b"hashtable"
 
     def memory_bytes(self) -> int:
-        """Memory usage, estimated by sampling."""
-        return super().memory_bytes() + self.ttls.memory_bytes(self.members)
+        """Memory usage."""
+        return super().memory_bytes() + self.ttls.memory_bytes()
 
     def check(self) -> None:
         """Assert the invariants."""

@@ -16,7 +16,7 @@ from weakref import ref
 
 from redraft.values.hash_snapshot import HashSnapshot
 from redraft.values.large_order import LargeOrder
-from redraft.values.sizes import SLOT_BYTES, list_bytes, object_bytes, strings_bytes
+from redraft.values.sizes import SLOT_BYTES, bytes_for_length, list_bytes, object_bytes, strings_bytes
 from redraft.values.small_order import MAX_KEYS, SmallOrder
 
 NO_DEADLINE = 0
@@ -62,7 +62,7 @@ def _sort_keys(fields: list[bytes], times: Iterable[int]) -> list[bytes]:
 class FieldTimes:
     """A column of deadlines that is parallel to a hash's fields, with an index by (deadline, field)."""
 
-    __slots__ = ("_order", "persistent", "snapshots", "times")
+    __slots__ = ("_keys_bytes", "_order", "persistent", "snapshots", "times")
 
     def __init__(self, fields: list[bytes], times: array[int] | None = None) -> None:
         """Takes ownership of `times`. Without them, no field has a deadline."""
@@ -73,6 +73,7 @@ class FieldTimes:
         """The hash's snapshots that are in use. They are kept here so that plain hashes need no further slot."""
         keys = [] if times is None else _sort_keys(fields, times)
         self._order = SmallOrder(keys) if len(keys) <= MAX_KEYS else LargeOrder(keys)
+        self._keys_bytes = strings_bytes(keys)
 
     def __len__(self) -> int:
         """The number of deadlines."""
@@ -85,9 +86,11 @@ class FieldTimes:
         order = self._order
         if old_ms := self.times[position]:
             order.remove(_sort_key(old_ms, field))
+            self._keys_bytes -= bytes_for_length(TIME_BYTES + len(field))
         self.times[position], self.persistent[position] = deadline_ms, not deadline_ms
         if deadline_ms:
             order.add(_sort_key(deadline_ms, field))
+            self._keys_bytes += bytes_for_length(TIME_BYTES + len(field))
             if type(order) is SmallOrder and len(order) > MAX_KEYS:
                 self._order = LargeOrder(order)
 
@@ -102,6 +105,7 @@ class FieldTimes:
         times, persistent = self.times, self.persistent
         if old_ms := times[position]:
             self._order.remove(_sort_key(old_ms, field))
+            self._keys_bytes -= bytes_for_length(TIME_BYTES + len(field))
         times[position], persistent[position] = times[-1], persistent[-1]
         del times[-1], persistent[-1]
 
@@ -153,17 +157,18 @@ class FieldTimes:
         """Return an independent copy."""
         clone = FieldTimes.__new__(FieldTimes)
         clone.times, clone.persistent, clone._order = self.times[:], self.persistent.copy(), self._order.copy()
-        clone.snapshots = []
+        clone.snapshots, clone._keys_bytes = [], self._keys_bytes
         return clone
 
-    def memory_bytes(self, fields: list[bytes]) -> int:
-        """Memory usage, estimated by sampling."""
-        index_bytes = strings_bytes(fields, TIME_BYTES) * len(self) // max(1, len(fields)) + int(SLOT_BYTES * len(self))
+    def memory_bytes(self) -> int:
+        """Memory usage."""
+        index_bytes = self._keys_bytes + int(SLOT_BYTES * len(self))
         return object_bytes(self) + object_bytes(self.times) + list_bytes(self.persistent) + index_bytes
 
     def check(self, fields: list[bytes]) -> None:
         """Assert the invariants."""
         assert self.persistent == bytes(map(not_, self.times))
         assert list(self._order) == _sort_keys(fields, self.times)
+        assert self._keys_bytes == strings_bytes(self._order)
         if isinstance(self._order, LargeOrder):
             self._order.check()

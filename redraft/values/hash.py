@@ -8,14 +8,15 @@ only a flag, read by OBJECT ENCODING, DUMP, HSCAN and `Hash.remove_in_order`.
 
 from __future__ import annotations
 
-from collections.abc import MutableSequence, Sequence
+from collections.abc import Iterable, MutableSequence, Sequence
+from itertools import chain
 from typing import Any, ClassVar, Self
 
 from redraft.errors import CorruptDataError
 from redraft.values import codec, slices
 from redraft.values.field_times import FieldTimes
 from redraft.values.members import Members, longest
-from redraft.values.sizes import list_bytes, strings_bytes
+from redraft.values.sizes import bytes_for_length, list_bytes
 from redraft.values.thresholds import DEFAULT, Thresholds
 from redraft.values.value import Frozen
 
@@ -47,7 +48,7 @@ class Hash(Members):
     __slots__ = ("ttls", "values")
 
     ttls: FieldTimes
-    """Set only in an `ExpiringHash`. Declaring it here lets a hash change its class, and fills allocator padding."""
+    """Set only in an `ExpiringHash`. Declaring it here lets a hash change its class."""
 
     type_name: ClassVar[bytes] = b"hash"
     tag: ClassVar[int] = codec.TAG_HASH
@@ -74,6 +75,9 @@ class Hash(Members):
         """Set a field and return whether it is new."""
         position = self.position(field)
         new = position < 0
+        if self.strings_total is not None:
+            old_bytes = 0 if new else bytes_for_length(len(self.values[position]))
+            self.strings_total += bytes_for_length(len(value)) - old_bytes
         if new:
             self.append(field)
             self.values.append(value)
@@ -107,6 +111,8 @@ class Hash(Members):
         position = self.discard(field)
         if position < 0:
             return False
+        if self.strings_total is not None:
+            self.strings_total -= bytes_for_length(len(self.values[position]))
         last = self.values.pop()
         if position < len(self.values):
             self.values[position] = last
@@ -119,6 +125,7 @@ class Hash(Members):
         if self.compact and len(members) <= MAX_ORDERED_FIELDS:
             if len(fields) == 1 and type(self) is Hash:
                 position = self.position(fields[0])
+                self.strings_total = None  # few enough to count again
                 del members[position], self.values[position]
                 if self._segments or self._scan_order is not None:
                     self._on_shifted(position, fields[0])
@@ -160,6 +167,7 @@ class Hash(Members):
         """Append the next portion, whose fields must all be new."""
         self.extend(other.members)
         self.values += other.values
+        self.count_strings(added=other.values)
         self.compact = self.compact and other.compact
 
     def maybe_items(self, max_bytes: int) -> list[bytes] | None:
@@ -192,9 +200,12 @@ class Hash(Members):
         """`listpack` or `hashtable`."""
         return b"listpack" if self.compact else b"hashtable"
 
+    def _strings(self) -> Iterable[bytes]:
+        return chain(self.members, self.values)
+
     def memory_bytes(self) -> int:
-        """Memory usage, estimated by sampling."""
-        return self.memory_of_members() + list_bytes(self.values) + strings_bytes(self.values)
+        """Memory usage."""
+        return super().memory_bytes() + list_bytes(self.values)
 
     def check(self) -> None:
         """Assert the invariants."""

@@ -4,7 +4,8 @@ Redis links small packed nodes; here the blocks are in a Python list. A push or 
 bisects the blocks' start offsets. These are computed on demand (30 µs per million elements) and cached. They are
 relative to the end of the first block, so changes within the first or last block do not invalidate them.
 
-Invariants (`check`): no block is empty; `size` is the sum of their lengths; `_starts` is None or up to date.
+Invariants (`check`): no block is empty; `size` is the sum of their lengths; `_starts` and `strings_total` are None or
+up to date.
 """
 
 from __future__ import annotations
@@ -15,12 +16,14 @@ from itertools import accumulate, chain
 from typing import ClassVar, Self
 
 from redraft.values import codec, slices
-from redraft.values.sizes import all_bytes, list_bytes, object_bytes, sample_parts, string_bytes
+from redraft.values.sizes import SLOT_BYTES, bytes_for_length, list_bytes, object_bytes, string_bytes, strings_bytes
 
 FULL_BLOCK = 1024
 """Pushing onto a block of this size starts a new block."""
 SPLIT_BLOCK = 2 * FULL_BLOCK
 """A block that grows beyond this size through inserts is split in two."""
+BLOCK_BYTES = 80
+"""The memory of a block without its slots."""
 
 
 @codec.register
@@ -33,7 +36,7 @@ class List:
     [b'y', b'x', b'a', b'b']
     """
 
-    __slots__ = ("_starts", "blocks", "counted_bytes", "size")
+    __slots__ = ("_starts", "blocks", "counted_bytes", "size", "strings_total")
 
     type_name: ClassVar[bytes] = b"list"
     tag: ClassVar[int] = codec.TAG_LIST
@@ -44,6 +47,8 @@ class List:
         elements = elements or []
         self.size = len(elements)
         self.counted_bytes = 0
+        self.strings_total: int | None = None
+        """The bytes of memory of the elements. None until it is needed, which it never is for a small list."""
         self.blocks = _cut(elements) if elements else []
         self._starts: list[int] | None = None
         """Cached start offsets of the blocks after the first, relative to the end of the first."""
@@ -59,6 +64,8 @@ class List:
     def push(self, elements: list[bytes], *, left: bool) -> None:
         """Push elements one by one onto either end, so the last one ends up outermost."""
         self.size += len(elements)
+        if self.strings_total is not None:
+            self.strings_total += bytes_for_length(len(elements[0])) if len(elements) == 1 else strings_bytes(elements)
         blocks = self.blocks
         if left:
             if len(elements) == 1 and blocks and len(blocks[0]) < FULL_BLOCK:
@@ -87,6 +94,8 @@ class List:
         blocks, end = self.blocks, 0 if left else -1
         if count == 1 and blocks and len(blocks[end]) > 1:
             self.size -= 1
+            if self.strings_total is not None:
+                self.strings_total -= bytes_for_length(len(blocks[end][end]))
             return [blocks[end].pop(end)]
         count = min(count, self.size)
         popped: list[bytes] = []
@@ -104,6 +113,9 @@ class List:
                 popped += block[: -wanted - 1 : -1]
                 del block[-wanted:]
         self.size -= count
+        if count and self.strings_total is not None:
+            # Counting the rest again is cheaper if most elements were removed.
+            self.strings_total = None if count > self.size else self.strings_total - strings_bytes(popped)
         return popped
 
     # By position.
@@ -116,6 +128,7 @@ class List:
     def set(self, position: int, element: bytes) -> None:
         """Replace the element at a position."""
         number, offset = self._find(position)
+        self._count(string_bytes(element) - string_bytes(self.blocks[number][offset]))
         self.blocks[number][offset] = element
 
     def insert(self, position: int, element: bytes) -> None:
@@ -129,6 +142,7 @@ class List:
         if len(block) > SPLIT_BLOCK:
             self.blocks[number : number + 1] = [block[:FULL_BLOCK], block[FULL_BLOCK:]]
         self.size += 1
+        self._count(string_bytes(element))
         self._starts = None
 
     def slice(self, start: int, end: int) -> list[bytes]:
@@ -194,8 +208,13 @@ class List:
         if removed:
             self.blocks = [block for block in self.blocks if block]
             self.size -= removed
+            self._count(-removed * string_bytes(element))
             self._starts = None
         return removed
+
+    def _count(self, added_bytes: int) -> None:
+        if self.strings_total is not None:
+            self.strings_total += added_bytes
 
     def _find(self, position: int) -> tuple[int, int]:
         """The block index and offset of a position."""
@@ -216,6 +235,7 @@ class List:
 
     def release(self, count: int) -> int:
         """Free up to `count` elements of a discarded list and return the number freed."""
+        self.strings_total = None
         return len(self.pop(count, left=False))
 
     def freeze(self) -> slices.FrozenRows:
@@ -224,7 +244,9 @@ class List:
 
     def copy(self) -> Self:
         """Return an independent copy."""
-        return type(self)(list(self))
+        clone = type(self)(list(self))
+        clone.strings_total = self.strings_total
+        return clone
 
     def portion(self, start: int, end: int) -> Self:
         """A list of the elements from position `start` up to but not including `end`."""
@@ -244,6 +266,7 @@ class List:
         """Build a list from the items of its record, taking ownership of them."""
         value = cls.__new__(cls)
         value.size, value.counted_bytes, value._starts = len(items), 0, None
+        value.strings_total = None
         value.blocks = [items] if 0 < len(items) <= FULL_BLOCK else _cut(items)
         return value
 
@@ -257,15 +280,18 @@ class List:
         return b"quicklist"
 
     def memory_bytes(self) -> int:
-        """Memory usage, estimated by sampling. Block overhead is extrapolated from the first and last block."""
-        ends = self.blocks[:1] + self.blocks[1:][-1:]
-        of_blocks = sum(map(list_bytes, ends)) * self.size // max(1, sum(map(len, ends)))
-        sample = list(map(string_bytes, sample_parts(self.blocks)))
-        return object_bytes(self) + list_bytes(self.blocks) + of_blocks + all_bytes(sample, len(sample), self.size)
+        """Memory usage. Only the first and the last block can have much spare capacity."""
+        if self.strings_total is None:
+            self.strings_total = strings_bytes(self)
+        blocks = self.blocks
+        ends = blocks if len(blocks) <= 2 else [blocks[0], blocks[-1]]
+        inner_bytes = BLOCK_BYTES * (len(blocks) - len(ends)) + int(SLOT_BYTES * (self.size - sum(map(len, ends))))
+        return object_bytes(self) + list_bytes(blocks) + sum(map(list_bytes, ends)) + inner_bytes + self.strings_total
 
     def check(self) -> None:
         """Assert the invariants."""
         assert all(self.blocks)
+        assert self.strings_total in (None, strings_bytes(self))
         assert self.size == sum(map(len, self.blocks))
         assert all(len(block) <= SPLIT_BLOCK for block in self.blocks)
         if self._starts is not None:

@@ -9,7 +9,8 @@ Up to `LINEAR_MEMBERS` there is no index: most collections are small, and a line
 `ONE_SEGMENT_MEMBERS` the index is one dict. Above that it is 64 dicts, because resizing a dict of a million keys would
 block clients for 60 to 190 ms. The layout affects only speed and memory.
 
-Invariants (`check`): members are distinct; the index, if present, maps exactly the members to their positions.
+Invariants (`check`): members are distinct; the index, if present, maps exactly the members to their positions;
+`strings_total` is None or exact.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from redraft.values.scan_order import POSITIONS, ScanOrder
-from redraft.values.sizes import SLOT_BYTES, list_bytes, numbers_bytes, object_bytes, strings_bytes, table_bytes
+from redraft.values.sizes import bytes_for_length, list_bytes, numbers_bytes, object_bytes, strings_bytes, table_bytes
 
 LINEAR_MEMBERS = 16
 """Collections up to this size have no index."""
@@ -31,7 +32,7 @@ SEGMENT_SHIFT = 57
 class Members:
     """Distinct byte strings, in an order that depends only on the updates."""
 
-    __slots__ = ("_mask", "_scan_order", "_segments", "compact", "counted_bytes", "members")
+    __slots__ = ("_mask", "_scan_order", "_segments", "compact", "counted_bytes", "members", "strings_total")
 
     def __init__(self, members: list[bytes] | None = None, compact: bool = True) -> None:
         """Takes ownership of `members`, which must be distinct."""
@@ -40,6 +41,8 @@ class Members:
         self.compact = compact
         """Whether Redis would use the compact encoding. A collection that outgrows it never converts back."""
         self.counted_bytes = 0
+        self.strings_total: int | None = None
+        """The bytes of memory of `_strings`. None until it is needed, which it never is for a small collection."""
         self._segments: list[dict[bytes, int]] = []
         self._mask = 0
         self._scan_order: ScanOrder | None = None
@@ -92,6 +95,8 @@ class Members:
         members = self.members
         position = len(members)
         members.append(member)
+        if self.strings_total is not None:
+            self.strings_total += bytes_for_length(len(member))
         if self._segments:
             self._segments[hash(member) >> SEGMENT_SHIFT & self._mask][member] = position
             if position >= ONE_SEGMENT_MEMBERS and not self._mask:
@@ -105,6 +110,7 @@ class Members:
         """Append distinct new members."""
         position = len(self.members)
         self.members += members
+        self.count_strings(added=members)
         if self._segments and (self._mask or len(self.members) <= ONE_SEGMENT_MEMBERS):
             segments, mask = self._segments, self._mask
             for index, member in enumerate(members, position):
@@ -122,6 +128,8 @@ class Members:
             return -1
         members = self.members
         last = members.pop()
+        if self.strings_total is not None:
+            self.strings_total -= bytes_for_length(len(member))
         if self._segments:
             del self._segments[hash(member) >> SEGMENT_SHIFT & self._mask][member]
         if position < len(members):
@@ -139,6 +147,7 @@ class Members:
             self.append(member)
         else:
             self.append(self.members[position])
+            self.count_strings(added=[member], removed=[self.members[position]])
             self.members[position] = member
             if self._segments:
                 self._segments[hash(member) >> SEGMENT_SHIFT & self._mask][member] = position
@@ -150,6 +159,7 @@ class Members:
         """Free up to `count` (at least 1) members of a discarded value and return the number freed."""
         tail = self.members[-count:]
         del self.members[-count:]
+        self.strings_total = None
         if self._segments:
             for member in tail:
                 del self._segments[hash(member) >> SEGMENT_SHIFT & self._mask][member]
@@ -178,20 +188,33 @@ class Members:
         indexed = sum(map(len, self._segments)) if self._segments else len(set(self.members))
         return indexed == len(self.members)
 
-    def memory_of_members(self) -> int:
-        """Estimated bytes of the members with their index."""
+    def _strings(self) -> Iterable[bytes]:
+        return self.members
+
+    def count_strings(self, added: Iterable[bytes] = (), removed: Iterable[bytes] = ()) -> None:
+        """Update `strings_total`. Hot paths inline this."""
+        if self.strings_total is not None:
+            self.strings_total += strings_bytes(added) - strings_bytes(removed)
+
+    def _strings_bytes(self) -> int:
+        if self.strings_total is None:
+            self.strings_total = strings_bytes(self._strings())
+        return self.strings_total
+
+    def memory_bytes(self) -> int:
+        """Memory usage of the strings and the indexes."""
         members, segments = self.members, self._segments
-        found = object_bytes(self) + list_bytes(members) + list_bytes(segments) + strings_bytes(members)
+        found = object_bytes(self) + list_bytes(members) + list_bytes(segments) + self._strings_bytes()
         if segments:
             found += sum(map(table_bytes, segments)) + numbers_bytes(len(members))
         if self._scan_order is not None:
-            found += int(SLOT_BYTES * len(members))
+            found += self._scan_order.memory_bytes(len(members))
         return found
 
     def _copy_into(self, clone: Members) -> None:
         clone.members = self.members.copy()
         clone._segments = [segment.copy() for segment in self._segments]
-        clone._mask = self._mask
+        clone._mask, clone.strings_total = self._mask, self.strings_total
 
     def _on_shifted(self, start: int, removed: bytes | None = None) -> None:
         """Update the index after a subclass has changed the positions from `start` on."""
@@ -220,6 +243,7 @@ class Members:
     def check(self) -> None:
         """Assert the invariants."""
         assert len(set(self.members)) == len(self.members)
+        assert self.strings_total in (None, strings_bytes(self._strings()))
         if self._scan_order is not None:
             self._scan_order.check(self.members)
         if not self._segments:

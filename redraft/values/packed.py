@@ -24,6 +24,7 @@ from redraft.values.codec import DEADLINE_BYTES, HAS_DEADLINE, HAS_GROWN, TAG_EX
 from redraft.values.expiring_hash import ExpiringHash
 from redraft.values.hash import Hash
 from redraft.values.list import List
+from redraft.values.members import LINEAR_MEMBERS
 from redraft.values.parts import part
 from redraft.values.set import Set
 from redraft.values.slices import SLICE_MEMBERS, VERSION
@@ -48,6 +49,14 @@ _FORMATS: dict[int, _Format] = {
 }
 """By tag: the decoder of a slice, the number of items per member, and the constructor."""
 _CLASSES = (Hash, List, Set, SortedSet)
+
+_LIVE_BYTES = {
+    codec.TAG_LIST: (250, 46, 0, 1),
+    codec.TAG_HASH: (330, 92, 38, 1),
+    codec.TAG_SET: (250, 46, 38, 1),
+    codec.TAG_ZSET: (400, 136, 38, 2),
+}
+"""By tag, the memory of an unpacked collection: in itself, per member, per indexed member, and per record byte."""
 
 HEAD_BYTES = 6
 SMALL_HEADS = frozenset(
@@ -101,6 +110,15 @@ def unpack(packed: Packed) -> Value:
     if len(items) != rows * count:  # not a single valid slice
         items = slices.decode_items(packed[1:], decode, rows)
     return build(items, tag < HAS_GROWN)
+
+
+def unpacked_bytes(packed: Packed, value: Value) -> int:
+    """The memory of a live small collection, estimated from its record several times as fast as by `memory_bytes`."""
+    if (costs := _LIVE_BYTES.get(packed[0] & TYPE_MASK)) is None:
+        return value.memory_bytes()
+    fixed, member, index, copies = costs
+    count = packed[2]
+    return fixed + count * (member if count <= LINEAR_MEMBERS else member + index) + copies * len(packed)
 
 
 def from_record(record: bytes) -> tuple[AnyValue | Packed, int | None]:

@@ -23,6 +23,9 @@ from redraft.common.integers import INT64_MAX, INT64_MIN
 from redraft.values.stream_node import MAX_ID
 
 CHUNK_ENTRIES = 256
+CHUNK_BYTES = 256
+PENDING_ENTRY_BYTES = 205
+"""The memory of an entry that was read from disk. Until then it may share its id and its state with others."""
 Run = TypeVar("Run", bound=Sized)
 
 
@@ -246,6 +249,10 @@ class PendingEntries:
     def _insert(self, index: int, ids: list[int], states: list[Pending]) -> None:
         self._chunks.insert(index, Chunk(self._epoch, ids, states))
         self._bounds.insert(index, ids[0])
+
+    def memory_bytes(self) -> int:
+        """Memory usage, excluding the names of the consumers."""
+        return PENDING_ENTRY_BYTES * self._size + CHUNK_BYTES * len(self._chunks)
 
     def check(self) -> None:
         """Assert the invariants."""

@@ -20,9 +20,13 @@ from __future__ import annotations
 from bisect import bisect_right
 from zlib import crc32
 
+from redraft.values.sizes import SLOT_BYTES
+
 POSITIONS = 1 << 32
 """The exclusive upper bound of scan positions."""
 BUCKET_MEMBERS = 64
+BUCKET_BYTES = 112
+"""The memory of an empty bucket and its start."""
 INDEXED_MEMBERS = 8192
 """The number of members indexed per call, in about 5 ms."""
 
@@ -102,6 +106,10 @@ class ScanOrder:
     def release(self, count: int) -> None:
         """Free roughly `count` or more entries of a discarded index."""
         del self._buckets[-(count // BUCKET_MEMBERS + 1) * 2 :]
+
+    def memory_bytes(self, members: int) -> int:
+        """Memory usage for a collection of this size."""
+        return BUCKET_BYTES * len(self._buckets) + int(SLOT_BYTES * (members - self.unindexed))
 
     def check(self, members: list[bytes]) -> None:
         """Assert the invariants."""

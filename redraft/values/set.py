@@ -111,10 +111,6 @@ class Set(Members):
         """`intset` or `hashtable`."""
         return b"intset" if self.compact else b"hashtable"
 
-    def memory_bytes(self) -> int:
-        """Memory usage, estimated by sampling."""
-        return self.memory_of_members()
-
 
 def sorted_if_intset(members: list[bytes], limits: Thresholds) -> list[bytes]:
     """The members in ascending order if a new set of them would be an intset, otherwise as given."""

@@ -5,15 +5,15 @@ the C allocator is used, which adds another 8. For short strings, the most commo
 and dicts allocate their storage separately from the object.
 
 Strings of at most one byte and small integers are interned, so they count as 0.
+
+No sample can find one large member among many small ones, so collections keep a running total of their strings.
 """
 
 from __future__ import annotations
 
 import sys
-from collections.abc import Sequence
-from typing import Any, TypeVar
-
-Member = TypeVar("Member")
+from collections.abc import Iterable
+from typing import Any
 
 STRING_BYTES = sys.getsizeof(b"")
 """The size of an empty `bytes` object."""
@@ -25,8 +25,7 @@ SLOT_BYTES = 8.5
 """The average size of a list entry. Growing lists over-allocate by up to an eighth."""
 POOLED_BYTES = 512 if sys.getallocatedblocks() else 0
 """The largest size served by Python's allocator; 0 if `PYTHONMALLOC` selects the C allocator."""
-SAMPLE = 16
-"""The number of objects sampled for an estimate."""
+CACHED_LENGTHS = 4096
 
 _LIST_BYTES = sys.getsizeof([])
 _TABLE_BYTES = sys.getsizeof({})
@@ -41,42 +40,30 @@ def allocated(size: int) -> int:
     return size + 15 & -16 if size <= POOLED_BYTES else size + 23 & -16
 
 
+class _StringSizes(dict[int, int]):
+    def __missing__(self, length: int) -> int:
+        size = allocated(STRING_BYTES + length) if length > 1 else 0
+        if length < CACHED_LENGTHS:
+            self[length] = size
+        return size
+
+
+bytes_for_length = _StringSizes().__getitem__
+"""The memory used by a string of a given length. Write paths use it directly, since it runs no Python code."""
+
+
 def string_bytes(string: bytes) -> int:
     """The memory used by a string.
 
     >>> string_bytes(b"hello"), string_bytes(b"1")
     (48, 0)
     """
-    return allocated(STRING_BYTES + len(string)) if len(string) > 1 else 0
+    return bytes_for_length(len(string))
 
 
-def strings_bytes(strings: Sequence[bytes], more: int = 0) -> int:
-    """Estimate the memory of the strings in a list, with `more` bytes added to each. Excludes the list itself."""
-    sample = strings[:: max(1, len(strings) // SAMPLE)]
-    sizes = [allocated(STRING_BYTES + more + len(each)) for each in sample if len(each) + more > 1]
-    return all_bytes(sizes, len(sample), len(strings))
-
-
-def all_bytes(sizes: Sequence[int], examined: int, count: int) -> int:
-    """Extrapolate the size of `count` members from the nonzero `sizes` in a sample of `examined` members. The largest
-    counts only once, since it may be an outlier.
-
-    >>> all_bytes([1000, 10, 10], 3, 100)
-    1990
-    """
-    largest = max(sizes, default=0)
-    return largest + (sum(sizes) - largest) * (count - 1) // max(1, examined - 1)
-
-
-def sample_parts(parts: Sequence[Sequence[Member]]) -> list[Member]:
-    """An evenly spaced sample from a collection stored in parts.
-
-    >>> sample_parts([range(100), range(100, 200)])
-    [0, 12, 24, 36, 48, 60, 72, 84, 96, 100, 112, 124, 136, 148, 160, 172, 184, 196]
-    """
-    some = parts[:: max(1, len(parts) // SAMPLE)]
-    of_each = -(-SAMPLE // max(1, len(some)))
-    return [member for part in some for member in part[:: max(1, len(part) // of_each)]]
+def strings_bytes(strings: Iterable[bytes]) -> int:
+    """The memory used by strings, excluding their container."""
+    return sum(map(bytes_for_length, map(len, strings)))
 
 
 def numbers_bytes(count: int) -> int:

@@ -33,7 +33,7 @@ from redraft.errors import CorruptDataError
 from redraft.values import codec
 from redraft.values.large_order import BLOCK_KEYS, LargeOrder
 from redraft.values.members import Members, longest
-from redraft.values.sizes import NUMBER_BYTES, SLOT_BYTES, list_bytes, strings_bytes
+from redraft.values.sizes import NUMBER_BYTES, SLOT_BYTES, bytes_for_length, list_bytes
 from redraft.values.slices import SLICE_MEMBERS, decode_items, header, slices
 from redraft.values.small_order import MAX_KEYS, SmallOrder
 from redraft.values.thresholds import DEFAULT, Thresholds
@@ -141,7 +141,7 @@ class SortedSet(Members):
     (1, [(0.5, b'b'), (1.0, b'a')])
     """
 
-    __slots__ = ("_order", "scores")
+    __slots__ = ("_longest", "_order", "scores")
 
     type_name: ClassVar[bytes] = b"zset"
     tag: ClassVar[int] = codec.TAG_ZSET
@@ -162,6 +162,8 @@ class SortedSet(Members):
         self.scores: list[float] = scores
         """The scores, parallel to `members`. Read-only."""
         self._order = _order_of(sort_keys)
+        self._longest = max(map(len, members)) if members else 0
+        """A length that no member exceeds."""
 
     @classmethod
     def of(cls, scores: dict[bytes, float]) -> Self:
@@ -196,6 +198,8 @@ class SortedSet(Members):
             self.append(member)
             self.scores.append(score)
             self._order.add(sort_key_of(score, member))
+            if len(member) > self._longest:
+                self._longest = len(member)
             if len(self.scores) > MAX_KEYS and type(self._order) is SmallOrder:
                 self._order = _order_of(self._order)
             if self.compact and (
@@ -351,7 +355,7 @@ class SortedSet(Members):
         clone = type(self)()
         self._copy_into(clone)
         clone.scores = self.scores.copy()
-        clone._order = self._order.copy()
+        clone._order, clone._longest = self._order.copy(), self._longest
         clone.compact = self.compact
         return clone
 
@@ -363,6 +367,7 @@ class SortedSet(Members):
         """Append the next portion, whose members must all be new."""
         self.extend(other.members)
         self.scores += other.scores
+        self._longest = max(self._longest, other._longest)
         if isinstance(self._order, SmallOrder):
             self._order = _order_of([*self._order, *other._order])
         else:
@@ -406,10 +411,16 @@ class SortedSet(Members):
         return b"listpack" if self.compact else b"skiplist"
 
     def memory_bytes(self) -> int:
-        """Memory usage, estimated by sampling."""
-        scores_bytes = list_bytes(self.scores) + NUMBER_BYTES * len(self.scores)
-        order_bytes = ORDER_BYTES + strings_bytes(self.members, SCORE_BYTES) + int(SLOT_BYTES * len(self.members))
-        return self.memory_of_members() + scores_bytes + order_bytes
+        """Memory usage. Each member is held twice: by itself, and in its sort key."""
+        count = len(self.members)
+        scores_bytes = list_bytes(self.scores) + NUMBER_BYTES * count
+        keys_bytes = max(self._strings_bytes() + SCORE_BYTES * count, bytes_for_length(SCORE_BYTES) * count)
+        return super().memory_bytes() + scores_bytes + ORDER_BYTES + keys_bytes + int(SLOT_BYTES * count)
+
+    def subset_bytes(self, count: int) -> int:
+        """The memory usage of a sorted set of `count` of the members, which may be the longest ones."""
+        size = self.memory_bytes()
+        return min(size, count * max(size // max(1, len(self)), 2 * self._longest))
 
     def check(self) -> None:
         """Assert the invariants."""
@@ -417,6 +428,7 @@ class SortedSet(Members):
         if isinstance(self._order, LargeOrder):
             self._order.check()
         assert len(self.scores) == len(self.members)
+        assert self._longest >= longest(self.members)
         assert list(self._order) == sorted(map(sort_key_of, self.scores, self.members))
         assert list(self.walk(range(len(self)))) == sorted(zip(self.scores, self.members, strict=True))
         assert all(score == score and (score or math.copysign(1, score) > 0) for score in self.scores)

@@ -23,7 +23,7 @@ from redraft.errors import CorruptDataError
 from redraft.values import codec
 from redraft.values.parts import part, parts
 from redraft.values.pending import Pending, within
-from redraft.values.sizes import SAMPLE, SLOT_BYTES, all_bytes, allocated, object_bytes, sample_parts, string_bytes
+from redraft.values.sizes import strings_bytes, table_bytes
 from redraft.values.stream_groups import FrozenGroup, Group
 from redraft.values.stream_node import ID_BYTES, MAX_ID, Fields, Node
 from redraft.values.stream_producers import Producers
@@ -31,8 +31,8 @@ from redraft.values.thresholds import Thresholds
 
 VERSION, REDIS_8_VERSION = 1, 2
 SLICE_PENDING = 100
-ENTRY_BYTES = allocated(44) + int(2 * SLOT_BYTES)
-"""Memory of an entry's id, and of the entry's slots in the two lists of its node."""
+STREAM_BYTES = 240
+"""The memory of an empty stream, without its table of groups."""
 
 Entry = tuple[int, Fields]
 
@@ -42,6 +42,7 @@ class Stream:
     """Entries in order of their ids. An empty stream is a value too: it remembers its last id and its groups."""
 
     __slots__ = (
+        "_nodes_bytes",
         "counted_bytes",
         "entries_added",
         "epoch",
@@ -60,6 +61,7 @@ class Stream:
         self.epoch = object()
         """Nodes with another epoch are shared with a copy, and are copied before they are changed."""
         self.nodes: list[Node] = []
+        self._nodes_bytes = 0
         self.size = 0
         self.counted_bytes = 0
         self.last_id = 0
@@ -95,12 +97,19 @@ class Stream:
         """Add an entry whose id is above `last_id`."""
         nodes = self.nodes
         if nodes and nodes[-1].has_room(sum(map(len, fields)), limits):
-            self._own(len(nodes) - 1).add(number, fields)
+            self._nodes_bytes += self._own(len(nodes) - 1).add(number, fields)
         else:
             nodes.append(Node(self.epoch, number, fields))
+            self._nodes_bytes += nodes[-1].memory_bytes
         self.last_id = number
         self.entries_added += 1
         self.size += 1
+
+    def add_nodes(self, nodes: list[Node]) -> None:
+        """Append whole nodes, while the stream is being rebuilt."""
+        self.nodes += nodes
+        self.size += sum(map(len, nodes))
+        self._nodes_bytes += sum(map(_memory, nodes))
 
     def _own(self, index: int) -> Node:
         node = self.nodes[index]
@@ -130,9 +139,9 @@ class Stream:
         if index < 0 or (position := self.nodes[index].position(number)) < 0:
             return False
         node = self._own(index)
-        node.remove(position, position + 1)
+        self._nodes_bytes -= node.remove(position, position + 1)
         if not node.ids:
-            del self.nodes[index]
+            self._nodes_bytes -= self.nodes.pop(index).memory_bytes
         self.size -= 1
         self.max_deleted_id = max(self.max_deleted_id, number)
         return True
@@ -178,11 +187,12 @@ class Stream:
                 else:
                     part = bisect_left(node.ids, min_id or 0)
                 if part:
-                    self._own(gone).remove(0, part)
+                    self._nodes_bytes -= self._own(gone).remove(0, part)
                     deleted += part
                     gone += part == count
             break
         if gone:
+            self._nodes_bytes -= sum(map(_memory, self.nodes[:gone]))
             del self.nodes[:gone]
         self.size -= deleted
         return deleted
@@ -201,11 +211,12 @@ class Stream:
             for number in (self.unreferenced(candidates) if only_acked else candidates)[:excess]:
                 owned = self._own(index)
                 position = owned.position(number)
-                owned.remove(position, position + 1)
+                self._nodes_bytes -= owned.remove(position, position + 1)
                 deleted.append(number)
             visited += 1
             if not is_whole:
                 break
+        self._nodes_bytes -= sum([node.memory_bytes for node in self.nodes[:visited] if not node])
         self.nodes[:visited] = filter(None, self.nodes[:visited])
         self.size -= len(deleted)
         return deleted
@@ -300,7 +311,7 @@ class Stream:
         clone = type(self)()
         self.epoch = object()
         clone.nodes = self.nodes.copy()
-        clone.size = self.size
+        clone.size, clone._nodes_bytes = self.size, self._nodes_bytes
         clone.last_id, clone.max_deleted_id = self.last_id, self.max_deleted_id
         clone.entries_added = self.entries_added
         clone.groups = {name: group.copy() for name, group in self.groups.items()}
@@ -313,8 +324,7 @@ class Stream:
         clone = type(self)()
         self.epoch = object()
         clone.last_id, clone.max_deleted_id, clone.entries_added = self.last_id, self.max_deleted_id, self.entries_added
-        clone.nodes = within(self.nodes, start, end)
-        clone.size = sum(map(len, clone.nodes))
+        clone.add_nodes(within(self.nodes, start, end))
         index = self.size
         for name, group in sorted(self.groups.items()):
             if not start or start - len(group) < index < end:
@@ -328,8 +338,7 @@ class Stream:
         """Add the next portion."""
         for node in other.nodes:
             node.epoch = self.epoch
-        self.nodes += other.nodes
-        self.size += other.size
+        self.add_nodes(other.nodes)
         for name, group in other.groups.items():
             for number in group.pending:
                 self.groups[name].assign(number, group.pending[number])
@@ -347,8 +356,7 @@ class Stream:
             objects = map(msgspec.msgpack.decode, parts(payload, 1))
             last_id, max_deleted_id, stream.entries_added, nodes, *idempotence = next(objects)
             stream.last_id, stream.max_deleted_id = _unpacked(last_id), _unpacked(max_deleted_id)
-            for _ in range(nodes):
-                stream.nodes.append(_read_node(stream.epoch, next(objects)))
+            stream.add_nodes([_read_node(stream.epoch, next(objects)) for _ in range(nodes)])
             if idempotence:
                 stream.producers = Producers(*idempotence[1:])
                 for _ in range(idempotence[0]):
@@ -356,14 +364,12 @@ class Stream:
                     stream.producers.adopt(producer, dict(zip(names, map(_unpacked, ids), strict=True)))
             for name, group_last_id, entries_read, seen_ms, slices, *newer in objects:
                 group = stream.groups[name] = Group(_unpacked(group_last_id), entries_read)
-                group.seen_ms = seen_ms
-                if newer:
-                    group.polled_ms, group.active_ms, group.last_order = newer
+                polled_ms, active_ms, group.last_order = newer or ({}, {}, 0)
+                group.load_consumers(seen_ms, polled_ms, active_ms)
                 for _ in range(slices):
-                    for number, *state in next(objects):
-                        group.assign(_unpacked(number), Pending(*state))
-            stream.size = sum(len(node.ids) for node in stream.nodes)
-            stream.check()
+                    for number, consumer, *state in next(objects):
+                        group.assign(_unpacked(number), Pending(group.stored_name(consumer), *state))
+            stream._check_contents()
         except (msgspec.MsgspecError, ValueError, TypeError, StopIteration, KeyError, AssertionError) as error:
             raise CorruptDataError(f"a stream is corrupt: {error}") from error
         return stream
@@ -373,14 +379,20 @@ class Stream:
         return b"stream"
 
     def memory_bytes(self) -> int:
-        """Memory usage, estimated by sampling."""
-        rows = sample_parts([node.entries for node in self.nodes[:: max(1, len(self.nodes) // SAMPLE)]])
-        sample = [ENTRY_BYTES + object_bytes(fields) + sum(map(string_bytes, fields[1::2])) for fields in rows]
-        entries = all_bytes(sample, len(sample), self.size) + (self.producers.memory_bytes() if self.producers else 0)
-        return 640 + entries + sum(205 * len(group) + 200 * len(group.seen_ms) for group in self.groups.values())
+        """Memory usage. Linear in the number of groups."""
+        size = STREAM_BYTES + self._nodes_bytes + table_bytes(self.groups)
+        if self.groups:
+            size += strings_bytes(self.groups) + sum(map(Group.memory_bytes, self.groups.values()))
+        return size if self.producers is None else size + self.producers.memory_bytes()
 
     def check(self) -> None:
         """Assert the invariants."""
+        self._check_contents()
+        assert self._nodes_bytes == sum(map(_memory, self.nodes))
+        for node in self.nodes:
+            node.check_memory()
+
+    def _check_contents(self) -> None:
         assert self.size == sum(len(node.ids) for node in self.nodes)
         for node in self.nodes:
             node.check()
@@ -435,6 +447,7 @@ class FrozenStream:
 
 
 _first = attrgetter("first")
+_memory = attrgetter("memory_bytes")
 
 
 def _packed(number: int) -> bytes:
@@ -449,12 +462,5 @@ def _unpacked(data: bytes) -> int:
 
 def _read_node(epoch: object, parts: list[Any]) -> Node:
     first, last, deleted, size_bytes, names, ids, entries = parts
-    node = Node.__new__(Node)
-    node.epoch = epoch
-    node.first, node.last = _unpacked(first), _unpacked(last)
-    node.deleted, node.size_bytes = deleted, size_bytes
-    node.names = tuple(names)
-    node.ids = [_unpacked(number) for number in ids]
-    shared = [node.shared(tuple(fields)) if tuple(fields[::2]) == node.names else tuple(fields) for fields in entries]
-    node.entries = shared
-    return node
+    header = _unpacked(first), _unpacked(last), deleted, size_bytes
+    return Node.restore(epoch, header, tuple(names), list(map(_unpacked, ids)), list(map(tuple, entries)))

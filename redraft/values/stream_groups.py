@@ -4,7 +4,8 @@ Redis keeps one radix tree of pending entries per group and one per consumer. He
 (`values.pending`) and each consumer has a sorted list of ids. Every entry names its consumer, so these lists are
 derived and are not stored on disk. Entries released by XNACK have the consumer None.
 
-Invariants (`check`): a consumer's list has exactly the ids of its entries; every entry's consumer exists.
+Invariants (`check`): a consumer's list has exactly the ids of its entries; every entry's consumer exists. A consumer's
+name is held once, however many entries it has.
 """
 
 from __future__ import annotations
@@ -14,9 +15,14 @@ from typing import NamedTuple
 from sortedcontainers import SortedList
 
 from redraft.values.pending import Chunk, Pending, PendingEntries
+from redraft.values.sizes import NUMBER_BYTES, string_bytes, strings_bytes
 
 BULK_REMOVAL_RATIO = 16
 """A consumer's pending entries are removed one by one if they are at most one in this many of the group's."""
+GROUP_BYTES = 440
+"""The memory of a group without its tables."""
+OWNER_BYTES = 448
+"""The memory of a consumer's list of ids without its slots."""
 NEVER = -1
 """The active time of a consumer that has not received an entry."""
 _NACKED_ORDER = -(1 << 62)
@@ -26,7 +32,10 @@ _NACKED_ORDER = -(1 << 62)
 class Group:
     """A consumer group. Its length is the number of its pending entries."""
 
-    __slots__ = ("active_ms", "entries_read", "last_id", "last_order", "owned", "pending", "polled_ms", "seen_ms")
+    __slots__ = (
+        "_names", "_names_bytes", "active_ms", "entries_read", "last_id", "last_order", "owned", "pending", "polled_ms",
+        "seen_ms",
+    )  # fmt: skip
 
     def __init__(self, last_id: int, entries_read: int | None = None) -> None:
         self.last_id = last_id
@@ -34,6 +43,8 @@ class Group:
         self.entries_read = entries_read
         """How many entries of the stream were read up to `last_id`; None when it is not known."""
         self.pending = PendingEntries()
+        self._names: dict[bytes, bytes] = {}
+        self._names_bytes = 0
         self.seen_ms: dict[bytes, int] = {}
         """The last-seen time of each consumer as Redis 7.0 defines it, which ignores attempts that found nothing."""
         self.polled_ms: dict[bytes, int] = {}
@@ -55,9 +66,24 @@ class Group:
 
     # Consumers.
 
+    def load_consumers(
+        self, seen_ms: dict[bytes, int], polled_ms: dict[bytes, int], active_ms: dict[bytes, int]
+    ) -> None:
+        """Set the consumers of a new group. Takes ownership of `seen_ms`, which has all of them."""
+        self._names, self._names_bytes = {name: name for name in seen_ms}, strings_bytes(seen_ms)
+        self.seen_ms = seen_ms
+        self.polled_ms = {self._names[name]: polled_ms[name] for name in polled_ms}
+        self.active_ms = {self._names[name]: active_ms[name] for name in active_ms}
+
+    def stored_name(self, consumer: bytes) -> bytes:
+        """The group's own object for a consumer's name, or the argument if there is no such consumer."""
+        return self._names.get(consumer, consumer)
+
     def touch_consumer(self, consumer: bytes, now_ms: int, *, is_active: bool = True) -> bool:
         """Update a consumer's last-seen time, and optionally its active time. Returns whether the consumer is new."""
-        new = consumer not in self.seen_ms
+        if new := consumer not in self.seen_ms:
+            self._names_bytes += string_bytes(consumer)
+        consumer = self._names.setdefault(consumer, consumer)
         if is_active:
             self.active_ms.pop(consumer, None)
         else:
@@ -85,6 +111,7 @@ class Group:
 
     def remove_consumer(self, consumer: bytes) -> int:
         """Delete a consumer and its pending entries. Returns the number of those entries."""
+        self._names_bytes -= string_bytes(self._names.pop(consumer, b""))
         for times in (self.seen_ms, self.polled_ms, self.active_ms):
             times.pop(consumer, None)
         owned = self.owned.pop(consumer, None)
@@ -101,6 +128,8 @@ class Group:
 
     def assign(self, number: int, pending: Pending) -> None:
         """Add or update a pending entry. The consumer must exist."""
+        if (consumer := pending.consumer) and (name := self._names.get(consumer, consumer)) is not consumer:
+            pending = Pending(name, *pending[1:])
         old = self.pending.get(number)
         self.pending.put(number, pending)
         if old is not None:
@@ -146,6 +175,7 @@ class Group:
         clone = Group(self.last_id, self.entries_read)
         clone.seen_ms, clone.last_order = self.seen_ms.copy(), self.last_order
         clone.polled_ms, clone.active_ms = self.polled_ms.copy(), self.active_ms.copy()
+        clone._names, clone._names_bytes = self._names.copy(), self._names_bytes
         return clone
 
     def portion(self, start: int, end: int, *, is_first: bool) -> Group:
@@ -154,8 +184,9 @@ class Group:
         clone = self._without_pending() if is_first else Group(self.last_id, self.entries_read)
         clone.last_order = self.last_order
         pending = self.pending.portion(start, end)
-        named = dict.fromkeys(pending[number].consumer for number in pending)
-        clone.seen_ms |= {each: self.seen_ms[each] for each in named if each is not None}
+        if not is_first:
+            named = dict.fromkeys(pending[number].consumer for number in pending)
+            clone.load_consumers({each: self.seen_ms[each] for each in named if each is not None}, {}, {})
         for number in pending:
             clone.assign(number, pending[number])
         return clone
@@ -168,9 +199,18 @@ class Group:
         """Free about `count` pending entries of a discarded group and return the number freed."""
         return self.pending.release(count)
 
+    def memory_bytes(self) -> int:
+        """Memory usage."""
+        size = GROUP_BYTES + self._names_bytes + NUMBER_BYTES * (len(self.seen_ms) + len(self.polled_ms))
+        for table in self._names, self.seen_ms, self.polled_ms, self.active_ms, self.owned:
+            size += table.__sizeof__()  # several times as fast as `sys.getsizeof`
+        return size + OWNER_BYTES * len(self.owned) + self.pending.memory_bytes()
+
     def check(self) -> None:
         """Assert the invariants."""
         self.pending.check()
+        assert self._names.keys() == self.seen_ms.keys()
+        assert self._names_bytes == strings_bytes(self._names)
         assert {*self.owned, *self.polled_ms, *self.active_ms} <= {*self.seen_ms, None}
         held = {number: consumer for consumer, ids in self.owned.items() for number in ids}
         assert held == {number: self.pending[number].consumer for number in self.pending}

@@ -19,6 +19,7 @@ from __future__ import annotations
 from bisect import bisect_left
 
 from redraft.common.integers import parse_int64
+from redraft.values.sizes import SLOT_BYTES, allocated, bytes_for_length, strings_bytes
 from redraft.values.thresholds import Thresholds
 
 Fields = tuple[bytes, ...]
@@ -29,6 +30,11 @@ MAX_ID = (1 << 128) - 1
 ID_BYTES = 16
 MAX_NODE_BYTES = 1 << 30
 """The size limit of a node when `stream-node-max-bytes` is 0."""
+NODE_BYTES = 384
+"""The memory of a node without its entries and names."""
+ENTRY_BYTES = allocated(44) + allocated(40) + int(2 * SLOT_BYTES)
+"""The memory of an entry's id, its empty tuple, and its slots in the two lists of its node."""
+POINTER_BYTES = 8
 
 _EMPTY_LISTPACK_BYTES = 7
 _SMALL_INTEGER_BYTES = 2
@@ -47,7 +53,7 @@ def format_id(number: int) -> bytes:
 class Node:
     """A block of live entries in ascending id order."""
 
-    __slots__ = ("deleted", "entries", "epoch", "first", "ids", "last", "names", "size_bytes")
+    __slots__ = ("deleted", "entries", "epoch", "first", "ids", "last", "memory_bytes", "names", "size_bytes")
 
     def __init__(self, epoch: object, first: int, fields: Fields) -> None:
         """Create a node containing one entry."""
@@ -69,6 +75,30 @@ class Node:
             + sum(map(_string_bytes, self.names))
             + self._entry_bytes(first, fields, same_names=True)
         )
+        self.memory_bytes = self._measure()
+        """The memory that the node takes in this process."""
+
+    @classmethod
+    def restore(
+        cls, epoch: object, header: tuple[int, int, int, int], names: Fields, ids: list[int], entries: list[Fields]
+    ) -> Node:
+        """Rebuild a stored node. `header` has its `first`, `last`, `deleted` and `size_bytes`."""
+        node = cls.__new__(cls)
+        node.epoch, node.names, node.ids = epoch, names, ids
+        node.first, node.last, node.deleted, node.size_bytes = header
+        node.entries = [node.shared(fields) if fields[::2] == names else fields for fields in entries]
+        node.memory_bytes = node._measure()
+        return node
+
+    def _measure(self) -> int:
+        names_bytes = POINTER_BYTES * len(self.names) + strings_bytes(self.names)
+        return NODE_BYTES + names_bytes + self._memory_of(self.entries)
+
+    def _memory_of(self, entries: list[Fields]) -> int:
+        size = 0
+        for fields in entries:
+            size += _entry_memory(fields, fields[::2] == self.names)
+        return size
 
     def __len__(self) -> int:
         return len(self.ids)
@@ -80,13 +110,15 @@ class Node:
         max_count = limits.stream_node_max_entries
         return not max_count or len(self.ids) + self.deleted < max_count
 
-    def add(self, number: int, fields: Fields) -> None:
-        """Append an entry whose id is above all others."""
+    def add(self, number: int, fields: Fields) -> int:
+        """Append an entry whose id is above all others. Returns the bytes of memory that it takes."""
         same_names = fields[::2] == self.names
         self.size_bytes += self._entry_bytes(number, fields, same_names)
         self.ids.append(number)
         self.entries.append(self.shared(fields) if same_names else fields)
         self.last = number
+        self.memory_bytes += (size := _entry_memory(fields, same_names))
+        return size
 
     def shared(self, fields: Fields) -> Fields:
         """Rebuild an entry with the node's own name objects, to save memory. The names must be equal."""
@@ -99,10 +131,12 @@ class Node:
         position = bisect_left(self.ids, number)
         return position if position < len(self.ids) and self.ids[position] == number else -1
 
-    def remove(self, start: int, end: int) -> None:
-        """Delete the entries at these positions."""
+    def remove(self, start: int, end: int) -> int:
+        """Delete the entries at these positions. Returns the bytes of memory that they took."""
+        self.memory_bytes -= (size := self._memory_of(self.entries[start:end]))
         del self.ids[start:end], self.entries[start:end]
         self.deleted += end - start
+        return size
 
     def copy(self, epoch: object) -> Node:
         """Return a copy owned by the stream with this `epoch`."""
@@ -110,7 +144,7 @@ class Node:
         clone.epoch = epoch
         clone.first, clone.last, clone.names = self.first, self.last, self.names
         clone.ids, clone.entries = self.ids.copy(), self.entries.copy()
-        clone.deleted, clone.size_bytes = self.deleted, self.size_bytes
+        clone.deleted, clone.size_bytes, clone.memory_bytes = self.deleted, self.size_bytes, self.memory_bytes
         return clone
 
     def _entry_bytes(self, number: int, fields: Fields, same_names: bool) -> int:
@@ -132,6 +166,17 @@ class Node:
         assert not self.ids or self.first <= self.ids[0] <= self.ids[-1] <= self.last
         assert self.ids or self.deleted
         assert all(fields and len(fields) % 2 == 0 for fields in self.entries)
+
+    def check_memory(self) -> None:
+        """Assert that `memory_bytes` is exact."""
+        assert self.memory_bytes == self._measure()
+
+
+def _entry_memory(fields: Fields, shares_names: bool) -> int:
+    size = ENTRY_BYTES + POINTER_BYTES * len(fields)
+    for string in fields[1::2] if shares_names else fields:
+        size += bytes_for_length(len(string))
+    return size
 
 
 def _integer_bytes(number: int) -> int:

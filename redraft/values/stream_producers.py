@@ -17,14 +17,15 @@ from itertools import islice, takewhile
 
 from xxhash import xxh3_128_intdigest
 
-from redraft.values.sizes import SAMPLE, string_bytes
+from redraft.values.sizes import string_bytes, strings_bytes
 from redraft.values.stream_node import MASK64, Fields
 from redraft.values.thresholds import DEFAULT_DURATION_S, DEFAULT_SIZE
 
 RECLAIMED_PRODUCERS = 4
 """The maximum number of inactive producers that one write frees."""
 PRODUCER_BYTES = 340
-RECORD_BYTES = 50
+RECORD_BYTES = 70
+EMPTY_BYTES = 448
 
 Records = dict[bytes, int]
 """Entry ids by idempotent id, oldest first."""
@@ -47,7 +48,7 @@ def _rotated(word: int) -> int:
 class Producers:
     """The settings, counters and records of idempotent XADD. Its length counts the records, expired ones included."""
 
-    __slots__ = ("_records", "_size", "_unshared", "added", "duplicates", "duration_s", "max_size")
+    __slots__ = ("_records", "_size", "_strings_bytes", "_unshared", "added", "duplicates", "duration_s", "max_size")
 
     def __init__(
         self, duration_s: int = DEFAULT_DURATION_S, max_size: int = DEFAULT_SIZE, added: int = 0, duplicates: int = 0
@@ -62,7 +63,7 @@ class Producers:
         self._records: OrderedDict[bytes, Records] = OrderedDict()
         """By producer, least recently active first."""
         self._unshared: set[bytes] = set()
-        self._size = 0
+        self._size = self._strings_bytes = 0
 
     def __len__(self) -> int:
         return self._size
@@ -96,13 +97,20 @@ class Producers:
 
     def record(self, producer: bytes, idempotent_id: bytes, number: int) -> None:
         """Add a record, evicting the producer's oldest one if it has too many."""
+        if producer not in self._records:
+            self._strings_bytes += string_bytes(producer)
+        elif producer not in self._unshared:  # both containers then hold the same object for the name
+            self._records[producer] = self._records.pop(producer)
         records = self._own(producer)
         self._records.move_to_end(producer)
         self._size -= len(records)
-        records.pop(idempotent_id, None)
+        if records.pop(idempotent_id, None) is None:
+            self._strings_bytes += string_bytes(idempotent_id)
         records[idempotent_id] = number
         if len(records) > self.max_size:
-            del records[next(iter(records))]
+            oldest = next(iter(records))
+            del records[oldest]
+            self._strings_bytes -= string_bytes(oldest)
         self._size += len(records)
         self.added += 1
 
@@ -112,11 +120,14 @@ class Producers:
         for producer, records in list(islice(self, RECLAIMED_PRODUCERS)):
             expired = list(takewhile(lambda item: item[1] < first, records.items()))
             self._size -= len(expired)
+            for idempotent_id, _ in expired:
+                self._strings_bytes -= string_bytes(idempotent_id)
             if len(expired) < len(records):
                 for idempotent_id, _ in expired:
                     del self._own(producer)[idempotent_id]
                 return
             del self._records[producer]
+            self._strings_bytes -= string_bytes(producer)
             self._unshared.discard(producer)
 
     def _own(self, producer: bytes) -> Records:
@@ -129,11 +140,12 @@ class Producers:
         """Add a new producer with its records, which are treated as shared."""
         self._records[producer] = records
         self._size += len(records)
+        self._strings_bytes += string_bytes(producer) + strings_bytes(records)
 
     def copy(self) -> Producers:
         """Return an independent copy."""
         clone = Producers(*self.header)
-        clone._records, clone._size = self._records.copy(), self._size
+        clone._records, clone._size, clone._strings_bytes = self._records.copy(), self._size, self._strings_bytes
         self._unshared.clear()
         return clone
 
@@ -159,14 +171,12 @@ class Producers:
         return freed
 
     def memory_bytes(self) -> int:
-        """Memory usage, estimated by sampling."""
-        sample = list(islice(self, SAMPLE))
-        names = sum(PRODUCER_BYTES + string_bytes(producer) for producer, _ in sample)
-        ids = sum(RECORD_BYTES + string_bytes(next(reversed(records))) for _, records in sample)
-        return (names * len(self._records) + ids * self._size) // max(1, len(sample))
+        """Memory usage."""
+        return EMPTY_BYTES + PRODUCER_BYTES * len(self._records) + RECORD_BYTES * self._size + self._strings_bytes
 
     def check(self) -> None:
         """Assert the invariants."""
         assert all(0 < len(records) <= self.max_size for _, records in self)
         assert self._size == sum(len(records) for _, records in self)
+        assert self._strings_bytes == sum(string_bytes(name) + strings_bytes(records) for name, records in self)
         assert self._unshared <= self._records.keys()

@@ -52,7 +52,7 @@ class Value(Protocol):
         """The encoding that Redis would use (OBJECT ENCODING), such as `listpack` or `hashtable`."""
 
     def memory_bytes(self) -> int:
-        """Memory usage, computed in O(1) or by sampling. Accurate to 10% if the members have similar sizes."""
+        """Memory usage, as if no member were shared with another value. Only the first call may visit the members."""
 
     def check(self) -> None:
         """Assert the invariants."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 import tracemalloc
 from random import Random
 
@@ -61,10 +60,6 @@ def test_snapshots_are_unaffected_by_changes_and_freeing(seed: int) -> None:
     assert b"".join(pieces) == b"".join(late.pieces()) == expected
     del late
     assert not value.ttls.snapshots
-
-
-def test_the_slot_for_deadlines_does_not_enlarge_a_plain_hash() -> None:
-    assert allocated(sys.getsizeof(Hash())) == allocated(sys.getsizeof(Hash()) - 8)
 
 
 def test_the_memory_estimate_includes_the_deadlines() -> None:

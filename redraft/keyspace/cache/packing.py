@@ -10,13 +10,12 @@ from collections import deque
 
 from redraft.keyspace.cache.interfaces import CachedDatabase
 from redraft.keyspace.cold.marker import Cold
+from redraft.keyspace.decoded import DecodedCharge, DecodedTotal
 from redraft.keyspace.segments import HASH_SHIFT, SEGMENT_MASK
 from redraft.keyspace.sizes import PACKED_BYTES
 from redraft.values.packed import Packed, maybe_pack, unpack
 from redraft.values.value import Value
 
-LIVE_BYTES, LIVE_FACTOR = 600, 6
-"""A decoded collection takes about `LIVE_BYTES` plus `LIVE_FACTOR` times the size of its record."""
 LIVE_TICKS = 60
 """The number of Raft ticks after which a decoded collection is packed again."""
 TICK_BYTES = 256 << 10
@@ -46,19 +45,18 @@ def pack_new(database: CachedDatabase) -> None:
             pack(database, key)
 
 
-class DecodedCollections:
+class DecodedCollections(DecodedTotal):
     """The small collections of a node that are live because a command used them, oldest first."""
 
-    __slots__ = ("_changed", "_queue", "_ticks", "size_bytes")
+    __slots__ = ("_changed", "_queue", "_ticks")
 
     def __init__(self, changed: dict[CachedDatabase, None]) -> None:
         """`changed` receives the databases in which collections are packed."""
+        super().__init__()
         self._changed = changed
-        self._queue: deque[tuple[CachedDatabase, bytes, int, int]] = deque()
+        self._queue: deque[tuple[CachedDatabase, bytes, DecodedCharge, int]] = deque()
         """Each collection's database, key and size, and the tick in which it was decoded."""
         self._ticks = 0
-        self.size_bytes = 0
-        """Their estimated memory, in addition to that of their records."""
 
     def decode(self, database: CachedDatabase, key: bytes, record: Packed) -> Value:
         """Replace a packed value with a live one, and return that."""
@@ -66,10 +64,9 @@ class DecodedCollections:
         value = database.segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK][key] = unpack(record)
         value.counted_bytes = len(record) + PACKED_BYTES
         footprint.records[key] = record
-        footprint.decoded.add(key)
-        size = LIVE_BYTES + LIVE_FACTOR * len(record)
-        self._queue.append((database, key, size, self._ticks))
-        self.size_bytes += size
+        charge = footprint.decoded[key] = DecodedCharge(self)
+        charge.update(record, value)
+        self._queue.append((database, key, charge, self._ticks))
         return value
 
     def tick(self) -> None:
@@ -85,8 +82,8 @@ class DecodedCollections:
         """Pack the oldest collections until the rest fit in `max_bytes`, or are younger than `min_ticks`."""
         queue = self._queue
         while queue and self.size_bytes > max_bytes and self._ticks - queue[0][3] >= min_ticks:
-            database, key, size, _ = queue.popleft()
-            self.size_bytes -= size
+            database, key, charge, _ = queue.popleft()
+            self.size_bytes -= charge.size_bytes
             self._changed[database] = None
-            database.footprint.decoded.discard(key)
+            database.footprint.decoded.pop(key, None)
             pack(database, key)

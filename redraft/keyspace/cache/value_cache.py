@@ -31,6 +31,9 @@ SLACK_DIVISOR = 64
 """Within a tick, values read from disk may exceed the budget by this fraction."""
 REMEASURE_DIVISOR = 256
 """Changed collections are measured after this fraction of the budget was logged."""
+LOGGED_BYTES_PER_VALUE, MEASURED_PER_STEP = 1024, 64
+"""One changed value is measured for this many logged bytes, in steps of at least this many values. This bounds the
+uncounted growth when a few of many changed collections receive large members."""
 MEASURED_PER_TICK = 16
 """The changed values of a database that each Raft tick measures, since a short command can grow a value a lot."""
 STEP_BYTES, STEP_KEYS = 256 << 10, 2048
@@ -76,7 +79,7 @@ class ValueCache:
         """The databases whose `_sizes` count some changed values at their previous size."""
         self._trimmed_bytes = 0
         """`resident_bytes` after the last `trim`."""
-        self._loaded_bytes = self._logged_bytes = 0
+        self._loaded_bytes = self._logged_bytes = self._unmeasured_bytes = 0
 
     # Configuration.
 
@@ -185,14 +188,19 @@ class ValueCache:
 
     # Maintenance.
 
-    def on_applied(self, keyspace: CachedKeyspace, entry_bytes: int) -> None:
-        """Note that a log entry has changed a keyspace."""
+    def on_applied(self, keyspace: CachedKeyspace, entry_bytes: int, has_grown: bool = False) -> None:
+        """Note that a log entry has changed a keyspace. With `has_grown`, it may have added far more than its size."""
         for database in keyspace.databases.values():
             self.changed[database] = None
         if keyspace.idempotency_records.changes or keyspace.idempotency_records.dirty:  # expiry counts as no change
             self.changed[keyspace.idempotency_records] = None
         self._logged_bytes += entry_bytes
-        if self._logged_bytes > self.limit_bytes // REMEASURE_DIVISOR:
+        self._unmeasured_bytes += entry_bytes
+        if self._unmeasured_bytes >= LOGGED_BYTES_PER_VALUE * MEASURED_PER_STEP:
+            count, self._unmeasured_bytes = divmod(self._unmeasured_bytes, LOGGED_BYTES_PER_VALUE)
+            for database in keyspace.databases.values():
+                database.footprint.count(count, database.stored)
+        if has_grown or self._logged_bytes > self.limit_bytes // REMEASURE_DIVISOR:
             self._logged_bytes = 0
             for database in [*self._sizes, *self.changed]:
                 if database.footprint.uncounted:

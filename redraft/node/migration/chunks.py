@@ -161,13 +161,14 @@ def _portions(database: Database, named: NamedKey, changed: Collection[NamedKey]
     key = named[1]
 
     def split(value: AnyValue, *, is_shared: bool) -> Iterator[tuple[Portion, Bulk]]:
-        for portion in bulk.portions(*named, value, CHUNK_KEYS, CHUNK_BYTES):
-            if key not in database or (portion.start and named in changed):
+        length = len(value)
+        for portion, found in bulk.portions(*named, value, database.deadline(key), CHUNK_KEYS, CHUNK_BYTES):
+            yield portion, found
+            if portion.end >= length or key not in database or named in changed:
                 return
             if is_shared and database.stored(key) is not value:
                 yield from split_copy()
                 return
-            yield portion, bulk.portion_of(value, database.deadline(key), portion)
 
     def split_copy() -> Iterator[tuple[Portion, Bulk]]:
         copy = codec.decode(database.record(key))[0]
