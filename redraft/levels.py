@@ -39,6 +39,7 @@ with an error if restarted on their data directory. A new cluster starts at the 
 | 21    | Events and changed keys of shards without a local replica  | node.feed                      |
 | 22    | Redis 8 and Valkey 9 commands; entry format 3              | shard.entry                    |
 | 23    | User changes record what configuration files declare       | cluster.users                  |
+| 23    | Confirmation of corrected key sizes after an upgrade       | node.replica.recount_hold      |
 """
 
 FIRST = 1
@@ -74,5 +75,6 @@ PEER_QUERIES = 21
 SHARD_FEED = 21
 REDIS_8 = 22
 DECLARED_USERS = 23
+EXACT_SIZES = 23
 NEWEST = 23
 """The highest level this version supports."""

@@ -100,8 +100,15 @@ class ConfirmMinReplicas(msgspec.Struct, frozen=True, array_like=True, tag="conf
     `REDIS_8`."""
 
 
+class ConfirmSizes(msgspec.Struct, frozen=True, array_like=True, tag="confirm-sizes"):
+    """The keys of `node` need no `ClusterMetadata.recount_hold`. Without a node, an operator has lifted it for all.
+    Needs level `EXACT_SIZES`."""
+
+    node: NodeId = NO_NODE
+
+
 Change = (
     BootstrapCluster | Announce | Admit | Retire | Left | Place | ReplicaDeleted | Drop | ForceNewCluster
-    | RaiseLevel | ConfirmEviction | ConfirmMinReplicas | ChangeUsers
+    | RaiseLevel | ConfirmEviction | ConfirmMinReplicas | ConfirmSizes | ChangeUsers
     | MoveSlots | SplitShard | CancelMove | EndMove | RecoverSlots | SlotsRecovered
 )  # fmt: skip

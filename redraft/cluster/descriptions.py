@@ -9,6 +9,7 @@ from redraft.cluster.changes import (
     Change,
     ConfirmEviction,
     ConfirmMinReplicas,
+    ConfirmSizes,
     Drop,
     ForceNewCluster,
     Left,
@@ -60,6 +61,8 @@ def describe_change(change: Change) -> str:
             return "min-replicas-to-write is enforced"
         case ChangeUsers() if not change.users:
             return "the users of a configuration file are recorded"
+        case ConfirmSizes(node):
+            return f"node {node} accepts the corrected key sizes" if node else "the corrected key sizes are confirmed"
         case ChangeUsers():
             return ", ".join(
                 f"user {name.decode(errors='replace')!r} is {'deleted' if rules is None else 'set'}"

@@ -31,6 +31,7 @@ from redraft.cluster.changes import (
     Change,
     ConfirmEviction,
     ConfirmMinReplicas,
+    ConfirmSizes,
     Drop,
     ForceNewCluster,
     Left,
@@ -55,7 +56,18 @@ from redraft.cluster.slot_moves import (
 from redraft.cluster.users import ChangeUsers
 from redraft.error_codes import CHANGE_IN_PROGRESS, MOVE_FINISHED, NOT_A_MEMBER, NOT_BOOTSTRAPPED, STALE_SPLIT
 from redraft.ids import FIRST_SHARD_GROUP, MAX_SHARDS, NO_NODE, GroupId, NodeId
-from redraft.levels import EVICTION_HOLD, EVICTIONS, FIRST, FRESH_PLANS, MOVES, REDIS_8, REPLICAS, SHARDS, TRANSACTIONS
+from redraft.levels import (
+    EVICTION_HOLD,
+    EVICTIONS,
+    EXACT_SIZES,
+    FIRST,
+    FRESH_PLANS,
+    MOVES,
+    REDIS_8,
+    REPLICAS,
+    SHARDS,
+    TRANSACTIONS,
+)
 from redraft.slots import SlotRanges, in_ranges, ranges_of
 
 MAX_ENDED = 16
@@ -90,6 +102,10 @@ class ClusterMetadata(msgspec.Struct, frozen=True, array_like=True):
     """Like `eviction_hold`, for a version that ignored `min-replicas-to-write`."""
     predates_redis_8: bool = False
     """Whether a member ever ran a version that answered as Redis 7.0, so that clients may rely on those replies."""
+    recount_hold: bool = False
+    """Like `eviction_hold`, for a version that could count collections at a fraction of their size."""
+    recounted: tuple[NodeId, ...] = ()
+    """The nodes that have reported that they do not need `recount_hold`."""
 
     def after(self, change: Change) -> ClusterMetadata:
         """Return the version after `change`, or `self` if it has no effect. Raises RefusedError."""
@@ -124,6 +140,8 @@ class ClusterMetadata(msgspec.Struct, frozen=True, array_like=True):
             case ConfirmMinReplicas():
                 lifted = structs.replace(self._next(self.nodes), min_replicas_hold=False)
                 return lifted if self.min_replicas_hold else self
+            case ConfirmSizes():
+                return self._confirm_sizes(change)
             case ChangeUsers():
                 return self  # applied to the `UserTable`
             case MoveSlots():
@@ -190,8 +208,19 @@ class ClusterMetadata(msgspec.Struct, frozen=True, array_like=True):
             self._next({**self.nodes, change.node: announced}),
             eviction_hold=self.eviction_hold or change.level < EVICTIONS,
             min_replicas_hold=self.min_replicas_hold or change.level < REDIS_8,
+            recount_hold=self.recount_hold or change.level < EXACT_SIZES,
             predates_redis_8=self.predates_redis_8 or change.level < REDIS_8,
         )
+
+    def _confirm_sizes(self, change: ConfirmSizes) -> ClusterMetadata:
+        if not self.recount_hold:
+            return self
+        recounted = {*self.recounted, change.node}
+        if change.node == NO_NODE or recounted.issuperset(self.nodes):
+            return structs.replace(self._next(self.nodes), recount_hold=False, recounted=())
+        if change.node in self.recounted:
+            return self
+        return structs.replace(self._next(self.nodes), recounted=tuple(sorted(recounted)))
 
     def _admit(self, change: Admit) -> ClusterMetadata:
         if not self.version:

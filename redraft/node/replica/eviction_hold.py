@@ -1,18 +1,45 @@
-"""Suspends eviction in a cluster upgraded from a version that accepted `maxmemory-policy` but never evicted.
-
-Such a cluster may be at `maxmemory` with a policy that had no effect, so enforcing the policy would delete keys.
-"""
+"""Suspends eviction where an upgrade would otherwise delete keys that the earlier version kept."""
 
 from __future__ import annotations
 
 from redraft.cluster.changes import ConfirmEviction
 from redraft.cluster.table import ClusterMetadata
 from redraft.levels import EVICTION_HOLD, EVICTIONS
+from redraft.node.replica.recount_hold import RecountHold
 from redraft.node.replica.upgrade_hold import UpgradeHold
 
 
-class EvictionHold(UpgradeHold):
-    """The hold on `maxmemory-policy`."""
+class EvictionHold:
+    """Combines the two reasons to suspend eviction. One CONFIG SET of the policy confirms both."""
+
+    def __init__(self, policy: PolicyHold, recount: RecountHold) -> None:
+        self._policy = policy
+        self.recount = recount
+
+    @property
+    def is_active(self) -> bool:
+        """Whether this node must not evict."""
+        return self._policy.is_active or self.recount.is_active
+
+    @property
+    def warning(self) -> str:
+        """See `UpgradeHold.warning`."""
+        return self._policy.warning or self.recount.warning
+
+    def refresh(self) -> None:
+        """See `UpgradeHold.refresh`."""
+        self.recount.refresh()
+        self._policy.refresh()
+
+    def on_option_set(self) -> None:
+        """See `UpgradeHold.on_option_set`."""
+        self.recount.on_option_set()
+        self._policy.on_option_set()
+
+
+class PolicyHold(UpgradeHold):
+    """The hold after a version that accepted `maxmemory-policy` but never evicted. Such a cluster may be at `maxmemory`
+    with a policy that had no effect."""
 
     options = ("maxmemory-policy", "maxmemory")
     confirmation = ConfirmEviction()

@@ -107,6 +107,7 @@ class NodeEviction:
     def tick(self) -> None:
         """Publish this node's status. Called on each Raft tick."""
         node, status = self._node, NO_EVICTION
+        self._hold.recount.tick()
         if self._is_enabled() and len(node.config.table.nodes) > 1:
             held = [each for each in node.shards if each.shard.is_held]
             led = {
@@ -151,6 +152,7 @@ class NodeEviction:
             return
         if begins_tick:
             self._growth_budget_ns = GROWTH_BUDGET_NS
+        self._hold.recount.measure()
         self._memory_quotas[0].refresh_duplicates()
         usages = [quota.usage() for quota in self._memory_quotas]
         is_over = 0 < limit < sum([usage.held_bytes for usage in usages])

@@ -1,4 +1,4 @@
-"""Suspends an option in a cluster upgraded from a version that accepted the option but ignored it.
+"""Suspends an option in a cluster upgraded from a version that accepted the option but did not fully enforce it.
 
 Enforcing such an option without notice could delete keys or refuse all writes. The hold is part of the cluster
 metadata: it survives restarts and restores, and applies to nodes that join later. Enabling the option with CONFIG SET
@@ -51,6 +51,10 @@ class UpgradeHold(ABC):
     def _is_held(self, table: ClusterMetadata) -> bool:
         """Whether the metadata has the hold."""
 
+    def _applies_here(self) -> bool:
+        """Whether a hold in the metadata concerns this node."""
+        return True
+
     def _presumes_hold(self, table: ClusterMetadata) -> bool:
         """Whether to suspend the option although the local metadata shows no hold."""
         return False
@@ -75,7 +79,8 @@ class UpgradeHold(ABC):
         """Update the hold after a change to the cluster metadata or the settings."""
         table = self._config.table
         is_held = self._is_held(table)
-        was_active, self.is_active = self.is_active, (is_held or self._presumes_hold(table)) and not self._is_confirmed
+        applies = (is_held and self._applies_here()) or self._presumes_hold(table)
+        was_active, self.is_active = self.is_active, applies and not self._is_confirmed
         if self.is_active != was_active and self._has_limit():
             self._on_change()
         overrides = is_held and self.is_active and self._is_enabled() and self._has_limit()
@@ -84,9 +89,13 @@ class UpgradeHold(ABC):
             log.warning("%s", self.warning)
         elif previous and not self.is_active:
             log.warning("%s", self._lifted_message())
-        if is_held and self._is_confirmed and table.level >= self.confirmation_level and not self._is_proposing:
+        if is_held and self._is_confirmed and table.level >= self.confirmation_level:
+            self._propose(self.confirmation)
+
+    def _propose(self, change: Change) -> None:
+        if not self._is_proposing:
             self._is_proposing = True
-            self._proposals.propose(self.confirmation, self._on_proposal_ended)
+            self._proposals.propose(change, self._on_proposal_ended)
 
     def on_option_set(self) -> None:
         """A CONFIG SET of the option has succeeded, even if the value is unchanged."""

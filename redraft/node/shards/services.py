@@ -47,7 +47,7 @@ from redraft.node.peers.members import Members
 from redraft.node.peers.metadata_proposals import MetadataProposals
 from redraft.node.replica.duplicate_keys import DuplicateKeys
 from redraft.node.replica.eviction import Evictor
-from redraft.node.replica.eviction_hold import EvictionHold
+from redraft.node.replica.eviction_hold import EvictionHold, PolicyHold
 from redraft.node.replica.eviction_peers import EvictionPeers
 from redraft.node.replica.flush_pacer import FlushPacer
 from redraft.node.replica.flusher import Flusher, FlushQueue
@@ -57,6 +57,7 @@ from redraft.node.replica.memory_quota import MemoryQuota
 from redraft.node.replica.min_replicas import MinReplicas
 from redraft.node.replica.node_eviction import NodeEviction
 from redraft.node.replica.prefetcher import Prefetcher
+from redraft.node.replica.recount_hold import RecountHold
 from redraft.node.replica.shard_clock import ShardClock
 from redraft.node.scripts.busy_script import BusyScript
 from redraft.node.scripts.script_cache import ReceivedScripts
@@ -164,7 +165,10 @@ class NodeServices(NodeState[S_co]):
         self.log_retention = LogRetention(settings)
         self.integrity = Integrity()
         self.duplicates = DuplicateKeys(config.tables, self._find_shard)
-        self.eviction_hold = EvictionHold(settings, config, self.proposals, self._recheck_memory)
+        self.eviction_hold = EvictionHold(
+            PolicyHold(settings, config, self.proposals, self._recheck_memory),
+            RecountHold(self, self.proposals, self._counted_bytes, self._recheck_memory),
+        )
         self.evictors: list[Evictor] = []
         self.eviction_peers = EvictionPeers(self, self.peers)
         self.eviction = NodeEviction(
@@ -191,6 +195,10 @@ class NodeServices(NodeState[S_co]):
 
     def _find_shard(self, group: GroupId) -> Shard | None:
         return self.shards[shard_index_of(group)].shard if shard_index_of(group) < len(self.shards) else None
+
+    def _counted_bytes(self) -> int:
+        self.memory_quotas[0].refresh_duplicates()
+        return sum([quota.usage().held_bytes for quota in self.memory_quotas])
 
     def _recheck_memory(self) -> None:
         for shard_ctx, memory_quota in zip(self.shards, self.memory_quotas, strict=True):

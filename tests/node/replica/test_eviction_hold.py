@@ -1,4 +1,4 @@
-"""An upgrade from a version that never evicted loses no keys until the policy is set again."""
+"""An upgrade from a version that never evicted, or that undercounted, loses no keys until the policy is set again."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import pytest
 from redraft.cli.common.client import pairs
 from redraft.config.scalar_types import OptionError
 from redraft.ids import NodeId
-from redraft.levels import EVICTION_HOLD, FIRST, NEWEST
+from redraft.levels import EVICTION_HOLD, FIRST, NEWEST, REDIS_8
 from support.fleet import Fleet, say
 from support.world import World
 
@@ -21,11 +21,19 @@ CONFIRM = "CONFIG SET maxmemory-policy allkeys-lru"
 class OldWorld(World):
     """A node whose first start is at the first feature level."""
 
+    first_level = FIRST
+
     def _open(self) -> None:
         if not hasattr(self, "node"):
-            self.level = FIRST
+            self.level = self.first_level
         super()._open()
         self.node.members.incarnation = f"directory-{self.id}"
+
+
+class SamplingWorld(OldWorld):
+    """A node whose first start is at the last level that estimated sizes from samples."""
+
+    first_level = REDIS_8
 
 
 def ask(fleet: Fleet, node: int, line: str) -> Any:
@@ -103,3 +111,60 @@ def test_a_cluster_that_has_evicted_under_an_earlier_version_keeps_evicting(flee
 def test_a_node_does_not_evict_before_it_has_the_metadata(fleet: Fleet) -> None:
     fleet.add(NodeId(4))
     assert fleet[4].node.eviction_hold.is_active
+
+
+@pytest.fixture
+def cache() -> Fleet:
+    """Three nodes of a version that evicts, with no limit yet."""
+    fleet = Fleet(world=SamplingWorld, maxmemory_policy="allkeys-lru")
+    fleet.elect()
+    fleet.pass_time(1000)
+    say(fleet, fleet[1].connect(), *(f"SET key:{number} {'x' * 1000}" for number in range(KEYS)))
+    return fleet
+
+
+def upgrade(fleet: Fleet, *nodes: int, limit_bytes: int = KEYS * 500) -> None:
+    """The limit takes effect only in the new version, as if the old one had not counted the keys."""
+    for node in nodes:
+        fleet.kill(node)
+        fleet[node].level, fleet[node].settings.maxmemory = NEWEST, limit_bytes
+        fleet.start(node)
+        fleet.pass_time(3000)
+
+
+def is_held(fleet: Fleet) -> bool:
+    fleet.pass_time(1000)
+    return any(world.node.config.table.recount_hold for world in fleet.worlds.values())
+
+
+def test_keys_that_were_undercounted_survive_until_the_policy_is_set(cache: Fleet) -> None:
+    for node in (2, 3, 1, 2):
+        upgrade(cache, node)
+        assert keys_under_leader(cache, node) == KEYS
+        assert CONFIRM in warning(cache, node)
+        assert str(ask(cache, node, "SET another key")).startswith("OOM")
+    ask(cache, 1, CONFIRM)
+    assert not is_held(cache)
+    assert 0 < keys_under_leader(cache, 2) <= KEYS // 2
+
+
+def test_raising_the_limit_at_every_node_ends_the_hold_and_keeps_the_keys(cache: Fleet) -> None:
+    upgrade(cache, 1, 2, 3)
+    for node in cache.worlds:
+        assert is_held(cache)
+        ask(cache, node, "CONFIG SET maxmemory 1mb")
+        assert (keys_under_leader(cache, node), warning(cache, node)) == (KEYS, "")
+    assert not is_held(cache)
+
+
+def test_a_cache_that_is_merely_full_keeps_accepting_writes(cache: Fleet, caplog: pytest.LogCaptureFixture) -> None:
+    limit_bytes = cache[1].node.limits.used_bytes()
+    for node in (2, 3, 1):
+        upgrade(cache, node, limit_bytes=limit_bytes)
+        assert keys_under_leader(cache, node) >= KEYS - 2
+        burst = [f"SET {node}:{number} {'x' * 1000}" for number in range(KEYS)]
+        assert "OOM" not in str(say(cache, cache[node].connect(), *burst))
+        assert keys_under_leader(cache, node) <= KEYS
+        assert warning(cache, node) == ""
+    assert "keys may be evicted earlier" in caplog.text
+    assert not is_held(cache)
