@@ -157,7 +157,7 @@ async def test_only_probes_are_served_until_the_users_are_known(
     server: HttpHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(node_view, "USERS_TIMEOUT_SECONDS", 0)
-    server.world.node.startup_gate.is_closed = True
+    server.world.node.users.is_provisional = True
     assert [(await server.ask("GET", path)).status for path in ("/livez", "/", "/kv/k")] == [200, 503, 503]
 
 
@@ -165,3 +165,13 @@ async def test_an_invitation_needs_the_right_to_read_the_password_that_it_sends(
     server.world.node.settings.set_many([(b"requirepass", b"secret")])
     grant(server, "+redraft|invite")
     assert "config|get" in (await ask(server, "POST", "/members")).json["detail"]
+
+
+async def test_an_unconfirmed_node_limits_anonymous_requests(server: HttpHarness) -> None:
+    node = server.world.node
+    node.recorder.slowlog.add(0, 1, [b"SET", b"hunter2"], None, 1)
+    assert b"hunter2" in (await server.ask("GET", "/")).body
+    node.users.why_unconfirmed = lambda: "no majority"
+    page = await server.ask("GET", "/")
+    assert (page.status, b"hunter2" in page.body) == (200, False)
+    assert (await server.ask("POST", "/members", body=BODIES["/members"])).status == 503
