@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ctypes
 import gc
 import logging
 import os
@@ -17,6 +16,7 @@ from redraft.node.base.round_robin import RoundRobin
 from redraft.node.node import Node
 from redraft.server.store.log_writer import LogWriter
 from redraft.server.store.shrink_flush import flush_if_shrunk
+from redraft.server.system.allocator import release_free_memory
 from redraft.server.system.disk_space import DiskSpaceMonitor
 from redraft.server.system.gc_control import collect_young
 from redraft.storage.image import Image
@@ -257,6 +257,4 @@ def trim() -> None:
     gc.collect()
     clear_caches = getattr(sys, "_clear_internal_caches", None) or sys._clear_type_cache  # the former since Python 3.13
     clear_caches()
-    malloc_trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
-    if malloc_trim is not None:
-        malloc_trim(0)
+    release_free_memory()

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Iterator
+from io import BytesIO
 from pathlib import Path
 
 import msgspec
@@ -91,15 +92,15 @@ def assemble_record(parts: RdictIter, key: bytes, record: bytes) -> bytes:
     if len(record) != SPLIT.size:
         raise CorruptDataError("a split image record has an invalid part count")
     _, count = SPLIT.unpack(record)
-    found = []
+    found = BytesIO()  # joining a list would hold the record twice
     parts.seek(part_key(key, 0))
     for number in range(count):
         if not parts.valid() or parts.key() != part_key(key, number):
             parts.status()
             raise CorruptDataError(f"an image record is missing part {number + 1} of {count}")
-        found.append(parts.value())
+        found.write(parts.value())
         parts.next()
-    return b"".join(found)
+    return found.getvalue()
 
 
 def part_key(key: bytes, number: int) -> bytes:

@@ -1,4 +1,4 @@
-"""Settings of the C allocator."""
+"""Configures the C allocator, and returns its free memory to the operating system."""
 
 from __future__ import annotations
 
@@ -17,3 +17,10 @@ def use_one_arena() -> None:
     """
     if platform.libc_ver()[0] == "glibc" and "MALLOC_ARENA_MAX" not in os.environ:
         ctypes.CDLL(None).mallopt(M_ARENA_MAX, 1)
+
+
+def release_free_memory() -> None:
+    """Call glibc's `malloc_trim`, if available."""
+    malloc_trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
+    if malloc_trim is not None:
+        malloc_trim(0)
