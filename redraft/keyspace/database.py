@@ -670,17 +670,17 @@ class Database:
         if rebuild(self.segments, is_oversized) + rebuild(self.deadlines.segments, is_oversized):
             self.footprint.shrink()
 
-    def load(
-        self, keys: list[bytes], values: Sequence[Stored], deadlines: Sequence[int | None], *, by_slot: bool = False
-    ) -> None:
-        """Fill an empty database without marking the keys dirty. They are sorted by name, or by slot with `by_slot`."""
-        assert not self.size
+    def load(self, keys: list[bytes], values: Sequence[Stored]) -> None:
+        """Add a batch of an image's keys without marking them dirty. `finish_load` must follow the last batch."""
         allocate(self.segments)
         fill(self._segments_of, keys, values)
-        self.size, self._slot_counts = len(keys), None
-        self.deadlines.load(keys, deadlines)
+        self.size, self._slot_counts = self.size + len(keys), None
         self.footprint.load(keys, values)
         pack_new(self)
+
+    def finish_load(self, keys: list[bytes], *, by_slot: bool = False) -> None:
+        """Index all loaded keys. They are sorted by name, or by slot with `by_slot`."""
+        assert self.size == len(keys)
         if by_slot:
             self.positions.load(keys)
         else:

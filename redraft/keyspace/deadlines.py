@@ -8,7 +8,8 @@ Invariant (`check`): `index` has exactly the keys that have a deadline.
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
+from array import array
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from itertools import chain
 from typing import Any, TypeVar, overload
 
@@ -16,7 +17,6 @@ from redraft.keyspace.expiry_index import NEVER_MS, ExpiryIndex
 from redraft.keyspace.segments import (
     DEADLINE_SEGMENTS,
     HASH_SHIFT,
-    LOADED_KEYS,
     SEGMENT_MASK,
     UNUSED,
     fill,
@@ -25,6 +25,20 @@ from redraft.keyspace.segments import (
 )
 
 Default = TypeVar("Default")
+
+
+class LoadedDeadlines:
+    """Deadlines that were read from an image and are not indexed yet, without an object for each."""
+
+    __slots__ = ("keys", "times")
+
+    def __init__(self, keys: Iterable[bytes] = (), times: Iterable[int] = ()) -> None:
+        self.keys, self.times = list(keys), array("q", times)
+
+    def add(self, key: bytes, deadline_ms: int) -> None:
+        """Append a key's deadline."""
+        self.keys.append(key)
+        self.times.append(deadline_ms)
 
 
 class Deadlines(Mapping[bytes, int]):
@@ -104,22 +118,16 @@ class Deadlines(Mapping[bytes, int]):
             if not keep_in_index:
                 self.index.remove(key, old_ms)
 
-    def load(self, keys: list[bytes], deadlines: Sequence[int | None]) -> None:
-        """Set the deadlines of a database that has none."""
-        times = [deadline_ms for deadline_ms in deadlines if deadline_ms is not None]
-        if not times:
+    def load(self, loaded: LoadedDeadlines, on_step: Callable[[], None] = lambda: None) -> None:
+        """Move `loaded` into a database without deadlines. `on_step` is called about every thousand keys."""
+        if not loaded.keys:
             return
-        if len(times) < len(keys):
-            keys = [key for key, deadline_ms in zip(keys, deadlines, strict=True) if deadline_ms is not None]
-        shared: dict[int, int] = {}
-        for first in range(0, len(times), LOADED_KEYS):
-            some = times[first : first + LOADED_KEYS]
-            times[first : first + LOADED_KEYS] = map(shared.setdefault, some, some)
-        segments = self.segments
+        segments, self.size = self.segments, len(loaded.keys)
         segments[:] = [{} for _ in segments]
-        fill(lambda some: [segments[number % DEADLINE_SEGMENTS] for number in map(hash, some)], keys, times)
-        self.size = len(keys)
-        self.index.load(keys, times, list(shared))
+        for keys, times in self.index.load(loaded.keys, loaded.times):
+            del loaded.keys[:], loaded.times[:]  # the index has them all by now
+            fill(lambda some: [segments[number % DEADLINE_SEGMENTS] for number in map(hash, some)], keys, times)
+            on_step()
 
     def parts(self) -> list[object]:
         """The containers, for lazy freeing."""

@@ -13,9 +13,11 @@ stale entries; a bucket is empty only if the index is.
 
 from __future__ import annotations
 
+from array import array
 from bisect import bisect_left, bisect_right
 from collections import deque
 from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
 from itertools import compress, islice, pairwise, repeat
 from random import Random
 
@@ -125,26 +127,32 @@ class ExpiryIndex:
             del self._sort(0)[:count], bucket.keys[:count]
             bucket.count -= count
 
-    def load(self, keys: list[bytes], times: list[int], distinct_times: list[int]) -> None:
-        """Fill an empty index without sorting the keys. Equal `times` must be one object."""
+    def load(self, keys: list[bytes], times: Sequence[int]) -> Iterator[tuple[list[bytes], list[int]]]:
+        """Fill an empty index without sorting the keys. Yields each bucket's keys and the deadlines to store, of which
+        equal ones are one object. Temporary data takes 8 bytes per key, so that a full node can restart."""
         step = max(1, MAX_BUCKET_KEYS // 2 // OVERSAMPLING)
         sample = sorted(zip(times[::step], keys[::step], strict=True))[::OVERSAMPLING]
         for (previous_ms, _), (start_ms, key) in pairwise(sample):
             self._insert(len(self._buckets), start_ms, key if start_ms == previous_ms else b"")
-        ends, lists = self._starts[1:], [bucket.keys for bucket in self._buckets]
-        number_of = {time_ms: bisect_right(ends, time_ms) for time_ms in distinct_times}
+        number_of, lists = partial(bisect_right, self._starts[1:]), [bucket.keys for bucket in self._buckets]
+        columns = [array("q") for _ in lists]
         divided = set(compress(self._starts, self._start_keys))
         for first in range(0, len(keys), LOADED_KEYS):
-            some_keys, some_times = keys[first : first + LOADED_KEYS], times[first : first + LOADED_KEYS]
-            numbers = list(map(number_of.__getitem__, some_times))
+            some_keys, some_times = keys[first : first + LOADED_KEYS], list(times[first : first + LOADED_KEYS])
+            numbers = list(map(number_of, some_times))
             for at in compress(range(len(numbers)), map(divided.__contains__, some_times)) if divided else ():
                 numbers[at] = self._find(some_times[at], some_keys[at])
             deque(map(list.append, map(lists.__getitem__, numbers), some_keys), maxlen=0)
-        for number in number_of.values():
-            self._buckets[number].integers += 1
-        self._integers, self.floor_ms, ends[-1] = len(number_of), min(number_of), max(number_of)
-        for bucket, end_ms in zip(self._buckets, ends, strict=True):
-            bucket.count, bucket.latest_ms = len(bucket.keys), end_ms
+            deque(map(array.append, map(columns.__getitem__, numbers), some_times), maxlen=0)
+        self.floor_ms = min(columns[0])
+        next_ms = NEVER_MS
+        for bucket in reversed(self._buckets):
+            column, shared = columns.pop().tolist(), {next_ms: next_ms}  # one deadline can span several buckets
+            column = list(map(shared.setdefault, column, column))
+            bucket.count, bucket.integers, bucket.latest_ms = len(column), len(shared) - 1, max(column)
+            self._integers += bucket.integers
+            next_ms = min(column)
+            yield bucket.keys, column
 
     # Queries.
 

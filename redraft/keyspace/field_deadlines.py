@@ -8,10 +8,10 @@ Invariant (`check`): the index agrees with the `ttl_summary` of every stored val
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 from redraft.keyspace.cold.marker import Stored, ttl_summary
-from redraft.keyspace.deadlines import Deadlines
+from redraft.keyspace.deadlines import Deadlines, LoadedDeadlines
 from redraft.keyspace.expiry_index import NEVER_MS, ExpiryIndex
 from redraft.keyspace.segments import segment_of
 from redraft.keyspace.sizes import DICT_ENTRY_BYTES
@@ -65,14 +65,14 @@ class FieldDeadlines:
             self.ends.discard(key)
         self.size = self.firsts.size
 
-    def load(self, summaries: dict[bytes, TtlSummary]) -> None:
-        """Fill an empty index."""
-        if summaries:
+    def load(self, firsts: LoadedDeadlines, ends: LoadedDeadlines, on_step: Callable[[], None]) -> None:
+        """Fill an empty index, like `Deadlines.load`."""
+        if firsts.keys:
             self._allocate()
-            self.firsts.load(list(summaries), [each.first_ms for each in summaries.values()])
-            self.ends.load(list(summaries), [each.last_ms if each.covers_all else None for each in summaries.values()])
+            self.firsts.load(firsts, on_step)
+            self.ends.load(ends, on_step)
             self._key_index.floor_ms = min(self._key_index.floor_ms, self.ends.index.floor_ms)
-            self.size = len(summaries)
+            self.size = self.firsts.size
 
     def first_ms(self) -> int:
         """The earliest field deadline, or `NEVER_MS`."""

@@ -25,7 +25,6 @@ from redraft.keyspace.decoded import DecodedCharge
 from redraft.keyspace.field_deadlines import FieldDeadlines
 from redraft.keyspace.key_order import KeyOrder
 from redraft.keyspace.scan_index import ScanIndex
-from redraft.keyspace.segments import LOADED_KEYS
 from redraft.keyspace.sizes import (
     ADDED_BYTES,
     INDEX_ENTRY_BYTES,
@@ -94,6 +93,7 @@ class Footprint:
         "decoded",
         "held_bytes",
         "key_bytes",
+        "largest_cold_bytes",
         "packable",
         "records",
         "uncounted",
@@ -104,6 +104,8 @@ class Footprint:
         """Bytes of the keys, and of the values in any state, excluding per-key overhead."""
         self.cold_bytes = self.cold_values = 0
         """The part of `held_bytes` that is not in memory, and the number of those values."""
+        self.largest_cold_bytes = 0
+        """The size of the largest value that was cold when it was added, as from an image."""
         self.records: dict[bytes, Packed] = {}
         """The records of the live small collections that have not changed since they were decoded."""
         self.decoded: dict[bytes, DecodedCharge] = {}
@@ -133,24 +135,24 @@ class Footprint:
             self.held_bytes += value.counted_bytes
             self.cold_bytes += value.counted_bytes
             self.cold_values += 1
+            if value.counted_bytes > self.largest_cold_bytes:
+                self.largest_cold_bytes = value.counted_bytes
         else:
             self.uncounted.add(key)
             self.packable.append(key)
 
     def load(self, keys: Sequence[bytes], values: Sequence[Stored]) -> None:
-        """Start counting many new keys and their values."""
-        for first in range(0, len(keys), LOADED_KEYS):
-            some_keys, some = keys[first : first + LOADED_KEYS], values[first : first + LOADED_KEYS]
-            self.key_bytes += sum(map(len, some_keys))
-            types = list(map(type, some))
-            if {bytes, Packed}.issuperset(types):
-                self.held_bytes += sum(map(len, cast("list[bytes]", some))) + PACKED_BYTES * types.count(Packed)
-                continue
-            for key, value in zip(some_keys, some, strict=True):
-                if type(value) is bytes:
-                    self.held_bytes += len(value)
-                else:
-                    self.add(key, value)
+        """Start counting a batch of new keys and their values."""
+        self.key_bytes += sum(map(len, keys))
+        types = list(map(type, values))
+        if {bytes, Packed}.issuperset(types):
+            self.held_bytes += sum(map(len, cast("list[bytes]", values))) + PACKED_BYTES * types.count(Packed)
+            return
+        for key, value in zip(keys, values, strict=True):
+            if type(value) is bytes:
+                self.held_bytes += len(value)
+            else:
+                self.add(key, value)
 
     def forget(self, key: bytes, value: Stored) -> None:
         """Stop counting a key's former value, which is not `bytes`."""

@@ -35,6 +35,7 @@ from redraft.keyspace.loading import ImageLoader
 from redraft.keyspace.migration_ledger import MigrationLedger
 from redraft.keyspace.ownership import Ownership
 from redraft.keyspace.scan_index import CRC_BITS
+from redraft.keyspace.segments import LOADED_KEYS
 from redraft.keyspace.sizes import MEASURED_PER_QUERY
 from redraft.keyspace.slot_counts import COUNTED_KEYS
 from redraft.keyspace.transactions import EMPTY_LEDGER, Ledger
@@ -380,7 +381,7 @@ class Keyspace:
         meta: KeyspaceMeta,
         records: Iterable[tuple[bytes, bytes]],
         progress: Callable[[int], None] | None = None,
-        progress_keys: int = 100_000,
+        progress_keys: int = LOADED_KEYS,
         on_garbage: Callable[[int], None] | None = None,
         cache_bytes: int = NO_LIMIT,
         *,
@@ -388,9 +389,10 @@ class Keyspace:
     ) -> Keyspace:
         """Load a keyspace from an image's records, which must be sorted by key.
 
-        `progress` receives the running key count every `progress_keys` keys. Generations not listed in `meta` are
-        skipped and reported to `on_garbage`. Values beyond the first `cache_bytes` stay cold. `validates` also
-        checks the contents of small collections, for an image from another node. Raises CorruptDataError.
+        `progress` receives the running key count at least every `progress_keys` keys or megabyte, and while deadlines
+        are indexed. Generations not listed in `meta` are skipped and reported to `on_garbage`. Values beyond the first
+        `cache_bytes` stay cold. `validates` also checks the contents of small collections, for an image from another
+        node. Raises CorruptDataError.
         """
         keyspace = cls(len(meta.generations))
         keyspace._next_generation = meta.next_generation

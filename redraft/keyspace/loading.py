@@ -1,22 +1,41 @@
 """Loads an image's records into databases, keeping values resident only while they fit the cache budget.
 
-Strings and small collections are not decoded. A large collection is, even if it stays cold, to measure its size.
+Strings and small collections are not decoded. Other collections are, to measure their size; a very large one that
+may stay cold is decoded in portions.
+
+Loading must not need more memory than serving did, so records are stored in small batches and released at once.
 """
 
 from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Iterable
-from itertools import chain
+from itertools import chain, islice
 
 from redraft.keyspace.cold.lost_values import is_loss_record, lost_marker
-from redraft.keyspace.cold.marker import Stored, marker_of, ttl_summary
+from redraft.keyspace.cold.marker import Cold, Stored, cold_marker, marker_of, ttl_summary
 from redraft.keyspace.database import Database
+from redraft.keyspace.deadlines import LoadedDeadlines
 from redraft.keyspace.sizes import PACKED_BYTES, VALUE_BYTES, value_bytes
-from redraft.values.codec import DEADLINE_BYTES, HAS_DEADLINE, TAG_EXPIRING_HASH, TAG_STRING, TYPE_MASK, deadline_of
-from redraft.values.field_times import TtlSummary
+from redraft.values.codec import (
+    COLLECTIONS,
+    DEADLINE_BYTES,
+    HAS_DEADLINE,
+    TAG_EXPIRING_HASH,
+    TAG_STRING,
+    TAG_STRING_RAW,
+    TYPE_MASK,
+    deadline_of,
+)
+from redraft.values.expiring_hash import decode_times
+from redraft.values.field_times import summarize
 from redraft.values.packed import HEAD_BYTES, MAX_BYTES, SMALL_HEADS, Packed, from_record, from_untrusted
+from redraft.values.record_sizes import decoded_bytes
 
+BATCH_BYTES = 1 << 20
+LARGE_RECORD_BYTES = 256 << 10
+MAX_EXPANSION = 32
+"""The highest ratio of a large value's memory to the length of its record."""
 _EXPIRING_STRING = TAG_STRING | HAS_DEADLINE
 _deadline_of = struct.Struct(">xq").unpack_from
 
@@ -36,12 +55,13 @@ class ImageLoader:
     ) -> None:
         self._records = iter(records)
         self._next = next(self._records, None)
-        """The first record of the next generation."""
+        """The first record that has not been loaded."""
         self._progress, self._progress_keys = progress, progress_keys
         self._free_bytes = cache_bytes
         self._has_slots = has_slots
         self._validates = validates
         self._loaded = 0
+        self._deadlines, self._first_fields, self._last_fields = LoadedDeadlines(), LoadedDeadlines(), LoadedDeadlines()
 
     def next_prefix(self) -> bytes | None:
         """The image key prefix of the next generation, or None at the end."""
@@ -54,31 +74,70 @@ class ImageLoader:
 
     def load(self, database: Database) -> None:
         """Load the next generation into an empty database. Raises CorruptDataError."""
-        summaries: dict[int, TtlSummary] = {}
-        keys, values, deadlines = self._columns(summaries)
-        hashes = {keys[row]: summary for row, summary in summaries.items()}
-        database.load(keys, values, deadlines, by_slot=self._has_slots)
-        database.field_deadlines.load(hashes)
+        prefix = self.next_prefix()
+        assert prefix is not None
+        end = (int.from_bytes(prefix, "big") + 1).to_bytes(4, "big")
+        all_keys: list[bytes] = []
+        while self.next_prefix() == prefix:
+            keys, values = self._read_batch(end)
+            database.load(keys, values)
+            all_keys += keys
+            self._loaded += len(keys)
+            self._report()
+            self._next = self._next or next(self._records, None)
+        database.deadlines.load(self._deadlines, self._report)
+        database.field_deadlines.load(self._first_fields, self._last_fields, self._report)
+        database.finish_load(all_keys, by_slot=self._has_slots)
 
-    def _columns(self, summaries: dict[int, TtlSummary]) -> tuple[list[bytes], list[Stored], list[int | None]]:
-        """Read the keys, values and deadlines, and add field TTLs to `summaries` by row. The common cases of
+    def _report(self) -> None:
+        if self._progress is not None:
+            self._progress(self._loaded)
+
+    def _add_field_ttls(self, key: bytes, value: Stored) -> None:
+        if summary := ttl_summary(value):
+            self._first_fields.add(key, summary.first_ms)
+            if summary.covers_all:
+                self._last_fields.add(key, summary.last_ms)
+
+    def _maybe_too_large(self, record: bytes, max_bytes: int) -> Cold | None:
+        """The marker for a value that would take more than `max_bytes`, found without building the value."""
+        if self._validates or len(record) * MAX_EXPANSION <= max_bytes:
+            return None
+        tag, payload = (
+            record[0] & TYPE_MASK,
+            memoryview(record)[1 + DEADLINE_BYTES if record[0] & HAS_DEADLINE else 1 :],
+        )
+        if tag in (TAG_STRING, TAG_STRING_RAW):
+            marker = cold_marker(b"string", len(payload))
+        elif tag in COLLECTIONS:
+            summary = summarize(decode_times(payload)) if tag == TAG_EXPIRING_HASH else None
+            marker = cold_marker(COLLECTIONS[tag].type_name, decoded_bytes(tag, payload), summary)
+        else:
+            return None
+        return marker if marker.counted_bytes > max_bytes else None
+
+    def _read_batch(self, end: bytes) -> tuple[list[bytes], list[Stored]]:
+        """Read some keys and values below the image key `end`, and note their deadlines. The common cases of
         `from_record` are inlined for speed."""
         keys: list[bytes] = []
-        values, deadlines = [], []
+        values: list[Stored] = []
         first, self._next = self._next, None
         assert first is not None
-        end = (int.from_bytes(first[0][:4], "big") + 1).to_bytes(4, "big")
         key_start = 6 if self._has_slots else 4
         decode, trusted_bytes = (from_untrusted, 0) if self._validates else (from_record, MAX_BYTES)
-        free_bytes, loaded, progress_keys = self._free_bytes, self._loaded, self._progress_keys
+        free_bytes, batch_bytes = self._free_bytes, 0
         value: Stored
-        for image_key, record in chain([first], self._records):
+        for image_key, record in chain([first], islice(self._records, self._progress_keys - 1)):
             if image_key >= end:
                 self._next = image_key, record
                 break
+            key = image_key[key_start:]
             size, deadline_ms = len(record), None
             tag = record[0] if size else -1
-            if tag == TAG_STRING:
+            if size > LARGE_RECORD_BYTES and (marker := self._maybe_too_large(record, free_bytes // 2)):
+                value, size, deadline_ms = marker, marker.counted_bytes, deadline_of(record)
+                self._add_field_ttls(key, value)
+            elif tag == TAG_STRING:
                 value, size = record[1:], size - 1
             elif tag == _EXPIRING_STRING and size > DEADLINE_BYTES:
                 value = record[1 + DEADLINE_BYTES :]
@@ -87,22 +146,22 @@ class ImageLoader:
                 value, size = Packed(record), size + PACKED_BYTES
             elif is_loss_record(record):
                 value, size, deadline_ms = lost_marker(record), 0, deadline_of(record)
-                if summary := ttl_summary(value):
-                    summaries[len(keys)] = summary
+                self._add_field_ttls(key, value)
             else:
                 value, deadline_ms = decode(record)
                 size = len(value) + PACKED_BYTES if type(value) is Packed else value_bytes(value)
-                if tag & TYPE_MASK == TAG_EXPIRING_HASH and (summary := ttl_summary(value)):
-                    summaries[len(keys)] = summary
-            if size + VALUE_BYTES <= free_bytes:
+                if tag & TYPE_MASK == TAG_EXPIRING_HASH:
+                    self._add_field_ttls(key, value)
+            if size + VALUE_BYTES <= free_bytes and type(value) is not Cold:
                 free_bytes -= size + VALUE_BYTES
             else:
                 value = marker_of(value, size)
-            keys.append(image_key[key_start:])
+            keys.append(key)
             values.append(value)
-            deadlines.append(deadline_ms)
-            loaded += 1
-            if not loaded % progress_keys and self._progress is not None:
-                self._progress(loaded)
-        self._free_bytes, self._loaded = free_bytes, loaded
-        return keys, values, deadlines
+            if deadline_ms is not None:
+                self._deadlines.add(key, deadline_ms)
+            batch_bytes += size + len(key)
+            if batch_bytes > BATCH_BYTES:
+                break
+        self._free_bytes = free_bytes
+        return keys, values

@@ -59,10 +59,8 @@ def allocate(segments: list[dict[bytes, Any]]) -> None:
 def fill(
     segments_of: Callable[[list[bytes]], list[dict[bytes, Any]]], keys: list[bytes], values: Sequence[Any]
 ) -> None:
-    """Store many keys with their values, given a function that returns the segment of each key."""
-    for first in range(0, len(keys), LOADED_KEYS):
-        some = keys[first : first + LOADED_KEYS]
-        deque(map(setitem, segments_of(some), some, values[first : first + LOADED_KEYS]), maxlen=0)
+    """Store a batch of keys with their values, given a function that returns the segment of each key."""
+    deque(map(setitem, segments_of(keys), keys, values), maxlen=0)
 
 
 def rebuild(segments: list[dict[bytes, Any]], is_wasteful: Callable[[dict[bytes, Any]], bool]) -> int:

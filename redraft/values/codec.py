@@ -154,9 +154,9 @@ def decode(record: bytes) -> tuple[AnyValue, int | None]:
         tag &= ~HAS_DEADLINE
     has_grown = bool(tag & HAS_GROWN)
     tag &= ~HAS_GROWN
-    payload = record[start:]
     if tag == TAG_STRING and not has_grown:
-        return payload, deadline_ms
+        return record[start:], deadline_ms
+    payload = memoryview(record)[start:] if len(record) > PIECE_BYTES else record[start:]
     if tag == TAG_STRING_RAW and not has_grown:
         return bytearray(payload), deadline_ms
     collection = COLLECTIONS.get(tag)

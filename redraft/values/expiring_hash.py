@@ -21,6 +21,7 @@ from redraft.values.field_times import MAX_DEADLINE_MS, NO_DEADLINE, TIME_BYTES,
 from redraft.values.hash import Hash, Moves, move_items
 from redraft.values.hash_snapshot import HashSnapshot
 from redraft.values.thresholds import Thresholds
+from redraft.values.value import Payload
 
 
 @codec.register
@@ -139,7 +140,7 @@ class ExpiringHash(Hash):
         super().join(other)
 
     @classmethod
-    def decode(cls, payload: bytes) -> Self:
+    def decode(cls, payload: Payload) -> Self:
         """Decode a hash from its payload. Raises CorruptDataError."""
         times = decode_times(payload)
         if min(times, default=0) < 0:
@@ -160,12 +161,12 @@ class ExpiringHash(Hash):
         self.ttls.check(self.members)
 
 
-def decode_times(payload: bytes) -> array[int]:
+def decode_times(payload: Payload) -> array[int]:
     """The deadlines in the payload of an `ExpiringHash`. Raises CorruptDataError."""
     start = len(payload) - TIME_BYTES * slices.count_members(payload)
     if start < 0:
         raise CorruptDataError("a hash has truncated field expiry times")
-    return little_endian(array("q", payload[start:]))
+    return little_endian(array("q", bytes(payload[start:])))
 
 
 def without_expired_fields(record: bytes, now_ms: int) -> bytes:

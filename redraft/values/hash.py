@@ -18,7 +18,7 @@ from redraft.values.field_times import FieldTimes
 from redraft.values.members import Members, longest
 from redraft.values.sizes import bytes_for_length, list_bytes
 from redraft.values.thresholds import DEFAULT, Thresholds
-from redraft.values.value import Frozen
+from redraft.values.value import Frozen, Payload
 
 MAX_ORDERED_FIELDS = 128
 """Bounds the cost of `Hash.remove_in_order`, 50 ns per later field. All replicas must use the same number."""
@@ -190,7 +190,7 @@ class Hash(Members):
             raise CorruptDataError("a hash has a duplicate field")
 
     @classmethod
-    def decode(cls, payload: bytes) -> Self:
+    def decode(cls, payload: Payload) -> Self:
         """Decode a hash from its payload. Raises CorruptDataError."""
         read = cls.from_items(slices.decode_items(payload, slices.decode_strings, 2))
         read._validate()

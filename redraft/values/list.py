@@ -17,6 +17,7 @@ from typing import ClassVar, Self
 
 from redraft.values import codec, slices
 from redraft.values.sizes import SLOT_BYTES, bytes_for_length, list_bytes, object_bytes, string_bytes, strings_bytes
+from redraft.values.value import Payload
 
 FULL_BLOCK = 1024
 """Pushing onto a block of this size starts a new block."""
@@ -271,7 +272,7 @@ class List:
         return value
 
     @classmethod
-    def decode(cls, payload: bytes) -> Self:
+    def decode(cls, payload: Payload) -> Self:
         """Decode a list from its payload. Raises CorruptDataError."""
         return cls.from_items(slices.decode_items(payload, slices.decode_strings))
 

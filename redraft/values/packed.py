@@ -41,7 +41,7 @@ _prefix, _PREFIX_BYTES = _PREFIX.pack, _PREFIX.size
 _encode = msgspec.msgpack.Encoder().encode
 
 _Format = tuple[Callable[[Any], list[Any]], int, Callable[[list[Any], bool], Value]]
-_FORMATS: dict[int, _Format] = {
+FORMATS: dict[int, _Format] = {
     codec.TAG_LIST: (slices.decode_strings, 1, List.from_items),
     codec.TAG_HASH: (slices.decode_strings, 2, Hash.from_items),
     codec.TAG_SET: (slices.decode_strings, 1, Set.from_items),
@@ -61,7 +61,7 @@ _LIVE_BYTES = {
 HEAD_BYTES = 6
 SMALL_HEADS = frozenset(
     codec.header(tag, None) + slices.header(count)
-    for tag in (*_FORMATS, *(tag | HAS_GROWN for tag in _FORMATS if tag != codec.TAG_LIST))
+    for tag in (*FORMATS, *(tag | HAS_GROWN for tag in FORMATS if tag != codec.TAG_LIST))
     for count in range(1, MAX_MEMBERS + 1)
 )
 """The possible first `HEAD_BYTES` of a packed collection without field TTLs."""
@@ -70,7 +70,7 @@ _PACKED_HEADS = SMALL_HEADS | {
     for tag in (TAG_EXPIRING_HASH, TAG_EXPIRING_HASH | HAS_GROWN)
     for count in range(1, MAX_MEMBERS + 1)
 }
-_PACKED_TAGS = frozenset({*_FORMATS, TAG_EXPIRING_HASH})
+_PACKED_TAGS = frozenset({*FORMATS, TAG_EXPIRING_HASH})
 
 
 class Packed(bytes):
@@ -100,7 +100,7 @@ def unpack(packed: Packed) -> Value:
     """Decode a packed collection. Raises CorruptDataError if it cannot be parsed."""
     tag, count = packed[0], packed[2]
     try:
-        decode, rows, build = _FORMATS[tag & TYPE_MASK]
+        decode, rows, build = FORMATS[tag & TYPE_MASK]
     except KeyError:
         return cast(ExpiringHash, codec.decode(packed)[0])
     try:

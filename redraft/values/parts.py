@@ -9,6 +9,7 @@ from typing import Any
 import msgspec
 
 from redraft.errors import CorruptDataError
+from redraft.values.value import Payload
 
 _LENGTH = struct.Struct("<I")
 _encode = msgspec.msgpack.Encoder().encode
@@ -20,7 +21,7 @@ def part(value: Any) -> bytes:
     return _LENGTH.pack(len(body)) + body
 
 
-def parts(payload: bytes, start: int) -> Iterator[memoryview]:
+def parts(payload: Payload, start: int) -> Iterator[memoryview]:
     """Yield the msgpack body of each part from offset `start`. Raises CorruptDataError."""
     view = memoryview(payload)
     while start < len(view):

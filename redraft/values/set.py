@@ -14,6 +14,7 @@ from redraft.errors import CorruptDataError
 from redraft.values import codec, slices
 from redraft.values.members import Members
 from redraft.values.thresholds import DEFAULT, Thresholds
+from redraft.values.value import Payload
 
 
 @codec.register
@@ -101,7 +102,7 @@ class Set(Members):
             raise CorruptDataError("a set has a duplicate member")
 
     @classmethod
-    def decode(cls, payload: bytes) -> Self:
+    def decode(cls, payload: Payload) -> Self:
         """Decode a set from its payload. Raises CorruptDataError."""
         read = cls.from_items(slices.decode_items(payload, slices.decode_strings))
         read._validate()

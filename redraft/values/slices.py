@@ -22,6 +22,7 @@ import msgspec
 
 from redraft.errors import CorruptDataError
 from redraft.values.parts import part, parts
+from redraft.values.value import Payload
 
 VERSION = 1
 SLICE_MEMBERS = 64
@@ -62,7 +63,7 @@ def header(count: int) -> bytes:
     return _HEADER.pack(VERSION, count)
 
 
-def count_members(payload: bytes) -> int:
+def count_members(payload: Payload) -> int:
     """The member count in a payload's header, which is not validated."""
     return int.from_bytes(payload[1 : _HEADER.size], "little")
 
@@ -76,19 +77,31 @@ def slices(items: Sequence[Any], size: int) -> Iterator[bytes]:
             yield part([item])
 
 
-def decode_items(payload: bytes, decode_slice: Callable[[memoryview], list[Item]], rows: int = 1) -> list[Item]:
+def decode_items(payload: Payload, decode_slice: Callable[[memoryview], list[Item]], rows: int = 1) -> list[Item]:
     """The items of all slices, `rows` of them for each member. Raises CorruptDataError."""
+    items: list[Item] = []
+    for each in decode_slices(payload, decode_slice, rows):
+        items += each
+    return items
+
+
+def decode_slices(
+    payload: Payload, decode_slice: Callable[[memoryview], list[Item]], rows: int = 1
+) -> Iterator[list[Item]]:
+    """Like `decode_items`, one slice at a time."""
     if len(payload) < _HEADER.size:
         raise CorruptDataError("a collection has a truncated header")
     version, count = _HEADER.unpack_from(payload)
     if version != VERSION:
         raise CorruptDataError(f"a collection has unknown format version {version}")
-    items: list[Item] = []
+    found = 0
     for each in parts(payload, _HEADER.size):
         try:
-            items += decode_slice(each)
+            items = decode_slice(each)
         except msgspec.DecodeError as error:
             raise CorruptDataError(f"a collection has a corrupt slice: {error}") from error
-    if len(items) != rows * count:
-        raise CorruptDataError(f"a collection has {len(items)} items, expected {rows} x {count}")
-    return items
+        found += len(items)
+        if found <= rows * count:
+            yield items
+    if found != rows * count:
+        raise CorruptDataError(f"a collection has {found} items, expected {rows} x {count}")

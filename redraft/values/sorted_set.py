@@ -22,8 +22,8 @@ from __future__ import annotations
 
 import math
 import struct
-from collections.abc import Iterator
-from itertools import islice
+from collections.abc import Iterable, Iterator
+from itertools import chain, pairwise, starmap
 from operator import lt
 from typing import ClassVar, Self
 
@@ -34,9 +34,10 @@ from redraft.values import codec
 from redraft.values.large_order import BLOCK_KEYS, LargeOrder
 from redraft.values.members import Members, longest
 from redraft.values.sizes import NUMBER_BYTES, SLOT_BYTES, bytes_for_length, list_bytes
-from redraft.values.slices import SLICE_MEMBERS, decode_items, header, slices
+from redraft.values.slices import SLICE_MEMBERS, decode_slices, header, slices
 from redraft.values.small_order import MAX_KEYS, SmallOrder
 from redraft.values.thresholds import DEFAULT, Thresholds
+from redraft.values.value import Payload
 
 ORDER_BYTES = 432
 """The memory used by a `LargeOrder` without its keys."""
@@ -152,7 +153,7 @@ class SortedSet(Members):
         if pairs:
             self.compact = fits_listpack(self.members, limits)
 
-    def _fill(self, pairs: list[Pair], compact: bool) -> None:
+    def _fill(self, pairs: Iterable[Pair], compact: bool) -> None:
         members, scores, sort_keys = [], [], []
         for score, member in pairs:
             members.append(member)
@@ -385,7 +386,7 @@ class SortedSet(Members):
         return sorted(zip(scores, self.members))  # noqa: B905 (the keyword argument takes 0.2 µs)
 
     @classmethod
-    def from_items(cls, items: list[Pair], compact: bool = True) -> Self:
+    def from_items(cls, items: Iterable[Pair], compact: bool = True) -> Self:
         """Build a sorted set from the items of its record, taking ownership of them."""
         value = cls.__new__(cls)
         value._fill(items, compact)
@@ -393,16 +394,16 @@ class SortedSet(Members):
 
     def _validate(self) -> None:
         """Check the result of `from_items`. Raises CorruptDataError."""
-        pairs = list(zip(self.scores, self.members, strict=True))
-        if not all(map(lt, pairs, islice(pairs, 1, None))) or (pairs and math.isnan(pairs[0][0])):
+        pairs = zip(self.scores, self.members, strict=True)
+        if not all(starmap(lt, pairwise(pairs))) or (self.scores and math.isnan(self.scores[0])):
             raise CorruptDataError("a sorted set is out of order")
         if not self.are_distinct():
             raise CorruptDataError("a sorted set has a duplicate member")
 
     @classmethod
-    def decode(cls, payload: bytes) -> Self:
+    def decode(cls, payload: Payload) -> Self:
         """Decode a sorted set from its payload. Raises CorruptDataError."""
-        value = cls.from_items(decode_items(payload, decode_pairs))
+        value = cls.from_items(chain.from_iterable(decode_slices(payload, decode_pairs)))
         value._validate()
         return value
 

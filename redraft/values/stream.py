@@ -22,12 +22,13 @@ from redraft.common.integers import INT64_MAX
 from redraft.errors import CorruptDataError
 from redraft.values import codec
 from redraft.values.parts import part, parts
-from redraft.values.pending import Pending, within
+from redraft.values.pending import PENDING_ENTRY_BYTES, Pending, within
 from redraft.values.sizes import strings_bytes, table_bytes
 from redraft.values.stream_groups import FrozenGroup, Group
 from redraft.values.stream_node import ID_BYTES, MAX_ID, Fields, Node
 from redraft.values.stream_producers import Producers
 from redraft.values.thresholds import Thresholds
+from redraft.values.value import Payload
 
 VERSION, REDIS_8_VERSION = 1, 2
 SLICE_PENDING = 100
@@ -347,16 +348,32 @@ class Stream:
                 self.producers.adopt(producer, records)
 
     @classmethod
-    def decode(cls, payload: bytes) -> Self:
+    def decode(cls, payload: Payload) -> Self:
         """Decode a stream from its payload. Raises CorruptDataError."""
+        return cls._read(payload, keeps_entries=True)[0]
+
+    @classmethod
+    def decoded_bytes(cls, payload: Payload) -> int:
+        """About the `memory_bytes` of the decoded stream, without holding its entries. Raises CorruptDataError."""
+        stream, dropped_bytes = cls._read(payload, keeps_entries=False)
+        return stream.memory_bytes() + dropped_bytes
+
+    @classmethod
+    def _read(cls, payload: Payload, *, keeps_entries: bool) -> tuple[Self, int]:
+        """The stream, and the memory of the entries that were left out."""
         if not payload or payload[0] not in (VERSION, REDIS_8_VERSION):
             raise CorruptDataError("a stream has an unknown format version")
-        stream = cls()
+        stream, dropped_bytes = cls(), 0
         try:
             objects = map(msgspec.msgpack.decode, parts(payload, 1))
             last_id, max_deleted_id, stream.entries_added, nodes, *idempotence = next(objects)
             stream.last_id, stream.max_deleted_id = _unpacked(last_id), _unpacked(max_deleted_id)
-            stream.add_nodes([_read_node(stream.epoch, next(objects)) for _ in range(nodes)])
+            for _ in range(nodes):
+                node = _read_node(stream.epoch, next(objects))
+                if keeps_entries:
+                    stream.add_nodes([node])
+                else:
+                    dropped_bytes += node.memory_bytes
             if idempotence:
                 stream.producers = Producers(*idempotence[1:])
                 for _ in range(idempotence[0]):
@@ -368,11 +385,14 @@ class Stream:
                 group.load_consumers(seen_ms, polled_ms, active_ms)
                 for _ in range(slices):
                     for number, consumer, *state in next(objects):
-                        group.assign(_unpacked(number), Pending(group.stored_name(consumer), *state))
+                        if keeps_entries or consumer not in group.owned:
+                            group.assign(_unpacked(number), Pending(group.stored_name(consumer), *state))
+                        else:
+                            dropped_bytes += PENDING_ENTRY_BYTES
             stream._check_contents()
         except (msgspec.MsgspecError, ValueError, TypeError, StopIteration, KeyError, AssertionError) as error:
             raise CorruptDataError(f"a stream is corrupt: {error}") from error
-        return stream
+        return stream, dropped_bytes
 
     def encoding(self) -> bytes:
         """`stream`, the only encoding of streams."""

@@ -17,6 +17,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import ClassVar, Protocol, Self, TypeAlias, TypeGuard
 
+Payload: TypeAlias = bytes | memoryview
+"""A record without its header. A view avoids a copy of a large one."""
+
 
 class Frozen(Protocol):
     """A snapshot of a value that can be encoded incrementally."""
@@ -45,7 +48,7 @@ class Value(Protocol):
         """Return an independent copy (COPY)."""
 
     @classmethod
-    def decode(cls, payload: bytes) -> Self:
+    def decode(cls, payload: Payload) -> Self:
         """Decode a value from its payload. Raises CorruptDataError if the payload is invalid."""
 
     def encoding(self) -> bytes:

@@ -7,6 +7,7 @@ import random
 import pytest
 
 from redraft.keyspace.database import Database
+from redraft.keyspace.deadlines import LoadedDeadlines
 
 NOW_MS = 1_000
 
@@ -146,7 +147,9 @@ def test_keys_are_returned_in_byte_order(database: Database) -> None:
 
 
 def test_loaded_keys_keep_their_deadlines_and_are_not_dirty(database: Database) -> None:
-    database.load([b"a", b"b"], [b"1", bytearray(b"2")], [None, NOW_MS])
+    database.load([b"a", b"b"], [b"1", bytearray(b"2")])
+    database.deadlines.load(LoadedDeadlines([b"b"], [NOW_MS]))
+    database.finish_load([b"a", b"b"])
     assert keys(database) == [b"a", b"b"]
     assert database.deadline(b"b") == NOW_MS
     assert database.get(b"a", NOW_MS) == b"1"
@@ -157,7 +160,9 @@ def test_loaded_keys_keep_their_deadlines_and_are_not_dirty(database: Database) 
 
 def test_every_change_makes_its_key_dirty(database: Database) -> None:
     letters = b"abcde"
-    database.load([bytes([each]) for each in letters], [bytearray(b"1") for _ in letters], [None] * len(letters))
+    keys = [bytes([each]) for each in letters]
+    database.load(keys, [bytearray(b"1") for _ in letters])
+    database.finish_load(keys)
     database.put(b"a", b"2")
     database.put(b"b", b"2", keeps_deadline=False)
     database.delete(b"c")

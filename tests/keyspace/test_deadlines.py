@@ -9,6 +9,7 @@ import pytest
 
 from redraft.keyspace import expiry_index
 from redraft.keyspace.database import Database
+from redraft.keyspace.deadlines import LoadedDeadlines
 
 NOW_MS = 1_700_000_000_000
 
@@ -21,7 +22,9 @@ def _database(deadlines: dict[bytes, int], *, is_loaded: bool = False) -> Databa
     database = Database(0)
     if is_loaded:
         keys = sorted(deadlines)
-        database.load(keys, [b"v"] * len(keys), [deadlines[key] for key in keys])
+        database.load(keys, [b"v"] * len(keys))
+        database.deadlines.load(LoadedDeadlines(keys, [deadlines[key] for key in keys]))
+        database.finish_load(keys)
         return database
     for key, deadline_ms in deadlines.items():
         database.put(key, b"v")

@@ -186,7 +186,7 @@ def test_loading_reports_progress_periodically() -> None:
     notify: list[int] = []
     records = [record(0, b"%03d" % number, b"") for number in range(25)]
     Keyspace.load(KeyspaceMeta([0], 1, 1), records, notify.append, progress_keys=10)
-    assert notify == [10, 20]
+    assert notify == [10, 20, 25]
 
 
 def test_a_loaded_keyspace_never_reuses_a_generation() -> None:

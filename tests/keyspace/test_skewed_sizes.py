@@ -16,6 +16,7 @@ from redraft.commands.context import Context
 from redraft.errors import CommandError
 from redraft.keyspace import bulk
 from redraft.keyspace.cache.packing import pack_new
+from redraft.keyspace.cold.marker import marker_of, ttl_summary
 from redraft.keyspace.image_keys import image_key
 from redraft.keyspace.keyspace import Keyspace, KeyspaceMeta
 from redraft.keyspace.undo_log import KeyspaceUndoLog
@@ -222,3 +223,13 @@ def test_adjacent_large_members_migrate_in_separate_portions(workload: str) -> N
     writer = Writer(lengths=DISTRIBUTIONS["clustered"])
     writer.run(WORKLOADS[workload][0], 2000)
     assert max(map(len, _portions(writer.database.peek(KEY), 20_000))) < 65_000
+
+
+def test_unloading_a_small_hash_with_field_ttls_takes_no_further_memory() -> None:
+    writer = Writer()
+    writer.run("HSETEX key EX 100 FIELDS 2 first value second value; HEXPIRE key 200 FIELDS 1 first")
+    pack_new(writer.database)
+    packed: Any = writer.database.stored(KEY)
+    marker = marker_of(packed, len(packed))
+    assert ttl_summary(marker) == ttl_summary(packed)
+    assert real_bytes(marker, marker.packed_ttls) <= real_bytes(packed)

@@ -11,7 +11,7 @@ def _bug(name: str, description: str, change: tuple[str, str, str], *, only: str
 
 FIELD_MUTATIONS = (
     _bug("field-ttls-not-loaded", "a restarted replica does not index the field TTLs in its image",
-         ("keyspace/loading.py", "database.field_deadlines.load(hashes)", "pass"), only="flush stop kill"),
+         ("keyspace/loading.py", "if summary := ttl_summary(value):", "if False:"), only="flush stop kill"),
     _bug("field-ttls-not-copied", "COPY drops field TTLs",
          ("values/expiring_hash.py", "clone.ttls = self.ttls.copy()", "self.of(clone)")),
     _bug("field-ttls-not-indexed", "a hash that is stored whole is not indexed for expiry",

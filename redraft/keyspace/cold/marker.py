@@ -11,7 +11,7 @@ import msgspec
 from redraft.slots import key_slot
 from redraft.values import codec
 from redraft.values.expiring_hash import ExpiringHash, decode_times
-from redraft.values.field_times import TtlSummary, summarize
+from redraft.values.field_times import MAX_DEADLINE_MS, TtlSummary, summarize
 from redraft.values.packed import Packed
 from redraft.values.value import AnyValue
 
@@ -22,11 +22,27 @@ class Cold(msgspec.Struct, frozen=True, gc=False):
     type_name: bytes
     counted_bytes: int
     """The value's size when it is in memory. It still counts against `maxmemory`."""
-    field_ttls: TtlSummary | None = None
+    packed_ttls: int = 0
+    """`field_ttls` as one integer. A tuple of them would make the marker larger than a small hash."""
+
+    @property
+    def field_ttls(self) -> TtlSummary | None:
+        """The summary of a hash's field TTLs, or None if it has none."""
+        if not (bits := self.packed_ttls):
+            return None
+        return TtlSummary(bits & MAX_DEADLINE_MS, bits >> 63 & MAX_DEADLINE_MS, bits >> 127, bool(bits >> 126 & 1))
 
 
-cold_marker = lru_cache(maxsize=16_384)(Cold)
-"""Values of equal type and size share one marker."""
+_shared_marker = lru_cache(maxsize=16_384)(Cold)
+
+
+def cold_marker(type_name: bytes, counted_bytes: int, ttls: TtlSummary | None = None) -> Cold:
+    """A value's marker. Values of equal type and size share one, unless they have field TTLs."""
+    if ttls is None:
+        return _shared_marker(type_name, counted_bytes)
+    bits = ttls.first_ms | ttls.last_ms << 63 | ttls.covers_all << 126 | ttls.fields << 127
+    return Cold(type_name, counted_bytes, bits)
+
 
 Stored: TypeAlias = AnyValue | Packed | Cold
 """A value in any of its states."""
@@ -53,7 +69,7 @@ def ttl_summary(stored: Stored | None) -> TtlSummary | None:
 def marker_of(stored: Stored, counted_bytes: int) -> Cold:
     """The marker that replaces a value when it becomes cold."""
     if type(stored) is bytes:
-        return cold_marker(b"string", counted_bytes)
+        return _shared_marker(b"string", counted_bytes)
     return cold_marker(type_name_of(stored), counted_bytes, ttl_summary(stored))
 
 

@@ -17,43 +17,62 @@ from redraft.keyspace.cache.value_cache import budget_bytes
 from redraft.node.shards.context import Stored
 from redraft.server.store.shard_storage import DiskShardStorage
 from redraft.server.system import capacity, gc_control
+from redraft.server.system.allocator import release_free_memory
 
 log = logging.getLogger("redraft.server")
 
 FREE_DIVISOR = 4
 """Loading values must leave this fraction of the capacity free, for the indexes and the log replay."""
+READ_COPIES = 3
+"""It must also leave this multiple of the largest cold value, which the replay may read, decode and flush."""
+LOGGED_KEYS = 100_000
 
 
 class _LowMemoryError(Exception):
-    """The keys need the memory that values have taken."""
+    """The keys, or one large value, need the memory that cached values have taken."""
 
 
 def load_shards(settings: Settings, storages: Mapping[GroupId, DiskShardStorage]) -> dict[GroupId, Stored]:
     """Load every image. Raises CorruptDataError."""
     capacity_bytes = min(settings.memory_capacity or capacity.machine_bytes(), capacity.address_space_bytes())
-    cache_bytes = min(budget_bytes(settings.value_cache_size, capacity_bytes), capacity_bytes // 2)
+    cache_bytes = budget_bytes(settings.value_cache_size, capacity_bytes)
     with gc_control.gc_suspended():
         with suppress(_LowMemoryError):
             return _load(storages, cache_bytes, capacity_bytes)
-        log.warning("the keys take most of this node's memory; loading again without caching values")
+        log.warning("the keys or a large value need most of this node's memory; loading again without caching values")
         gc.collect()
+        release_free_memory()
         return _load(storages, 0, capacity_bytes)
 
 
 def _load(storages: Mapping[GroupId, DiskShardStorage], cache_bytes: int, capacity_bytes: int) -> dict[GroupId, Stored]:
+    logged_keys, needed_bytes = 0, capacity_bytes // FREE_DIVISOR
+
+    may_have_values = False
+
     def check_memory() -> None:
-        if cache_bytes and capacity.free_bytes(capacity_bytes) < capacity_bytes // FREE_DIVISOR:
+        if may_have_values and capacity.free_bytes(capacity_bytes) < needed_bytes:
             raise _LowMemoryError
 
     def on_progress(keys: int) -> None:
-        log.info("loading: %d keys", keys)
+        nonlocal logged_keys
+        if keys >= logged_keys + LOGGED_KEYS:
+            logged_keys = keys - keys % LOGGED_KEYS
+            log.info("loading: %d keys", logged_keys)
         check_memory()
 
     shards, left_bytes = {}, cache_bytes
     for group, storage in storages.items():
-        loaded = storage.load_at_startup(on_progress, cache_bytes=left_bytes)
+        logged_keys = 0
+        spare_bytes = max(0, capacity.free_bytes(capacity_bytes) - capacity_bytes // 2)
+        may_have_values = may_have_values or min(left_bytes, spare_bytes) > 0
+        loaded = storage.load_at_startup(on_progress, cache_bytes=min(left_bytes, spare_bytes))
         shards[group] = Stored(loaded, storage)
         left_bytes -= loaded[0].resident_bytes()
+        for database in loaded[0].parts():
+            needed_bytes = max(needed_bytes, READ_COPIES * database.footprint.largest_cold_bytes)
+        if capacity.free_bytes(capacity_bytes) < capacity_bytes * 2 // 3:
+            release_free_memory()  # the image's read buffers
         if left_bytes < cache_bytes:
             check_memory()
     return shards

@@ -13,12 +13,16 @@ from redraft.server.system import capacity, gc_control
 from support.shards import ShardedWorld
 
 
-@pytest.mark.parametrize(("free_bytes", "resident_values"), [(500_000, 15), (200_000, 0)])
+@pytest.mark.parametrize(
+    ("free_bytes", "last_bytes", "resident_values"), [(700_000, 9999, 15), (200_000, 9999, 0), (700_000, 250_000, 0)]
+)
 def test_values_are_cached_only_if_memory_is_left(
-    free_bytes: int, resident_values: int, monkeypatch: pytest.MonkeyPatch
+    free_bytes: int, last_bytes: int, resident_values: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     world = ShardedWorld()
-    world.connect().pipeline(*[f"SETRANGE k{number} 9999 v" for number in range(20)], "SAVE")
+    world.connect().pipeline(
+        *[f"SETRANGE k{number} 9999 v" for number in range(19)], f"SETRANGE k19 {last_bytes} v", "SAVE"
+    )
     world.finish()
     storages = {
         group: SimpleNamespace(load_at_startup=lambda _, cache_bytes, image=image: image.load(cache_bytes=cache_bytes))
