@@ -247,6 +247,7 @@ class Image:
             options = ReadOptions()
             options.set_verify_checksums(True)
             options.set_readahead_size(2 << 20)
+            options.fill_cache(False)  # type: ignore[call-arg]  # each block is read once
             return options
 
         if not self._exists:
