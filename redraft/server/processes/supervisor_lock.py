@@ -10,7 +10,7 @@ import fcntl
 import os
 import time
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 from redraft.errors import DirectoryInUseError
@@ -24,14 +24,27 @@ POLL_SECONDS = 0.05
 def supervisor_lock(path: Path) -> Iterator[int]:
     """Lock the directory, and yield the descriptor that children must inherit. Raises DirectoryInUseError, OSError."""
     with ExitStack() as stack:
-        own, inherited = (_open(path / name, stack) for name in (SUPERVISOR_FILE, CHILDREN_FILE))
-        if not _try_lock(own):
+        own = _open(path / SUPERVISOR_FILE, stack)
+        if not (_try_lock(own) and os.fstat(own).st_nlink):  # its holder may have just removed it
             holder = os.read(own, 32).decode(errors="replace").strip() or "unknown"
             raise DirectoryInUseError(f"the directory {path} is in use by another process (pid {holder})")
         os.write(own, b"%-10d\n" % os.getpid())  # in place, which also works on a full disk
+        inherited = _open(path / CHILDREN_FILE, stack)
         if not _try_lock(inherited):
             _wait_for_children(path, inherited)
-        yield inherited
+        try:
+            yield inherited
+        except BaseException:
+            _remove_if_unused(path)
+            raise
+
+
+def _remove_if_unused(path: Path) -> None:
+    """Leave the directory empty after a refused first start, since `restore` accepts no other."""
+    with suppress(OSError):
+        if {each.name for each in path.iterdir()} <= {SUPERVISOR_FILE, CHILDREN_FILE, "lost+found"}:
+            (path / CHILDREN_FILE).unlink()
+            (path / SUPERVISOR_FILE).unlink()
 
 
 def _wait_for_children(path: Path, lock: int) -> None:

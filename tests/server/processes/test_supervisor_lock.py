@@ -15,6 +15,15 @@ def test_a_running_supervisor_is_named(tmp_path: Path) -> None:
         pass
 
 
+@pytest.mark.parametrize("has_nodes", [False, True])
+def test_a_failed_start_leaves_an_empty_directory_empty(tmp_path: Path, has_nodes: bool) -> None:
+    if has_nodes:
+        (tmp_path / "p1").mkdir()
+    with pytest.raises(InterruptedError), supervisor_lock(tmp_path):
+        raise InterruptedError
+    assert len(list(tmp_path.iterdir())) == (3 if has_nodes else 0)
+
+
 def test_a_start_waits_for_the_last_orphan(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with supervisor_lock(tmp_path) as lock:
         orphans = [os.dup(lock) for _ in range(3)]
