@@ -1,6 +1,7 @@
 """Limits anonymous clients at a node that cannot confirm its users, since the cluster may require a password by now.
 
-They may inspect and stop the node. Every other administrative command is refused, including any that is added later.
+They may not read credentials, dumps or other clients' commands, nor change settings, users, members or placement.
+The harmless administrative commands are listed, so that a new one is refused by default.
 """
 
 from __future__ import annotations
@@ -9,22 +10,22 @@ from redraft.commands.command import Command
 from redraft.errors import CommandError
 from redraft.node.base.user_directory import UserDirectory
 
-_SUBCOMMANDS = {
-    "acl": "users",
-    "client": "list",
-    "cluster": "replicas slaves count-failure-reports",
-    "commandlog": "len",
-    "config": "get",  # it omits the secrets
-    "latency": "latest history graph histogram doctor",
-    "module": "list",
-    "redraft": "help status report overview members view table shards leaders moves digest slot-keys slot-bytes "
-    "peer proof login",
-    "slowlog": "len",
-}
-ALLOWED = frozenset(
-    {"debug", "sentinel", "role", "lastsave", "save", "bgsave", "bgrewriteaof", "shutdown"}
-    | {f"{name}|{each}" for name, subcommands in _SUBCOMMANDS.items() for each in subcommands.split()}
+_COMMANDS = (
+    "bgrewriteaof bgsave client debug failover hotkeys lastsave latency module pfdebug pfselftest "
+    "replconf role save sentinel shutdown"
 )
+_SUBCOMMANDS = {
+    "acl": "users dryrun",
+    "cluster": "replicas slaves count-failure-reports failover saveconfig",
+    "commandlog": "len reset",
+    "config": "get resetstat",  # GET omits the secrets
+    "redraft": "help status report overview members view table shards leaders moves digest slot-keys slot-bytes "
+    "peer proof login transfer balance-leaders",
+    "slowlog": "len reset",
+}
+ALLOWED = frozenset(_COMMANDS.split()) | {
+    f"{name}|{each}" for name, subcommands in _SUBCOMMANDS.items() for each in subcommands.split()
+}
 """Commands, with all their subcommands. DEBUG is off unless the configuration enables it."""
 
 

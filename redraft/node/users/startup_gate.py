@@ -4,7 +4,8 @@ A node that finds no leader in time continues with the users on its disk, so tha
 node has none, so it rejects clients until it has heard from the leader. Peers and sidecars pass, unauthenticated: they
 prove their key next.
 
-The users are unconfirmed (`admission.unconfirmed`) until the node has caught up, and whenever it is cut off later.
+The users are unconfirmed (`admission.unconfirmed`) until the node has caught up, and whenever it is cut off from nodes
+that could change them.
 """
 
 from __future__ import annotations
@@ -94,9 +95,15 @@ class StartupGate:
         raft = self._node.config.raft
         reached = [*filter(self._members.is_reachable, raft.conf.members())]
         follows_leader = raft.leader is None and raft.leader_id in reached
-        if not (follows_leader or is_quorum(raft.conf, reached)):
+        if not (follows_leader or is_quorum(raft.conf, reached) or self._cannot_miss_changes()):
             return NO_QUORUM.message(nodes=", ".join(str(each) for each in raft.conf.voters if each not in reached))
         return "it has not caught up with a leader since its start; retry" if self._is_catching_up else ""
+
+    def _cannot_miss_changes(self) -> bool:
+        """Whether every commit needs this node, as with two voters, and it has applied all changes in its log."""
+        raft = self._node.config.raft
+        others = [each for each in raft.conf.members() if each != self._node.id]
+        return not (self._is_catching_up or is_quorum(raft.conf, others) or any(each.data for each in raft.unapplied()))
 
     def hold(self, session: Session) -> None:
         """Hold a new connection if the gate is closed."""

@@ -1,4 +1,4 @@
-"""A node that cannot confirm its users gives anonymous clients no secret and no control."""
+"""A node that cannot confirm its users gives anonymous clients no secret and no configuration change."""
 
 from __future__ import annotations
 
@@ -14,7 +14,12 @@ from support.world import World
 REFUSED = (
     "CONFIG SET requirepass mine", "CONFIG SET read-consistency stale", "CONFIG REWRITE", "ACL LIST", "ACL LOG",
     "ACL GETUSER admin", "ACL SETUSER me on", "ACL DELUSER admin", "ACL LOAD", "ACL SAVE", "MONITOR", "SLOWLOG GET",
-    "REDRAFT ENTRIES 0 1", "REDRAFT REMOVE 1", "CLIENT PAUSE 1000",
+    "REDRAFT ENTRIES 0 1", "REDRAFT REMOVE 1", "REDRAFT SPLIT 1", "REDRAFT CHANGES 1 FROM -", "SYNC",
+)  # fmt: skip
+HARMLESS = (
+    "CLIENT PAUSE 1 WRITE", "CLIENT UNPAUSE", "CLIENT NO-EVICT on", "CLIENT KILL ID 999", "CLIENT UNBLOCK 999",
+    "SLOWLOG RESET", "LATENCY RESET", "CONFIG RESETSTAT", "HOTKEYS GET", "ACL DRYRUN guest PING",
+    "CLUSTER SAVECONFIG",
 )  # fmt: skip
 
 
@@ -55,6 +60,28 @@ def test_a_connection_that_passes_the_startup_gate_as_a_node_needs_the_key(login
     client = fleet[3].connect()
     fleet[3].node.startup_gate.hold(client.session)
     assert "NOAUTH" in str(client.pipeline("REDRAFT LOGIN", login, "ECHO a")[2])
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_harmless_commands_need_no_password(restarts: bool) -> None:
+    fleet = isolated(World, restarts=restarts)
+    fleet.pass_time(2000)
+    for command in HARMLESS:
+        (reply,) = run(fleet, 3, command)
+        assert "CLUSTERDOWN" not in str(reply), command
+
+
+def test_one_of_two_voters_knows_its_users_until_it_restarts() -> None:
+    fleet = Fleet(2, cluster_secret="hunter2")
+    fleet.pass_time(3000)
+    fleet.cut(2)
+    fleet.pass_time(3000)
+    assert [run(fleet, node, "CONFIG SET timeout 9") for node in (1, 2)] == [[b"OK"]] * 2
+    fleet.kill(2)
+    fleet.start(2)
+    fleet[2].node.startup_gate.close()
+    fleet.pass_time(2000)
+    assert "cannot confirm its users" in str(run(fleet, 2, "CONFIG SET timeout 9"))
 
 
 def test_the_allowed_commands_exist() -> None:
