@@ -268,7 +268,8 @@ _EFFECTIVE = (
     _row(IMAGE, "log-retain-entries", _COUNT, "10000",
          "Number of flushed log entries to retain so that lagging followers can catch up."),
     _row(IMAGE, "log-retain-bytes", _SIZE, "256mb",
-         "Maximum size of retained log entries, across all shards of the node. 0 retains none."),
+         "Maximum size of retained log entries, across all shards of the node, capped at 1/8 of the free disk "
+         "space. 0 retains none."),
     _row(IMAGE, "scrub-rate", _SIZE, "4mb",
          "Bytes per second that the background scrub may read to find corrupt images and logs. 0 turns it off."),
     _row(IMAGE, "scrub-interval", _COUNT, "3600",

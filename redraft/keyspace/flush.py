@@ -105,6 +105,8 @@ class DatabaseFlush:
         "_has_slots",
         "_in_flight",
         "_slots",
+        "_taken",
+        "_taken_slots",
         "_walked_to",
         "keys",
         "prefix",
@@ -125,7 +127,10 @@ class DatabaseFlush:
         else:
             self._in_flight = InFlightKeys(database.dirty, database.dirty_strings)
             database.in_flight = ChangeSet(self._in_flight, (), database.dirty_slots)
+        self._taken: list[Iterable[bytes]] = []
+        """With `waiting`, `strings` and `_taken_slots`, the keys that `undo` must mark as dirty."""
         if database.is_rewritten:
+            self._taken.append(database.dirty)  # for the deleted ones
             database.is_rewritten = False
             database.dirty_all()
         self.waiting = database.dirty
@@ -133,7 +138,7 @@ class DatabaseFlush:
         self.saved: dict[bytes, Saved] = {}
         self.upcoming: list[ColdKey] = []
         """The cold keys whose records the next steps copy."""
-        self._slots = database.dirty_slots
+        self._slots = self._taken_slots = database.dirty_slots
         """Bitmap of the slots to walk; 0 once the walk is complete."""
         self._walked_to = 0
         """The scan position at which the walk resumes."""
@@ -148,6 +153,14 @@ class DatabaseFlush:
     def __len__(self) -> int:
         """The number of unwritten keys, excluding those ahead of the walk. A key in both containers counts twice."""
         return len(self.waiting) + len(self.strings)
+
+    def undo(self) -> None:
+        """Return all keys to the database's dirty set, whether they were written or not."""
+        database = self._database
+        database.dirty.update(self.waiting, self.strings, *self._taken)
+        database.dirty_slots |= self._taken_slots
+        database.changes += self.keys
+        database.flushing = database.in_flight = None
 
     def save(self, key: bytes) -> None:
         """Save the key's current state if the flush still needs it. Called just before the key changes."""
@@ -251,6 +264,7 @@ class DatabaseFlush:
 
     def _write_all(self, all_keys: list[bytes], image_keys: list[bytes], writer: RecordWriter) -> Iterator[int]:
         """Write the records of keys under the given image keys."""
+        self._taken.append(all_keys)
         for first in range(0, len(all_keys), BATCH_KEYS):
             keys = all_keys[first : first + BATCH_KEYS]
             records = self._take_records(keys) if self.waiting else self._take_strings(keys)
@@ -392,6 +406,11 @@ class Flush:
             if units <= 0:
                 return False
         return True
+
+    def undo(self) -> None:
+        """End a flush that will not be ingested."""
+        for part in self.parts:
+            part.undo()
 
     @property
     def keys(self) -> int:

@@ -346,19 +346,19 @@ class Node(NodeServices[ShardContext]):
                 return not self.loading
         return False
 
-    def flush(self, on_done: Callable[[], None] | None = None) -> None:
-        """Write all shards' memtables into their images; `on_done` is called when all are durable."""
-        left = len(self.shards)
+    def flush(self, on_done: Callable[[str | None], None] | None = None) -> None:
+        """Write all shards' memtables into their images, then call `on_done` with None or the first failure."""
+        failures: list[str | None] = []
+        shards = len(self.shards)
 
-        def on_shard_flushed() -> None:
-            nonlocal left
-            left -= 1
-            if not left and on_done is not None:
-                on_done()
+        def on_shard_done(failure: str | None = None) -> None:
+            failures.append(failure)
+            if len(failures) == shards and on_done is not None:
+                on_done(next(filter(None, failures), None))
 
         for shard_ctx in self.shards:
             shard_ctx.activate()
-            shard_ctx.flusher.request(None if on_done is None else on_shard_flushed)
+            shard_ctx.flusher.request(on_shard_done, on_shard_done)
 
     def clock_word(self) -> ClockReport:
         """Return this node's clock readings for a frame, with the replicated time of each awake shard."""
@@ -502,6 +502,8 @@ class Node(NodeServices[ShardContext]):
             return
         if self.value_cache.changed or self.value_cache.has_work():
             self.value_cache.trim()
+        if not self.disk.is_ample:
+            self.disk_quota.step()
         self.write_stall.step()
         for shard_ctx in self.visited:
             shard_ctx.ready_loop.end_tick(idle=idle)

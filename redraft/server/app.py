@@ -63,6 +63,7 @@ from redraft.server.startup.identity import needs_member_probe, open_directory, 
 from redraft.server.startup.load_shards import load_shards
 from redraft.server.startup.member_probe import probe_for_members
 from redraft.server.store.log_writer import LogWriter
+from redraft.server.store.reclaimer import Reclaimer
 from redraft.server.store.scrubber import Scrubber
 from redraft.server.store.shard_storage import DiskShardStorage, new_shard, open_shard, shard_groups
 from redraft.server.store.watermark_file import WatermarkFile
@@ -76,6 +77,8 @@ from redraft.storage.directory import FORMAT, FORMAT_WITH_CHECKSUMS, DataDirecto
 from redraft.storage.group_log import GroupLog
 from redraft.storage.log_store import LogStore, measure_fsync_us
 from redraft.storage.open_images import OpenImages
+from redraft.storage.sizes import bytes_of_files
+from redraft.storage.space.disk import Disk
 
 if TYPE_CHECKING:
     from redraft.server.web.listener import HttpPort
@@ -112,7 +115,8 @@ class App:
         self._watermark_file: WatermarkFile
         self._scrubber: Scrubber
         self._maybe_raise_format: Callable[[], None]
-        self._maybe_tidy_log: Callable[[], Callable[[], None] | None]
+        self._disk: Disk
+        self._reclaimer: Reclaimer
         self._storages: dict[GroupId, DiskShardStorage]
         self._opened = OpenImages(threading.RLock())
 
@@ -141,16 +145,16 @@ class App:
             settings, members, settings.announce_address or bound, certificates, listeners
         ) as directory:
             address = settings.announce_address or members.get(NodeId(directory.identity.node_id)) or bound
-            store = LogStore.of(directory)
-            storages = {
-                group: open_shard(directory, store, group, opened) for group in shard_groups(directory.identity)
-            }
+            groups = shard_groups(directory.identity)
+            used_bytes = sum(map(bytes_of_files, (directory.log_path, *map(directory.image_path, groups))))
+            disk = self._disk = Disk(directory.path, used_bytes)
+            store = LogStore.of(directory, disk)
+            storages = {group: open_shard(directory, store, group, opened, disk) for group in groups}
             persistence = LogWriter(store, settings)
             reactor = None
             try:
                 node = self._open_node(directory, members, address, store, storages, opened, persistence)
                 self._maybe_raise_format = partial(maybe_raise_format, node, directory, store)
-                self._maybe_tidy_log = store.take_cleanup_job
                 # Before the reactor opens a session, since the password may have changed while the data was loading.
                 node.shared_config = self._control = ControlClient.register(settings, node.pause.catch_up)
                 node.startup_gate.close()
@@ -199,7 +203,7 @@ class App:
             log.warning("completed an interrupted recovery: this node is now a single-node cluster")
 
         def add_shard(group: GroupId, conf: ConfState) -> tuple[GroupLog, Stored]:
-            storage = storages[group] = new_shard(directory, store, group, conf, opened)
+            storage = storages[group] = new_shard(directory, store, group, conf, opened, self._disk)
             images.append(storage.image)
             return store.group(group), Stored(storage.load(), storage)
 
@@ -218,7 +222,8 @@ class App:
         node.limits.machine_bytes, node.limits.measure_free = capacity.machine_bytes(), capacity.free_bytes
         node.limits.address_space_bytes = capacity.address_space_bytes()
         node.resize_value_cache()
-        self._process = node.process = SystemProcess(settings, images, store, persistence, empty_bytes)
+        reclaimer = self._reclaimer = Reclaimer(node, self._disk, store, storages)
+        self._process = node.process = SystemProcess(settings, images, store, persistence, empty_bytes, reclaimer.needs)
         node.cluster = Cluster(identity.cluster_id, settings.cluster_secret, settings.requirepass)
         node.members.initial_addresses = {NodeId(number): each for number, each in identity.addresses.items()}
         node.members.configured = members
@@ -245,7 +250,7 @@ class App:
         def add_staging(shard_ctx: ShardContext) -> None:
             group = shard_ctx.shard.group
             place = stagings[group] = SnapshotStaging(node, shard_ctx, storages[group])
-            shard_ctx.flushed.subscribe(place.tidy, partial(self._process.on_flushed, node))
+            shard_ctx.flushed.subscribe(place.tidy, reclaimer.on_flushed, partial(self._process.on_flushed, node))
 
         for shard_ctx in node.shards:
             add_staging(shard_ctx)
@@ -255,6 +260,8 @@ class App:
         loaded_indexes = [shard_ctx.shard.applied.index for shard_ctx in node.shards]
         # Apply the known committed entries before writing anything.
         persists = node.drive_raft()
+        for storage in storages.values():
+            storage.remove_leftovers()
         store.open_for_writing()
         opened.open_first(images)
         node.state_loss.save_boot_history = directory.save_boot_history
@@ -296,6 +303,8 @@ class App:
             history = History(node)
             activity = ClusterActivity(node, history)  # also answers for the pages of other nodes
             start(lambda: self._housekeep(node, reactor, history))
+            start(partial(self._reclaimer.watch, reactor.pause))
+            start(partial(self._reclaimer.run, reactor.pause, reactor.wake))
             start(partial(self._scrubber.run, reactor.pause))
             start(lambda: persistence.sync_every_second(reactor.pause))
             snapshots = SnapshotQueue(
@@ -372,8 +381,6 @@ class App:
             self._maybe_raise_format()
             if rounds % RETENTION_EVERY == 0:
                 node.log_retention.enforce_byte_limit()
-            if (tidy := self._maybe_tidy_log()) is not None:
-                await trio.to_thread.run_sync(tidy)
             if node.members.was_removed() and node.shutdown_requested is None:
                 log.warning("this node was removed from the cluster; shutting down")
                 node.shutdown_requested = ShutdownRequest(flush=True)

@@ -7,11 +7,12 @@ import logging
 import os
 import resource
 import sys
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from redraft.config.settings import Settings
 from redraft.errors import StorageError
-from redraft.node.base.process_info import FsyncHistogram
+from redraft.node.base.process_info import FsyncHistogram, StoreNeeds
 from redraft.node.base.round_robin import RoundRobin
 from redraft.node.node import Node
 from redraft.server.store.log_writer import LogWriter
@@ -21,6 +22,7 @@ from redraft.server.system.disk_space import DiskSpaceMonitor
 from redraft.server.system.gc_control import collect_young
 from redraft.storage.image import Image
 from redraft.storage.log_store import LogStore
+from redraft.storage.space.disk import disk_size
 
 if TYPE_CHECKING:
     from redraft.server.sidecars.archiver import Archive
@@ -61,7 +63,9 @@ class SystemProcess:
         store: LogStore,
         persistence: LogWriter,
         startup_rss_bytes: int,
+        store_needs: Callable[[], StoreNeeds] = StoreNeeds,
     ) -> None:
+        self._store_needs = store_needs
         self._settings = settings
         self._images = images
         self._store = store
@@ -156,11 +160,11 @@ class SystemProcess:
 
     def disk_size(self) -> tuple[int, int]:
         """Return the data disk's free and total bytes, or zeros if unknown."""
-        return self._disk.size()
+        return disk_size(self._settings.dir)
 
-    def log_bytes(self) -> int:
-        """Return the log's size on disk."""
-        return self._store.size_bytes()
+    def store_needs(self) -> StoreNeeds:
+        """Return what the stores need of the disk."""
+        return self._store_needs()
 
     def archive_status(self) -> str:
         """Return this node's `archive-log` status."""

@@ -30,7 +30,7 @@ from msgspec import structs
 from redraft.commands.command import Command, Reply
 from redraft.commands.table import CommandTable
 from redraft.commands.traits import MUST_LOG
-from redraft.error_codes import NOT_PROPOSED, UNKNOWN_OUTCOME
+from redraft.error_codes import NO_DISK, NOT_PROPOSED, UNKNOWN_OUTCOME
 from redraft.errors import CommandError, StorageError
 from redraft.ids import GroupId, Index, Term
 from redraft.keyspace.cold.lost_values import RETRY
@@ -165,6 +165,8 @@ class Shard:
         """An entry, and a function to call between applying it and the next."""
         self.after_entry: Callable[[Shard], None] = lambda _: None
         """Called after each applied entry. It may call `RaftNode.pause_apply`."""
+        self.admit_entry: Callable[[int], bool] = lambda _: True
+        """Whether the disk has room for a new entry of this size."""
         self.log_observers: tuple[LogObserver, ...] = ()
         self.flushing_bytes = 0
         """The log bytes that the running flush covers."""
@@ -402,6 +404,9 @@ class Shard:
             if not data:
                 outcomes.append(self._execute(batch, entry.EntryHeader(self.applied.time_ms, 0)))
                 continue
+            if not self.admit_entry(len(data)):
+                outcomes += self._reject([batch], NO_DISK)
+                continue
             batch.term = self.raft.term
             try:
                 batch.index = self.raft.propose(data)
@@ -507,6 +512,9 @@ class Shard:
         batches = self.unproposed()
         self._closed.clear()
         self.batch = Batch()
+        return self._reject(batches, text)
+
+    def _reject(self, batches: list[Batch], text: str) -> list[Outcome]:
         for command, argvs, database, _ in [run for batch in batches for run in batch.items]:
             if isinstance(command, Command) and MUST_LOG in command.traits:
                 for argv in argvs:
@@ -588,6 +596,13 @@ class Shard:
             self.keyspace.end_flush()
             self.flush = None
         self.keyspace.dirty_all()
+
+    def undo_flush(self) -> None:
+        """Abort any running flush, and leave its keys to the next one."""
+        if self.flush is not None:
+            self.flush.undo()
+            self.flush = None
+            self.logged_bytes_since_flush += self.flushing_bytes
 
     def end_flush(self, point: FlushPoint) -> None:
         """Record that the flush at `point` is durable."""

@@ -21,7 +21,7 @@ Thread safety: one thread uses a writer at a time. `finish` may run in a differe
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, suppress
 from pathlib import Path
 from typing import cast
 
@@ -31,14 +31,16 @@ from rocksdict import (
     Checkpoint,
     DBCompressionType,
     IngestExternalFileOptions,
+    Options,
     Rdict,
     ReadOptions,
     SstFileWriter,
 )
 
-from redraft.errors import CorruptDataError
-from redraft.storage.directory import make_directory, sync_directory, sync_file
+from redraft.errors import CorruptDataError, DiskFullError, StorageError
+from redraft.storage.directory import make_directory, sync_directory, sync_file, write_file
 from redraft.storage.image_records import (
+    DISCARDED,
     META_KEY,
     PART_BYTES,
     SPLIT,
@@ -50,24 +52,34 @@ from redraft.storage.image_records import (
     part_key,
     records,
 )
+from redraft.storage.manifest_edits import manifest_path, without_tables
 from redraft.storage.mirror import Mirror
 from redraft.storage.open_images import OpenImages
-from redraft.storage.rocks import base_options, close_database, translated
+from redraft.storage.rocks import base_options, close_database, open_database, translated
 from redraft.storage.sizes import bytes_of_files
+from redraft.storage.space.compactions import COMPACTION_FILES, Compactions
+from redraft.storage.space.disk import Disk, WriteMeter
+from redraft.storage.space.tables import Table
 
+RESTART_BYTES = 512 << 10
+"""Opening a database writes a manifest, an info log and options."""
 BLOOM_BITS = 10
 """Filter bits per key. Every flush spans the key range, so a point read would otherwise read a block of each."""
-NEW_FILE, NEW_PARTS_FILE = "flush.sst", "flush-parts.sst"
-"""A flush's SST files, for records and for parts of split records. Any found at startup were never ingested."""
+NEW_FILE, NEW_PARTS_FILE, NEW_META_FILE = "flush.sst", "flush-parts.sst", "flush-meta.sst"
+"""A flush's SST files, for records, for parts of split records, and for the spacer (`ImageWriter`)."""
+NEW_FILES = "flush*.sst"
+"""Matches the files that are yet to be ingested. Any found at startup never were."""
 
 
 class _PinCount:
     """Counts the users of an image since it was last opened."""
 
-    __slots__ = ("count",)
+    __slots__ = ("count", "has_writer")
 
     def __init__(self) -> None:
         self.count = 0
+        self.has_writer = False
+        """Whether one of them is a flush, which needs the directory but not the database handle."""
 
 
 class _Pin:
@@ -98,13 +110,13 @@ class Image:
     _db: Rdict
     """The database handle: the mirror's until opened for writing. Unset for a new image and closed while idle."""
 
-    def __init__(self, path: Path, opened: OpenImages | None = None) -> None:
+    def __init__(self, path: Path, opened: OpenImages | None = None, disk: Disk | None = None) -> None:
         """Open the image at `path` read-only; it need not exist yet. `opened` tracks the node's open images. Raises
         StorageError, CorruptDataError."""
         self.path = path
         self._opened = OpenImages() if opened is None else opened
-        self._uncached = ReadOptions()
-        self._uncached.fill_cache(False)  # type: ignore[call-arg]  # the value cache keeps the result
+        self.disk = disk or Disk(path.parent)
+        self.compactions = Compactions(path, self.disk)
         self.epoch = 0
         """Increases whenever other files have replaced those at `path`."""
         self.reopen()
@@ -114,6 +126,8 @@ class Image:
         self.epoch += 1
         self._mirror: Mirror | None = None
         self._is_writable = False
+        self.needs_restart = False
+        """Whether a write has run out of space, after which RocksDB may refuse all others."""
         self._users = _PinCount()
         self._split: dict[bytes, int] = {}
         self._exists = self._has_database()
@@ -131,7 +145,7 @@ class Image:
         path = self.path
         with translated(f"opening the image {path}"):
             has_database = (path / "CURRENT").exists()
-            if not has_database and any(file.name not in (NEW_FILE, NEW_PARTS_FILE) for file in path.glob("*.sst")):
+            if not has_database and any(not file.match(NEW_FILES) for file in path.glob("*.sst")):
                 raise CorruptDataError(f"opening the image {path}: it has data files but no CURRENT file")
         return has_database
 
@@ -153,21 +167,65 @@ class Image:
         path = self.path
         self.ensure_directory()
         with translated(f"opening the image {path}"):
-            for name in (NEW_FILE, NEW_PARTS_FILE):
-                (path / name).unlink(missing_ok=True)
-            options = base_options()
+            if not self._users.has_writer:
+                self.remove_new_files()
+            options = self._options()
             options.set_max_open_files(self._opened.files_per_image())
-            table = BlockBasedOptions()
-            table.set_block_cache(self._opened.cache)
-            table.set_bloom_filter(BLOOM_BITS, False)
-            options.set_block_based_table_factory(table)
-            options.set_write_buffer_size(1 << 20)
-            self._file_options = base_options()
-            self._file_options.set_block_based_table_factory(table)
-            self._file_options.set_compression_type(DBCompressionType.none())
-            self._db = Rdict(str(path), options)
+            options.set_write_buffer_size(64 << 10)  # for range tombstones only; its WAL file is preallocated
+            self.compactions.configure(options, self.size_bytes())
+            self._db = _uncached(open_database(path, options))
         self._is_writable = self._exists = True
         self._close_mirror()
+
+    def _options(self) -> Options:
+        options, table = base_options(), BlockBasedOptions()
+        table.set_block_cache(self._opened.cache)
+        table.set_bloom_filter(BLOOM_BITS, False)
+        options.set_block_based_table_factory(table)
+        return options
+
+    def remove_new_files(self) -> None:
+        """Delete the files that were not ingested. Raises OSError."""
+        for file in self.path.glob(NEW_FILES):
+            file.unlink(missing_ok=True)
+
+    def restart(self, without: Sequence[Table] = ()) -> None:
+        """Close and open the database, which clears its errors, and durably remove some files in between. Raises
+        StorageError, or DiskFullError if that must wait."""
+        action = f"reopening the image {self.path}"
+        with self._opened.lock:
+            if self._users.count > self._users.has_writer:
+                raise DiskFullError(f"{action} to free space: it is being read")
+            if self.disk.room_bytes() + self.disk.floor_bytes < RESTART_BYTES:
+                raise DiskFullError(f"{action}: the disk is full")
+            self._close_files()
+            self._is_writable = False
+            if without:
+                with translated(action):
+                    write_file(manifest_path(self.path), without_tables(self.path, without))
+            self.open_for_writing()
+        meta = self.meta()  # a failed ingestion may have taken effect
+        self._split, self.needs_restart = {} if meta is None else dict(meta.split), False
+        self.update_compactions()
+
+    def update_compactions(self, incoming_bytes: int = 0) -> None:
+        """Adapt the compactions of an open image to the free space. This is not a use. Raises StorageError."""
+        with self._opened.lock:
+            if not self._is_writable:
+                return
+            pin = _Pin(self._opened, self._users)
+        with pin, translated(f"configuring the image {self.path}"):
+            self.compactions.update(self._db, incoming_bytes=incoming_bytes)
+
+    def has_failed_compaction(self) -> bool:
+        """Whether RocksDB may have stopped compacting for lack of space. Raises StorageError if it has stopped for
+        another reason."""
+        database, pin = self.hold()
+        with pin:
+            if has_errors := bool(database.property_int_value("rocksdb.background-errors")):
+                with suppress(DiskFullError), translated(f"compacting the image {self.path}"):
+                    database.flush()  # which reports the error
+        return has_errors or self.needs_restart
 
     def close_if_unused(self) -> bool:
         """Close the files until the next use, unless the image is pinned. Return whether they are closed."""
@@ -184,7 +242,7 @@ class Image:
         with self._opened.lock:
             if self._mirror is None and self._is_untouched:
                 self._mirror = Mirror(self.path, "image", "opening")
-                self._db = self._mirror.db
+                self._db = _uncached(self._mirror.db)
             if self._mirror is None:
                 self.open_for_writing()
             else:
@@ -221,7 +279,7 @@ class Image:
         if not self._exists:
             return [None] * len(keys)
         with self._pin(), self._read():
-            found = cast("list[bytes | None]", self._db.get(keys, read_opt=self._uncached))  # type: ignore[arg-type]
+            found = cast("list[bytes | None]", self._db.get(keys))  # type: ignore[arg-type]
             for position, record in enumerate(found):
                 if record and record[0] == SPLIT_TAG:
                     found[position] = self._get_split(keys[position], record)
@@ -233,7 +291,7 @@ class Image:
             if len(record) != SPLIT.size or SPLIT.unpack(record)[1] > self._split.get(key, 0):
                 return self.get(key)  # corrupt, or just being ingested
             keys = [key, *(part_key(key, number) for number in range(SPLIT.unpack(record)[1]))]
-            current, *parts = cast("list[bytes]", self._db.get(keys, read_opt=self._uncached))  # type: ignore[arg-type]
+            current, *parts = cast("list[bytes]", self._db.get(keys))  # type: ignore[arg-type]
             if current == record:
                 return b"".join(parts) if all(parts) else self.get(key)
             record = current
@@ -263,6 +321,14 @@ class Image:
             yield from found
         pin.end()
 
+    def is_discarded(self) -> bool:
+        """Whether the records were deleted to make room for a snapshot."""
+        if not self._exists:
+            return False
+        with suppress(CorruptDataError), self._pin(), self._read():
+            return bool(self._db.get(DISCARDED[0]) == DISCARDED[1])
+        return False
+
     def is_whole(self) -> bool:
         """Whether all records are readable. Slow. Raises StorageError for failures other than corruption."""
         try:
@@ -282,12 +348,15 @@ class Image:
         pin = self._pin()
         return self._db, pin
 
-    def new_file(self, name: str) -> SstFileWriter:
+    def new_file(self, name: str, *, compresses: bool = False) -> SstFileWriter:
         """Create an SST file in the image's directory. Raises StorageError."""
         path = self.path / name
         with translated(f"writing {path}"):
             path.unlink(missing_ok=True)
-            writer = SstFileWriter(self._file_options)
+            options = self._options()
+            if not compresses:
+                options.set_compression_type(DBCompressionType.none())
+            writer = SstFileWriter(options)
             writer.open(str(path))
         return writer
 
@@ -299,13 +368,16 @@ class Image:
         """Make finished files part of the image, atomically. Raises StorageError."""
         paths = [self.path / name for name in names]
         with translated(f"finishing {paths[0]}"):
+            self.update_compactions(sum(path.stat().st_size for path in paths))
             options = IngestExternalFileOptions()
             options.set_move_files(True)
+            self.needs_restart = True
             self._db.ingest_external_file([str(path) for path in paths], options)
+            self._split, self.needs_restart = split, False
             for path in paths:
                 path.unlink(missing_ok=True)
             sync_directory(self.path)
-        self._split = split
+        self.update_compactions()
 
     def drop_generations(self, generations: Sequence[int]) -> None:
         """Delete the records of generations that the meta record no longer lists. Raises StorageError."""
@@ -315,12 +387,14 @@ class Image:
         self._split = {key: count for key, count in self._split.items() if key[:4] not in gone}
         self.open_for_writing()
         with self._pin(), translated(f"cleaning the image {self.path}"):
+            self.needs_restart = True
             for generation in generations:
                 for first in (generation, generation | 1 << 31):
                     # Only the meta record follows the last generation's parts.
                     end = META_KEY if first == 0xFFFFFFFF else (first + 1).to_bytes(4, "big")
                     self._db.delete_range(first.to_bytes(4, "big"), end)
             self._db.flush()
+            self.needs_restart = False
 
     def checkpoint(self, destination: Path) -> None:
         """Create a hard-linked copy of the last ingested state at `destination`."""
@@ -344,13 +418,29 @@ class Image:
         self._opened.on_closed(self)
 
 
+def _uncached(database: Rdict) -> Rdict:
+    """Keep point reads out of the block cache, since the value cache keeps their results. A batch `get` ignores the
+    options that it is passed, so they must be the handle's."""
+    options = ReadOptions()
+    options.fill_cache(False)  # type: ignore[call-arg]  # rocksdict's stub lacks the argument
+    database.set_read_options(options)
+    return database
+
+
 class ImageWriter:
     """Writes the SST files of one flush. Keys must be strictly ascending."""
 
     def __init__(self, image: Image) -> None:
         self._image = image
         self._db, self._pin = image.hold()
-        self._writer = image.new_file(NEW_FILE)
+        self._users: _PinCount | None = image._users
+        image._users.has_writer = True
+        self._meter = WriteMeter(image.disk, f"writing a flush of {image.path}")
+        try:
+            self._writer = image.new_file(NEW_FILE)
+        except StorageError:
+            self._unpin()
+            raise
         self._parts: SstFileWriter | None = None
         """The SST file for parts of split records, created on demand."""
         self._split = image.split()
@@ -362,6 +452,7 @@ class ImageWriter:
         self._set(key, value)
 
     def _set(self, key: bytes, value: bytes) -> None:
+        self._meter.add(len(key) + len(value))
         try:
             self._writer[key] = value
         except Exception:
@@ -375,6 +466,7 @@ class ImageWriter:
                 self.put(key, value)
             return
         writer = self._writer
+        self._meter.add(sum(map(len, keys)) + sum(map(len, values)))
         try:
             for key, value in zip(keys, values, strict=True):
                 writer[key] = value
@@ -403,6 +495,7 @@ class ImageWriter:
         self._set(key, SPLIT.pack(SPLIT_TAG, count))
 
     def _put_part(self, key: bytes, value: bytes) -> None:
+        self._meter.add(len(value))
         if self._parts is None:
             self._parts = self._image.new_file(NEW_PARTS_FILE)
         with self._translated():
@@ -421,6 +514,7 @@ class ImageWriter:
         """Remove a record, whether it is there or not. Raises StorageError."""
         if key in self._split:
             self._delete_parts(key, 0)
+        self._meter.add(len(key), frees_space=True)
         try:
             del self._writer[key]
         except Exception:
@@ -434,19 +528,36 @@ class ImageWriter:
         if self._parts is not None:
             writers[NEW_PARTS_FILE] = self._parts
         with self._translated():
-            # The highest key goes in the last file, because files ingested together must not overlap.
+            # The highest key goes in the last file, so that the files do not overlap.
             (self._parts or self._writer)[META_KEY] = msgspec.msgpack.encode(meta)
+            if self._needs_spacer() and (previous := self._image.meta()) is not None:
+                writers = {NEW_META_FILE: self._image.new_file(NEW_META_FILE), **writers}
+                writers[NEW_META_FILE][META_KEY] = msgspec.msgpack.encode(previous)
             for name, writer in writers.items():
                 sync_file(self._image.path / name)
                 writer.finish()
         self._image.ingest(list(writers), self._split)
-        self._pin.end()
+        self._unpin()
+
+    def _needs_spacer(self) -> bool:
+        """A flush spans all keys. Directly above the bottom level, it would make one compaction rewrite the image.
+        RocksDB stacks overlapping files, so a copy of the previous meta record can take that level instead."""
+        disk, size_bytes = self._image.disk, self._image.compactions.size_bytes
+        return size_bytes > max(COMPACTION_FILES * disk.file_bytes, disk.room_bytes() // 4)
 
     def abort(self) -> None:
-        """Discard the flush instead of finishing it."""
-        self._pin.end()
-        for name in (NEW_FILE, NEW_PARTS_FILE):
+        """Discard the flush instead of finishing it, or after that has failed."""
+        if self._users is None:
+            return
+        self._unpin()
+        self._writer, self._parts = SstFileWriter(), None  # an open file would keep its space
+        for name in (NEW_FILE, NEW_PARTS_FILE, NEW_META_FILE):
             (self._image.path / name).unlink(missing_ok=True)
+
+    def _unpin(self) -> None:
+        if self._users is not None:
+            self._users.has_writer, self._users = False, None
+            self._pin.end()
 
     def _translated(self) -> AbstractContextManager[None]:
         return translated(f"writing a flush of {self._image.path}")

@@ -33,6 +33,9 @@ SPLIT = struct.Struct(">BI")
 SPLIT_TAG = 0x40
 SPLIT_MARK = bytes((SPLIT_TAG,))
 """First byte of a split record's placeholder, distinct from all type tags (`values.codec`)."""
+DISCARDED = b"\0", SPLIT.pack(SPLIT_TAG, 1)
+"""The first record of an image that gave way to a snapshot. Its part is missing, so no version can load the image."""
+WAS_DISCARDED = "the image was outdated, and was discarded to make room for a snapshot"
 FIRST_PART = b"\x80"
 """Lower bound of the key range for parts and the meta record."""
 
@@ -89,6 +92,8 @@ def assemble_record(parts: RdictIter, key: bytes, record: bytes) -> bytes:
     are not translated."""
     if record[:1] != SPLIT_MARK:
         return record
+    if (key, record) == DISCARDED:
+        raise CorruptDataError(WAS_DISCARDED)
     if len(record) != SPLIT.size:
         raise CorruptDataError("a split image record has an invalid part count")
     _, count = SPLIT.unpack(record)

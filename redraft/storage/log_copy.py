@@ -30,7 +30,7 @@ from redraft.storage.log_records import (
     entry_key,
     state_record,
 )
-from redraft.storage.rocks import close_database, is_corruption, translated
+from redraft.storage.rocks import close_database, is_corruption, open_database, translated
 from redraft.storage.synced import FILES, SyncedMark, SyncState
 
 BATCH_BYTES = 1 << 20
@@ -61,7 +61,7 @@ def copy_log(
     gaps: dict[GroupId, Gap] = {}
     with translated(action):
         make_directory(path)
-        new = Rdict(str(path), options)
+        new = open_database(path, options)
         try:
             _write(new, (record for log in groups for record in _records(old, log, encode_entry, gaps)))
             _verify_blocks(new)

@@ -11,7 +11,7 @@ but after a hole it would silently drop synced entries. The last synced sequence
 may be a vote or an idle group's last entry. Indexes must be contiguous and checksums valid.
 
 Opening RocksDB for writing deletes whatever it could not recover. So the store is verified and read through a mirror
-until `open_for_writing`, and a startup that fails earlier changes nothing. The cost is reading the WAL, at most three
+until `open_for_writing`, and a startup that fails earlier changes nothing. The cost is reading the WAL, a few
 write buffers, twice.
 
 Corruption at run time. A read may hit a corrupt block, and RocksDB refuses writes once it finds one itself. The
@@ -68,9 +68,11 @@ from redraft.storage.log_records import (
     state_record,
 )
 from redraft.storage.mirror import Mirror
-from redraft.storage.rocks import base_options, close_database, memtable_bytes, translate, translated
+from redraft.storage.rocks import base_options, close_database, memtable_bytes, open_database, translate, translated
 from redraft.storage.sideloaded import SIDELOADED_BYTES, SideloadedFiles, read_sideloaded
 from redraft.storage.sizes import bytes_of_files
+from redraft.storage.space.compactions import Compactions
+from redraft.storage.space.disk import Disk
 from redraft.storage.synced import FILES, SyncedMark, SyncState, read_sync_state
 
 log = logging.getLogger("redraft.storage")
@@ -81,6 +83,8 @@ WRITE_BUFFER_BYTES = 8 << 20
 FILE_BYTES = 4 << 20
 """Target SST file size. New entries sort between old entries and the hard states, so each compaction rewrites
 neighboring files. RocksDB's default of 64 MB costs two to three times the CPU."""
+MAX_UNFLUSHED_BUFFERS, MAX_LEVEL_ZERO_FILES = 8, 64
+"""Writes must wait while RocksDB's background work is this far behind."""
 
 Lock = AbstractContextManager[object]
 Pointers = dict[tuple[GroupId, Index], bytes]
@@ -100,10 +104,16 @@ class LogStore:
     _db: Rdict
     """The database handle: the mirror's until opened for writing. Unset for a new store."""
 
-    def __init__(self, path: Path, *, writes_checksums: bool = True, may_sideload: bool = True) -> None:
+    def __init__(
+        self, path: Path, *, writes_checksums: bool = True, may_sideload: bool = True, disk: Disk | None = None
+    ) -> None:
         """Open and verify the store at `path` read-only; it need not exist yet. Raises StorageError,
         CorruptDataError."""
         self.path = path
+        self._disk = disk or Disk(path.parent)
+        self.compactions = Compactions(path, self._disk, FILE_BYTES)
+        self.trims = 0
+        """Increases whenever a prefix of a log is deleted."""
         self._encode_entry: EntryEncoder = encode_entry if writes_checksums else encode_old_entry
         self.may_sideload = may_sideload
         """Whether the directory's format lets entries be sideloaded."""
@@ -143,10 +153,13 @@ class LogStore:
             raise
 
     @classmethod
-    def of(cls, directory: DataDirectory) -> LogStore:
+    def of(cls, directory: DataDirectory, disk: Disk | None = None) -> LogStore:
         """Open a data directory's store, using that directory's format. Raises StorageError, CorruptDataError."""
         return cls(
-            directory.log_path, writes_checksums=directory.has_log_checksums, may_sideload=directory.may_sideload
+            directory.log_path,
+            writes_checksums=directory.has_log_checksums,
+            may_sideload=directory.may_sideload,
+            disk=disk,
         )
 
     def begin_checksums(self) -> None:
@@ -173,7 +186,7 @@ class LogStore:
         with translated(action):
             make_directory(path)
             synced = SyncedMark(path, self._sync_state)
-            database = Rdict(str(path), _options())
+            database = open_database(path, self._options())
         sequence = database.latest_sequence_number()
         if sequence < self._found_sequence:
             database.close()
@@ -183,6 +196,15 @@ class LogStore:
                 f"{sequence}"
             )
         self._db, self._synced = database, synced
+
+    def _options(self) -> Options:
+        options = base_options()
+        options.set_write_buffer_size(min(WRITE_BUFFER_BYTES, 2 * self._disk.file_bytes))
+        if self._disk.file_bytes >= WRITE_BUFFER_BYTES:  # a recycled file stays as large as its largest write
+            options.set_recycle_log_file_num(RECYCLED_LOG_FILES)
+        options.set_level_zero_file_num_compaction_trigger(8)
+        self.compactions.configure(options, self.size_bytes())
+        return options
 
     def _close_mirror(self) -> None:
         if self._mirror is not None:
@@ -336,7 +358,7 @@ class LogStore:
     def _add_sideloaded(self, group: GroupId, entries: list[Entry]) -> Pointers:
         self.open_for_writing()
         try:
-            return self._sideloaded.add(group, entries)
+            return self._sideloaded.add(group, entries, self._disk.file_bytes)
         except OSError as error:
             self._fail("writing the log", error)
 
@@ -378,6 +400,7 @@ class LogStore:
         self._write(make_batch, "resetting the log")
         own.hard_state = hard_state
         own.on_restored(start)
+        self.trims += 1
         self._sideloaded.on_compacted(group, LAST_INDEX)
         self._maybe_replace_corrupt()
 
@@ -411,6 +434,7 @@ class LogStore:
             return
         self._write(lambda: _compaction_batch(group, start, own.start.index, index), "compacting the log")
         own.on_compacted(start)
+        self.trims += 1
         self._sideloaded.on_compacted(group, index)
         self._maybe_replace_corrupt()
 
@@ -523,7 +547,7 @@ class LogStore:
             self._failed = reason
             try:
                 old = CorruptStore(self._db, self._read_pointer)
-                copy = copy_log(old, self._groups.values(), rebuild_path, _options(), self._encode_entry, reason)
+                copy = copy_log(old, self._groups.values(), rebuild_path, self._options(), self._encode_entry, reason)
             except StorageError:
                 shutil.rmtree(rebuild_path, ignore_errors=True)
                 raise
@@ -584,6 +608,36 @@ class LogStore:
             with translated(f"deleting {path}"):
                 shutil.rmtree(path)
 
+    # Disk space.
+
+    def payload_bytes(self) -> int:
+        """An estimate of what a compaction of the whole store would keep."""
+        return sum(each.sizes.between(each.start.index, each.last_index()) for each in self._groups.values())
+
+    def lag(self) -> float:
+        """How far RocksDB's flushes and compactions are behind the writes, where 1 is the limit."""
+        if self._synced is None:
+            return 0
+        buffers = self._db.property_int_value("rocksdb.num-immutable-mem-table") or 0
+        files = 0 if self.compactions.is_paused else int(self._db.property_value("rocksdb.num-files-at-level0") or 0)
+        return max(buffers / MAX_UNFLUSHED_BUFFERS, files / MAX_LEVEL_ZERO_FILES)
+
+    def update_compactions(self, payload_bytes: int) -> None:
+        """Adapt the compactions to the free space. May run in any thread. Raises StorageError."""
+        with self._flushing, translated(f"configuring the log {self.path}"):
+            if self._synced is not None and self._failed is None:
+                self.compactions.update(self._db, live_bytes=payload_bytes)
+
+    def reclaim(self, payload_bytes: int) -> None:
+        """Free the space of deleted entries, if there is room to do so. Slow; may run in any thread. Raises
+        StorageError."""
+        self.update_compactions(payload_bytes)
+        with self._flushing, translated(f"compacting the log {self.path}"):
+            if self._synced is not None and self._failed is None:
+                needed_bytes = self.compactions.needed_bytes + memtable_bytes(self._db)
+                if needed_bytes <= self._disk.room_bytes() + self._disk.floor_bytes // 2:
+                    self._db.compact_range(None, None)
+
     # Memory, statistics and shutdown.
 
     def memory_bytes(self) -> int:
@@ -600,7 +654,7 @@ class LogStore:
         """Flush RocksDB's write buffers (8 MB or more) to disk. Takes about 60 ms, in any thread, without blocking
         others. Raises StorageError."""
         with self._flushing, translated(f"writing the log {self.path}"):
-            if self._synced is not None and self._failed is None:
+            if self._synced is not None and self._failed is None and memtable_bytes(self._db) < self._disk.room_bytes():
                 self._db.flush()
 
     def statistics(self) -> dict[str, int]:
@@ -637,17 +691,6 @@ class LogStore:
         assert self._synced is not None
         close_database(self._db, action)
         self._synced.close()
-
-
-def _options() -> Options:
-    options = base_options()
-    options.set_write_buffer_size(WRITE_BUFFER_BYTES)
-    options.set_max_write_buffer_number(3)
-    options.set_recycle_log_file_num(RECYCLED_LOG_FILES)
-    options.set_level_zero_file_num_compaction_trigger(8)
-    options.set_target_file_size_base(FILE_BYTES)
-    options.set_max_bytes_for_level_base(4 * FILE_BYTES)
-    return options
 
 
 def _compaction_batch(group: GroupId, start: SnapshotMeta, first: int, last: int) -> WriteBatch:

@@ -15,10 +15,11 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
-from rocksdict import AccessType, DBRecoveryMode, Rdict
+from rocksdict import DBRecoveryMode
 
 from redraft.errors import CorruptDataError, StorageError
-from redraft.storage.rocks import base_options, translated
+from redraft.storage.manifest_edits import manifest_path
+from redraft.storage.rocks import base_options, open_database, translated
 
 _CHANGED_BY_READING = "rocksdict-config.json"
 
@@ -35,11 +36,12 @@ class Mirror:
         skip_corruption: bool = False,
         skip_wal: bool = False,
         max_files: int = 0,
+        manifest: bytes | None = None,
     ) -> None:
         """Open the database at `path`, called `what` in errors. Raises StorageError, CorruptDataError.
 
         `skip_corruption` skips corrupt WAL records and continues, leaving holes. `skip_wal` ignores the WAL.
-        `max_files` overrides the limit on open files.
+        `max_files` overrides the limit on open files. `manifest` replaces the contents of the manifest.
         """
         self.path = path
         self._action = f"{action} the {what} {path}"
@@ -53,13 +55,17 @@ class Mirror:
                 for file in path.resolve().iterdir():
                     if file.name != _CHANGED_BY_READING and not (skip_wal and file.suffix == ".log"):
                         os.symlink(file, Path(self._copy) / file.name)
+                if manifest is not None:
+                    replaced = manifest_path(Path(self._copy))
+                    replaced.unlink()
+                    replaced.write_bytes(manifest)
                 options = base_options()
                 options.create_if_missing(False)
                 if max_files:
                     options.set_max_open_files(max_files)
                 if skip_corruption:
                     options.set_wal_recovery_mode(DBRecoveryMode.skip_any_corrupted_record())
-                self.db = Rdict(self._copy, options, access_type=AccessType.read_only())
+                self.db = open_database(self._copy, options, is_read_only=True)
                 self._stack.callback(self.db.close)
         except BaseException:
             self.close()

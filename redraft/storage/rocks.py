@@ -9,9 +9,10 @@ import errno
 import logging
 import os
 import resource
+from pathlib import Path
 
 import msgspec
-from rocksdict import Options, Rdict
+from rocksdict import AccessType, Options, Rdict
 
 from redraft.errors import CorruptDataError, DirectoryInUseError, DiskFullError, RedraftError, StorageError
 
@@ -20,6 +21,10 @@ log = logging.getLogger("redraft.storage")
 MAX_OPEN_FILES = 256
 MIN_OPEN_FILES = 20
 """The lowest limit RocksDB accepts. Half is reserved for files other than SSTs."""
+NEVER = 1 << 30
+MAX_WRITE_BUFFERS = 1024
+"""RocksDB would stall a write with the GIL held, which freezes the node. So its limits are out of reach, and the node
+defers writes itself (`LogStore.lag`)."""
 _LOCKED = ("while lock file", "lock is already held", "lock hold by")
 """Fragments of RocksDB's errors for a database that is already open."""
 
@@ -58,7 +63,7 @@ def translate(action: str, error: Exception) -> StorageError:
         return kind(f"{action}: {error.strerror or error}")
     text = " ".join(str(error).split())
     low = text.lower()
-    if "no space left" in low or "file too large" in low:
+    if "no space left" in low or "disk quota exceeded" in low or "file too large" in low:
         return DiskFullError(f"{action}: the disk is full ({text})")
     if "corruption" in low or "checksum" in low or "bad table magic" in low or "no such file" in low:
         return CorruptDataError(f"{action}: the data is corrupt ({text})")
@@ -74,6 +79,13 @@ def translate(action: str, error: Exception) -> StorageError:
 def is_corruption(error: StorageError) -> bool:
     """Whether a failed read means that the data is lost: it is invalid, or the device cannot read it."""
     return isinstance(error, CorruptDataError) or os.strerror(errno.EIO) in str(error)
+
+
+def open_database(path: Path | str, options: Options, *, is_read_only: bool = False) -> Rdict:
+    """Open a database. RocksDB errors are not translated."""
+    access = AccessType.read_only() if is_read_only else AccessType.read_write()
+    # Unless the column family is named, rocksdict takes its options from the OPTIONS file, and loses some.
+    return Rdict(str(path), options, column_families={"default": options}, access_type=access)
 
 
 def close_database(database: Rdict, action: str) -> None:
@@ -97,12 +109,18 @@ def max_open_files(limit: int) -> int:
 
 
 def base_options() -> Options:
-    """Return the options common to all databases: low memory use, paranoid checks and small info logs."""
+    """Return the options common to all databases: paranoid checks, no stalls, and little memory and disk overhead."""
     options = Options(raw_mode=True)
     options.create_if_missing(True)
     options.set_paranoid_checks(True)
     options.set_keep_log_file_num(2)
-    options.set_max_log_file_size(1 << 20)
+    options.set_max_log_file_size(256 << 10)
+    options.set_manifest_preallocation_size(64 << 10)
+    options.set_level_zero_slowdown_writes_trigger(NEVER)
+    options.set_level_zero_stop_writes_trigger(NEVER)
+    options.set_soft_pending_compaction_bytes_limit(0)
+    options.set_hard_pending_compaction_bytes_limit(0)
+    options.set_max_write_buffer_number(MAX_WRITE_BUFFERS)
     options.set_stats_dump_period_sec(0)
     options.set_stats_persist_period_sec(0)
     options.set_max_background_jobs(2)

@@ -74,8 +74,9 @@ class SideloadedFiles:
         self._open: dict[GroupId, int] = {}
         """The number of the file that each group is appending to."""
 
-    def add(self, group: GroupId, entries: Sequence[Entry]) -> dict[tuple[GroupId, Index], bytes]:
-        """Write the data of a group's entries, durably, and return their pointers. Raises OSError."""
+    def add(self, group: GroupId, entries: Sequence[Entry], file_bytes: int) -> dict[tuple[GroupId, Index], bytes]:
+        """Write the data of a group's entries, durably, and return their pointers. `file_bytes` further
+        limits the size of a file. Raises OSError."""
         is_new, pointers = group not in self._open, {}
         if is_new:
             self.last_number = self._open[group] = self.last_number + 1
@@ -88,7 +89,7 @@ class SideloadedFiles:
                 pointers[group, entry.index] = pointer
             file.flush()
             os.fdatasync(file.fileno())
-            if file.tell() >= FILE_BYTES:
+            if file.tell() >= min(FILE_BYTES, file_bytes):
                 del self._open[group]
                 # The file is rarely read again, and the kernel fills freed pages twice as fast as new ones.
                 os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)

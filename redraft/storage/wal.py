@@ -115,14 +115,19 @@ def fragments(data: bytes, file_number: int) -> Iterator[Fragment]:
             at = end
 
 
-def encode_file(record: bytes) -> bytes:
-    """The contents of a file with one record."""
-    data, room = b"", BLOCK_BYTES - _HEADER.size
-    for at in range(0, len(record), room):
-        piece, is_last = record[at : at + room], at + room >= len(record)
-        kind, _ = (LAST if is_last else MIDDLE) if at else (WHOLE if is_last else FIRST)
-        data += _HEADER.pack(_masked(_crc32c(bytes((kind,)) + piece)), len(piece), kind) + piece
-    return data
+def encode_record(data: bytes, offset: int = 0) -> bytes:
+    """The bytes that append a record to a plain file of `offset` bytes; none for an empty record."""
+    encoded, at = bytearray(), 0
+    while at < len(data):
+        left = BLOCK_BYTES - (offset + len(encoded)) % BLOCK_BYTES
+        if left < _HEADER.size:
+            encoded += bytes(left)
+            continue
+        is_first, piece = len(encoded) < _HEADER.size, data[at : at + left - _HEADER.size]
+        at += len(piece)
+        kind = ((WHOLE if is_first else LAST) if at == len(data) else (FIRST if is_first else MIDDLE))[0]
+        encoded += _HEADER.pack(_masked(_crc32c(bytes((kind,)) + piece)), len(piece), kind) + piece
+    return bytes(encoded)
 
 
 def _read_string(data: bytes, at: int) -> tuple[bytes, int]:

@@ -23,6 +23,7 @@ from redraft.keyspace.keyspace import Keyspace
 from redraft.node.replica.flusher import ImageDigest
 from redraft.raft.messages import NON_MEMBER, ConfState, Entry, HardState, SnapshotMeta
 from redraft.shard.shard import AppliedPoint, FlushPoint
+from sim.full_disks import DiskSpace
 from sim.log_store import SimGroupLog
 from sim.stored_values import records_of
 from support.memory_log import MemoryStorage
@@ -242,7 +243,8 @@ def copy_of(log: MemoryStorage) -> MemoryStorage:
 class SimShardStorage:
     """A shard's simulated image storage; implements `node.replica.flusher.ShardStorage`."""
 
-    def __init__(self, disk: Disk, group: GroupId, log: SimGroupLog) -> None:
+    def __init__(self, disk: Disk, group: GroupId, log: SimGroupLog, space: DiskSpace) -> None:
+        self.space = space
         self._disk = disk
         self._log = log
         self._group = group
@@ -401,6 +403,7 @@ class SimImageWriter(RecordWriter):
     """A flush in progress; implements `node.replica.flusher.ImageWriter`."""
 
     def __init__(self, storage: SimShardStorage, disk: Disk, group: GroupId, *, is_new: bool) -> None:
+        storage.space.write(0.1)
         self._storage = storage
         self._is_new = is_new
         self._disk = disk
@@ -422,6 +425,7 @@ class SimImageWriter(RecordWriter):
 
     def _add(self, key: bytes, value: bytes | None) -> None:
         assert key > self._last, "keys must be strictly ascending"
+        self._storage.space.write(0.05)
         self._last = key
         self._changes[key] = value
 
@@ -431,6 +435,7 @@ class SimImageWriter(RecordWriter):
         disk.sync()
         if self._aborted or disk.images[self._group] is not self._image:
             raise StorageError("the file belongs to an aborted flush")
+        self._storage.space.write(0.3)
         if self.has_damage:
             raise CorruptDataError("a block of the simulated checkpoint has a wrong checksum")
         named = point.keyspace.prefixes()

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from msgspec import structs
 
 from redraft.config.settings import Settings
-from redraft.errors import CorruptDataError, OldCopyError, RedraftError, StorageError
+from redraft.errors import CorruptDataError, DiskFullError, OldCopyError, RedraftError, StorageError
 from redraft.ids import FIRST_SHARD_GROUP, METADATA_GROUP, GroupId, NodeId
 from redraft.keyspace.cache.value_cache import NO_LIMIT
 from redraft.levels import NEWEST
@@ -46,7 +46,7 @@ from sim.clocks import SimClock
 from sim.dials import SECRET
 from sim.disk import Disk, SimShardStorage, copy_of
 from sim.events import MS, Events
-from sim.full_disks import DiskSpace
+from sim.full_disks import FLOOR_BYTES, DiskSpace
 from sim.internal_errors import check_replies
 from sim.keepalive import KeepaliveSupervisor
 from sim.links import LinkKeeper
@@ -270,7 +270,7 @@ class Machine:
         store = self.log_store = SimLogStore(disk, lambda: self.node.log_repair)
         disk.before_write, disk.before_drop = store.before_write, self._before_drop
         logs = {group: store.open(group, kept) for group, kept in disk.logs.items()}
-        self.storages = {group: SimShardStorage(disk, group, logs[group]) for group in disk.images}
+        self.storages = {group: SimShardStorage(disk, group, logs[group], self.space) for group in disk.images}
         try:
             for group in disk.groups:
                 disk.begin_group(group)
@@ -372,7 +372,7 @@ class Machine:
         self.cluster.add_group(group)
         self.cluster.invariants.opened_group(self, group)
         log = self.log_store.open(group, disk.logs[group])
-        storage = self.storages[group] = SimShardStorage(disk, group, log)
+        storage = self.storages[group] = SimShardStorage(disk, group, log, self.space)
         return log, Stored(storage.load(), storage)
 
     def _factories(self) -> Factories:
@@ -467,6 +467,8 @@ class Machine:
                 or self.node.config.table.shards[group].replicas == (self.id,)
                 for group in self._about_to_drop()
             )
+        if isinstance(error, DiskFullError) and self.up and self.node.shutdown_requested is not None:
+            told = told or self.space.free_bytes < FLOOR_BYTES  # the last flush did not fit
         if not self.disk.fails and not told and not isinstance(error, DivergedError):
             raise AssertionError(f"node {self.id} stopped without an injected fault: {error}") from error
         self.cluster.note_event(self, f"stops: {error}")

@@ -89,6 +89,7 @@ PROFILES: dict[str, dict[str, Any]] = {
     "upgrade": {"upgrade": True},
     **{f"upgrade-from-{each.level}": {"upgrade": True, "initial_level": each.level} for each in RELEASES},
     "relaxed-pipelines": {"relaxed_pipelines": True},
+    "full-disks": {"full_disks": True},
     "one-node": {"nodes": 1},
     "two-nodes": {"nodes": 2},
     "spare-nodes": {"spare_nodes": 3},

@@ -17,6 +17,7 @@ from redraft.resp.reply import OK
 from sim.dials import PeerDial
 from sim.disk import Image
 from sim.events import SECOND
+from sim.full_disks import DISK_BYTES
 
 if TYPE_CHECKING:
     from sim.machine import Machine
@@ -115,6 +116,11 @@ class SnapshotReceiver:
         if len(self._data) - _LENGTH.size > size:
             raise FrameError("more bytes than the snapshot has")
         image = _decode_image(bytes(self._data[_LENGTH.size :]))
+        shard_ctx = machine.shard_ctx(self._group)
+        if machine.space.free_bytes < DISK_BYTES and not shard_ctx.shard.raft.is_halted:
+            self.was_superseded = True
+            shard_ctx.repair.make_way_for(image.meta(), machine.node.members.is_reachable)
+            raise FrameError("no room for the snapshot")
         self.is_being_read = machine.shard_ctx(self._group).reads_snapshot = True
         storage = machine.storages[self._group]
         prepare = partial(storage.prepare, image, image.meta(), cache_bytes=machine.cluster.draw_budget() or NO_LIMIT)

@@ -37,7 +37,7 @@ def node(open_node: Callable[..., Any], caplog: pytest.LogCaptureFixture) -> Any
     data = bytearray(path.read_bytes())
     data[len(data) // 2] ^= 4
     path.write_bytes(data)
-    # RocksDB's cache still holds the intact block.
+    node.image._opened.cache.set_capacity(0)  # it still holds the intact block
     node.image.close()
     node.image.reopen()
     node.image.open_for_writing()

@@ -96,10 +96,10 @@ def test_files_that_are_compacted_away_during_a_check_are_not_corrupt(node: Any)
 def test_repairs_wait_for_disk_space(node: Any) -> None:
     flip(max(node.path.glob(FILES[0])))
     flip(max(node.path.glob("log/*.sst")))
-    node.node.is_disk_full = True
+    node.node.disk.is_full = True
     assert run_pass(node) == run_pass(node) == (2, 0)
     assert b"the image of shard 1, the log" in node.call(b"REDRAFT", b"STATUS")
-    node.node.is_disk_full = False
+    node.node.disk.is_full = False
     assert run_pass(node) == (2, 2)
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 
 FSYNC_BUCKETS = 32
 
@@ -19,6 +19,19 @@ class FsyncHistogram:
         """Record the duration of an fsync."""
         self.total_ns += nanoseconds
         self.log2_buckets[min((nanoseconds // 1000).bit_length(), FSYNC_BUCKETS - 1)] += 1
+
+
+class StoreNeeds(NamedTuple):
+    """What a node's log and images need of the disk."""
+
+    headroom_bytes: int = 0
+    """The space that is always kept for compactions."""
+    compaction_bytes: int = 0
+    """The space for the largest compaction that may run next."""
+    can_reclaim: bool = False
+    """Whether waiting may free space."""
+    log_lag: float = 0
+    """How far the log store's background work is behind. Writes must wait at 1, and other leaders' entries at 2."""
 
 
 class ProcessInfo(Protocol):
@@ -57,8 +70,8 @@ class ProcessInfo(Protocol):
     def disk_size(self) -> tuple[int, int]:
         """The free and total bytes of the data disk; zeros if unknown."""
 
-    def log_bytes(self) -> int:
-        """The size of the log files."""
+    def store_needs(self) -> StoreNeeds:
+        """What the stores need of the disk."""
 
     def archive_status(self) -> str:
         """The state of archive-log on this node: off, standby, starting, ok or failing."""
@@ -106,9 +119,9 @@ class NoProcess:
         """There is no disk, so its size and its free space are zero."""
         return 0, 0
 
-    def log_bytes(self) -> int:
-        """There is no log on disk."""
-        return 0
+    def store_needs(self) -> StoreNeeds:
+        """There are no stores on disk."""
+        return StoreNeeds()
 
     def archive_status(self) -> str:
         """Nothing is archived."""

@@ -18,6 +18,7 @@ from redraft.config.settings import Settings
 from redraft.ids import FIRST_SHARD_GROUP, Index, NodeId
 from redraft.keyspace.idle_budget import IdleBudget
 from redraft.node.base.credentials import Cluster
+from redraft.node.base.disk_state import DiskState
 from redraft.node.base.events import Event
 from redraft.node.base.process_info import NoProcess, ProcessInfo
 from redraft.node.base.user_directory import UserDirectory
@@ -67,13 +68,14 @@ class NodeState(Generic[S_co]):
         """Whether the node is still replaying its logs."""
         self.fast_path = False
         """Whether commands may take the fast path: the node is not loading, paused, stalled or monitored."""
-        self.is_disk_full = self.is_memory_full = False
+        self.disk = DiskState()
+        self.is_memory_full = False
         self.is_write_stalled = False
         """Whether writes wait for a flush on this node or a peer (`node.loop.write_stall`)."""
         self.reports_flush_lag = False
         """Whether this node asks its peers to stall writes."""
         self.is_apply_behind = False
-        """Whether a local replica has yet to apply entries that had to wait for a flush."""
+        """Whether a local replica has yet to apply entries that had to wait for a flush or for disk space."""
         self.is_repairing_log = False
         """Whether the log store is being rebuilt. Nothing becomes durable meanwhile."""
         self.shutdown_requested: ShutdownRequest | None = None

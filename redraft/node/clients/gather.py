@@ -85,6 +85,15 @@ def acknowledge(parts: Sequence[object]) -> Any:
     return OK
 
 
+FAILURE: Any = str | None
+"""The part of an operation that needs a flush: why that failed, if it did."""
+
+
+def acknowledge_flush(failures: Sequence[str | None]) -> Any:
+    """The merge function of an operation whose parts are of the type `FAILURE`."""
+    return next((CommandError(f"MISCONF {failure}") for failure in failures if failure), OK)
+
+
 class _Gathering(Generic[P]):
     """The parts of one call."""
 

@@ -24,7 +24,15 @@ from redraft.config import scalar_types
 from redraft.errors import CommandError
 from redraft.keyspace.database import Database
 from redraft.node.base.slot_map import FROZEN
-from redraft.node.clients.gather import CHANGE, DISK_WORK, acknowledge, async_node_operation, node_operation
+from redraft.node.clients.gather import (
+    CHANGE,
+    DISK_WORK,
+    FAILURE,
+    acknowledge,
+    acknowledge_flush,
+    async_node_operation,
+    node_operation,
+)
 from redraft.node.clients.session import NO_REPLY, Blocked, Session
 from redraft.node.commands.client import pause_clients
 from redraft.node.node import Node, SessionContext
@@ -220,11 +228,11 @@ def loadaof(context: SessionContext, argv: list[bytes]) -> Any:
 
 
 def _reload(context: SessionContext) -> Any:
-    return context.gather(_reload_replicas, None, acknowledge)
+    return context.gather(_reload_replicas, None, acknowledge_flush)
 
 
-@async_node_operation("debug-reload", NoneType, NoneType, DISK_WORK)
-def _reload_replicas(node: Node, request: None, respond: Callable[[None], None]) -> None:
+@async_node_operation("debug-reload", NoneType, FAILURE, DISK_WORK)
+def _reload_replicas(node: Node, request: None, respond: Callable[[str | None], None]) -> None:
     pending = list(filter(_has_replica, node.shards))
 
     def flush_next() -> None:
@@ -232,7 +240,7 @@ def _reload_replicas(node: Node, request: None, respond: Callable[[None], None])
             respond(None)
             return
         pending[-1].activate()
-        pending[-1].flusher.request(on_flushed)
+        pending[-1].flusher.request(on_flushed, respond)
 
     def on_flushed() -> None:
         if not _has_replica(pending[-1]) or pending[-1].ready_loop.reload_keyspace():

@@ -254,7 +254,7 @@ def _persistence(node: Node) -> Lines:
         "rdb_changes_since_last_save": sum(shard_ctx.shard.keyspace.changes() for shard_ctx in node.shards),
         "rdb_bgsave_in_progress": int(saves.in_progress),
         "rdb_last_save_time": saves.last_save_s,
-        "rdb_last_bgsave_status": "ok",
+        "rdb_last_bgsave_status": "err" if any(each.failures for each in node.flushers) else "ok",
         "rdb_last_bgsave_time_sec": last_s,
         "rdb_current_bgsave_time_sec": saves.elapsed_s,
         "rdb_saves": saves.completed,

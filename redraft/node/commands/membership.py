@@ -308,7 +308,7 @@ def digest(context: SessionContext, argv: list[bytes]) -> Any:
 
     node.registry.block(session, Blocked("digest"))
     shard_ctx.activate()
-    shard_ctx.flusher.digest(on_computed)
+    shard_ctx.flusher.digest(on_computed, lambda why: node.registry.unblock(session, CommandError(f"MISCONF {why}")))
     return NO_REPLY
 
 

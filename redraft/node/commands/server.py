@@ -6,7 +6,6 @@ A save flushes the memtable to the image. Writes are durable without it; it only
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import partial
 from types import NoneType
 from typing import Any
 
@@ -17,7 +16,15 @@ from redraft.commands.table import command, container
 from redraft.errors import CommandError
 from redraft.node.admission.redirect import host_and_port
 from redraft.node.base.state import ShutdownRequest
-from redraft.node.clients.gather import CHANGE, DISK_WORK, acknowledge, async_node_operation, node_operation
+from redraft.node.clients.gather import (
+    CHANGE,
+    DISK_WORK,
+    FAILURE,
+    acknowledge,
+    acknowledge_flush,
+    async_node_operation,
+    node_operation,
+)
 from redraft.node.clients.session import NO_REPLY, Blocked
 from redraft.node.commands.secrets import subcommand_arguments
 from redraft.node.node import Node, SessionContext
@@ -43,12 +50,12 @@ def time(context: SessionContext, argv: list[bytes]) -> Any:
     traits="after_replies",
 )  # fmt: skip
 def save(context: SessionContext, argv: list[bytes]) -> Any:
-    return context.gather(_flush, None, acknowledge)
+    return context.gather(_flush, None, acknowledge_flush)
 
 
-@async_node_operation("save", NoneType, NoneType, DISK_WORK)
-def _flush(node: Node, request: None, respond: Callable[[None], None]) -> None:
-    node.flush(partial(respond, None))
+@async_node_operation("save", NoneType, FAILURE, DISK_WORK)
+def _flush(node: Node, request: None, respond: Callable[[str | None], None]) -> None:
+    node.flush(respond)
 
 
 @node_operation("background-save", NoneType, bool, CHANGE)

@@ -1,14 +1,17 @@
-"""Rejects writes that add data before the disks fill up, because a node that cannot write must stop.
+"""Keeps writes within the disks: first by flushing early, then by stalling writes, and last by rejecting them.
 
-Identical disks fill at about the same time, and without a quorum the cluster cannot serve reads either. So each node
-reports when its free space falls below `disk-reserve`. A leader accepts such writes only while it can reach a quorum
-with free space; a full minority is tolerated. Reads, commands such as DEL, and already admitted writes always proceed.
+A node *needs* free space for `disk-reserve`, for a compaction, and for the flush of its unflushed entries.
 
-Additional space is reserved for the next flush, which writes the unflushed log data again, and for compaction, which
-temporarily doubles the log files. A node short of that space flushes immediately and retains no log for lagging
-followers (`node.ready_loop.flusher`). If the flush itself might not fit, which would stop the node, it waits for space.
+| Free space                     | The node                                                                            |
+|--------------------------------|-------------------------------------------------------------------------------------|
+| any                            | limits its unflushed and its retained entries (`log_retention`) to a fraction of it |
+| less than it needs             | stalls writes (`write_stall`), flushes everything, and reclaims space               |
+| still less after that          | is *full*, and tells its peers                                                      |
+| less than half of the reserve  | is *exhausted*: it resigns as leader, and drops the entries of other leaders        |
 
-The rejection itself is in `node.ready_loop.memory_quota`.
+Identical disks fill at about the same time. So a leader accepts writes that add data only while it can reach a quorum
+that is not full (`replica.memory_quota`); a full minority is tolerated. Reads and commands such as DEL always proceed.
+Once a shard adds no more data, even exhausted nodes store its entries, so that those deletions commit.
 
 Invariant: a shard's quota is recomputed whenever `MemoryQuota.lacks_disk` changes.
 """
@@ -16,9 +19,11 @@ Invariant: a shard's quota is recomputed whenever `MemoryQuota.lacks_disk` chang
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
 
+from redraft.config.settings import Settings
 from redraft.ids import NodeId, group_name
+from redraft.node.base.disk_state import AMPLE_BYTES
+from redraft.node.base.process_info import StoreNeeds
 from redraft.node.base.state import NodeState
 from redraft.node.peers.amnesia import StateLossDetector
 from redraft.node.peers.members import Members
@@ -27,79 +32,139 @@ from redraft.raft.quorum import VoteResult, vote_result
 
 log = logging.getLogger("redraft.node")
 
-MAX_RESERVED = 10
-"""The reserve is at most the disk's size divided by this."""
-FLUSH_THRESHOLD_DIVISOR = 100
-"""On a full disk, a flush is worthwhile once it would write the disk's size divided by this."""
-HEADROOM_FACTOR = 4
-"""The exact check is skipped while this many times `flush-log-bytes` for each shard is free beyond the reserve."""
+MAX_RESERVE_DIVISOR = 10
+"""The reserve is at most this fraction of the disk."""
+EXHAUSTED_DIVISOR, FLOOR_DIVISOR, LAST_DIVISOR = 2, 4, 16
+"""Fractions of the reserve: below these a node is exhausted, writes only its log, and stores no leader's entries."""
+FLUSH_DIVISOR, STALL_DIVISOR = 32, 8
+"""Unflushed entries of these fractions of the free space start a flush, and stall writes."""
+MIN_FLUSH_BYTES = 256 << 10
+FREQUENT_BYTES = 16 << 30
+"""With less space than this to spare, it is also measured between Raft ticks, every `MEASURE_MS`."""
+MEASURE_MS = 5
+MAX_STALL_MS = 10_000
+"""A node that has been short of space for this long is full, even if it is still reclaiming."""
+FLUSH_ALL_MS = 500
+"""The interval between flushes of all shards while space is short."""
+MAX_FLUSH_FAILURES = 3
+"""Writes do not wait for a flush that has failed this often."""
+REFUSED_MS = 3000
+"""How long a refused entry or snapshot counts as a shortage."""
+BEHIND_MS = 2000
+"""How long after dropping entries a node forwards its reads."""
+
+
+def reserve_bytes(settings: Settings, total_bytes: int) -> int:
+    """The reserve on a disk of this size."""
+    return min(settings.disk_reserve, total_bytes // MAX_RESERVE_DIVISOR)
 
 
 class DiskQuota:
-    """Tracks nearly full disks in the cluster and updates the shards' write quotas."""
+    """Measures the local disk, tracks the full disks of the cluster, and updates the shards' write quotas."""
 
     def __init__(self, node: NodeState[ShardContext], members: Members, state_loss: StateLossDetector) -> None:
         self._node = node
+        self._disk = node.disk
         self._members = members
         self._state_loss = state_loss
-        self._needs_flush = False
-        """Whether a flush is needed to free space."""
-        self._was_any_full = False
         self._unflushed: dict[ShardContext, int] = {}
-        """Each shard's unflushed log bytes at its last check; they cannot grow while it is quiesced."""
-        self._unflushed_bytes = 0
-        """The sum of `_unflushed`."""
+        """The shards with entries beyond their image, and the size of those."""
+        self._was_tight = self._is_exhausted = self._is_needed_for_deletions = False
+        self._measured_ms = self._tight_since_ms = self._flush_all_ms = self._behind_until_ms = 0
+        self._refused_until_ms = 0
+
+    def step(self) -> None:
+        """Measure a disk that could fill between two Raft ticks. Called at the end of each tick."""
+        if self._node.steady_ms - self._measured_ms >= MEASURE_MS:
+            before = self._disk.is_full, self._is_exhausted
+            self._measure()
+            if before != (self._disk.is_full, self._is_exhausted):
+                self._update_quotas()
 
     def tick(self) -> None:
-        """Update whether locally led shards accept writes that add data. Called on each Raft tick."""
-        self._check_local_disk()
-        full = self._full()
-        if full or self._was_any_full:
-            self._was_any_full = bool(full)
+        """Measure the disk, and act on the peers' reports. Called on each Raft tick."""
+        self._measure()
+        self._update_quotas()
+        for shard_ctx in self._unflushed:
+            shard_ctx.flusher.retry_if_due()
+        if self._disk.has_dropped_entries:
+            self._disk.has_dropped_entries, self._behind_until_ms = False, self._node.steady_ms + BEHIND_MS
+            text = "the disk has no room for new log entries or cannot keep up with them; local replicas fall behind"
+            self._node.log_throttle.warning(log, "disk", text)
+        self._disk.is_behind = self._node.steady_ms < self._behind_until_ms
+
+    def _measure(self) -> None:
+        node, disk = self._node, self._disk
+        self._measured_ms, (free, total), needs = node.steady_ms, node.process.disk_size(), node.process.store_needs()
+        reserve = reserve_bytes(node.settings, total)
+        disk.free_bytes = free = free if reserve else AMPLE_BYTES
+        unflushed = self._count_unflushed()
+        self._is_exhausted = free < reserve // EXHAUSTED_DIVISOR + unflushed
+        hysteresis = disk.is_full * reserve // 4
+        must_wait = self._judge_shortage(free - reserve - unflushed - hysteresis, needs)
+        is_lagging = self._limit_unflushed(free)
+        disk.stalls_writes = is_lagging or needs.log_lag >= 1 or must_wait
+        disk.is_ample = free - reserve > FREQUENT_BYTES and not disk.stalls_writes
+        disk.append_bytes = disk.proposal_bytes = free - reserve // EXHAUSTED_DIVISOR - unflushed
+        if self._is_needed_for_deletions:
+            disk.append_bytes = disk.proposal_bytes = free - reserve // LAST_DIVISOR
+        if needs.log_lag >= 2:
+            disk.append_bytes = 0
+
+    def _count_unflushed(self) -> int:
+        """A quiesced shard logs nothing, so only those that are awake can be new."""
+        self._unflushed = {
+            each: shard.logged_bytes_since_flush + (shard.flushing_bytes if shard.flush is not None else 0)
+            for each in (*self._unflushed, *self._node.awake)
+            if ((shard := each.shard).applied.index != shard.flushed or each.flusher.failures)
+            and not shard.raft.is_halted
+        }
+        return sum(self._unflushed.values())
+
+    def _judge_shortage(self, spare_bytes: int, needs: StoreNeeds) -> bool:
+        """Set `is_short` and `is_full`, and flush everything in a shortage. Returns whether writes must wait."""
+        disk, now_ms = self._disk, self._node.steady_ms
+        is_lacking = spare_bytes < needs.headroom_bytes or any(each.flusher.failures for each in self._unflushed)
+        is_tight = is_lacking or (needs.can_reclaim and spare_bytes < needs.compaction_bytes)
+        if not self._was_tight:
+            self._tight_since_ms = now_ms
+        self._was_tight, is_overdue = is_tight, now_ms - self._tight_since_ms >= MAX_STALL_MS
+        if disk.has_refused:
+            disk.has_refused, self._refused_until_ms = False, now_ms + REFUSED_MS
+        disk.is_short = is_tight or now_ms < self._refused_until_ms
+        can_free = needs.can_reclaim or any(each.flusher.failures < MAX_FLUSH_FAILURES for each in self._unflushed)
+        disk.is_full = is_lacking and (disk.is_full or self._is_exhausted or is_overdue or not can_free)
+        if disk.is_short and now_ms >= self._flush_all_ms:
+            self._flush_all_ms = now_ms + FLUSH_ALL_MS
+            for shard_ctx in self._unflushed:
+                shard_ctx.flusher.request_unless_running()
+        return is_tight and not (disk.is_full or is_overdue)
+
+    def _limit_unflushed(self, free_bytes: int) -> bool:
+        """Flush the shard with the most unflushed entries if there are many. Returns whether writes must wait."""
+        sizes = {each: size for each, size in self._unflushed.items() if not each.flusher.failures}
+        waiting = {each: size for each, size in sizes.items() if not each.flusher.in_progress}
+        free_bytes = max(free_bytes, FLUSH_DIVISOR * MIN_FLUSH_BYTES)
+        if sum(waiting.values()) > free_bytes // FLUSH_DIVISOR:
+            max(waiting, key=waiting.__getitem__).flusher.request_unless_running()
+        return sum(sizes.values()) > free_bytes // STALL_DIVISOR
+
+    def _update_quotas(self) -> None:
+        own = {self._node.id} if self._disk.is_full else set()
+        full = frozenset(own.union(self._state_loss.peer_watermarks.with_full_disks()))
+        if full or self._disk.full_nodes:
+            self._disk.full_nodes, self._is_needed_for_deletions = full, False
             for shard_ctx in self._node.shards:
                 self._update_quota(shard_ctx, full)
 
-    def _check_local_disk(self) -> None:
-        node, (free, total) = self._node, self._node.process.disk_size()
-        reserve = min(node.settings.disk_reserve, total // MAX_RESERVED)
-        reserve += self._node.is_disk_full * reserve // 4  # hysteresis, so that `is_full` does not flap
-        if not reserve or free > reserve + HEADROOM_FACTOR * len(node.shards) * node.settings.flush_log_bytes:
-            self._node.is_disk_full = False
-            self._unflushed.clear()
-            return
-        needed = reserve + node.process.log_bytes()
-        if not self._unflushed:
-            self._unflushed_bytes = 0
-        elif free >= needed + self._count_unflushed(node.awake):
-            self._node.is_disk_full = self._needs_flush = False
-            return
-        unflushed = self._count_unflushed(node.shards)
-        was_full, self._node.is_disk_full = self._node.is_disk_full, free < needed + unflushed
-        self._needs_flush = self._node.is_disk_full and (
-            self._needs_flush or not was_full or unflushed > total // FLUSH_THRESHOLD_DIVISOR
-        )
-        if self._needs_flush and free > reserve // 2 + unflushed:  # otherwise the flush might fill the disk
-            self._needs_flush = False
-            for shard_ctx in node.shards:
-                if shard_ctx.shard.raft.first_index <= shard_ctx.shard.raft.last_index:  # skip empty logs
-                    shard_ctx.flusher.request()
-
-    def _count_unflushed(self, shards: Sequence[ShardContext]) -> int:
-        """Recount the given shards, and return an upper bound on the unflushed bytes of all shards."""
-        for shard_ctx in shards:
-            logged_bytes = shard_ctx.shard.logged_bytes_since_flush
-            self._unflushed_bytes += logged_bytes - self._unflushed.get(shard_ctx, 0)
-            self._unflushed[shard_ctx] = logged_bytes
-        return self._unflushed_bytes
-
-    def _full(self) -> frozenset[NodeId]:
-        """Return the nodes that have reported a nearly full disk."""
-        own = {self._node.id} if self._node.is_disk_full else set()
-        return frozenset(own.union(self._state_loss.peer_watermarks.with_full_disks()))
-
     def _update_quota(self, shard_ctx: ShardContext, full: frozenset[NodeId]) -> None:
         raft, memory_quota = shard_ctx.shard.raft, shard_ctx.memory_quota
-        lacks_disk = raft.leader is not None and self._lacks_quorum_with_space(shard_ctx, full)
+        lacks_quorum = self._lacks_quorum_with_space(shard_ctx, full)
+        self._is_needed_for_deletions |= lacks_quorum and raft.conf.has(raft.id)
+        lacks_disk = raft.leader is not None and (lacks_quorum or self._is_exhausted)
+        if lacks_disk and not lacks_quorum:
+            shard_ctx.activate()
+            shard_ctx.leadership.resign(avoiding=full)
         if lacks_disk != memory_quota.lacks_disk:
             memory_quota.lacks_disk = lacks_disk
             memory_quota.refresh()

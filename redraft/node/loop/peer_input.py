@@ -35,7 +35,7 @@ from redraft.node.transport.queries import PeerQueries
 from redraft.node.transport.watermarks import Watermark
 from redraft.raft.errors import DivergedError
 from redraft.raft.member import RaftNode
-from redraft.raft.messages import AnyMessage, Heartbeat, HeartbeatReply, InstallSnapshot, is_wake_notice
+from redraft.raft.messages import AnyMessage, Append, Heartbeat, HeartbeatReply, InstallSnapshot, is_wake_notice
 
 log = logging.getLogger("redraft.node")
 
@@ -235,6 +235,8 @@ class PeerInput:
             if shard_ctx.ready_loop.ignores_raft or (
                 isinstance(message, InstallSnapshot) and not _can_install(shard_ctx, message)
             ):
+                return
+            if type(message) is Append and not node.disk.admit_append(message.entries):
                 return
             _step(raft, group, message)
             shard_ctx.reads.on_raft_message(message)

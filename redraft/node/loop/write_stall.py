@@ -1,4 +1,5 @@
-"""Slows writes to the rate at which they are flushed, so that values stay within `value-cache-size`.
+"""Slows writes to the rate at which they are flushed, so that values stay within `value-cache-size` and files
+within the disk (`disk_quota`).
 
 While its flushes lag (`replica.flush_pacer`), a node defers writes as CLIENT PAUSE WRITE does. It reports the lag to
 its peers, and those that share a shard with it defer writes too. Writes thus wait at the client's node, before they can
@@ -8,7 +9,7 @@ One slow replica must not stop the cluster, so it reports a lag for at most `MAX
 it stops applying entries until a flush completes. It still persists and acknowledges them, and it forwards reads until
 it has caught up.
 
-A flush never waits for a write or a transaction, so every stall ends.
+A flush never waits for a write or a transaction, and writes stop waiting if it keeps failing, so every stall ends.
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ class WriteStall:
     def step(self) -> None:
         """Begin or end a stall. Called at the end of each tick."""
         node = self._node
-        is_lagging = self._pacer.step()
+        is_lagging = self._pacer.step() or node.disk.stalls_writes
         if not (is_lagging or self._has_lagging_peer or node.is_write_stalled or self._pacer.paused):
             return
         node.shards[0].idle_ticks = 0  # a sleeping node would be late to report the end of its lag
@@ -62,6 +63,7 @@ class WriteStall:
         """Check the peers' reports and the flush reservations. Called in each Raft tick."""
         node = self._node
         self._check_peers()
+        self._update_behind()
         if not self._is_lagging or any(flusher.in_progress for flusher in node.flushers):
             self._flushing_ms = node.steady_ms
         elif node.steady_ms - self._flushing_ms >= MAX_RESERVED_MS:
@@ -99,6 +101,10 @@ class WriteStall:
             elif not is_overfull or shard.has_applied_earlier_terms():
                 shard.raft.resume_apply()
                 node.shards[shard_index_of(shard.group)].ready_loop.request_drive()
-        if node.is_apply_behind != bool(paused):
-            node.is_apply_behind = bool(paused)
+        self._update_behind()
+
+    def _update_behind(self) -> None:
+        node = self._node
+        if node.is_apply_behind != (is_behind := bool(self._pacer.paused) or node.disk.is_behind):
+            node.is_apply_behind = is_behind
             node.on_mode_changed()

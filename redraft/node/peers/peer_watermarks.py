@@ -180,7 +180,7 @@ class PeerWatermarks:
         heard = self.watermarks.get(peer)
         token = heard.starts[-1].token if heard is not None else ""
         gone = self._members.removed(MAX_REMOVED_NODES) + self._node.config.being_dropped()
-        limits = self._node.is_disk_full, self._node.is_memory_full, self._node.reports_flush_lag
+        limits = self._node.disk.is_full, self._node.is_memory_full, self._node.reports_flush_lag
         return Watermark(tuple(history_view.starts), token, (), gone, *limits)
 
     def _of_groups(self, peer: NodeId, rafts: Iterable[Group], history_view: BootHistoryView) -> list[GroupWatermark]:

@@ -78,10 +78,14 @@ class LeaderBalancer:
                 self.transfer_leadership(shard_ctx)
 
     def transfer_leadership(self, shard_ctx: ShardContext) -> None:
-        """Transfer a shard to its preferred leader, if that node has caught up and its clock is not skewed."""
+        """Transfer a shard to its preferred leader, if that node has caught up, has disk space and a correct clock."""
         raft = shard_ctx.shard.raft
         preferred = self.preferred_leaders().get(shard_ctx.shard.group, raft.id)
-        if preferred == raft.id or self._wall_clocks.is_peer_skewed(preferred):
+        if (
+            preferred == raft.id
+            or preferred in self._node.disk.full_nodes
+            or self._wall_clocks.is_peer_skewed(preferred)
+        ):
             return
         if not any(
             transferee == preferred and match >= raft.commit_index

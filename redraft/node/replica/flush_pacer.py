@@ -13,8 +13,11 @@ A flush has a fixed cost, so small ones are rate-limited. `node.loop.write_stall
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 from redraft.common.clock import Clock
 from redraft.config.settings import Settings
+from redraft.errors import DiskFullError
 from redraft.keyspace.cache.value_cache import ValueCache
 from redraft.node.clients.memory_limits import MemoryLimits
 from redraft.node.replica.flusher import Flusher, Phase
@@ -96,10 +99,10 @@ class FlushPacer:
         flushers = self._flushers
         running = [flushers[shard] for shard in self._unflushed if flushers[shard].in_progress]
         if is_backlog_due and self._unflushed:
-            flushers[max(self._unflushed, key=lambda shard: shard.logged_bytes_since_flush)].request_for_cache()
+            flushers[max(self._unflushed, key=lambda shard: shard.logged_bytes_since_flush)].request_unless_running()
         elif not running and not self._cache.has_work():  # the log does not show which shard has grown
             for shard in self._unflushed:
-                flushers[shard].request_for_cache()
+                flushers[shard].request_unless_running()
         writing = [flusher for flusher in running if flusher.phase is Phase.WRITING]
         for _ in range(EXTRA_SLICES if is_lagging and writing else 0):
             writing[0].step()
@@ -107,7 +110,7 @@ class FlushPacer:
     def _flush_wanted(self) -> None:
         flushers, self._wanted = [self._flushers[shard] for shard in self._wanted], {}
         for flusher in flushers:
-            flusher.request_for_cache()
+            flusher.request_unless_running()
         took_ms = sum([flusher.last_duration_ms for flusher in flushers])
         rest_ms = max(MIN_REST_FACTOR * took_ms, min(REST_FACTOR * took_ms, REST_MS))
         self._rest_until_ms = self._clock.monotonic_ns() // 1_000_000 + rest_ms
@@ -118,7 +121,8 @@ class FlushPacer:
         paused, self.paused = self.paused, {}
         if paused:
             for shard in self._unflushed:
-                self._flushers[shard].run_to_end()
+                with suppress(DiskFullError):
+                    self._flushers[shard].run_to_end()
             self._cache.trim()
             while self._surplus_bytes() > -self._step_bytes and self._cache.has_work():
                 self._cache.trim()
@@ -145,4 +149,6 @@ class FlushPacer:
         self._unflushed = {
             each: None for each in self._unflushed if each.applied.index != each.flushed and not each.raft.is_halted
         }
+        if any(self._flushers[each].failures for each in self._unflushed):
+            return False  # the deletions that free disk space must not wait
         return bool(self._unflushed) or self._cache.has_work()

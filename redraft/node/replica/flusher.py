@@ -18,6 +18,9 @@ other slots, and writes only the differences (`storage.checkpoint_writer`). The 
 image. Each replica decides this independently. If an image is found corrupt, all images that share files with it are
 rebuilt too.
 
+A flush that runs out of disk space is undone: its keys are dirty again, and it is retried later. By then space may have
+been reclaimed, or the keys deleted. The node refuses writes that add data meanwhile (`node.loop.disk_quota`).
+
 A flush keeps its image's files open and uses part of every tick, so at most `MAX_FLUSHES` shards flush concurrently
 and the others queue.
 
@@ -29,12 +32,12 @@ from __future__ import annotations
 
 import enum
 import logging
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from itertools import islice
 from typing import NamedTuple, Protocol
 
-from redraft.errors import CorruptDataError
+from redraft.errors import CorruptDataError, DiskFullError
 from redraft.ids import Index, NodeId
 from redraft.keyspace.cold.store import ColdReadError
 from redraft.keyspace.flush import Flush, RecordWriter
@@ -63,6 +66,9 @@ SLICE_UNITS = 64
 """Units of work between clock checks."""
 MAX_FLUSHES = 4
 """The maximum number of concurrent flushes per node."""
+RETRY_MS, RETRY_FACTOR = 500, 4
+"""A flush that ran out of space is retried after this time, plus this multiple of its duration."""
+NO_ROOM = "no disk space to flush shard {}: free disk space, or delete the large keys that were changed last"
 
 
 class FlushQueue:
@@ -163,6 +169,11 @@ class ShardStorage(Protocol):
         """Delete the image and the log, durably and atomically."""
 
 
+class _Waiter(NamedTuple):
+    on_done: Callable[[], None]
+    on_failed: Callable[[str], None] | None
+
+
 class Phase(enum.Enum):
     """The phase of a flush."""
 
@@ -207,8 +218,12 @@ class Flusher:
         self._wanted = False
         self._is_queued = False
         """Whether the shard is in the node's flush queue, either waiting or flushing."""
-        self._after_flush: list[Callable[[], None]] = []
-        self._after_next_flush: list[Callable[[], None]] = []
+        self._after_flush: list[_Waiter] = []
+        self._after_next_flush: list[_Waiter] = []
+        self.failures = 0
+        """The number of consecutive flushes that ran out of disk space."""
+        self._retry_ms = 0
+        """When the next attempt may begin; 0 if it may now."""
         self.snapshot_pins: dict[NodeId, Index] = {}
         """The index of the snapshot in transit to each node, which will need the log after it."""
         self._integrity = integrity
@@ -220,10 +235,10 @@ class Flusher:
         self._started_ns = self._rests_until_ms = 0
         self.flushes: int = 0
         self._seen_logged_bytes = 0
-        self._digests = 0
-        """The number of digest jobs in progress."""
-        self._corruption: CorruptDataError | None = None
-        """The corruption found while finishing the flush, if any."""
+        self._image_users = 0
+        """The number of background jobs that use the image, apart from the flush."""
+        self._error: CorruptDataError | DiskFullError | None = None
+        """The error that finishing the flush has met, if any."""
         self.needs_rebuild = False
         """Whether the image is corrupt and the next flush must rebuild it."""
         self.gap_end = Index(0)
@@ -251,11 +266,21 @@ class Flusher:
         if self._shard.logged_bytes_since_flush >= self._node.settings.flush_log_bytes:
             self._next_source = source
 
-    def request(self, on_done: Callable[[], None] | None = None) -> None:
-        """Request a flush of everything applied so far; `on_done` is called when it is durable."""
+    def request(
+        self, on_done: Callable[[], None] | None = None, on_failed: Callable[[str], None] | None = None
+    ) -> None:
+        """Request a flush of everything applied so far; `on_done` is called when it is durable. If the disk is full,
+        `on_failed` gets the reason; without it the request stays until a flush succeeds."""
         if on_done is not None:
-            (self._after_flush if self.phase is Phase.IDLE else self._after_next_flush).append(on_done)
+            waiters = self._after_flush if self.phase is Phase.IDLE else self._after_next_flush
+            waiters.append(_Waiter(on_done, on_failed))
         self._wanted = True
+
+    def retry_if_due(self) -> None:
+        """Start the next attempt of a flush that ran out of space, if it is time."""
+        if 0 < self._retry_ms <= self._node.steady_ms:
+            self._retry_ms = 0
+            self._flush_early()
 
     def request_rewrite(self) -> None:
         """Request a flush into a new image, which frees the space of deleted keys at once."""
@@ -302,14 +327,13 @@ class Flusher:
             self._flush_queue.join(self, self._state.visit)
             self._state.visit()
 
-    def _is_reserved(self) -> bool:
-        return self.reservation is not None and not (self.needs_rebuild or self.gap_end)
+    def _is_postponed(self) -> bool:
+        return bool(self._retry_ms) or (self.reservation is not None and not (self.needs_rebuild or self.gap_end))
 
-    def request_for_cache(self) -> None:
-        """Request a flush so that values can be unloaded, unless one is under way."""
+    def request_unless_running(self) -> None:
+        """Request a flush to free memory or disk space, unless one is under way."""
         if self.phase is Phase.IDLE:
-            self._wanted = True
-            self._state.visit()
+            self._flush_early()
 
     def _flush_early(self) -> None:
         self.request()
@@ -328,14 +352,14 @@ class Flusher:
         """The duration of the current flush in seconds; -1 if there is none."""
         return -1 if self.phase is Phase.IDLE else (self._node.clock.monotonic_ns() - self._started_ns) // 1_000_000_000
 
-    def digest(self, on_done: Callable[[ImageDigest], None]) -> None:
+    def digest(self, on_done: Callable[[ImageDigest], None], on_failed: Callable[[str], None] | None = None) -> None:
         """Flush everything applied so far, then compute a digest of the image."""
-        self.request(lambda: self._digest(on_done))
+        self.request(lambda: self._digest(on_done, on_failed), on_failed)
 
-    def _digest(self, on_done: Callable[[ImageDigest], None]) -> None:
+    def _digest(self, on_done: Callable[[ImageDigest], None], on_failed: Callable[[str], None] | None) -> None:
         compute = self._storage.digest()
         found: list[ImageDigest | CorruptDataError] = []
-        self._digests += 1
+        self._image_users += 1
 
         def run() -> None:
             try:
@@ -346,10 +370,10 @@ class Flusher:
 
         def on_computed() -> None:
             self._state.visit()  # the shard may have quiesced
-            self._digests -= 1
+            self._image_users -= 1
             if isinstance(found[0], CorruptDataError):
                 self.on_image_corrupt(found[0])
-                self.digest(on_done)
+                self.digest(on_done, on_failed)
             else:
                 on_done(found[0])
 
@@ -371,15 +395,19 @@ class Flusher:
         if not self._shard.raft.is_alone:
             self._storage.mark_corrupt()
         self._integrity.on_corrupt(image_name(self._shard.group))
-        self.needs_rebuild = True
-        self._abort()
-        self._shard.abort_flush()
-        self._wanted = True
+        self.stop_using_image()
         self._leadership.resign()
         if shared := self._storage.shared_files():
             for other in self._flushers:
                 if shared & other._storage.shared_files():
                     other._on_shared_files_corrupt(error)
+
+    def stop_using_image(self) -> None:
+        """Abort any flush, and write no more to the image. A rebuild or a snapshot must replace it."""
+        self.needs_rebuild = True
+        self._abort()
+        self._shard.abort_flush()
+        self._wanted = True
 
     def cover_gap(self, end: Index) -> None:
         """Flush, then compact the log up to the applied index `end`, because a restart could not read those entries."""
@@ -390,9 +418,19 @@ class Flusher:
         """Truncate the unapplied entries from `first` on, which Raft has already dropped. Raises StorageError."""
         self._storage.drop_log(first)
 
+    @contextmanager
+    def using_image(self) -> Iterator[None]:
+        """Keep the image from being replaced while a background job uses it."""
+        self._image_users += 1
+        try:
+            yield
+        finally:
+            self._image_users -= 1
+            self._state.visit()
+
     def uses_image(self) -> bool:
         """Whether a background job is using the image."""
-        return self.phase is Phase.FINISHING or self._digests > 0
+        return self.phase is Phase.FINISHING or self._image_users > 0
 
     def step(self, *, has_input: bool = False) -> None:
         """Do one tick's flush and lazy-free work."""
@@ -402,7 +440,7 @@ class Flusher:
             # A snapshot is about to replace the image, so start nothing. A log repair is exempt: the install waits for
             # it.
             return
-        if self.phase is _IDLE and (self._wanted or self._is_queued or self._due()) and not self._is_reserved():
+        if self.phase is _IDLE and (self._wanted or self._is_queued or self._due()) and not self._is_postponed():
             self._is_queued = True
             self._flush_queue.join(self, self._state.visit)
             if self._may_begin():
@@ -419,7 +457,7 @@ class Flusher:
             return False
         wanted = (self._wanted or self._is_queued) and self.phase is _IDLE and self._may_begin()
         is_writing = self.phase is _WRITING and self._may_write()
-        return (wanted and not self._is_reserved()) or is_writing or bool(self._shard.keyspace.lazy_free)
+        return (wanted and not self._is_postponed()) or is_writing or bool(self._shard.keyspace.lazy_free)
 
     def _is_resting(self) -> bool:
         """Whether the flush leaves this tick to the clients. It does not while the value cache is filling up."""
@@ -450,8 +488,11 @@ class Flusher:
         while self._shard.applied.index != self._shard.flushed or self.needs_rebuild or self.gap_end:
             if self._shard.raft.is_halted:
                 return
+            failures = self.failures
             self._begin()
             self._finish_writing()
+            if self.failures > failures:
+                raise DiskFullError(f"flushing shard {self._shard.group}: the disk is full; its log has all writes")
 
     def install(self, meta: SnapshotMeta) -> None:
         """Replace the image and the keyspace with a snapshot, aborting any flush in progress."""
@@ -480,6 +521,7 @@ class Flusher:
 
     def _on_image_replaced(self) -> None:
         self.needs_rebuild = False
+        self.failures = self._retry_ms = 0
         self._shard.keyspace.cold_store.failures.readable = None
         self._integrity.on_replaced(image_name(self._shard.group))
         self._retention.set_unflushed(self._log, 0)
@@ -503,7 +545,7 @@ class Flusher:
 
     def _finish_writing(self) -> None:
         while self._shard.flush is not None and self.phase is Phase.WRITING:
-            self._write_slice(waits_for_digests=False)
+            self._write_slice(waits_for_users=False)
         self._jobs.finish()
 
     def _due(self) -> bool:
@@ -527,17 +569,22 @@ class Flusher:
     def _begin(self) -> None:
         self._reset_triggers()
         self._is_rewriting, self._wants_rewrite = self._wants_rewrite, False
+        try:
+            if self._is_rebuilding or self._is_rewriting:
+                self._source, self.writer = None, self._storage.new_image()
+            else:
+                self.writer = self._maybe_checkpoint() or self._storage.writer()
+        except DiskFullError:
+            self._on_disk_full()
+            return
+        except CorruptDataError as error:
+            if self._is_rebuilding:
+                raise
+            # The image was closed while idle, and cannot be opened again.
+            self.on_image_corrupt(error)
+            return
         if self._is_rewriting:
             self._shard.keyspace.rewrite_all()
-        if self._is_rebuilding or self._is_rewriting:
-            self._source, self.writer = None, self._storage.new_image()
-        else:
-            try:
-                self.writer = self._maybe_checkpoint() or self._storage.writer()
-            except CorruptDataError as error:
-                # The image was closed while idle, and cannot be opened again.
-                self.on_image_corrupt(error)
-                return
         self._point = self._shard.begin_flush(self.writer)
         self.phase = Phase.WRITING
 
@@ -563,7 +610,34 @@ class Flusher:
             self.on_image_corrupt(error)
             self._state.visit()
 
-    def _write_slice(self, *, waits_for_digests: bool = True) -> None:
+    def _on_disk_full(self) -> None:
+        """Undo the flush, and schedule another attempt."""
+        reason = NO_ROOM.format(self._shard.group)
+        self._node.log_throttle.warning(log, "disk", "%s", reason)
+        if self.writer is not None:
+            self.writer.abort()
+        self._shard.undo_flush()
+        self.phase, self.writer, self._point, self._source = Phase.IDLE, None, None, None
+        self._leave_queue()
+        self._wants_rewrite |= self._is_rewriting
+        self.failures += 1
+        took_ms = (self._node.clock.monotonic_ns() - self._started_ns) // 1_000_000
+        self._retry_ms, self._wanted = self._node.steady_ms + RETRY_MS + RETRY_FACTOR * took_ms, True
+        self._state.activate()
+        waiters, self._after_flush, self._after_next_flush = self._after_flush, self._after_next_flush, []
+        for waiter in waiters:
+            if waiter.on_failed is None:
+                self._after_flush.append(waiter)
+            else:
+                waiter.on_failed(reason)
+
+    def _write_slice(self, *, waits_for_users: bool = True) -> None:
+        try:
+            self._write_records(waits_for_users=waits_for_users)
+        except DiskFullError:
+            self._on_disk_full()
+
+    def _write_records(self, *, waits_for_users: bool) -> None:
         flush = self._shard.flush
         assert flush is not None
         if self.writer is None:
@@ -585,8 +659,8 @@ class Flusher:
         self.completing.emit()
         if self.phase is not Phase.WRITING:
             return
-        if (self._is_rebuilding or self._is_rewriting or self._source) and self._digests and waits_for_digests:
-            # Do not replace files while a digest job is reading them.
+        if (self._is_rebuilding or self._is_rewriting or self._source) and self._image_users and waits_for_users:
+            # Do not replace files while a background job is using them.
             return
         self.phase = Phase.FINISHING
         writer, point = self.writer, self._point
@@ -596,8 +670,8 @@ class Flusher:
         def finish() -> None:
             try:
                 writer.finish(point)
-            except CorruptDataError as error:
-                self._corruption = error
+            except (CorruptDataError, DiskFullError) as error:
+                self._error = error
 
         self._jobs.add(finish, self._on_finished)
 
@@ -607,7 +681,10 @@ class Flusher:
         self._leave_queue()
         point = self._point
         assert point is not None
-        corruption, self._corruption = self._corruption, None
+        corruption, self._error = self._error, None
+        if isinstance(corruption, DiskFullError):
+            self._on_disk_full()
+            return
         if corruption is not None and self._is_rebuilding:
             raise corruption
         if corruption is not None:
@@ -626,6 +703,7 @@ class Flusher:
         self._shard.end_flush(point)
         self._compact_log(point.applied.index)
         self.flushes += 1
+        self.failures = self._retry_ms = 0
         self.last_flush_ms = self._node.now_ms
         self.last_duration_ms = (self._node.clock.monotonic_ns() - self._started_ns) // 1_000_000
         log.debug("flushed the image up to index %d in %d ms", point.applied.index, self.last_duration_ms)
@@ -638,13 +716,13 @@ class Flusher:
             self._wanted = True
         if self._is_rebuilding:
             self.rebuilt.emit()
-        for callback in done:
-            callback()
+        for waiter in done:
+            waiter.on_done()
         self._state.flushed.emit()
 
     def _compact_log(self, flushed: Index) -> None:
         """Compact the flushed entries that no follower is likely to need."""
-        end = self._retention.compaction_index(self._log, is_disk_full=self._node.is_disk_full)
+        end = self._retention.compaction_index(self._log)
         if self.gap_end <= flushed:
             end, self.gap_end = max(end, self.gap_end), Index(0)
         if end > 0:

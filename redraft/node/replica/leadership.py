@@ -27,6 +27,7 @@ Invariant: on loss of leadership, all dependent components are notified (`on_los
 from __future__ import annotations
 
 import logging
+from collections.abc import Collection
 from contextlib import suppress
 
 from redraft.ids import NO_NODE, NodeId, Term
@@ -235,12 +236,12 @@ class Leadership:
                 with suppress(RaftError):
                     raft.transfer_leader(transferee)
 
-    def resign(self) -> None:
+    def resign(self, avoiding: Collection[NodeId] = ()) -> None:
         """Transfer this shard and the metadata group, if this node leads them, to the most up-to-date candidate."""
         for raft in (self._shard.raft, self._node.config.raft):
-            if transfer_candidates := self.transfer_candidates(raft):
+            if candidates := [each for each in self.transfer_candidates(raft) if each[1] not in avoiding]:
                 with suppress(RaftError):
-                    self.transfer_leadership(raft, max(transfer_candidates)[1])
+                    self.transfer_leadership(raft, max(candidates)[1])
 
     def transfer_candidates(self, raft: RaftNode) -> list[tuple[int, NodeId]]:
         """The candidates for a leadership transfer, as (match index, id). Members that are leaving the group or the

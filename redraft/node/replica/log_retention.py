@@ -2,7 +2,7 @@
 
 Flushed entries are kept only for lagging readers: followers, the archiver and REDRAFT CHANGES. Each shard keeps at most
 `log-retain-entries` of them, and all shards share `log-retain-bytes` by max-min fairness, so a busy shard cannot push
-out the short log of a quiet one.
+out the short log of a quiet one. On a small or filling disk, the budget is a fraction of the space that is left.
 
 A snapshot in transit pins the entries after it. The pin may exceed the shared budget, or a large shard could never be
 sent under load. It is released when a new snapshot would be cheaper than the pinned entries.
@@ -21,12 +21,15 @@ from dataclasses import dataclass
 
 from redraft.config.settings import Settings
 from redraft.ids import Index, NodeId
+from redraft.node.base.disk_state import DiskState
 from redraft.shard.shard import Shard
 
 log = logging.getLogger("redraft.flush")
 
 MAX_UNFLUSHED_FACTOR = 8
 """The unflushed entries of all shards may take this many times `flush-log-bytes`."""
+RETAINED_DIVISOR, PINNED_DIVISOR = 8, 2
+"""Retained and pinned entries may take these fractions of the space that would be free without them."""
 
 
 @dataclass(eq=False, slots=True)
@@ -50,7 +53,8 @@ class ShardLog:
 class LogRetention:
     """Applies the limits to all shards of one node."""
 
-    def __init__(self, settings: Settings) -> None:
+    def __init__(self, settings: Settings, disk: DiskState) -> None:
+        self._disk = disk
         self._settings = settings
         self._logs: list[ShardLog] = []
         self._unflushed_bytes = 0
@@ -72,15 +76,15 @@ class LogRetention:
             self.set_unflushed(largest, 0)
             largest.request_flush()
 
-    def compaction_index(self, shard_log: ShardLog, *, is_disk_full: bool) -> int:
+    def compaction_index(self, shard_log: ShardLog) -> int:
         """The last entry that `log-retain-entries` lets a shard drop after a flush; not positive if there is none."""
-        retained = 0 if is_disk_full else self._settings.log_retain_entries
-        return self._limit_to_pins(shard_log, shard_log.shard.flushed - retained)
+        return self._limit_to_pins(shard_log, shard_log.shard.flushed - self._settings.log_retain_entries)
 
     def enforce_byte_limit(self) -> None:
         """Compact the logs that exceed their share of `log-retain-bytes`. Raises StorageError."""
         sizes = {each: each.retained_bytes() for each in self._logs if each.shard.flushed}
-        share = fair_share(sizes.values(), self._settings.log_retain_bytes)
+        disk_bytes = (self._disk.free_bytes + sum(sizes.values())) // RETAINED_DIVISOR
+        share = fair_share(sizes.values(), min(self._settings.log_retain_bytes, disk_bytes))
         for each, size in sizes.items():
             if size > share and not each.shard.raft.has_pending_snapshot:
                 # Leave slack, or every flush would compact every shard that is at its share.
@@ -98,11 +102,14 @@ class LogRetention:
         shard, settings = shard_log.shard, self._settings
         for peer, index in sorted(shard_log.pins.items()):
             limit = max(settings.log_retain_bytes, settings.flush_log_bytes, shard.keyspace.memory_bytes())
-            if shard_log.retained_bytes(index) > limit:
+            pinned = shard_log.retained_bytes(index)
+            limit = min(limit, (self._disk.free_bytes + pinned) // PINNED_DIVISOR)
+            if pinned > limit:
                 del shard_log.pins[peer]
                 log.warning(
                     "shard %d logged more than %d bytes while node %d was receiving a snapshot. The log is compacted,"
-                    " and that node will need another snapshot; raise log-retain-bytes if this repeats",
+                    " and that node will need another snapshot; if this repeats, raise log-retain-bytes or free disk"
+                    " space",
                     shard.group, limit, peer,
                 )  # fmt: skip
         return min([end, *shard_log.pins.values()])

@@ -14,6 +14,7 @@ A read can fail inside any command, so `_on_unreadable` only records the failure
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 
 from redraft.errors import CorruptDataError
 from redraft.ids import NodeId
@@ -26,6 +27,8 @@ from redraft.node.base.integrity import Integrity
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.replica.flusher import Flusher, ShardStorage
 from redraft.node.replica.leadership import Leadership
+from redraft.raft.messages import SnapshotMeta
+from redraft.raft.quorum import VoteResult, vote_result
 from redraft.values import codec
 
 log = logging.getLogger("redraft.flush")
@@ -139,6 +142,22 @@ class ReplicaRepair:
         self._flusher.abandon_image(CorruptDataError(reason))
         if not self._node.loading:
             self.halted.emit()
+
+    def make_way_for(self, meta: SnapshotMeta, is_reachable: Callable[[NodeId], bool]) -> bool:
+        """Halt a replica that needs a snapshot, so that its image can be discarded. Returns whether it may be now."""
+        shard, flusher = self._shard, self._flusher
+        is_busy = flusher.uses_image() or flusher.gap_end or shard.raft.has_pending_snapshot or shard.raft.is_alone
+        if is_busy or shard.raft.leader is not None or not shard.flushed:
+            return False
+        others = {each: each != shard.raft.id and is_reachable(each) for each in meta.conf.members()}
+        if vote_result(meta.conf, others) is not VoteResult.WON:
+            return False
+        if not shard.raft.is_halted and meta.index > shard.raft.last_index:
+            self.is_active = True
+            shard.halt()
+            flusher.stop_using_image()
+            self.halted.emit()
+        return shard.raft.is_halted
 
     def can_install(self) -> bool:
         """Whether a snapshot has arrived from which the halted replica can resume now."""

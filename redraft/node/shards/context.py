@@ -288,6 +288,7 @@ class ShardContext(ShardState):
         self._idle_flush = IdleFlush(shard, self.flusher, self.visit, node.settings, node.clock, node.registry.timers)
         self._subscribe()
         self._register(node)
+        shard.admit_entry = node.disk.admit_proposal
         node.flush_pacer.add(shard, self.flusher)
 
     def _subscribe(self) -> None:

@@ -9,7 +9,7 @@ import logging
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
-from redraft.errors import CorruptDataError
+from redraft.errors import CorruptDataError, DiskFullError
 from redraft.ids import METADATA_GROUP, GroupId, NodeId
 from redraft.node.base.slot_map import shard_index_of
 from redraft.node.base.state import NodeState, ShardState
@@ -387,9 +387,14 @@ class ReadyLoop:
                 registry.disconnect(segment.session)
 
     def reload_keyspace(self) -> bool:
-        """Flush, then reload the keyspace from the image (DEBUG RELOAD). Returns False if the image is corrupt; the
-        next flush rebuilds it."""
-        self._flusher.run_to_end()
+        """Flush, then reload the keyspace from the image (DEBUG RELOAD). Returns False if that needs another flush,
+        because the disk is full or the image is corrupt or in use."""
+        if self._flusher.uses_image() and self._shard.applied.index != self._shard.flushed:
+            return False  # a flush in this thread would wait for that job
+        try:
+            self._flusher.run_to_end()
+        except DiskFullError:
+            return False
         try:
             keyspace = self._storage.load(cache_bytes=self._shard.keyspace.resident_bytes())[0]
         except CorruptDataError as error:

@@ -162,7 +162,7 @@ class NodeServices(NodeState[S_co]):
         self.memory_quotas: list[MemoryQuota] = []
         self.flushers: list[Flusher] = []
         self.flush_queue = FlushQueue()
-        self.log_retention = LogRetention(settings)
+        self.log_retention = LogRetention(settings, self.disk)
         self.integrity = Integrity()
         self.duplicates = DuplicateKeys(config.tables, self._find_shard)
         self.eviction_hold = EvictionHold(

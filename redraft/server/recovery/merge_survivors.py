@@ -152,7 +152,7 @@ def _choose_image(group: GroupId, best: SurvivorData, survivors: Sequence[Surviv
             return ChosenImage(each)
     if not best.store.group(group).start.index:
         return ChosenImage(None)
-    if group not in best.images:
+    if group not in best.images or best.images[group].is_discarded():
         raise UserError(
             f"redraft: the image of shard {group} in {best.directory.path} cannot be opened, and no other survivor "
             "has a substitute. Omit that directory, losing the writes that only it has, or restore a backup"

@@ -24,7 +24,7 @@ from redraft.keyspace.keyspace import KeyspaceMeta
 from redraft.server.store.shard_storage import DiskShardStorage, point_of
 from redraft.shard.shard import FlushPoint
 from redraft.storage.image_reader import ImageReader
-from redraft.storage.image_records import PART_BYTES, decode_meta
+from redraft.storage.image_records import PART_BYTES, WAS_DISCARDED, decode_meta
 from redraft.storage.loss_journal import read_losses
 from redraft.storage.sst.file_order import FileOrder, order_files
 from redraft.storage.sst.merged import Doubt, MergedImage, Record
@@ -82,6 +82,8 @@ def read_image(path: Path, log_start: Index, log_covers: LogCheck, stack: ExitSt
                 pass
     except StorageError as failure:
         error = str(failure)
+    if error == WAS_DISCARDED:
+        return ImageSource(faults=[error], is_replayed=log_covers(Index(0), source.point))
     order = order_files(path, is_usable=not (error or is_behind_log))
     source.faults = [f"{table.path} {table.fault}" for table in order.tables if table.fault]
     if not (error or source.faults) and order.last_sequence is not None:

@@ -119,9 +119,9 @@ class Scrubber:
             self._postpone(LOG, reason, "the file system cannot exchange directories; replace this node")
 
     def _has_space(self, name: str, reason: str, size_bytes: int) -> bool:
-        """Whether a second copy of a store fits on the disk. A repair that runs out of space would stop the node."""
+        """Whether a second copy of a store fits on the disk."""
         free, total = self._node.process.disk_size()
-        if self._node.is_disk_full or (total and free < 2 * size_bytes):
+        if self._node.disk.is_full or (total and free < 2 * size_bytes):
             self._postpone(name, reason, "the disk is too full; free some space")
             return False
         return True

@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import hashlib
 import shutil
+import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple
@@ -18,7 +19,7 @@ from typing import NamedTuple
 import msgspec
 from msgspec import structs
 
-from redraft.errors import CorruptDataError, StorageError
+from redraft.errors import CorruptDataError, DiskFullError, StorageError
 from redraft.ids import FIRST_SHARD_GROUP, GroupId, Index
 from redraft.keyspace.cache.value_cache import NO_LIMIT
 from redraft.keyspace.keyspace import Keyspace
@@ -32,7 +33,7 @@ from redraft.storage import image as images
 from redraft.storage.checkpoint_writer import CheckpointWriter
 from redraft.storage.directory import DataDirectory, NodeIdentity, make_directory, sync_directory, write_file
 from redraft.storage.image import Image
-from redraft.storage.image_records import FORMAT, FORMAT_WITHOUT_SLOTS, ImageMeta
+from redraft.storage.image_records import DISCARDED, FORMAT, FORMAT_WITHOUT_SLOTS, ImageMeta
 from redraft.storage.log_store import LogStore
 from redraft.storage.loss_journal import append_losses, read_losses
 from redraft.storage.markers import (
@@ -44,7 +45,9 @@ from redraft.storage.markers import (
     SNAPSHOT_MARKER,
 )
 from redraft.storage.open_images import OpenImages
+from redraft.storage.reclaim import Steps, reclaim
 from redraft.storage.rocks import is_corruption, translated
+from redraft.storage.space.disk import Disk
 from redraft.values.packed import canonical
 
 YIELD_EVERY = 500
@@ -53,12 +56,14 @@ YIELD_SECONDS = 0.001
 
 UNFINISHED_CHECKPOINT = f"{NEW_IMAGE}.tmp"
 """RocksDB's temporary directory for a checkpoint that will become the new image."""
+EXPORT_PREFIX, SENDING_PREFIX = "copy-", "sending-"
+"""Name prefixes of the checkpoints beside an image: for backups and exports, and for snapshots."""
 
 _decode_point = msgspec.msgpack.Decoder(FlushPoint).decode
 
 
 class DiskShardStorage:
-    """One shard's image and log; implements `node.ready_loop.flusher.ShardStorage`."""
+    """One shard's image and log; implements `node.replica.flusher.ShardStorage`."""
 
     def __init__(self, image: Image, store: LogStore, group: GroupId) -> None:
         self.image = image
@@ -68,6 +73,10 @@ class DiskShardStorage:
         self._prepared: _Prepared | None = None
         self._replacing = SharedLock()
         """Shared while the image is read or checkpointed, and exclusive while it is replaced."""
+        self._changing = threading.Lock()
+        """Held by the worker thread that changes the image's files. Taken before `_replacing`."""
+        self._flushes = 0
+        self._discarded_epoch = 0
         self._generations: set[int] = set()
         """Database generations that may have records in the image. A flush drops those it no longer references."""
 
@@ -97,14 +106,17 @@ class DiskShardStorage:
         """
         directory = self._remove_new_image()
         if not isinstance(source, DiskShardStorage) or not self._may_link(source):
-            image = Image(directory)
+            image = Image(directory, disk=self.image.disk)
             return _NewImageWriter(self, image, image.writer())
         source.copy_to(directory)
-        image = Image(directory)
+        image = Image(directory, disk=self.image.disk)
         return _NewImageWriter(self, image, CheckpointWriter(image))
 
     def _may_link(self, other: DiskShardStorage) -> bool:
-        """Whether `other` is on the same file system. If not, a checkpoint would copy the whole image in one call."""
+        """Whether `other` is on the same file system. If not, a checkpoint would copy the whole image in one call.
+        There must also be room to compact the checkpoint."""
+        if self.image.disk.room_bytes() < 2 * other.image.size_bytes():
+            return False
         self.image.ensure_directory()
         with translated(f"inspecting the image {other.image.path}"):
             return other.image.path.stat().st_dev == self.image.path.parent.stat().st_dev
@@ -148,6 +160,78 @@ class DiskShardStorage:
         meta = self.image.meta()
         assert meta is not None
         return partial(_digest, point_of(self.image.path, meta), self.image.items())
+
+    # Disk space.
+
+    @property
+    def changes(self) -> int:
+        """Increases whenever the image's contents change."""
+        return self._flushes + self.image.epoch
+
+    def _checkpoints(self) -> list[Path]:
+        return [path for name in (EXPORT_PREFIX, SENDING_PREFIX) for path in self.image.path.parent.glob(f"{name}*")]
+
+    def has_checkpoints(self) -> bool:
+        """Whether a transfer keeps the image's files, so that rewriting them would only take more space."""
+        return bool(self._checkpoints())
+
+    def remove_leftovers(self) -> None:
+        """At startup, delete the temporary files of the last run, which may fill the disk. Raises StorageError."""
+        with translated(f"cleaning the image {self.image.path}"):
+            self.image.remove_new_files()
+        self._remove_new_image()
+        for path in self._checkpoints():
+            shutil.rmtree(path, ignore_errors=True)
+
+    def update_compactions(self) -> None:
+        """Adapt the compactions to the free space, unless another thread does. Raises StorageError."""
+        if self._changing.acquire(blocking=False):
+            try:
+                with self._replacing:
+                    self.image.update_compactions()
+            finally:
+                self._changing.release()
+
+    def reclaim(self) -> Steps:
+        """Free the space of obsolete records. Each step is slow, may run in any thread, and counts as a use of the
+        image (`Flusher.using_image`). Raises StorageError."""
+        epoch = self.image.epoch
+        with closing(reclaim(self.image, self._replacing.exclusive)) as steps:
+            while True:
+                with self._changing:
+                    if self.image.epoch != epoch or next(steps, True):
+                        return
+                yield
+
+    @property
+    def is_discarded(self) -> bool:
+        """Whether the image has only its position left."""
+        return self._discarded_epoch == self.image.epoch
+
+    def discard_image(self) -> None:
+        """Delete the image's records. Until a snapshot replaces it, it counts as corrupt. Slow; may run in any thread.
+        Raises StorageError."""
+        with self._changing:
+            self._clear_errors()
+            meta = self.image.meta()
+            assert meta is not None
+            with translated(f"discarding the image {self.image.path}"):
+                write_file(self.image.path / CORRUPT_MARKER, b"")
+            writer = self.image.writer()
+            try:
+                writer.put(*DISCARDED)
+                writer.finish(meta)
+            finally:
+                writer.abort()
+            generations = point_of(self.image.path, meta).keyspace.image_generations()
+            self.image.drop_generations(sorted(self._generations | generations))
+            self._flushes += 1
+            self._discarded_epoch = self.image.epoch
+
+    def _clear_errors(self) -> None:
+        if self.image.needs_restart:
+            with self._replacing.exclusive():
+                self.image.restart()
 
     # Snapshots.
 
@@ -272,7 +356,9 @@ class DiskShardStorage:
             if not log.start.index <= point.applied.index <= log.last_index():
                 raise
             self.load_error = str(error)
-            return Keyspace.load(point.keyspace, ()), point.applied
+        self.image.close()  # the failed scan has left it pinned
+        self.image.reopen()
+        return Keyspace.load(point.keyspace, ()), point.applied
 
     def clear(self) -> None:
         """Delete the image and the log. Raises StorageError.
@@ -327,11 +413,16 @@ class DiskShardStorage:
         image ahead of the log.
         """
         self._store.sync()
-        writer.finish(_meta_of(point))
-        self._remove_new_image()
         generations = point.keyspace.image_generations()
-        self.image.drop_generations(sorted(self._generations - generations))
-        self._generations = generations
+        with self._changing:
+            self._clear_errors()
+            self._generations |= generations
+            writer.finish(_meta_of(point))
+            self._remove_new_image()
+            with suppress(DiskFullError):  # the flush is durable, and the next one tries again
+                self.image.drop_generations(sorted(self._generations - generations))
+                self._generations = generations
+            self._flushes += 1
 
     def finish_new(self, new: Image, writer: images.ImageWriter, point: FlushPoint) -> None:
         """Make a replacement image durable, verify it and swap it in. May run in any thread.
@@ -342,11 +433,16 @@ class DiskShardStorage:
         try:
             writer.finish(_meta_of(point))
         finally:
-            new.close()
+            writer.abort()
+            new.close_if_unused()
         applied = point.applied
         meta = SnapshotMeta(applied.index, applied.term, applied.conf)
         _check_snapshot(new.path, meta, yields=True)
-        self._swap_in(meta, point)
+        try:
+            with self._changing:
+                self._swap_in(meta, point)
+        except DiskFullError as error:
+            raise StorageError(str(error)) from error  # only a restart can complete the swap
 
     def _swap_in(self, meta: SnapshotMeta, point: FlushPoint) -> None:
         """Replace the image with the verified one in `NEW_IMAGE`."""
@@ -370,7 +466,11 @@ def shard_groups(identity: NodeIdentity) -> list[GroupId]:
 
 
 def open_shard(
-    directory: DataDirectory, store: LogStore, group: GroupId, opened: OpenImages | None = None
+    directory: DataDirectory,
+    store: LogStore,
+    group: GroupId,
+    opened: OpenImages | None = None,
+    disk: Disk | None = None,
 ) -> DiskShardStorage:
     """Open a shard's storage, first completing any interrupted installation. Raises StorageError.
 
@@ -380,11 +480,16 @@ def open_shard(
     if not store.is_rebuilding:
         _complete_restore(path, store, group)
     complete_install(path, store, group)
-    return DiskShardStorage(Image(path, opened), store, group)
+    return DiskShardStorage(Image(path, opened, disk), store, group)
 
 
 def new_shard(
-    directory: DataDirectory, store: LogStore, group: GroupId, conf: ConfState, opened: OpenImages
+    directory: DataDirectory,
+    store: LogStore,
+    group: GroupId,
+    conf: ConfState,
+    opened: OpenImages,
+    disk: Disk | None = None,
 ) -> DiskShardStorage:
     """Create storage for a new shard with initial membership `conf`. Safe to repeat after a crash.
 
@@ -394,7 +499,7 @@ def new_shard(
     identity = directory.identity
     first_shards = identity.first_shards or identity.shards
     directory.set_identity(structs.replace(identity, shards=identity.shards + 1, first_shards=first_shards))
-    storage = open_shard(directory, store, group, opened)
+    storage = open_shard(directory, store, group, opened, disk)
     storage.image.open_for_writing()
     return storage
 
@@ -549,7 +654,7 @@ class _NewImageWriter:
     def abort(self) -> None:
         """Discard the unfinished image."""
         self._writer.abort()
-        self._image.close()
+        self._image.close_if_unused()
         shutil.rmtree(self._image.path, ignore_errors=True)
 
 

@@ -1,4 +1,4 @@
-"""Warns about low disk space, since a node that cannot write stops.
+"""Warns about low disk space.
 
 A warning is logged below 10% free, each time the free space halves again, and when the disk is filling fast, as a small
 disk does during a flush.
@@ -31,15 +31,6 @@ class DiskSpaceMonitor:
         """Free percentage at the last sample."""
         self._free_bytes = 0
 
-    def size(self) -> tuple[int, int]:
-        """Return the current free and total bytes, or zeros if unknown."""
-        try:
-            found = self._stat(self._directory)
-        except OSError as error:
-            log.debug("could not read disk usage: %s", error)
-            return 0, 0
-        return found.f_bavail * found.f_frsize, found.f_blocks * found.f_frsize
-
     def sample(self) -> None:
         """Sample the free space and warn if it is low."""
         try:
@@ -56,7 +47,7 @@ class DiskSpaceMonitor:
         if self.free_percent < self._warn_below or (fills_up and self._warn_below == NEARLY_FULL_PERCENT):
             self._warn_below = min(self.free_percent, NEARLY_FULL_PERCENT) / 2
             log.warning(
-                "the disk of %s %s: %.1f%% (%d MB) free; the node stops if a write fails", self._directory,
+                "the disk of %s %s: %.1f%% (%d MB) free; writes that add data may be refused", self._directory,
                 "is nearly full" if self.free_percent < NEARLY_FULL_PERCENT else "will soon be full", self.free_percent,
                 free_bytes // MB,
             )  # fmt: skip

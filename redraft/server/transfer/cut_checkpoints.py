@@ -28,10 +28,8 @@ from redraft.node.node import Node
 from redraft.node.replica.flusher import Flusher, Phase
 from redraft.node.transactions.cut import Cut
 from redraft.raft.messages import SnapshotMeta
-from redraft.server.store.shard_storage import DiskShardStorage, verify_checkpoint
+from redraft.server.store.shard_storage import EXPORT_PREFIX, DiskShardStorage, verify_checkpoint
 
-DIRECTORY = "copy-"
-"""Name prefix of the checkpoint directories next to an image."""
 MAX_CUTS = 4
 RESERVATION_SECONDS = 30.0
 POLL_SECONDS = 0.005
@@ -69,7 +67,7 @@ class CutCheckpoints:
     @asynccontextmanager
     async def reserved(self, session: Session, token: bytes, groups: Sequence[GroupId]) -> AsyncIterator[None]:
         """Enter when the replicas are ready for a cut, and delete their checkpoints on exit."""
-        name = f"{DIRECTORY}cut-{next(self._numbers)}"
+        name = f"{EXPORT_PREFIX}cut-{next(self._numbers)}"
         directories = {group: self._storages[group].image.path.with_name(name) for group in groups}
         reservation = self._reservations[token] = _Reservation(session, directories)
         try:

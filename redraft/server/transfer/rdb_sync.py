@@ -25,7 +25,7 @@ from pathlib import Path
 
 import trio
 
-from redraft.errors import CommandError, CorruptDataError, StorageError
+from redraft.errors import CommandError, CorruptDataError, DiskFullError, StorageError
 from redraft.ids import FIRST_SHARD_GROUP, SLOT_COUNT, GroupId
 from redraft.keyspace.ownership import Ownership
 from redraft.keyspace.transactions import missing_commits
@@ -37,9 +37,9 @@ from redraft.rdb.formats import Format
 from redraft.resp.reply import OK
 from redraft.server.loop.reactor import Reactor
 from redraft.server.net.connection import Connection
-from redraft.server.store.shard_storage import DiskShardStorage
+from redraft.server.store.shard_storage import EXPORT_PREFIX, DiskShardStorage
 from redraft.server.store.snapshot_files import File, list_files
-from redraft.server.transfer.cut_checkpoints import DIRECTORY, CutCheckpoints, MissedCutError
+from redraft.server.transfer.cut_checkpoints import CutCheckpoints, MissedCutError
 from redraft.server.transfer.rdb_records import point_in, records, required_format
 from redraft.shard.shard import FlushPoint
 from redraft.slots import in_ranges
@@ -85,9 +85,6 @@ class CheckpointExporter:
         self._semaphore = trio.Semaphore(MAX_CONCURRENT)
         self._free = list(range(MAX_CONCURRENT))
         """Unused checkpoint directory numbers."""
-        for storage in storages.values():
-            for left in storage.image.path.parent.glob(f"{DIRECTORY}*"):  # left by a node that was killed
-                shutil.rmtree(left, ignore_errors=True)
 
     def begin(
         self, session: Session, groups: Sequence[GroupId], parts: RdbContents = EVERYTHING, *, is_file: bool
@@ -216,7 +213,7 @@ class CheckpointExporter:
         """Checkpoint everything applied so far, one shard after another. Raises StorageError."""
         async with self._semaphore:
             number = self._free.pop()
-            directories = [self._storages[group].image.path.parent / f"{DIRECTORY}{number}" for group in groups]
+            directories = [self._storages[group].image.path.parent / f"{EXPORT_PREFIX}{number}" for group in groups]
             try:
                 await self._flush(groups)
                 for group, directory in zip(groups, directories, strict=True):
@@ -228,13 +225,14 @@ class CheckpointExporter:
                     shutil.rmtree(directory, ignore_errors=True)
 
     async def _flush(self, groups: Sequence[GroupId]) -> None:
-        """Flush everything applied so far to the images."""
+        """Flush everything applied so far to the images. Raises DiskFullError."""
         for shard_ctx in [shard_ctx for shard_ctx in self._node.shards if shard_ctx.shard.group in groups]:
-            flushed = trio.Event()
+            send, receive = trio.open_memory_channel[str](1)
             shard_ctx.activate()
-            shard_ctx.flusher.request(flushed.set)
+            shard_ctx.flusher.request(partial(send.send_nowait, ""), send.send_nowait)
             self._reactor.wake()
-            await flushed.wait()
+            if failure := await receive.receive():
+                raise DiskFullError(failure)
 
     async def _checkpoint(self, group: GroupId, directory: Path) -> None:
         """Create a verified checkpoint of a shard. Raises StorageError, also if the replica was dropped meanwhile."""

@@ -6,6 +6,9 @@ stages the rest next to its image, checks the CRCs, fsyncs, and loads the keyspa
 Only then does it reply OK, so the installation itself takes milliseconds (`shard_storage`). `snapshot_queue` limits
 concurrency.
 
+A receiver without room refuses the manifest, and both nodes reclaim space. If the snapshot would fit only in place of
+the receiver's outdated image, and the shard has a quorum without it, the receiver halts its replica and discards that.
+
 ```
 → length (4 bytes, little endian), msgpack manifest     ← array of integers: bytes already present, per file
 → the missing bytes of each file, in order              ← OK
@@ -18,6 +21,7 @@ import logging
 import shutil
 import struct
 from collections.abc import Callable, Mapping
+from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
 from typing import TypeGuard
@@ -25,7 +29,7 @@ from typing import TypeGuard
 import msgspec
 import trio
 
-from redraft.errors import CommandError, CorruptDataError, RedraftError, StorageError, reason_of
+from redraft.errors import CommandError, CorruptDataError, DiskFullError, RedraftError, StorageError, reason_of
 from redraft.ids import FIRST_SHARD_GROUP, GroupId, NodeId
 from redraft.node.clients.session import Session
 from redraft.node.node import Node
@@ -37,8 +41,9 @@ from redraft.resp.reply import OK
 from redraft.server.loop.peer_dialer import HANDSHAKE_TIMEOUT_SECONDS, dial, read_reply
 from redraft.server.loop.reactor import Reactor
 from redraft.server.net.stream import Stream
-from redraft.server.store.shard_storage import DiskShardStorage
+from redraft.server.store.shard_storage import SENDING_PREFIX, DiskShardStorage
 from redraft.server.store.snapshot_files import CHUNK_BYTES, File, IncomingFiles, list_files
+from redraft.storage.space.disk import WriteMeter
 
 log = logging.getLogger("redraft.snapshots")
 
@@ -46,6 +51,10 @@ MAX_MANIFEST_BYTES = 16 << 20
 REPLY_TIMEOUT_SECONDS = 600.0
 STALL_SECONDS = 60.0
 """A transfer is aborted if one chunk takes this long. The receiver keeps its files for the next attempt."""
+NO_ROOM = "MISCONF no room for the snapshot"
+REFUSALS_BEFORE_DISCARD = 2
+NO_ROOM_SECONDS = 2.0
+"""The time that both nodes get to reclaim space before the next attempt."""
 _LENGTH = struct.Struct("<I")
 
 
@@ -72,7 +81,7 @@ async def send_snapshot(
 
     The caller must then remove the peer from `snapshot_pins` and `sending_snapshots`.
     """
-    directory = storage.image.path.parent / f"sending-{peer}"
+    directory = storage.image.path.parent / f"{SENDING_PREFIX}{peer}"
     # Retain the log until the peer catches up. Do it now, since a flush may finish during verification.
     shard_ctx.flusher.snapshot_pins[peer] = shard_ctx.shard.flushed
     try:
@@ -93,10 +102,13 @@ async def send_snapshot(
     except (OSError, HandshakeError, RedraftError, trio.TooSlowError) as error:
         reason = reason_of(error) or "timed out"
         node.log_throttle.warning(log, peer, "could not send a snapshot to node %d: %s", peer, reason)
-        return False
     finally:
         shutil.rmtree(directory, ignore_errors=True)
         reactor.wake()
+    if NO_ROOM in reason:
+        node.disk.has_refused = True  # the image may shrink
+        await trio.sleep(NO_ROOM_SECONDS)
+    return False
 
 
 def _checkpoint(storage: DiskShardStorage, directory: Path, group: GroupId) -> SnapshotManifest:
@@ -160,6 +172,7 @@ class SnapshotReceiver:
         """The snapshot's shard, set when its header arrives."""
         self._stagings = stagings
         self._storage: DiskShardStorage
+        self._meter: WriteMeter
         self._session = session
         self._head = bytearray()
         self._manifest: SnapshotManifest | None = None
@@ -177,10 +190,18 @@ class SnapshotReceiver:
             elif self._files is None or self.is_processing:
                 raise FrameError("unexpected snapshot data")
             else:
+                self._meter.add(len(data))
                 self._files.write(memoryview(data))
                 self._maybe_prepare()
         except (OSError, StorageError) as error:
+            if isinstance(error, DiskFullError):
+                self._give_up()
             raise FrameError(f"cannot store the snapshot: {error}") from error
+
+    def _give_up(self) -> None:
+        """Free the space of a transfer that cannot complete."""
+        self.supersede()
+        self._stagings[self._shard_ctx.shard.group].tidy()
 
     def _receive_manifest(self, data: bytes) -> None:
         head = self._head
@@ -211,6 +232,7 @@ class SnapshotReceiver:
         self._storage.discard_prepared()
         self._shard_ctx.prepared_snapshot = None
         self._manifest = manifest
+        self._meter = WriteMeter(self._storage.image.disk, f"writing to {self._storage.incoming}")
         self._in_a_thread(self._scan, self._send_offsets)
 
     def _in_a_thread(self, run: Callable[[], None], done: Callable[[], None]) -> None:
@@ -247,6 +269,15 @@ class SnapshotReceiver:
         assert self._manifest is not None
         assert self._files is not None
         index, held, whole = self._manifest.meta.index, sum(self._files.held), self._manifest.size()
+        disk = self._storage.image.disk
+        if (lacking := whole - held + disk.floor_bytes - disk.room_bytes()) > 0 and held < whole:
+            refusal = f"{NO_ROOM} of shard {self._manifest.group}: node {self._node.id} needs {lacking} more free bytes"
+            self._node.log_throttle.warning(log, self.peer, "%s", refusal.partition(" ")[2])
+            self._session.answer(CommandError(refusal))
+            self._give_up()
+            self._stagings[self._manifest.group].make_room(self._manifest.meta, lacking)
+            return
+        self._stagings[self._manifest.group].refusals = 0
         log.info(
             "receiving a snapshot from node %d at index %d: %d bytes, %d already present", self.peer, index, whole, held
         )
@@ -297,6 +328,8 @@ class SnapshotStaging:
     """
 
     def __init__(self, node: Node, shard_ctx: ShardContext, storage: DiskShardStorage) -> None:
+        self.refusals = 0
+        """Consecutive snapshots that did not fit."""
         self._node = node
         self.shard_ctx = shard_ctx
         self.storage = storage
@@ -319,6 +352,26 @@ class SnapshotStaging:
         aside = self.storage.set_incoming_aside()
         if aside is not None:
             node.jobs.add(lambda: shutil.rmtree(aside, ignore_errors=True), lambda: None)
+
+    def make_room(self, meta: SnapshotMeta, lacking_bytes: int) -> None:
+        """Free space after a snapshot was refused: garbage first, and then the outdated image."""
+        node, shard_ctx = self._node, self.shard_ctx
+        node.disk.has_refused = True
+        self.refusals += 1
+        if (
+            self.refusals > REFUSALS_BEFORE_DISCARD
+            and lacking_bytes < self.storage.image.size_bytes()
+            and not self.storage.is_discarded
+            and shard_ctx.repair.make_way_for(meta, node.members.is_reachable)
+        ):
+            log.warning("shard %d: discarding the outdated image to make room for a snapshot", shard_ctx.shard.group)
+            self.refusals, using = 0, ExitStack()
+            using.enter_context(shard_ctx.flusher.using_image())
+            node.jobs.add(self._discard_image, using.close)
+
+    def _discard_image(self) -> None:
+        with suppress(DiskFullError, CorruptDataError):  # a later refusal tries again
+            self.storage.discard_image()
 
     def take(self, receiver: SnapshotReceiver) -> None:
         """Assign the staging area to a new transfer. Raises FrameError if it is busy."""

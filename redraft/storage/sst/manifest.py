@@ -14,7 +14,7 @@ from typing import NamedTuple
 from redraft.storage import wal
 from redraft.storage.sst.encoding import MALFORMED, encode_varint, string, varint
 
-_COMPARATOR, _LOG_NUMBER, _NEXT_FILE, _LAST_SEQUENCE, _CURSOR, _DELETED_FILE, _NEW_FILE = 1, 2, 3, 4, 5, 6, 103
+_COMPARATOR, _LOG_NUMBER, _NEXT_FILE, _LAST_SEQUENCE, _CURSOR, DELETED_FILE, _NEW_FILE = 1, 2, 3, 4, 5, 6, 103
 _NUMBER_TAGS = (_LOG_NUMBER, _NEXT_FILE, 9, 10, 200, 203, 300)
 """Fields that hold one number, which does not affect the list of files."""
 _IGNORABLE = 1 << 13
@@ -70,7 +70,7 @@ def read_manifest(directory: Path) -> Manifest:
 def write_manifest(directory: Path, file: ListedFile) -> None:
     """Make `directory` a database of one file. Raises OSError."""
     numbers = (_LOG_NUMBER, 0, _NEXT_FILE, file.number + 1, _LAST_SEQUENCE, file.last_sequence, _NEW_FILE)
-    (directory / "MANIFEST-000001").write_bytes(wal.encode_file(b"".join(map(encode_varint, numbers)) + file.encoded))
+    (directory / "MANIFEST-000001").write_bytes(wal.encode_record(b"".join(map(encode_varint, numbers)) + file.encoded))
     (directory / "CURRENT").write_text("MANIFEST-000001\n")
 
 
@@ -92,7 +92,7 @@ def _apply(manifest: Manifest, edit: bytes) -> None:
         if tag == _NEW_FILE:
             file, at = _new_file(edit, at)
             manifest.files[file.number] = file
-        elif tag == _DELETED_FILE:
+        elif tag == DELETED_FILE:
             number, at = varint(edit, at + 1)
             manifest.files.pop(number, None)
         elif tag == _LAST_SEQUENCE:

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from redraft.node.base.process_info import NoProcess
+from redraft.errors import DiskFullError
+from redraft.node.base.process_info import NoProcess, StoreNeeds
+from redraft.node.loop.disk_quota import MAX_STALL_MS
 from support.fleet import RAFT_TICK_MS, Fleet, say
 from support.processes import ReplyError
-from support.world import World
+from support.world import DictWriter, World
 
 
 class Disk(NoProcess):
@@ -30,6 +32,22 @@ def disks(fleet: Fleet) -> dict[int, Disk]:
     return found
 
 
+def pass_time(world: World, milliseconds: int) -> None:
+    for _ in range(milliseconds // 100):
+        world.clock.ns += 100_000_000
+        world.tick()
+        world.node.raft_tick()
+        world.finish()
+
+
+def notice(fleet: Fleet) -> None:
+    """Let the nodes flush, and report their disks."""
+    for _ in range(10):
+        fleet.pass_time(RAFT_TICK_MS)
+        for world in fleet.worlds.values():
+            world.run_jobs()
+
+
 def refused(answers: list[object]) -> list[bool]:
     """Return which commands were rejected for lack of space."""
     return [isinstance(each, ReplyError) and str(each).startswith("MISCONF the disks") for each in answers]
@@ -42,17 +60,17 @@ def test_a_majority_must_have_free_disk_space(asked: int) -> None:
     disk, client = disks(fleet), fleet[asked].connect()
     assert say(fleet, client, "SET a 1", "SET b 1") == [b"OK"] * 2
     disk[1].is_full = True
-    fleet.pass_time(4 * RAFT_TICK_MS)
+    notice(fleet)
     assert say(fleet, client, "SET a 2") == [b"OK"]
     disk[2].is_full = True
-    fleet.pass_time(4 * RAFT_TICK_MS)
+    notice(fleet)
     assert refused(say(fleet, client, "SET a 3", "LPUSH l 1", "EVAL return(redis.call('set','a','3')) 0")) == [True] * 3
     assert refused(say(fleet, client, "SET a 3", "SET a 4")) == [True] * 2
     assert say(fleet, client, "MULTI", "GET a", "DEL c", "EXEC")[-1] == [b"2", 0]
     assert say(fleet, client, "GET a", "DEL b", "EXPIRE a 100", "DBSIZE") == [b"2", 1, 1, 1]
     assert str(say(fleet, client, "MULTI", "SET a 3", "EXEC")[-1]).startswith("EXECABORT")
     disk[1].is_full = False
-    fleet.pass_time(4 * RAFT_TICK_MS)
+    notice(fleet)
     assert say(fleet, client, "SET a 5", "GET a") == [b"OK", b"5"]
 
 
@@ -61,10 +79,10 @@ def test_an_unreachable_node_counts_as_full() -> None:
     fleet.elect(1)
     disk, client = disks(fleet), fleet[1].connect()
     disk[2].is_full = True
-    fleet.pass_time(4 * RAFT_TICK_MS)
+    notice(fleet)
     assert say(fleet, client, "SET a 1") == [b"OK"]
     fleet.kill(3)
-    fleet.pass_time(4 * RAFT_TICK_MS)
+    notice(fleet)
     assert refused(say(fleet, client, "SET a 2")) == [True]
     fleet.kill(1)
     fleet.start(3)
@@ -78,7 +96,7 @@ def test_the_disk_quota_applies_to_a_single_node() -> None:
     world.node.process = disk = Disk()
     client = world.connect()
     disk.is_full = True
-    world.node.raft_tick()
+    pass_time(world, 200)
     assert refused([client("SET a 1")]) == [True]
     assert client("GET a") is None
     disk.is_full = False
@@ -98,36 +116,80 @@ def test_eviction_continues_while_the_disk_is_full() -> None:
     assert client("EXISTS a") == 0
 
 
-def test_an_idle_node_low_on_disk_drops_the_log_retained_for_followers() -> None:
-    """Otherwise it could stay full forever: writes are rejected, so no flush is triggered."""
-    world = World()
+def test_the_log_is_flushed_and_retained_in_proportion_to_the_free_space() -> None:
+    world = World(disk_reserve="1mb")
     world.node.process = disk = Disk()
+    disk.is_full, disk.left_bytes = True, 8 << 20
     client = world.connect()
-    assert client("SET a 1") == b"OK"
-    world.node.shards[0].flusher.request()
-    world.finish()
-    raft = world.node.shards[0].shard.raft
-    assert world.node.shards[0].shard.logged_bytes_since_flush == 0
-    assert raft.first_index < raft.last_index
-    disk.is_full = True
-    world.node.raft_tick()
-    world.finish()
-    assert raft.first_index > raft.last_index
+    for _ in range(40):
+        assert client("SET", "a", bytes(100_000)) == b"OK"
+        pass_time(world, 100)
+        assert world.node.shards[0].shard.logged_bytes_since_flush < 400_000
+    assert 500_000 < world.node.log_retention.retained_bytes() < 1_300_000
 
 
-def test_a_node_skips_a_flush_that_may_not_fit_on_disk() -> None:
-    """A failed flush would stop a node that could keep running until space is freed."""
+@pytest.mark.parametrize("is_freed", [True, False])
+def test_writes_wait_while_space_is_reclaimed(is_freed: bool) -> None:
     world = World()
     world.node.process = disk = Disk()
+    disk.is_full, disk.store_needs = True, lambda: StoreNeeds(can_reclaim=True)
+    writer, reader = world.connect(), world.connect()
+    pass_time(world, 200)
+    assert writer.pipeline("SET a 1") == []
+    assert reader("GET a") is None
+    disk.is_full = not is_freed
+    pass_time(world, MAX_STALL_MS)
+    assert refused(writer.replies()) == [not is_freed]
+
+
+def test_an_entry_that_exceeds_the_free_space_is_refused() -> None:
+    world = World(disk_reserve="1mb")
+    world.node.process = disk = Disk()
+    disk.is_full, disk.left_bytes = True, 2 << 20
     client = world.connect()
-    assert client("SET a 1") == b"OK"
-    disk.is_full, disk.left_bytes = True, 0
-    for expected in (0, 0, 1):
-        world.node.raft_tick()
-        world.finish()
-        assert refused([client("SET a 1")]) == [True]
-        assert world.node.shards[0].flusher.flushes == expected
-        disk.left_bytes += 30 << 20
+    pass_time(world, 100)
+    assert refused([client("SET", "a", bytes(2 << 20)), client("SET b 1")]) == [True, False]
+    assert client("KEYS *") == [b"b"]
+
+
+@pytest.mark.parametrize("failing", ["__init__", "put", "finish"])
+def test_a_flush_that_runs_out_of_space_is_repeated(failing: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    def fail(*_: object) -> None:
+        raise DiskFullError("the disk is full")
+
+    world = World()
+    client = world.connect()
+    client.ask("MSET a 1 b 1 c 1", "SAVE", "DEL a", "SET b 2", "RPUSH list x")
+    world.finish()
+    assert client.replies() == [b"OK", b"OK", 1, b"OK", 1]
+    monkeypatch.setattr(DictWriter, failing, fail)
+    client.ask("SAVE")
+    pass_time(world, 2000)
+    assert str(*client.replies()).startswith("MISCONF no disk space to flush shard 1")
+    assert refused([client("SET d 1"), client("DEL c")]) == [True, False]
+    monkeypatch.undo()
+    pass_time(world, 1000)
+    assert world.image.point.applied == world.node.shards[0].shard.applied
+    assert client("SET d 1") == b"OK"
+    world.restart()
+    assert world.connect().pipeline("MGET a b c d", "LLEN list") == [[None, b"2", None, b"1"], 1]
+
+
+def test_an_exhausted_leader_resigns_and_catches_up_later() -> None:
+    fleet = Fleet(3)
+    fleet.elect(1)
+    disk, client, raft = disks(fleet)[1], fleet[1].connect(), fleet[1].node.shards[0].shard.raft
+    disk.is_full, disk.left_bytes = True, 1 << 20
+    fleet.pass_time(1000)
+    assert fleet.leader() != 1
+    before = raft.last_index
+    assert say(fleet, client, "SET a 1") == [b"OK"]
+    fleet.pass_time(500)
+    assert say(fleet, client, "GET a") == [b"1"]
+    assert raft.last_index == before
+    disk.is_full = False
+    fleet.pass_time(3000)
+    assert raft.last_index > before
 
 
 def test_the_quota_applies_to_forwarded_transactions() -> None:

@@ -25,7 +25,7 @@ def test_a_warning_is_logged_at_ten_percent_free_and_at_each_halving(
         monitor.sample()
         assert monitor.free_percent == free
         told += [(free, message) for message in caplog.messages]
-    nearly_full = "the disk of /data is nearly full: %s%% (%d MB) free; the node stops if a write fails"
+    nearly_full = "the disk of /data is nearly full: %s%% (%d MB) free; writes that add data may be refused"
     assert told == [
         (9.9, nearly_full % ("9.9", 9900)),
         (4.9, nearly_full % ("4.9", 4900)),
@@ -45,7 +45,7 @@ def test_a_rapidly_filling_disk_is_reported_regardless_of_free_space(caplog: pyt
     monitor = DiskSpaceMonitor("/data", stat)
     for _ in free:
         monitor.sample()
-    soon_full = "the disk of /data will soon be full: 60.0% (90 MB) free; the node stops if a write fails"
+    soon_full = "the disk of /data will soon be full: 60.0% (90 MB) free; writes that add data may be refused"
     assert caplog.messages == [soon_full, "the disk of /data has enough space again: 40.0% free"]
 
 

@@ -18,6 +18,7 @@ from redraft.raft.messages import SnapshotMeta
 from redraft.resp.reply import OK
 from redraft.server.store.snapshot_files import File
 from redraft.server.transfer.snapshots import SnapshotManifest, SnapshotReceiver, SnapshotStaging
+from redraft.storage.space import disk
 
 
 class Disk:
@@ -25,6 +26,7 @@ class Disk:
 
     def __init__(self, directory: Path) -> None:
         self.incoming = directory
+        self.image = SimpleNamespace(disk=disk.Disk(directory.parent))
         self.prepared: list[tuple[int, bytes]] = []
         self.let_go_of: list[tuple[int, bytes]] = []
 

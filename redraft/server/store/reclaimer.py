@@ -1,0 +1,180 @@
+"""Schedules the work that frees disk space, and tells the node what its stores need (`node.loop.disk_quota`).
+
+With plenty of space, RocksDB's own compactions suffice. Once the stores take more than is free, those with much garbage
+get a pass of `storage.reclaim`. When the node is short of space, so does every store that has changed.
+
+Invariant: one step runs at a time, in a worker thread, and no snapshot replaces an image during a step.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import closing
+from functools import partial
+from typing import NamedTuple
+
+import trio
+
+from redraft.errors import CorruptDataError, StorageError
+from redraft.ids import GroupId
+from redraft.node.base.process_info import StoreNeeds
+from redraft.node.loop.disk_quota import FLOOR_DIVISOR, reserve_bytes
+from redraft.node.node import Node
+from redraft.node.shards.context import ShardContext
+from redraft.server.store.shard_storage import DiskShardStorage
+from redraft.storage.log_store import LogStore
+from redraft.storage.space.compactions import COMPACTION_FILES
+from redraft.storage.space.disk import Disk
+from redraft.storage.space.tables import total_bytes, upper_bytes
+
+log = logging.getLogger("redraft.storage")
+
+SHORT_SECONDS, TIGHT_SECONDS, AMPLE_SECONDS = 0.02, 0.05, 1.0
+"""The interval between checks while writes wait, while the disk could fill soon, and otherwise."""
+RETRY_SECONDS = 2.0
+GARBAGE_DIVISOR = 4
+"""An image has much garbage if this fraction of it was added above the bottom level."""
+MAX_UNCOMPACTED_FLUSHES = 64
+"""An image whose compactions are paused gets a pass after this many flushes, each of which slows its reads."""
+
+
+class _Pass(NamedTuple):
+    """An image's state after its last pass."""
+
+    changes: int = -1
+    upper_bytes: int = 0
+    room_bytes: int = 0
+    """The room at the time, if that was too little for a compaction."""
+    retry_at: float = 0
+
+
+class Reclaimer:
+    """Manages the disk space of one node's stores."""
+
+    def __init__(self, node: Node, disk: Disk, store: LogStore, storages: Mapping[GroupId, DiskShardStorage]) -> None:
+        self._node = node
+        self._disk = disk
+        self._store = store
+        self._storages = storages
+        self._passes: dict[ShardContext, _Pass] = {}
+        self._used_bytes = self._compaction_bytes = 0
+        self._log_trims = -1
+        self._is_idle = False
+        """Whether no store had anything to reclaim at the last check, and there has been no flush since."""
+
+    def needs(self) -> StoreNeeds:
+        """What the stores need of the disk."""
+        headroom_bytes = 2 * COMPACTION_FILES * self._disk.file_bytes
+        return StoreNeeds(headroom_bytes, self._compaction_bytes, not self._is_idle, self._store.lag())
+
+    def on_flushed(self) -> None:
+        """Note that a store has changed."""
+        self._is_idle = False
+
+    async def watch(self, pause: Callable[[float], Awaitable[None]]) -> None:
+        """Until cancelled, pause and resume compactions as the free space changes. Raises StorageError."""
+        while True:
+            node = self._node
+            self._disk.floor_bytes = reserve_bytes(node.settings, node.process.disk_size()[1]) // FLOOR_DIVISOR
+            if not node.disk.is_ample:
+                node.log_retention.enforce_byte_limit()
+            if (tidy := self._store.take_cleanup_job()) is not None:
+                await trio.to_thread.run_sync(tidy)
+            stores = [self._store.compactions, *(each.image.compactions for each in self._storages.values())]
+            self._used_bytes = sum(each.size_bytes for each in stores)
+            self._disk.rescale(self._used_bytes)
+            if self._disk.room_bytes() < 4 * self._used_bytes or any(each.is_outdated() for each in stores):
+                await trio.to_thread.run_sync(self._update, [*self._storages.values()], self._store.payload_bytes())
+            self._compaction_bytes = max((each.needed_bytes for each in stores if not each.is_paused), default=0)
+            await self._wait(pause)
+
+    def _update(self, storages: list[DiskShardStorage], log_bytes: int) -> None:
+        updates: list[Callable[[], None]] = [partial(self._store.update_compactions, log_bytes)]
+        for update in updates + [each.update_compactions for each in storages]:
+            try:
+                update()
+            except StorageError as error:
+                log.debug("%s", str(error))  # it is repeated, and the next write reports a lasting failure
+
+    async def _wait(self, pause: Callable[[float], Awaitable[None]]) -> None:
+        disk = self._node.disk
+        if disk.stalls_writes:
+            await trio.sleep(SHORT_SECONDS)
+        else:
+            await pause(AMPLE_SECONDS if disk.is_ample else TIGHT_SECONDS)
+
+    async def run(self, pause: Callable[[float], Awaitable[None]], wake: Callable[[], None]) -> None:
+        """Reclaim space until cancelled. `wake` schedules a tick."""
+        while True:
+            await self._wait(pause)
+            await self._reclaim_log()
+            if self._node.disk.is_short or self._disk.room_bytes() < 2 * self._used_bytes:
+                for shard_ctx in sorted(filter(self._has_changed, self._node.shards), key=self._garbage, reverse=True):
+                    if self._node.disk.is_short or self._has_much_garbage(shard_ctx):
+                        await self._reclaim_image(shard_ctx, wake)
+                self._is_idle = self._log_trims == self._store.trims and not any(
+                    map(self._has_changed, self._node.shards)
+                )
+
+    async def _reclaim_log(self) -> None:
+        store, trims = self._store, self._store.trims
+        if trims != self._log_trims and self._node.disk.is_short:
+            try:
+                await trio.to_thread.run_sync(store.reclaim, store.payload_bytes())
+            except StorageError as error:
+                self._warn(error)
+            self._log_trims = trims
+
+    def _last_pass(self, shard_ctx: ShardContext) -> _Pass:
+        return self._passes.get(shard_ctx, _Pass())
+
+    def _has_changed(self, shard_ctx: ShardContext) -> bool:
+        """Whether another pass may free space: the image has changed, or there is now much more room to work with."""
+        last, storage = self._last_pass(shard_ctx), self._storages[shard_ctx.shard.group]
+        if trio.current_time() < last.retry_at or not self._may_use(shard_ctx):
+            return False
+        return storage.changes != last.changes or 0 < last.room_bytes < self._disk.room_bytes() * 3 // 4
+
+    def _may_use(self, shard_ctx: ShardContext) -> bool:
+        flusher, storage = shard_ctx.flusher, self._storages[shard_ctx.shard.group]
+        is_replaced_soon = shard_ctx.ready_loop.drop_pending or shard_ctx.shard.raft.has_pending_snapshot
+        if is_replaced_soon or (shard_ctx.prepared_snapshot or 0) > shard_ctx.shard.flushed:
+            return False
+        return flusher.has_stable_image() or storage.is_discarded
+
+    def _garbage(self, shard_ctx: ShardContext) -> int:
+        tables = self._storages[shard_ctx.shard.group].image.compactions.tables
+        return upper_bytes(tables) - self._last_pass(shard_ctx).upper_bytes
+
+    def _has_much_garbage(self, shard_ctx: ShardContext) -> bool:
+        storage = self._storages[shard_ctx.shard.group]
+        compactions = storage.image.compactions
+        if compactions.is_paused and storage.changes - self._last_pass(shard_ctx).changes > MAX_UNCOMPACTED_FLUSHES:
+            return True
+        has_much = self._garbage(shard_ctx) * GARBAGE_DIVISOR > total_bytes(compactions.tables)
+        return has_much and self._disk.room_bytes() < self._used_bytes
+
+    async def _reclaim_image(self, shard_ctx: ShardContext, wake: Callable[[], None]) -> None:
+        storage = self._storages[shard_ctx.shard.group]
+        changes, compactions = storage.changes, storage.image.compactions
+        with closing(storage.reclaim()) as steps:
+            try:
+                while self._may_use(shard_ctx) and not storage.has_checkpoints():
+                    with shard_ctx.flusher.using_image():
+                        is_over = await trio.to_thread.run_sync(next, steps, True)
+                    wake()
+                    if is_over:
+                        left = upper_bytes(compactions.tables), max(1, self._disk.room_bytes())
+                        self._passes[shard_ctx] = _Pass(changes) if compactions.fits() else _Pass(changes, *left)
+                        return
+                    await self._reclaim_log()
+            except CorruptDataError as error:
+                shard_ctx.activate()
+                shard_ctx.flusher.on_image_corrupt(error)
+            except StorageError as error:
+                self._passes[shard_ctx] = _Pass(retry_at=trio.current_time() + RETRY_SECONDS)
+                self._warn(error)
+
+    def _warn(self, error: StorageError) -> None:
+        self._node.log_throttle.warning(log, "reclaim", "could not reclaim disk space yet: %s", str(error))

@@ -1,0 +1,1 @@
+"""Keeps RocksDB within the free space of its disk."""

@@ -1,0 +1,1 @@
+"""Real nodes on small file systems, for `tools/disk-drill`."""

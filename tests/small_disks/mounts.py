@@ -1,0 +1,41 @@
+"""Small file systems."""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+
+class CannotMountError(Exception):
+    """This process may not mount the file system."""
+
+
+@contextmanager
+def mounted(path: Path, megabytes: int, kind: str = "tmpfs") -> Iterator[Path]:
+    """Mount a new file system at the new directory `path`. Any kind but tmpfs uses a loop device."""
+    path.mkdir()
+    device = path.with_name(f"{path.name}.img")
+    commands = [["mount", "-t", "tmpfs", "-o", f"size={megabytes}m", "tmpfs", path]]
+    if kind != "tmpfs":
+        commands = [["truncate", "-s", f"{megabytes}M", device], [f"mkfs.{kind}", "-q", device]]
+        commands += [["mount", "-o", "loop", device, path]]
+    try:
+        for command in commands:
+            subprocess.run(command, check=True, capture_output=True, timeout=60)
+    except (OSError, subprocess.CalledProcessError) as error:
+        raise CannotMountError(f"cannot mount a small {kind} file system here") from error
+    try:
+        yield path
+    finally:
+        subprocess.run(["umount", "--lazy", path], check=True, timeout=60)
+        device.unlink(missing_ok=True)
+
+
+def occupy(disk: Path, leaving_bytes: int) -> Path:
+    """Fill a disk as another program would, and return the file."""
+    path = disk / "other-program"
+    subprocess.run(["fallocate", "-l", str(shutil.disk_usage(disk).free - leaving_bytes), path], check=True)
+    return path
