@@ -489,7 +489,7 @@ class Settings:
 
     def _read_users(self, users: list[Line], file: str, acl_dir: str) -> None:
         """Combine the `user` lines with those of `aclfile`. Raises UserError."""
-        origins = (CONFIG_FILE, INCLUDES, ARGUMENTS) if file else (ARGUMENTS,) if self.aclfile else ()
+        origins = (CONFIG_FILE, INCLUDES, ARGUMENTS) if file else (ARGUMENTS,)
         sources = self.user_sources = UserSources({origin: [] for origin in origins})
         for line in users:
             sources.add(ARGUMENTS if not line.file else CONFIG_FILE if line.file == file else INCLUDES, line)

@@ -59,6 +59,7 @@ from redraft.server.processes.control_client import ControlClient
 from redraft.server.recovery.force_new_cluster import complete_recovery
 from redraft.server.sidecars.archiver import Archive
 from redraft.server.sidecars.keepalive import run_keepalive
+from redraft.server.startup.access_file import read_access, write_access
 from redraft.server.startup.identity import needs_member_probe, open_directory, parse_initial_members
 from redraft.server.startup.load_shards import load_shards
 from redraft.server.startup.member_probe import probe_for_members
@@ -73,7 +74,7 @@ from redraft.server.transfer.migrate import MigrateRunner
 from redraft.server.transfer.rdb_sync import CheckpointExporter
 from redraft.server.transfer.snapshot_queue import SnapshotQueue
 from redraft.server.transfer.snapshots import SnapshotReceiver, SnapshotStaging, send_snapshot
-from redraft.storage.directory import FORMAT, FORMAT_WITH_CHECKSUMS, DataDirectory, NodeIdentity, save_access_state
+from redraft.storage.directory import FORMAT, FORMAT_WITH_CHECKSUMS, DataDirectory, NodeIdentity
 from redraft.storage.group_log import GroupLog
 from redraft.storage.log_store import LogStore, measure_fsync_us
 from redraft.storage.open_images import OpenImages
@@ -271,7 +272,7 @@ class App:
         if persists:
             persistence.write_now(persists)
             node.on_persisted(persists)
-        node.user_service.store.open(directory.read_access_state(), partial(save_access_state, directory.path))
+        node.user_service.store.open(read_access(directory), partial(write_access, directory))
         begin_to_serve(node, persistence.write_now)
         store.enable_rebuild(node.log_repair, threading.Lock)
         node.statistics.keys_loaded = sum(shard_ctx.shard.keyspace.statistics()["keys"] for shard_ctx in node.shards)

@@ -85,6 +85,8 @@ class NodeIdentity(msgspec.Struct, frozen=True):
     """Whether a restore into this directory is incomplete (`server.recovery.restore`)."""
     incarnations: dict[int, str] = {}
     """The members' incarnations, as reported when this node joined."""
+    inherits_password: bool = False
+    """Whether `access.state` holds the default user's password (`server.startup.access_file`)."""
 
 
 class DataDirectory(LockedDirectory):

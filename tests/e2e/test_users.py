@@ -188,3 +188,46 @@ def test_processes_restart_from_a_saved_and_edited_file(start: Start, tmp_path: 
     path.write_text("".join(line for line in path.read_text().splitlines(True) if "leaver" not in line))
     start("data", *options).wait_printed("ready; try")
     assert has_users(b"default", b"kept")
+
+
+def test_requirepass_replaces_the_password_of_an_omitted_file(start: Start, tmp_path: Path) -> None:
+    (tmp_path / "acl").write_text(f"user default on >old {ALL}\n")
+    server = start("node", "--aclfile", tmp_path / "acl").wait_ready()
+    assert ask(server.port, "AUTH old", "SET k v") == b"OK"
+    server.stop()
+    port = start("node", "--requirepass", "new").wait_ready().port
+    assert "WRONGPASS" in str(ask(port, "AUTH old"))
+    assert ask(port, "AUTH new", "GET k") == b"v"
+
+
+@pytest.mark.parametrize("damage", [Path.unlink, lambda path: path.write_bytes(b"garbage")], ids=["missing", "corrupt"])
+def test_losing_an_inherited_password_opens_no_node(
+    start: Start, tmp_path: Path, capsys: pytest.CaptureFixture[str], damage: Callable[[Path], object]
+) -> None:
+    path = tmp_path / "second/access.state"
+    first = start("first", *SECRET, "--requirepass", "pw").wait_ready()
+    options = ("--port", free_port(), *SECRET)
+    second = start("second", "--join", f"127.0.0.1:{first.port}", *options).wait_ready()
+    eventually(lambda: ask(second.port, "AUTH pw", "SET k v") == b"OK")
+    second.stop()
+    damage(path)
+    second = start("second", *options).wait_ready()
+    assert is_closed(second.port)
+    eventually(lambda: ask(second.port, "AUTH pw", "GET k") == b"v")
+    second.stop()
+    first.stop()
+
+    damage(path)
+    assert succeeds("recover", "--yes", "--dir", path.parent)
+    assert "no user can log in" in capsys.readouterr().out
+    for _ in range(2):
+        second = start("second").wait_ready()
+        second.wait_printed("restart with --requirepass")
+        assert "NOAUTH" in str(ask(second.port, "GET k"))
+        second.stop()
+    second = start("second", "--requirepass", "new").wait_ready()
+    assert ask(second.port, "AUTH new", "SET k w") == b"OK"
+    second.stop()
+
+    damage(path)  # it no longer inherits, so it is an ordinary open server
+    assert ask(start("second").wait_ready().port, "GET k") == b"w"

@@ -31,6 +31,7 @@ from redraft.server.recovery.force_new_cluster import (
 )
 from redraft.server.recovery.logins import describe_logins, possible_logins
 from redraft.server.recovery.restore import require_empty, table_after
+from redraft.server.startup.access_file import read_access
 from redraft.server.store.shard_storage import open_shard, shard_groups
 from redraft.slots import SlotRanges
 from redraft.storage.directory import DataDirectory, read_identity
@@ -174,7 +175,7 @@ def _recover(path: Path, *, yes: bool) -> int:
             confirm(CONFIRMATION, yes=yes)
             recover(directory, store, images)
         print(f"node {directory.identity.node_id} is now the only member of cluster {directory.identity.cluster_id}")
-        logins = possible_logins(entries_after(store, METADATA_GROUP), directory.read_access_state())
+        logins = possible_logins(entries_after(store, METADATA_GROUP), read_access(directory))
         print(*describe_logins(logins), sep="\n")
         if damaged:
             print(_repair_first(path))

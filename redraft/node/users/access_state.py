@@ -28,6 +28,8 @@ class AccessState(msgspec.Struct):
     parent_run: str = ""
     inherited: tuple[bytes, ...] | None = None
     """The password hashes that stand in for `requirepass`. An empty tuple accepts no password; None inherits none."""
+    removed_default: Rules | None = None
+    """The default user whose line was removed, until `requirepass` or another line replaces it."""
 
     def encode(self) -> bytes:
         """Serialize the state with a checksum, since a flipped bit would pass for an edit."""

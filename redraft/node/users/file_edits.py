@@ -10,7 +10,7 @@ from redraft.acl.user import DEFAULT_USER, default_user
 from redraft.cluster.users import Definitions, Rules
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.users.access_state import AccessState
-from redraft.node.users.definitions import UserDefinitions
+from redraft.node.users.definitions import UserDefinitions, with_password
 from redraft.node.users.peer_guard import has_other_servers
 
 log = logging.getLogger("redraft.cluster")
@@ -34,9 +34,31 @@ def note_edits(node: NodeState[ShardState], definitions: UserDefinitions, state:
         if DEFAULT_USER in edits:
             rules = _edited_default(node, definitions, before.get(DEFAULT_USER), edits.pop(DEFAULT_USER))
             state.pending.pop(DEFAULT_USER, None)
+            state.removed_default = None if rules or DEFAULT_USER in after else before[DEFAULT_USER]
             edits |= rules
         state.pending |= edits
     state.declared = not_given | current
+    if node.settings.requirepass and DEFAULT_USER not in merged(current.values()):
+        _replace_undeclared_password(node, state)
+
+
+def _replace_undeclared_password(node: NodeState[ShardState], state: AccessState) -> None:
+    """Let `requirepass` replace the passwords of a default user that only an earlier configuration declared.
+
+    The other rules stay, so that omitting a file neither enables the user nor widens its rights.
+    """
+    record, password = node.config.users.records.get(DEFAULT_USER), node.settings.requirepass
+    rules = state.pending.get(DEFAULT_USER, record.rules if record else None)
+    files = (state.declared or {}).values()
+    if rules is None or rules not in (state.removed_default, *(users.get(DEFAULT_USER) for users in files)):
+        return
+    user = parse_user(DEFAULT_USER, rules)
+    if user.passwords and user != with_password(user, password):
+        state.pending[DEFAULT_USER] = with_password(user, password if has_other_servers(node) else b"").describe()
+        state.removed_default = None
+        for users in files:  # if the file returns instead of `requirepass`, its line must protect the user again
+            if users.get(DEFAULT_USER) == rules:
+                del users[DEFAULT_USER]
 
 
 def _possibly_outdated(node: NodeState[ShardState], users: dict[bytes, Rules]) -> dict[bytes, Rules]:

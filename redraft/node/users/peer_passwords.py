@@ -68,7 +68,12 @@ class PeerPasswords:
             state.inherited = None
         elif self._store.is_lost and has_joined and node.settings.peer_key:
             state.inherited = ()
-        if state.inherited is not None:
+        if state.inherited == ():
+            log.warning(
+                "the inherited password is unknown (access.state was missing or corrupt, or no peer has sent one), so "
+                "the default user cannot log in until a peer supplies it; if none can, restart with --requirepass"
+            )
+        elif state.inherited is not None:
             log.info("requirepass is not set, so the default user has the password of the cluster's other nodes")
 
     @property

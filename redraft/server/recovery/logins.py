@@ -8,6 +8,7 @@ from redraft.acl.rules import parse_user
 from redraft.acl.user import DEFAULT_USER, User, default_user
 from redraft.cluster.metadata_group import user_changes
 from redraft.cluster.users import UserTable
+from redraft.config.user_sources import ARGUMENTS
 from redraft.node.users.access_state import AccessState, decode_state
 from redraft.node.users.definitions import with_inherited
 from redraft.raft.messages import Entry
@@ -20,6 +21,7 @@ def possible_logins(metadata: Iterable[Entry], access_state: bytes | None = None
         table.apply(change, index)
     definitions = {name: each.rules for name, each in table.records.items()}
     definitions |= table.undeclared(state.pending, state.index)
+    definitions |= dict.fromkeys((state.declared or {}).get(ARGUMENTS, {}).keys() - {DEFAULT_USER})
     users = {name: parse_user(name, rules) for name, rules in definitions.items() if rules is not None}
     users[DEFAULT_USER] = with_inherited(users.get(DEFAULT_USER, default_user()), state.inherited)
     return [user for _, user in sorted(users.items()) if user.enabled and (user.nopass or user.passwords)]

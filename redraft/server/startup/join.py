@@ -153,6 +153,7 @@ async def _try_join(settings: Settings, address: str, context: ssl.SSLContext | 
         shards=rest[0] if rest else 1,
         replicas=rest[1] if len(rest) > 1 else 0,
         incarnations=_by_node(rest[2]) if len(rest) > 2 else {},
+        inherits_password=inherited is not None,
     )
 
 

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from redraft.acl.user import hash_password
 from redraft.config.settings import Settings
 from support.access import ADMIN, ALL, accepting, administer, founded, restart, restart_all
 from support.fleet import Fleet
@@ -171,3 +172,46 @@ def test_a_restarted_child_process_does_not_take_its_old_lines_for_edits(tmp_pat
     administer(fleet, 1, "ACL SETUSER app on >a", "CONFIG SET requirepass new", "ACL SAVE")
     restart_all(fleet, child, "--requirepass", "new")
     assert accepting(fleet, "a", "app") == accepting(fleet, "new") == [1]
+
+
+@pytest.mark.parametrize("size", [1, 3])
+@pytest.mark.parametrize("first", ["nothing", "omit the file", "remove the line"])
+def test_requirepass_replaces_a_password_that_is_no_longer_declared(users: Users, size: int, first: str) -> None:
+    fleet = users.found(f"user default on >old {ALL}\n", size)
+    options = users.options if first == "remove the line" else SECRET
+    users.write("")
+    if first != "nothing":
+        assert len(accepting(restart_all(fleet, *options), "old")) == size
+    for _ in range(2):
+        restart(fleet, 1, *options, "--requirepass", "new")
+        fleet.pass_time(3000)
+        assert (accepting(fleet, "old"), len(accepting(fleet, "new"))) == ([], size)
+
+
+def test_a_file_that_returns_instead_of_requirepass_protects_the_default_user(users: Users) -> None:
+    fleet = users.found(f"user default on #{hash_password(b'old').decode()} {ALL}\n", 1)
+    assert accepting(restart_all(fleet, "--requirepass", "new"), "old") == []
+    users.restart(fleet)
+    assert (accepting(fleet, "new"), accepting(fleet, "old")) == ([], [1])
+
+
+def test_omitting_a_file_does_not_enable_the_default_user(users: Users) -> None:
+    fleet = restart_all(users.found(f"user default off >old {ALL}\n", 1), "--requirepass", "new")
+    assert accepting(fleet, "new") == accepting(fleet, "old") == []
+
+
+def test_a_password_set_at_runtime_holds_until_the_acl_file_is_loaded(tmp_path: Path) -> None:
+    users = Users(tmp_path / "users", "aclfile")
+    fleet = users.found(f"user default on >old {ALL}\n", 1)
+    administer(fleet, 1, "CONFIG SET requirepass tmp")
+    users.restart(fleet)
+    assert (accepting(fleet, "old"), accepting(fleet, "tmp")) == ([], [1])
+    administer(fleet, 1, "ACL LOAD")
+    assert (accepting(fleet, "old"), accepting(fleet, "tmp")) == ([1], [])
+
+
+@pytest.mark.parametrize("options", [(), SECRET])
+def test_dropping_the_only_user_argument_deletes_the_user(options: tuple[str, ...]) -> None:
+    fleet = founded(1, *options, "--user", "bob", "on", ">b")
+    assert accepting(fleet, "b", "bob") == [1]
+    assert accepting(restart_all(fleet, *options), "b", "bob") == []

@@ -29,3 +29,8 @@ def test_the_report_follows_the_metadata_log(settings: dict[str, str], lines: li
 def test_a_directory_that_is_recovered_in_place_keeps_its_inherited_password() -> None:
     logins = possible_logins([], AccessState(inherited=(b"0" * 64,)).encode())
     assert describe_logins(logins) == ["users that can log in with their passwords: default"]
+
+
+def test_a_user_of_the_command_line_does_not_survive_a_start_without_options() -> None:
+    state = AccessState(declared={"arguments": {b"bob": b"on nopass"}}, pending={b"bob": b"on nopass"})
+    assert [user.name for user in possible_logins([], state.encode())] == [b"default"]
