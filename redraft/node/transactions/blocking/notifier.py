@@ -40,10 +40,13 @@ class Notifier:
         shard_ctx.leadership.lost.subscribe(self._unanswered_ms.clear)
 
     def withdraw(self, token: int) -> None:
-        """Remove the placeholder of a wait that has ended."""
+        """Remove the placeholder of a wait that has ended. A stalled transaction makes the shard reject that, so it is
+        repeated until the placeholder is gone."""
         waiter = self._shard.keyspace.waiters.placeholders.get(token)
-        if waiter is not None:
+        if waiter is not None and self._shard.raft.leader is not None:
             self._remove(waiter, retries=False)
+            due_ns = self._node.clock.monotonic_ns() + self._node.settings.election_timeout * 1_000_000
+            self._node.registry.timers.at(due_ns, lambda: self.withdraw(token))
 
     def evict(self, node: int) -> None:
         """Remove all placeholders of a node."""
