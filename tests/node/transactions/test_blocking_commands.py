@@ -148,6 +148,19 @@ def test_a_wait_ends_by_timeout_unblock_or_disconnect(fleet):
     assert not has_waiters(fleet)
 
 
+def test_a_placeholder_is_removed_although_a_stalled_shard_rejects_the_first_attempt(fleet, monkeypatch):
+    client = block(fleet, f"BLPOP {B} {C} 0")
+    for shard in shards(fleet):
+        monkeypatch.setattr(shard, "holds_back", lambda: True)
+    client.hang_up()
+    fleet.pass_time(RAFT_TICK_MS)
+    assert [outcome for shard in shards(fleet) for outcome in shard.reject_held_back("CLUSTERDOWN")]
+    monkeypatch.undo()
+    assert has_waiters(fleet)
+    fleet.pass_time(2000)
+    assert not has_waiters(fleet)
+
+
 @pytest.mark.parametrize("ending", ["UNBLOCK", "KILL ID"])
 def test_ending_a_wait_at_any_step_loses_no_element(ending):
     fleet, outcomes = sharded_fleet("remote"), set()
