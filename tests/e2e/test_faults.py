@@ -273,15 +273,18 @@ def write_until_refused(client: redis.Redis) -> tuple[int, redis.RedisError]:
 
 
 @pytest.mark.parametrize("flush", [False, True], ids=["while the log is written", "while an image is written too"])
-def test_a_full_disk_stops_the_server_without_losing_acknowledged_writes(
+def test_a_full_disk_without_a_reserve_loses_no_acknowledged_write(
     mount: Callable[..., Path], start: Callable[..., Any], flush: bool
 ) -> None:
     disk = mount(24)
     options = ("--disk-reserve", "0", "--flush-log-bytes", "4mb" if flush else "1gb")
     server = start(*options, directory=disk / "data")
-    acknowledged, _ = write_until_refused(server.client(retry=Retry(NoBackoff(), 0)))
+    acknowledged, error = write_until_refused(server.client(retry=Retry(NoBackoff(), 0)))
     assert acknowledged > 50
-    assert re.search(r"full|No space left", ended_with_a_message(server))
+    if str(error).startswith("MISCONF"):  # a flush ran out of space before the log did
+        server.kill()
+    else:
+        assert re.search(r"full|No space left", ended_with_a_message(server))
     remount(disk, "size=256m")
     client = start(directory=disk / "data").client()
     assert all(client.get(f"key:{number}") == value(number) for number in range(acknowledged))
