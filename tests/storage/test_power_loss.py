@@ -197,7 +197,7 @@ class Crashes:
         """Flush, and compare what the image holds with the memtable."""
         self.node.flush()
         contents = self.harness.contents
-        keyspace, applied = self.node.storage.load(16)
+        keyspace, applied = self.node.storage.load()
         assert contents(keyspace) == contents(self.node.shard.keyspace)
         assert applied == self.node.shard.applied
         assert keyspace.meta() == self.node.shard.keyspace.meta()
