@@ -111,7 +111,7 @@ STALE_MIGRATION = "ERR the move goes on otherwise"
 """The command belongs to a migration attempt that has been superseded."""
 NO_DISK = (
     "MISCONF the disks of this shard's nodes are nearly full: commands that need room are refused until there is some"
-    " again (disk-reserve); delete keys or add disk space"
+    " again (disk-reserve)"
 )
 NODE_FULL = "OOM a node that holds this shard is nearly out of memory: delete keys, or add memory or nodes"
 REPLY_TOO_LARGE = "OOM the reply does not fit in this node's memory: request less data at a time"

@@ -8,12 +8,10 @@ from __future__ import annotations
 
 from itertools import islice
 
-from msgspec import structs
-
 from redraft.commands.context import Context
 from redraft.commands.hash_access import HashEditor
 from redraft.keyspace.cache.staging import cold_among
-from redraft.keyspace.cold.marker import Cold, ttl_summary
+from redraft.keyspace.cold.marker import Cold, cold_marker, ttl_summary
 from redraft.keyspace.cold.store import ColdKey, ColdReadError
 from redraft.keyspace.database import Database
 from redraft.keyspace.field_deadlines import HASH_COST
@@ -71,4 +69,4 @@ def _skip_lost(database: Database, key: bytes) -> None:
     assert isinstance(marker, Cold)
     assert summary is not None
     remaining = summary._replace(first_ms=summary.last_ms) if summary.covers_all else None
-    database.put(key, structs.replace(marker, field_ttls=remaining))
+    database.put(key, cold_marker(marker.type_name, marker.counted_bytes, remaining))

@@ -33,7 +33,7 @@ def test_a_shard_is_flushed_once_when_its_writes_pause() -> None:
 def test_a_node_stays_awake_to_pack_decoded_collections() -> None:
     world = World()
     client, database = world.connect(), world.node.shards[0].shard.keyspace.database(0)
-    keys = [b"%d" % number for number in range(20)]
+    keys = [b"%d" % number for number in range(60)]
     for key in keys:
         client("RPUSH", key, bytes(4000))
         client("LINDEX", key, 0)

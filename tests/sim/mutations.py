@@ -204,7 +204,7 @@ MUTATIONS = (
         ("node/replica/blocking.py", "shard.add_write(None, self._unblock_command, argv, 0)\n", "pass\n"),
     )),
     Mutation("log-cut-too-far", "the log is compacted beyond the image", (
-        ("node/replica/log_retention.py", "shard_log.shard.flushed - retained",
+        ("node/replica/log_retention.py", "shard_log.shard.flushed - self._settings.log_retain_entries",
          "min(shard_log.shard.applied.index, shard_log.shard.flushed + 3)"),
     )),
     Mutation("reads-hide-by-the-clock", "a leader's reads hide expired keys before the expiry is logged", (

@@ -69,6 +69,9 @@ class DiskQuota:
         self._state_loss = state_loss
         self._unflushed: dict[ShardContext, int] = {}
         """The shards with entries beyond their image, and the size of those."""
+        self._quiesced: dict[ShardContext, int] = {}
+        """Those of them that cost nothing to count, because they have quiesced."""
+        self._quiesced_bytes = 0
         self._was_tight = self._is_exhausted = self._is_needed_for_deletions = False
         self._measured_ms = self._tight_since_ms = self._flush_all_ms = self._behind_until_ms = 0
         self._refused_until_ms = 0
@@ -112,14 +115,23 @@ class DiskQuota:
             disk.append_bytes = 0
 
     def _count_unflushed(self) -> int:
-        """A quiesced shard logs nothing, so only those that are awake can be new."""
-        self._unflushed = {
-            each: shard.logged_bytes_since_flush + (shard.flushing_bytes if shard.flush is not None else 0)
-            for each in (*self._unflushed, *self._node.awake)
-            if ((shard := each.shard).applied.index != shard.flushed or each.flusher.failures)
-            and not shard.raft.is_halted
-        }
-        return sum(self._unflushed.values())
+        """Return the size of all unflushed entries. Quiesced shards are visited only if they may need a flush."""
+        disk, shards = self._disk, dict.fromkeys((*self._unflushed, *self._node.awake))
+        if needs_all := disk.is_short or self._quiesced_bytes > disk.free_bytes // FLUSH_DIVISOR:
+            shards |= dict.fromkeys(self._quiesced)
+        self._unflushed = {}
+        for each in shards:
+            shard, flusher = each.shard, each.flusher
+            self._quiesced_bytes -= self._quiesced.pop(each, 0)
+            if shard.raft.is_halted or (shard.applied.index == shard.flushed and not flusher.failures):
+                continue
+            size = shard.logged_bytes_since_flush + (shard.flushing_bytes if shard.flush is not None else 0)
+            if each.is_quiesced and not (needs_all or flusher.in_progress or flusher.failures):
+                self._quiesced[each] = size
+                self._quiesced_bytes += size
+            else:
+                self._unflushed[each] = size
+        return sum(self._unflushed.values()) + self._quiesced_bytes
 
     def _judge_shortage(self, spare_bytes: int, needs: StoreNeeds) -> bool:
         """Set `is_short` and `is_full`, and flush everything in a shortage. Returns whether writes must wait."""
@@ -133,7 +145,9 @@ class DiskQuota:
             disk.has_refused, self._refused_until_ms = False, now_ms + REFUSED_MS
         disk.is_short = is_tight or now_ms < self._refused_until_ms
         can_free = needs.can_reclaim or any(each.flusher.failures < MAX_FLUSH_FAILURES for each in self._unflushed)
-        disk.is_full = is_lacking and (disk.is_full or self._is_exhausted or is_overdue or not can_free)
+        disk.is_full = is_lacking and (
+            disk.is_full or self._is_exhausted or is_overdue or not (can_free or self._quiesced)
+        )
         if disk.is_short and now_ms >= self._flush_all_ms:
             self._flush_all_ms = now_ms + FLUSH_ALL_MS
             for shard_ctx in self._unflushed:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from redraft.node.admission.unconfirmed import ALLOWED
+from redraft.acl.unconfirmed import ALLOWED
 from redraft.node.commands.all import TABLE
 from support.access import ALL, administer, run
 from support.fleet import Fleet

@@ -1349,7 +1349,7 @@ def test_a_digest_that_finds_corruption_in_a_quiesced_shard_gets_a_reply() -> No
         shard_ctx.flusher._storage, "digest", return_value=mock.Mock(side_effect=CorruptDataError("it"))
     ):
         client.ask("REDRAFT DIGEST 2")
-        while not shard_ctx.flusher._digests:
+        while not shard_ctx.flusher._image_users:
             world.run_jobs()
             fleet.pass_time(RAFT_TICK_MS)
     with mock.patch.object(world, "run_jobs"):
