@@ -30,7 +30,8 @@ from __future__ import annotations
 
 from bisect import bisect
 from collections import defaultdict, deque
-from collections.abc import Generator, Iterable, Iterator
+from collections.abc import Generator, Iterable, Iterator, Mapping
+from heapq import nlargest
 from itertools import chain, islice
 from typing import TYPE_CHECKING, Protocol
 
@@ -63,6 +64,7 @@ BATCH_KEYS = 64
 """The number of short strings written per step."""
 LONG_BYTES = 1 << 16
 """A longer string is written in a step of its own."""
+SAMPLED_KEYS = 20_000
 SAMPLES = 8
 """Sampled keys per partition. More samples give more even partitions."""
 
@@ -383,6 +385,13 @@ def _write_records(image_keys: list[bytes], records: list[bytes], writer: Record
         return
     for image_key, record in zip(image_keys, records, strict=True):
         _write_record(image_key, record, writer)
+
+
+def large_unflushed_keys(databases: Mapping[int, Database], count: int) -> list[tuple[int, int, bytes]]:
+    """The size, database and name of the largest changed keys, among the first `SAMPLED_KEYS`."""
+    changed = ((number, key) for number, each in databases.items() for key in chain(each.dirty, each.dirty_strings))
+    sample = {(number, key) for number, key in islice(changed, SAMPLED_KEYS) if key in databases[number]}
+    return nlargest(count, ((databases[number].usage_bytes(key), number, key) for number, key in sample))
 
 
 class Flush:

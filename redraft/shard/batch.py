@@ -349,6 +349,14 @@ class Batch:
                     self.fragments[first : first + count] = [entry.select(database), *[b""] * (count - 1)]
                     self.logged -= logged - 1
 
+    def has_client_writes(self) -> bool:
+        """Whether any write is a client's rather than the shard's own."""
+        return any(
+            isinstance(run.command, EffectReplay) or any(call[0].kind is Kind.DATA_WRITE for call in run.calls())
+            for run in self.items
+            if any(owner is not None for owner, _ in run.recipients)
+        )
+
     def has_watchers(self) -> bool:
         """Whether any of its transactions watches keys."""
         return any(isinstance(run.command, Transaction) and run.command.watched for run in self.items)

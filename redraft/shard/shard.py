@@ -404,7 +404,7 @@ class Shard:
             if not data:
                 outcomes.append(self._execute(batch, entry.EntryHeader(self.applied.time_ms, 0)))
                 continue
-            if not self.admit_entry(len(data)) and batch.owners:  # the shard's own commands must be logged
+            if not self.admit_entry(len(data)) and batch.has_client_writes():
                 outcomes += self._reject([batch], NO_DISK)
                 continue
             batch.term = self.raft.term

@@ -199,7 +199,7 @@ class Image:
             if self.disk.room_bytes() + self.disk.floor_bytes < RESTART_BYTES:
                 raise DiskFullError(f"{action}: the disk is full")
             self._close_files()
-            self._is_writable = False
+            self._is_writable, self.needs_restart = False, True
             if without:
                 with translated(action):
                     write_file(manifest_path(self.path), without_tables(self.path, without))
@@ -315,9 +315,9 @@ class Image:
             return self._translated(records(self._db, options), pin)
 
     def _translated(self, found: Iterator[tuple[bytes, bytes]], pin: _Pin) -> Iterator[tuple[bytes, bytes]]:
-        """Yield the records and unpin the image only after the last. An exception keeps the iterators alive, and
-        RocksDB could not reopen the database while they exist."""
-        with self._read():
+        """Yield the records and unpin the image after the last, or when the caller stops. An exception keeps the
+        iterators alive, and RocksDB could not reopen the database while they exist."""
+        with suppress(GeneratorExit), self._read():
             yield from found
         pin.end()
 

@@ -58,7 +58,7 @@ DESCRIPTIONS = {
     "flaky": "peer packets dropped (1-20%), delayed (up to 50 ms) and reordered",
     "slow-disk": "fsync delayed by 50 ms on one node",
     "broken-disk": "fsync fails on one node, which stops",
-    "full-disk": "disk full on one node, which stops",
+    "full-disk": "disk full on one node",
     "damage": "bits flipped in a stopped node's files; the node is replaced",
     "damage-log": "bits flipped in a running node's log, which it repairs",
     "wipe": "node restarted on an empty directory; it is rejected and replaced",

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 import subprocess
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 
@@ -37,5 +38,7 @@ def mounted(path: Path, megabytes: int, kind: str = "tmpfs") -> Iterator[Path]:
 def occupy(disk: Path, leaving_bytes: int) -> Path:
     """Fill a disk as another program would, and return the file."""
     path = disk / "other-program"
-    subprocess.run(["fallocate", "-l", str(shutil.disk_usage(disk).free - leaving_bytes), path], check=True)
+    with path.open("ab") as file, suppress(OSError):  # the node may take some of the space first
+        if (size := shutil.disk_usage(disk).free - leaving_bytes) > 0:
+            os.posix_fallocate(file.fileno(), file.tell(), size)
     return path

@@ -105,6 +105,7 @@ def snapshot_when_full(drill: Drill) -> None:
     drill.overwrite(1, retry_seconds=RECOVERY_SECONDS)
     drill.restart(late)
     drill.verify()
+    assert "discarding the outdated image" in late.log.read_text()
 
 
 def other_program(drill: Drill) -> None:
@@ -116,6 +117,22 @@ def other_program(drill: Drill) -> None:
         drill.verify(node)
         filler.unlink()
         drill.verify()
+
+
+def last_bytes(drill: Drill) -> None:
+    """Another program takes nearly all free space, also what the node frees."""
+    (node,) = drill.start()
+    drill.overwrite(1)
+    with closing(Connection(node.port)) as client:
+        refusals = 0
+        for _ in range(3000):
+            filler = occupy(node.directory.parent, drill.disk_bytes // 200)
+            refusals += str(client("DEL", bytes(10_000))).startswith("MISCONF")
+        assert refusals
+    drill.verify(node)
+    filler.unlink()
+    drill.overwrite(2, retry_seconds=RECOVERY_SECONDS)
+    drill.verify()
 
 
 def backup(drill: Drill) -> None:
@@ -157,6 +174,6 @@ SCENARIOS = {
     each.__name__.replace("_", "-"): each
     for each in (
         overwrite, overwrite_cluster, delete, delete_cluster, expire, large_values, split, snapshot, snapshot_when_full,
-        other_program, backup, upgrade,
+        other_program, last_bytes, backup, upgrade,
     )
 }  # fmt: skip

@@ -161,3 +161,25 @@ def test_a_record_can_be_appended_anywhere_in_a_block(left):
     _, *pieces = wal.fragments(data, 1)
     assert [each.kind for each in pieces] == [2, *[3] * (len(pieces) - 2), 4]
     assert b"".join(each.data for each in pieces) == b"x" * 40_000
+
+
+def test_an_abandoned_scan_does_not_prevent_a_restart(tmp_path):
+    with closing(Image(tmp_path / "image")) as image:
+        flush(image, {key(1): b"\0a", key(2): b"\0b"})
+        assert next(image.items()) == (key(1), b"\0a")
+        image.restart()
+        assert image.get(key(2)) == b"\0b"
+
+
+def test_a_restart_that_runs_out_of_space_is_still_due(tmp_path, monkeypatch):
+    def fail(*_):
+        raise DiskFullError("the disk is full")
+
+    with closing(Image(tmp_path / "image")) as image:
+        flush(image, {key(1): b"\0a"})
+        with monkeypatch.context() as patch, pytest.raises(DiskFullError):  # noqa: PT012
+            patch.setattr("redraft.storage.image.write_file", fail)
+            image.restart(without=image.compactions.tables)
+        assert image.needs_restart
+        image.restart()
+        assert image.get(key(1)) == b"\0a"

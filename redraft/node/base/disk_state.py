@@ -27,6 +27,8 @@ class DiskState:
         """Whether writes must wait for flushes and compactions to free space."""
         self.is_full = False
         """Whether waiting has not freed enough. Peers are told."""
+        self.refuses_deletions = False
+        """Whether the last bytes are kept for the shards' own entries, because a failed log write stops the node."""
         self.full_nodes: frozenset[NodeId] = frozenset()
         self.proposal_bytes = self.append_bytes = AMPLE_BYTES
         """The space left for the entries that this node proposes, and for those of other leaders."""
@@ -39,7 +41,9 @@ class DiskState:
 
     def admit_proposal(self, size_bytes: int) -> bool:
         """Take the space for a new entry, unless it does not fit."""
-        if size_bytes > SMALL_ENTRY_BYTES and ENTRY_COPIES * size_bytes > self.proposal_bytes:
+        if (
+            size_bytes > SMALL_ENTRY_BYTES or self.refuses_deletions
+        ) and ENTRY_COPIES * size_bytes > self.proposal_bytes:
             self.has_refused = True
             return False
         self.proposal_bytes -= ENTRY_COPIES * size_bytes

@@ -8,9 +8,10 @@ A node *needs* free space for `disk-reserve`, for a compaction, and for the flus
 | less than it needs             | stalls writes (`write_stall`), flushes everything, and reclaims space               |
 | still less after that          | is *full*, and tells its peers                                                      |
 | less than half of the reserve  | is *exhausted*: it resigns as leader, and drops the entries of other leaders        |
+| less than 1/16 of the reserve  | logs no command of a client, not even a deletion                                    |
 
 Identical disks fill at about the same time. So a leader accepts writes that add data only while it can reach a quorum
-that is not full (`replica.memory_quota`); a full minority is tolerated. Reads and commands such as DEL always proceed.
+that is not full (`replica.memory_quota`); a full minority is tolerated. Reads and commands such as DEL proceed.
 Once a shard adds no more data, even exhausted nodes store its entries, so that those deletions commit.
 
 Invariant: a shard's quota is recomputed whenever `MemoryQuota.lacks_disk` changes.
@@ -35,7 +36,7 @@ log = logging.getLogger("redraft.node")
 MAX_RESERVE_DIVISOR = 10
 """The reserve is at most this fraction of the disk."""
 EXHAUSTED_DIVISOR, FLOOR_DIVISOR, LAST_DIVISOR = 2, 4, 16
-"""Fractions of the reserve: below these a node is exhausted, writes only its log, and stores no leader's entries."""
+"""Fractions of the reserve: below these a node is exhausted, writes only its log, and logs only its own commands."""
 FLUSH_DIVISOR, STALL_DIVISOR = 32, 8
 """Unflushed entries of these fractions of the free space start a flush, and stall writes."""
 MIN_FLUSH_BYTES = 256 << 10
@@ -90,6 +91,9 @@ class DiskQuota:
         self._update_quotas()
         for shard_ctx in self._unflushed:
             shard_ctx.flusher.retry_if_due()
+        if self._disk.refuses_deletions:
+            text = "the disk has no room even to log deletions: remove other files or enlarge the disk"
+            self._node.log_throttle.warning(log, "last disk space", text)
         if self._disk.has_dropped_entries:
             self._disk.has_dropped_entries, self._behind_until_ms = False, self._node.steady_ms + BEHIND_MS
             text = "the disk has no room for new log entries or cannot keep up with them; local replicas fall behind"
@@ -103,6 +107,7 @@ class DiskQuota:
         disk.free_bytes = free = free if reserve else AMPLE_BYTES
         unflushed = self._count_unflushed()
         self._is_exhausted = free < reserve // EXHAUSTED_DIVISOR + unflushed
+        disk.refuses_deletions = free < reserve // LAST_DIVISOR
         hysteresis = disk.is_full * reserve // 4
         must_wait = self._judge_shortage(free - reserve - unflushed - hysteresis, needs)
         is_lagging = self._limit_unflushed(free)
@@ -184,9 +189,14 @@ class DiskQuota:
             memory_quota.refresh()
             log.warning(
                 "%s: writes that add data are %s", group_name(shard_ctx.shard.group),
-                f"rejected because the disks of nodes {sorted(full)} are nearly full; free disk space or delete keys"
+                f"rejected because the disks of nodes {sorted(full)} are nearly full; {self._advice()}"
                 if lacks_disk else "accepted again",
             )  # fmt: skip
+
+    def _advice(self) -> str:
+        if self._disk.refuses_deletions or any(each.flusher.failures for each in self._unflushed):
+            return "free disk space"
+        return "free disk space or delete keys"
 
     def _lacks_quorum_with_space(self, shard_ctx: ShardContext, full: frozenset[NodeId]) -> bool:
         conf, is_heard = shard_ctx.shard.raft.conf, self._members.is_reachable

@@ -40,7 +40,7 @@ from typing import NamedTuple, Protocol
 from redraft.errors import CorruptDataError, DiskFullError
 from redraft.ids import Index, NodeId
 from redraft.keyspace.cold.store import ColdReadError
-from redraft.keyspace.flush import Flush, RecordWriter
+from redraft.keyspace.flush import Flush, RecordWriter, large_unflushed_keys
 from redraft.keyspace.keyspace import Keyspace
 from redraft.node.base.events import Event
 from redraft.node.base.integrity import Integrity, image_name
@@ -68,6 +68,7 @@ MAX_FLUSHES = 4
 """The maximum number of concurrent flushes per node."""
 RETRY_MS, RETRY_FACTOR = 500, 4
 """A flush that ran out of space is retried after this time, plus this multiple of its duration."""
+NAMED_KEYS = 5
 NO_ROOM = "no disk space to flush shard {}: free disk space, or delete the large keys that were changed last"
 
 
@@ -613,10 +614,12 @@ class Flusher:
     def _on_disk_full(self) -> None:
         """Undo the flush, and schedule another attempt."""
         reason = NO_ROOM.format(self._shard.group)
-        self._node.log_throttle.warning(log, "disk", "%s", reason)
         if self.writer is not None:
             self.writer.abort()
         self._shard.undo_flush()
+        largest = large_unflushed_keys(self._shard.keyspace.databases, NAMED_KEYS)
+        names = "".join(f"; {repr(key[:100])[1:]} in database {number}: {size} bytes" for size, number, key in largest)
+        self._node.log_throttle.warning(log, "flush", "%s%s", reason, names)
         self.phase, self.writer, self._point, self._source = Phase.IDLE, None, None, None
         self._leave_queue()
         self._wants_rewrite |= self._is_rewriting

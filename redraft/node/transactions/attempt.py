@@ -6,7 +6,7 @@ from collections.abc import Callable, Generator, Iterator
 from contextlib import closing
 from typing import NamedTuple
 
-from redraft.commands.command import Command
+from redraft.commands.command import Command, Kind
 from redraft.error_codes import UNKNOWN_OUTCOME
 from redraft.keyspace.transactions import TransactionHeader
 from redraft.node.base.slot_map import SlotMap, shard_index_of
@@ -26,7 +26,7 @@ from redraft.node.transactions.partition import Partition
 from redraft.node.transactions.remote_shard import RemoteShard, ReplyHistory
 from redraft.node.transactions.reply_limits import ReplyLimit
 from redraft.node.transactions.statistics import TransactionStatistics
-from redraft.node.transport.transaction_messages import Decide, Done, LockReply, Mode, Probed, Submit, Vote
+from redraft.node.transport.transaction_messages import Decide, Done, LockReply, Mode, Probed, Revoked, Submit, Vote
 from redraft.shard.trial import Trial
 
 
@@ -67,6 +67,7 @@ class Attempt:
         self._probing: set[int] = set()
         self._partition: Partition
         self._done: dict[int, Done] = {}
+        self._refusals: dict[int, str] = {}
         self._inquired: set[int] = set()
         self._doubt_ms = 0
         """How long a vote has been missing from a lost participant, counted in ticks."""
@@ -79,6 +80,8 @@ class Attempt:
         if isinstance(message, Probed):
             self._remote[shard].on_probed(message)
             self._probing.discard(shard)
+        elif isinstance(message, Revoked) and message.refusal:
+            self._refusals[shard] = message.refusal
         elif isinstance(message, Done):
             self._partition.store(shard, message.replies)
             self._done[shard] = message
@@ -115,10 +118,12 @@ class Attempt:
                 yield from self._decide(self.ballot)
             return self._report(execution, partition)
         except _AbortedError:
+            if self._refusals:
+                self._refuse(self._refusals, lambda command: command.kind is Kind.DATA_WRITE)
             return self.operations
         finally:
             self.locks.release(self.locks.claims)
-            for shard in sorted(self.locks.lost):
+            for shard in sorted(self.locks.lost - self._refusals.keys()):
                 self._env.availability.report_failure(shard)
 
     def _read_without_locks(self) -> bool:

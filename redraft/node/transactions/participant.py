@@ -80,8 +80,6 @@ class Participant:
         self._has_inquired = False
         self._prefetched: list[Submit | Probe] = []
         """Messages that were put back into the inbox after waiting for their cold values."""
-        self._too_large_for_disk: dict[NodeId, int] = {}
-        """The coordinators whose last transaction did not fit, and until when the grant for their retry says so."""
         self._pollers: dict[NodeId, None] = {}
         self._later_terms: dict[int, int] = {}
         """By transaction, the sequence number at which an inquiry first named a term above this leader's."""
@@ -254,9 +252,6 @@ class Participant:
             shard.raft.broadcast_commit()
             self._node.peers.send_raft(self._group, shard.raft.take_urgent())
         watches = {number: self._watch_state(request.sender, number, now_ms) for number in request.lock.watchers}
-        refusal = quota.refusal if quota.is_full() else ""
-        if not request.lock.is_read_only and self._too_large_for_disk.pop(request.sender, 0) > self._node.steady_ms:
-            refusal = NO_DISK
         grant = Granted(
             self._group,
             request.lock.ticket,
@@ -264,7 +259,7 @@ class Participant:
             shard.applied.index,
             now_ms,
             self._slots(),
-            refusal,
+            quota.refusal if quota.is_full() else "",
             watches,
             self._node.min_replicas.refuses(shard),
         )
@@ -333,10 +328,10 @@ class Participant:
         )
         if submit.mode is Mode.PREPARE:
             batch = self._entry([b"PREPARE", header, batch.data], time_ms, 0, [])
-        if self._shard.admit_entry(len(batch.data) + (submit.mode is Mode.PREPARE) * len(request.batch.data)):
-            self._log(batch)
-        else:
-            self._too_large_for_disk[request.sender] = self._node.steady_ms + self._node.settings.election_timeout
+        if not self._shard.admit_entry(len(batch.data) + (submit.mode is Mode.PREPARE) * len(request.batch.data)):
+            self.lock.revoke([request], NO_DISK)
+            return
+        self._log(batch)
         if self._logging is None:
             self.lock.revoke([request])
 

@@ -92,11 +92,11 @@ class ShardLock:
         del self.requests[request.sender, request.lock.ticket]
         (self.holders if request in self.holders else self.waiting).remove(request)
 
-    def revoke(self, requests: list[LockRequest]) -> None:
+    def revoke(self, requests: list[LockRequest], refusal: str = "") -> None:
         """Forget requests and tell their coordinators."""
         for request in list(requests):
             self.remove(request)
-            self._messenger.send(request.sender, Revoked(self._shard.group, request.lock.ticket))
+            self._messenger.send(request.sender, Revoked(self._shard.group, request.lock.ticket, refusal))
 
     def revoke_unused(self, sender: NodeId) -> None:
         """Revoke a coordinator's requests for which it has submitted nothing."""

@@ -154,6 +154,9 @@ class Renewed(_LockMessage, frozen=True):
 class Revoked(_LockMessage, frozen=True):
     """The request was refused or has ended. This says nothing about the outcome of a `Submit`."""
 
+    refusal: str = ""
+    """The error for the submitted writes if the transaction aborts, when a retry would fail too."""
+
 
 class Probed(_LockMessage, frozen=True):
     """For each call of a `Probe`, its reply (`resp.portable`) and whether it must be logged."""

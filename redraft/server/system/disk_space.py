@@ -30,6 +30,8 @@ class DiskSpaceMonitor:
         self.free_percent = 100.0
         """Free percentage at the last sample."""
         self._free_bytes = 0
+        self._forecast_below = 100.0
+        """A small disk fills and empties with each flush, so a forecast is repeated only at half the space."""
 
     def sample(self) -> None:
         """Sample the free space and warn if it is low."""
@@ -44,7 +46,9 @@ class DiskSpaceMonitor:
         free_bytes = found.f_bavail * found.f_frsize
         fills_up = free_bytes < FORECAST_SAMPLES * (self._free_bytes - free_bytes)
         self._free_bytes = free_bytes
-        if self.free_percent < self._warn_below or (fills_up and self._warn_below == NEARLY_FULL_PERCENT):
+        forecasts = fills_up and self._warn_below == NEARLY_FULL_PERCENT and self.free_percent < self._forecast_below
+        if self.free_percent < self._warn_below or forecasts:
+            self._forecast_below = max(self.free_percent / 2, NEARLY_FULL_PERCENT)
             self._warn_below = min(self.free_percent, NEARLY_FULL_PERCENT) / 2
             log.warning(
                 "the disk of %s %s: %.1f%% (%d MB) free; writes that add data may be refused", self._directory,

@@ -152,8 +152,39 @@ def test_an_entry_that_exceeds_the_free_space_is_refused() -> None:
     assert client("KEYS *") == [b"b"]
 
 
+def test_a_cross_shard_write_that_exceeds_the_free_space_is_refused() -> None:
+    world = World(disk_reserve="1mb", initial_shards=2)
+    world.node.process = disk = Disk()
+    disk.is_full, disk.left_bytes = True, 2 << 20
+    client = world.connect()
+    pass_time(world, 100)
+    assert refused([client("MSET", "a", bytes(2 << 20), "b", "1")]) == [True]
+    assert client.pipeline("DBSIZE", "MSET a 1 b 1") == [0, b"OK"]
+
+
+@pytest.mark.parametrize("shards", [1, 2])
+def test_deletions_do_not_take_the_last_bytes(shards: int, caplog: pytest.LogCaptureFixture) -> None:
+    world = World(initial_shards=shards)
+    world.node.process = disk = Disk()
+    client = world.connect()
+    assert client.pipeline("MSET a 1 b 1", "SET c 1 PX 300") == [b"OK"] * 2
+    disk.is_full, disk.left_bytes = True, 0
+    pass_time(world, 200)
+    assert refused([client("DEL a"), client("DEL a b"), client("FLUSHALL")]) == [True] * 3
+    assert refused([client("EVAL return(redis.call('del','a')) 1 a")]) == [True]
+    assert "remove other files" in caplog.text
+    assert "delete keys" not in caplog.text
+    world.clock.ns += 200_000_000
+    assert [client("GET c"), client("MGET a b")] == [None, [b"1", b"1"]]
+    disk.left_bytes = 10 << 20
+    pass_time(world, 200)
+    assert client("DEL a b") == 2
+
+
 @pytest.mark.parametrize("failing", ["__init__", "put", "finish"])
-def test_a_flush_that_runs_out_of_space_is_repeated(failing: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_flush_that_runs_out_of_space_is_repeated(
+    failing: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
     def fail(*_: object) -> None:
         raise DiskFullError("the disk is full")
 
@@ -166,6 +197,7 @@ def test_a_flush_that_runs_out_of_space_is_repeated(failing: str, monkeypatch: p
     client.ask("SAVE")
     pass_time(world, 2000)
     assert str(*client.replies()).startswith("MISCONF no disk space to flush shard 1")
+    assert "changed last; 'list' in database 0: " in caplog.text
     assert refused([client("SET d 1"), client("DEL c")]) == [True, False]
     monkeypatch.undo()
     pass_time(world, 1000)

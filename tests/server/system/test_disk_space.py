@@ -36,7 +36,7 @@ def test_a_warning_is_logged_at_ten_percent_free_and_at_each_halving(
 
 
 def test_a_rapidly_filling_disk_is_reported_regardless_of_free_space(caplog: pytest.LogCaptureFixture) -> None:
-    free = [140, 120, 90, 70, 60, 60]
+    free = [140, 120, 90, 70, 60, 60, 120, 80, 80]
     left = iter(free)
 
     def stat(_: str) -> Any:
