@@ -124,11 +124,11 @@ def last_bytes(drill: Drill) -> None:
     (node,) = drill.start()
     drill.overwrite(1)
     with closing(Connection(node.port)) as client:
-        refusals = 0
-        for _ in range(3000):
+        for key in drill.keys(40)[:2000]:
             filler = occupy(node.directory.parent, drill.disk_bytes // 200)
-            refusals += str(client("DEL", bytes(10_000))).startswith("MISCONF")
-        assert refusals
+            if (reply := client("DEL", key, bytes(10_000))) == 1:
+                del drill.versions[key]
+        assert str(reply).startswith("MISCONF")
     drill.verify(node)
     filler.unlink()
     drill.overwrite(2, retry_seconds=RECOVERY_SECONDS)
