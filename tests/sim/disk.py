@@ -9,13 +9,14 @@ data survives a process crash and becomes durable on restart, when RocksDB write
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from random import Random
 from typing import NamedTuple
 
 import msgspec
 
 from redraft.cluster.placement import first_members
-from redraft.errors import CorruptDataError, StorageError
+from redraft.errors import CorruptDataError, DiskFullError, StorageError
 from redraft.ids import FIRST_SHARD_GROUP, METADATA_GROUP, GroupId, Index, NodeId
 from redraft.keyspace.cache.value_cache import NO_LIMIT
 from redraft.keyspace.flush import RecordWriter
@@ -23,6 +24,7 @@ from redraft.keyspace.keyspace import Keyspace
 from redraft.node.replica.flusher import ImageDigest
 from redraft.raft.messages import NON_MEMBER, ConfState, Entry, HardState, SnapshotMeta
 from redraft.shard.shard import AppliedPoint, FlushPoint
+from redraft.storage.image_records import DISCARDED, WAS_DISCARDED
 from sim.full_disks import DiskSpace
 from sim.log_store import SimGroupLog
 from sim.stored_values import records_of
@@ -52,10 +54,17 @@ class Image(msgspec.Struct, array_like=True):
     records: dict[bytes, bytes] = {}
     group: GroupId = FIRST_SHARD_GROUP
 
+    @property
+    def is_discarded(self) -> bool:
+        """Whether it made way for a snapshot. Its records remain only for checking the halted keyspace."""
+        return DISCARDED[0] in self.records
+
     def load(self, *, cache_bytes: int = NO_LIMIT) -> tuple[Keyspace, AppliedPoint]:
         """Load the keyspace from the image."""
         if self.point is None:
             return Keyspace(), AppliedPoint()
+        if self.is_discarded:
+            return Keyspace.load(self.point.keyspace, ()), self.point.applied
         return Keyspace.load(
             self.point.keyspace, sorted(self.records.items()), cache_bytes=cache_bytes
         ), self.point.applied
@@ -268,6 +277,18 @@ class SimShardStorage:
             self._damage_is_found = True
             raise CorruptDataError("a block of the simulated image has a wrong checksum")
 
+    @property
+    def is_discarded(self) -> bool:
+        """Whether the image has only its position left."""
+        return self._disk.images[self._group].is_discarded
+
+    def discard_image(self) -> None:
+        """Durably give up the image's records, unless the disk is too full to record that."""
+        image = self._disk.images[self._group]
+        with suppress(DiskFullError):
+            self.space.write(0.1)
+            self._disk.images[self._group] = Image(image.point, image.records | dict([DISCARDED]), self._group)
+
     def replace(self, image: Image) -> None:
         """Replace the image, clearing any corruption."""
         self._disk.images[self._group] = image
@@ -283,13 +304,14 @@ class SimShardStorage:
             raise CorruptDataError(
                 f"the image is at index {index}, but the log covers {log.first_index()} to {log.last_index()}"
             )
+        self.load_error = WAS_DISCARDED if image.is_discarded else ""
         return image.load(cache_bytes=cache_bytes)
 
     def read(self, image_key: bytes) -> bytes | None:
         """A record of the image, or None. Raises CorruptDataError."""
         if self.is_unreadable is not None and self.is_unreadable(image_key):
             raise CorruptDataError("a record of the simulated image has a wrong checksum")
-        return self._disk.images[self._group].records.get(image_key)
+        return None if self.is_discarded else self._disk.images[self._group].records.get(image_key)
 
     def read_all(self, image_keys: list[bytes]) -> list[bytes | None]:
         """Batch version of `read`."""
@@ -298,6 +320,7 @@ class SimShardStorage:
     def writer(self) -> SimImageWriter:
         """Start a flush."""
         assert not self._damage_is_found, "a flush writes to an image known to be corrupt"
+        assert not self.is_discarded, "a flush writes to a discarded image"
         return SimImageWriter(self, self._disk, self._group, is_new=False)
 
     def new_image(self, source: object = None) -> SimImageWriter:
@@ -305,6 +328,7 @@ class SimShardStorage:
         corruption."""
         writer = SimImageWriter(self, self._disk, self._group, is_new=True)
         if isinstance(source, SimShardStorage):
+            assert not source.is_discarded, "a new shard starts from a discarded image"
             source.verify(for_flush=True)
             writer.has_damage = source.is_damaged
         return writer

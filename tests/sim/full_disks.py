@@ -1,12 +1,14 @@
 """Fills and frees disks at random. While most are nearly full, nodes stall and then reject writes that need space
 (`redraft.node.loop.disk_quota`). With less room they drop entries, their flushes fail at any step, and a snapshot
-replaces a halted replica. They must accept writes again once space is freed.
+replaces a discarded image, often after a crash. They must accept writes again once space is freed.
 
 `sim.chaos` covers disks on which every write fails.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from functools import partial
 from random import Random
 from typing import TYPE_CHECKING
 
@@ -15,7 +17,9 @@ from redraft.node.base.process_info import NoProcess, StoreNeeds
 from sim.events import SECOND
 
 if TYPE_CHECKING:
+    from sim.chaos import Chaos
     from sim.cluster import Cluster
+    from sim.machine import Machine
 
 DISK_BYTES = 1 << 40
 FEW_BYTES = (0, 10 << 20, 10 << 20, 50 << 20)
@@ -31,6 +35,8 @@ class DiskSpace(NoProcess):
         self.free_bytes = DISK_BYTES
         self.random = Random(0)
         self.can_reclaim = False
+        self.on_discard: Callable[[], None] = lambda: None
+        """Called when the process starts to discard an image."""
 
     def store_needs(self) -> StoreNeeds:
         return StoreNeeds(can_reclaim=self.can_reclaim)
@@ -48,8 +54,9 @@ class DiskSpace(NoProcess):
 class FullDisks:
     """Fills and frees the disks during a run."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: Cluster, chaos: Callable[[], Chaos]) -> None:
         self._cluster = cluster
+        self._chaos = chaos
         self._random = cluster.random("full disks")
         self._stopped = False
 
@@ -72,4 +79,21 @@ class FullDisks:
         for number, machine in self._cluster.machines.items():
             machine.space.free_bytes = self._random.choice(FEW_BYTES) if number in full else DISK_BYTES
             machine.space.random, machine.space.can_reclaim = self._random, self._random.random() < 0.3
+            machine.space.on_discard = partial(self._on_discard, machine)
         self._cluster.note_event(None, f"the disks of {full} are nearly full")
+
+    def _on_discard(self, machine: Machine) -> None:
+        self._count("discard")
+        if self._random.random() < 0.5:
+            self._cluster.events.after(self._random.randint(0, SECOND // 2), self._crash, machine)
+
+    def _crash(self, machine: Machine) -> None:
+        chaos = self._chaos()
+        if machine.running and chaos.copied is None and not (chaos.stopped or chaos.only_loads):
+            self._count("crash_after_discard")
+            self._cluster.note_event(machine, "CHAOS crash after discarding an image")
+            chaos.crash_for(machine, 2 * SECOND)
+
+    def _count(self, kind: str) -> None:
+        injected = self._chaos().injected
+        injected[kind] = injected.get(kind, 0) + 1

@@ -111,6 +111,9 @@ class LinkKeeper:
             if image.point is None:
                 machine.later(SECOND // 2, lambda: fail("the image is empty"))
                 return
+            if image.is_discarded:  # it was deposed after the request
+                fail("the image was discarded")
+                return
             try:
                 machine.storages[group].verify()
             except CorruptDataError as error:

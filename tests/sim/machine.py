@@ -467,8 +467,6 @@ class Machine:
                 or self.node.config.table.shards[group].replicas == (self.id,)
                 for group in self._about_to_drop()
             )
-        if isinstance(error, DiskFullError) and self.up and self.node.shutdown_requested is not None:
-            told = told or self.space.free_bytes < FLOOR_BYTES  # the last flush did not fit
         if not self.disk.fails and not told and not isinstance(error, DivergedError):
             raise AssertionError(f"node {self.id} stopped without an injected fault: {error}") from error
         self.cluster.note_event(self, f"stops: {error}")
@@ -499,7 +497,8 @@ class Machine:
             assert not self.log_store.has_gap(), f"node {self.id} shut down cleanly but left a gap in its log"
             self.disk.sync()
         except StorageError as error:
-            self.fail(error)
+            # The last flush may not fit, whether the node was shut down or removed.
+            self.fail(error, told=isinstance(error, DiskFullError) and self.space.free_bytes < FLOOR_BYTES)
             return
         self._down("stopped")
         self.disk.killed()

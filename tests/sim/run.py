@@ -205,7 +205,7 @@ class Run:
         if has_migration_workloads:
             self.moves.append(EvictedHashes(self.cluster))
         if parameter("full_disks", Random(f"{seed}/filling").random() < FULL_DISK_SHARE):
-            self.moves.append(FullDisks(self.cluster))
+            self.moves.append(FullDisks(self.cluster, lambda: self.chaos))
         self.cluster.invariants.leases_hold = not beyond_drift
         self.cluster.invariants.acknowledged_is_durable = not beyond_disks
         pause_ns = parameter("client_pause_ns", random.choice((100, 400, 800)) * MS)

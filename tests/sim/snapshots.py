@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable
+from contextlib import ExitStack
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -116,15 +117,25 @@ class SnapshotReceiver:
         if len(self._data) - _LENGTH.size > size:
             raise FrameError("more bytes than the snapshot has")
         image = _decode_image(bytes(self._data[_LENGTH.size :]))
-        shard_ctx = machine.shard_ctx(self._group)
-        if machine.space.free_bytes < DISK_BYTES and not shard_ctx.shard.raft.is_halted:
+        storage = machine.storages[self._group]
+        if machine.space.free_bytes < DISK_BYTES and not storage.is_discarded:
             self.was_superseded = True
-            shard_ctx.repair.make_way_for(image.meta(), machine.node.members.is_reachable)
+            self._make_room(image)
             raise FrameError("no room for the snapshot")
         self.is_being_read = machine.shard_ctx(self._group).reads_snapshot = True
-        storage = machine.storages[self._group]
         prepare = partial(storage.prepare, image, image.meta(), cache_bytes=machine.cluster.draw_budget() or NO_LIMIT)
         machine.node.jobs.add(prepare, lambda: self._done(image))
+
+    def _make_room(self, snapshot: Image) -> None:
+        """Discard the outdated image if the replica may do without it."""
+        machine = self._machine
+        shard_ctx = machine.shard_ctx(self._group)
+        if shard_ctx.repair.make_way_for(snapshot.meta(), machine.node.members.is_reachable):
+            machine.cluster.note_event(machine, f"discards the image of shard {self._group}")
+            using = ExitStack()
+            using.enter_context(shard_ctx.flusher.using_image())
+            machine.node.jobs.add(machine.storages[self._group].discard_image, using.close)
+            machine.space.on_discard()
 
     def _take_place(self) -> None:
         """Claim the shard's single staging area. Raises FrameError."""
