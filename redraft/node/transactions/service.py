@@ -114,7 +114,7 @@ class TransactionService:
         if self.coordinator.attempt is not None:
             self.coordinator.attempt.locks.on_link_lost(peer)
         for notifier in self._notifiers:
-            notifier.evict(peer)
+            notifier.on_link_lost(peer)
         self.waits.on_link_lost(peer)
 
     def has_work(self) -> bool:

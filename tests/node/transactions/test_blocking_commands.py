@@ -6,6 +6,7 @@ from random import Random
 
 import pytest
 
+from redraft.ids import NO_NODE
 from redraft.slots import key_slot
 from support.cross_shard import LAYOUTS, A, B, C, D, key_in, sharded_fleet
 from support.fleet import RAFT_TICK_MS, Fleet, say
@@ -158,6 +159,43 @@ def test_a_placeholder_is_removed_although_a_stalled_shard_rejects_the_first_att
     monkeypatch.undo()
     assert has_waiters(fleet)
     fleet.pass_time(2000)
+    assert not has_waiters(fleet)
+
+
+def test_a_lost_node_is_evicted_although_a_stalled_shard_rejects_the_first_attempt(monkeypatch):
+    fleet = sharded_fleet("remote")
+    block(fleet, f"BLPOP {A} {B} 0", 3)
+    leaders = [shard for shard in shards(fleet) if shard.raft.leader and shard.keyspace.waiters]
+    for shard in leaders:
+        monkeypatch.setattr(shard, "holds_back", lambda: True)
+    fleet.cut(3)
+    fleet.pass_time(RAFT_TICK_MS)
+    assert [outcome for shard in leaders for outcome in shard.reject_held_back("CLUSTERDOWN")]
+    monkeypatch.undo()
+    fleet.pass_time(4000)
+    assert not any(shard.keyspace.waiters for shard in leaders)
+
+
+@pytest.mark.parametrize("loses_links", [False, True])
+@pytest.mark.parametrize("delay", range(1, 9))
+def test_a_wait_that_ends_during_its_registration_leaves_no_placeholder(delay, loses_links):
+    fleet = sharded_fleet("remote")
+    client = connect(fleet, 3)
+    client.ask(f"BLPOP {A} {B} 0")
+    tick(fleet, delay)
+    if loses_links:
+        fleet.cut(3)
+    else:
+        client.hang_up()
+    fleet.pass_time(6000)
+    assert not any(shard.keyspace.waiters for shard in shards(fleet) if shard.raft.leader)
+
+
+def test_a_placeholder_is_withdrawn_by_a_node_that_does_not_know_the_leader():
+    fleet = sharded_fleet("remote")
+    client = block(fleet, f"BLPOP {A} {B} 0", 3)
+    fleet[3].node.shards[0].shard.raft.leader_id = NO_NODE
+    client.hang_up()
     assert not has_waiters(fleet)
 
 

@@ -2,12 +2,16 @@
 
 All placeholders of a node are evicted if its link is lost, or if it leaves a wake-up unanswered for an election
 timeout. That also happens when another shard of the command is unavailable. A live node registers them again.
+
+Removals are checked again later: a stalled transaction makes the shard reject them, and an undecided write may yet add
+a placeholder. A new leader removes all placeholders.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from collections.abc import Set as AbstractSet
+from functools import partial
 
 from redraft.commands.placeholders import removal
 from redraft.ids import NodeId
@@ -40,19 +44,53 @@ class Notifier:
         shard_ctx.leadership.lost.subscribe(self._unanswered_ms.clear)
 
     def withdraw(self, token: int) -> None:
-        """Remove the placeholder of a wait that has ended. A stalled transaction makes the shard reject that, so it is
-        repeated until the placeholder is gone."""
+        """Remove the placeholder of a wait that has ended."""
         waiter = self._shard.keyspace.waiters.placeholders.get(token)
-        if waiter is not None and self._shard.raft.leader is not None:
+        if waiter is not None:
             self._remove(waiter, retries=False)
-            due_ns = self._node.clock.monotonic_ns() + self._node.settings.election_timeout * 1_000_000
-            self._node.registry.timers.at(due_ns, lambda: self.withdraw(token))
+        if waiter is not None or self._has_undecided_writes():
+            self._recheck(partial(self._withdraw_remaining, token), self._shard.raft.last_index)
 
-    def evict(self, node: int) -> None:
-        """Remove all placeholders of a node."""
-        for waiter in self._shard.keyspace.waiters.placeholders.values():
-            if waiter.node == node:
-                self._remove(waiter, retries=True)
+    def on_link_lost(self, node: int) -> None:
+        """Evict a node's placeholders."""
+        self._evict(node)
+        if self._placeholders_of(node) or self._has_undecided_writes():
+            self._recheck(partial(self._wake_remaining, node), self._shard.raft.last_index)
+
+    def _placeholders_of(self, node: int) -> list[Waiter]:
+        return [waiter for waiter in self._shard.keyspace.waiters.placeholders.values() if waiter.node == node]
+
+    def _evict(self, node: int) -> None:
+        for waiter in self._placeholders_of(node):
+            self._remove(waiter, retries=True)
+
+    def _withdraw_remaining(self, token: int) -> None:
+        if token in self._shard.keyspace.waiters.placeholders:
+            self.withdraw(token)
+
+    def _wake_remaining(self, node: int) -> None:
+        """The node may have reconnected, so it gets the chance to keep its placeholders."""
+        for waiter in self._placeholders_of(node):
+            self._wake(waiter)
+
+    def _has_undecided_writes(self) -> bool:
+        shard = self._shard
+        return shard.applied.index < shard.raft.last_index or shard.keyspace.ledger.prepared is not None
+
+    def _recheck(self, check: Callable[[], None], index: int, prepared_id: int | None = None) -> None:
+        """Call `check` later, once the log is applied up to `index` and any transaction prepared by then has ended."""
+        if self._shard.raft.leader is not None:
+            due_ns = self._node.clock.monotonic_ns() + self._node.settings.election_timeout * 1_000_000
+            self._node.registry.timers.at(due_ns, partial(self._on_recheck_due, check, index, prepared_id))
+
+    def _on_recheck_due(self, check: Callable[[], None], index: int, prepared_id: int | None) -> None:
+        prepared = self._shard.keyspace.ledger.prepared
+        if self._shard.applied.index < min(index, self._shard.raft.last_index):
+            self._recheck(check, index)
+        elif prepared is not None and prepared_id in (None, prepared.header.id):
+            self._recheck(check, index, prepared.header.id)
+        else:
+            check()
 
     def _wake(self, waiter: Waiter) -> None:
         if self._shard.raft.leader is not None and waiter.token not in self._unanswered_ms:
@@ -100,5 +138,5 @@ class Notifier:
                 self._unanswered_ms[token] = 0  # the removal is repeated if it is rejected
                 overdue.add(placeholders[token].node)
         for node in sorted(overdue):
-            self.evict(node)
+            self._evict(node)
         self._schedule_tick()

@@ -17,7 +17,7 @@ from redraft.commands import errors
 from redraft.commands.blocking_calls import parse_blocking
 from redraft.commands.command import Command, Reply
 from redraft.errors import CommandError
-from redraft.ids import NodeId
+from redraft.ids import NO_NODE, NodeId
 from redraft.node.base.slot_map import shard_index_of
 from redraft.node.clients.session import NO_REPLY, Blocked, Session
 from redraft.node.replica.blocking import TOKEN_BITS
@@ -142,7 +142,10 @@ class CrossShardWaits:
 
     def _withdraw(self, shard_index: int, token: int) -> None:
         shard = self._node.shards[shard_index].shard
-        self._send(shard.raft.leader_id, Withdraw(shard.group, token))
+        leader = shard.raft.leader_id
+        # A leader that this node has not heard from may still be in office.
+        for node in sorted(self._node.members.of_shard(shard)) if leader == NO_NODE else [leader]:
+            self._send(node, Withdraw(shard.group, token))
 
     def check(self) -> None:
         """Assert the invariants."""
