@@ -56,6 +56,8 @@ RETURNS_TIME = "returns_time"
 BLOCKS_BY_OPTION = "blocks_by_option"
 TO_SHARD_CHANNEL = "to_shard_channel"
 STATELESS = "stateless"
+WHILE_UNCONFIRMED = "while_unconfirmed"
+SHOWS_CREDENTIALS = "shows_credentials"
 
 TRAITS = {
     NEEDS_KEYS: (
@@ -122,5 +124,10 @@ TRAITS = {
     BLOCKS_BY_OPTION: "It blocks only with the option BLOCK.",
     TO_SHARD_CHANNEL: "It publishes to a shard channel, which no pattern matches.",
     STATELESS: "A session command without side effects or data access, so one admission check covers a run.",
+    WHILE_UNCONFIRMED: (
+        "An admin command that anonymous clients may run at a node that cannot confirm its users: it gives them no "
+        "credentials, and changes no settings, users, members or placement."
+    ),
+    SHOWS_CREDENTIALS: "Like `while_unconfirmed`, but its reply may reveal users' passwords or hashes, if any exist.",
 }
 """Every trait, and what it means."""

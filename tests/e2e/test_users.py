@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import signal
+import socket
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
@@ -231,3 +232,20 @@ def test_losing_an_inherited_password_opens_no_node(
 
     damage(path)  # it no longer inherits, so it is an ordinary open server
     assert ask(start("second").wait_ready().port, "GET k") == b"w"
+
+
+def test_the_last_node_of_an_open_cluster_hands_out_its_data(start: Start) -> None:
+    first = start("first", *SECRET).wait_ready()
+    options = ("--port", free_port(), *SECRET)
+    second = start("second", "--join", f"127.0.0.1:{first.port}", *options).wait_ready()
+    eventually(lambda: ask(second.port, "SET k precious", "GET k") == b"precious")
+    eventually(lambda: "learner" not in str(ask(first.port, "REDRAFT MEMBERS")))
+    second.stop()
+    first.stop()
+    port = start("second", *options).wait_ready().port
+    assert "cannot confirm its users" in str(ask(port, "CONFIG SET timeout 9"))
+    with socket.create_connection(("127.0.0.1", port), 60) as link, link.makefile("rb") as stream:
+        link.sendall(b"SYNC\r\n")
+        header = next(line for line in stream if line.strip())
+        assert header.startswith(b"$"), header
+        assert stream.read(5) == b"REDIS"

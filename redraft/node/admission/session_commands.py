@@ -67,7 +67,7 @@ class SessionCommands:
         started = node.clock.monotonic_ns()
         try:
             if "admin" in command.flags and not session.is_internal:
-                check_confirmed(node.users, session.user, command)
+                check_confirmed(node, session.user, command)
             reply = (handler or command.handler)(context, argv)  # type: ignore[misc]
         except CommandError as error:
             reply = error

@@ -52,12 +52,18 @@ def cat(context: SessionContext, argv: list[bytes]) -> Any:
     return [each.name.encode() for each in public_commands(context) if wanted in each.acl_categories()]
 
 
-@_admin("ACL USERS", 2, summary="List the names of users", complexity=_USERS_COMPLEXITY)
+@_admin("ACL USERS", 2, summary="List the names of users", complexity=_USERS_COMPLEXITY, traits="while_unconfirmed")
 def users(context: SessionContext, argv: list[bytes]) -> Any:
     return [user.name for user in context.node.users]
 
 
-@_admin("ACL LIST", 2, summary="List users and their rules in ACL file format", complexity=_USERS_COMPLEXITY)
+@_admin(
+    "ACL LIST",
+    2,
+    summary="List users and their rules in ACL file format",
+    complexity=_USERS_COMPLEXITY,
+    traits="shows_credentials",
+)
 def list_(context: SessionContext, argv: list[bytes]) -> Any:
     return [user.line() for user in context.node.users]
 
@@ -65,6 +71,7 @@ def list_(context: SessionContext, argv: list[bytes]) -> Any:
 @_admin(
     "ACL GETUSER", 3, summary="Return a user's ACL rules", complexity="O(1)", syntax="username",
     history="6.2.0 Reports channel patterns; 7.0.0 Reports selectors, and patterns as rules",
+    traits="shows_credentials",
 )  # fmt: skip
 def getuser(context: SessionContext, argv: list[bytes]) -> Any:
     user = context.node.users.get(argv[2])
@@ -82,7 +89,7 @@ def _selector_fields(selector: Selector) -> Map:
 
 @_admin(
     "ACL DRYRUN", -4, summary="Test whether a user may run a command, without running it", since="7.0.0",
-    syntax="username command [arg...]", secrets=wrapped_secrets,
+    syntax="username command [arg...]", secrets=wrapped_secrets, traits="while_unconfirmed",
 )  # fmt: skip
 def dryrun(context: SessionContext, argv: list[bytes]) -> Any:
     node, call = context.node, argv[3:]
@@ -119,6 +126,7 @@ def genpass(context: SessionContext, argv: list[bytes]) -> Any:
 @_admin(
     "ACL LOG", -2, summary="List or clear the denied commands and failed logins", complexity=_LOG_COMPLEXITY,
     syntax="operation=[count|RESET]", history="7.2.0 Reports the id and timestamps of each entry",
+    traits="shows_credentials",
 )  # fmt: skip
 def log(context: SessionContext, argv: list[bytes]) -> Any:
     if len(argv) > 3:

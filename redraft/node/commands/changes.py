@@ -75,7 +75,7 @@ def _format_changes(found: list[Entry], count: int) -> list[Any]:
 
 @command(
     "REDRAFT CHANGES", -5, _FLAGS, group="server", since="7.0.0", acl="admin dangerous",
-    summary="Return a shard's committed writes in log order",
+    summary="Return a shard's committed writes in log order", traits="while_unconfirmed",
 )  # fmt: skip
 def changes(context: SessionContext, argv: list[bytes]) -> Any:
     node, session = context.node, context.session
@@ -127,6 +127,7 @@ def _schedule_poll(node: Node, session: Session, blocked: Blocked, raft: RaftNod
         "For backups: return a group's membership at the start of its log, raw committed entries from an index, and "
         "the commit index; BEFORE adds the index and term of the preceding committed entry"
     ),
+    traits="shows_credentials",
 )  # fmt: skip
 def raw_entries(context: SessionContext, argv: list[bytes]) -> Any:
     raft = _group(context.node, argv[2], METADATA_GROUP)
@@ -144,6 +145,7 @@ def raw_entries(context: SessionContext, argv: list[bytes]) -> Any:
 @command(
     "REDRAFT RESERVE", -4, _FLAGS, group="server", since="7.0.0", acl="admin dangerous", level=TRANSACTIONS,
     summary="For backups: checkpoint shards at the next cut, while this connection lasts: <token> <shards>",
+    traits="while_unconfirmed",
 )  # fmt: skip
 def reserve(context: SessionContext, argv: list[bytes]) -> Any:
     node = context.node
@@ -156,7 +158,8 @@ def reserve(context: SessionContext, argv: list[bytes]) -> Any:
 
 @command(
     "REDRAFT CUT", -2, _FLAGS, group="server", since="7.0.0", acl="admin dangerous", level=TRANSACTIONS,
-    summary="Return a time and the log index of every shard at that instant: [<token>]", traits="after_replies",
+    summary="Return a time and the log index of every shard at that instant: [<token>]",
+    traits="after_replies while_unconfirmed",
 )  # fmt: skip
 def cut(context: SessionContext, argv: list[bytes]) -> Any:
     node, session = context.node, context.session
@@ -185,6 +188,7 @@ def parse_cut(words: list[bytes]) -> CutPosition | None:
         "For backups: pin a checkpoint of a shard until this connection closes; return its log position, its files, "
         "and the slots it fully contains: <shard> [<token> <index>]"
     ),
+    traits="while_unconfirmed",
 )  # fmt: skip
 def image(context: SessionContext, argv: list[bytes]) -> Any:
     node = context.node
@@ -198,6 +202,7 @@ def image(context: SessionContext, argv: list[bytes]) -> Any:
 @command(
     "REDRAFT IMAGE-READ", 5, _FLAGS, group="server", since="7.0.0", acl="admin dangerous",
     summary="For backups: read from a file of the pinned checkpoint: <name> <offset> <size>",
+    traits="while_unconfirmed",
 )  # fmt: skip
 def image_read(context: SessionContext, argv: list[bytes]) -> Any:
     node, size = context.node, min(MAX_CHUNK_BYTES, parse.positive(argv[4]))

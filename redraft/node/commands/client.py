@@ -35,7 +35,9 @@ _VALKEY_FILTERS = [
 ]  # fmt: skip
 
 _user_command = partial(command, flags="noscript loading stale", group="connection", acl="connection")
-_admin = partial(command, flags="admin noscript loading stale", group="connection", acl="connection")
+_admin = partial(
+    command, flags="admin noscript loading stale", group="connection", acl="connection", traits="while_unconfirmed"
+)
 
 container(
     "CLIENT", -2, group="connection", since="2.4.0", summary="Inspect and manage client connections",
@@ -168,7 +170,7 @@ def _kill(node: Node, wanted: ClientFilter) -> int:
 
 @_admin(
     "CLIENT PAUSE", -3, since="2.9.50", summary="Pause clients for a number of milliseconds",
-    syntax="timeout:integer mode=[WRITE|ALL]^6.2.0", traits="after_replies during_pause",
+    syntax="timeout:integer mode=[WRITE|ALL]^6.2.0", traits="after_replies during_pause while_unconfirmed",
 )  # fmt: skip
 def client_pause(context: SessionContext, argv: list[bytes]) -> Any:
     writes_only = False
@@ -199,7 +201,7 @@ def pause_clients(node: Node, request: tuple[int, bool]) -> None:
     node.pause.begin(milliseconds, writes_only=writes_only)
 
 
-@_admin("CLIENT UNPAUSE", 2, since="6.2.0", summary="Resume paused clients", traits="during_pause")
+@_admin("CLIENT UNPAUSE", 2, since="6.2.0", summary="Resume paused clients", traits="during_pause while_unconfirmed")
 def client_unpause(context: SessionContext, argv: list[bytes]) -> Any:
     _share_pause(context, PauseChange(context.node.clock.monotonic_ns()))
     return context.gather(_unpause, None, acknowledge)
@@ -312,7 +314,7 @@ def _set_flag(session: Session, flag: str, word: bytes) -> Any:
 
 @_admin(
     "CLIENT UNBLOCK", -3, since="5.0.0", summary="End another connection's blocking command",
-    syntax="client-id [TIMEOUT|ERROR]", traits="after_replies",
+    syntax="client-id [TIMEOUT|ERROR]", traits="after_replies while_unconfirmed",
 )  # fmt: skip
 def client_unblock(context: SessionContext, argv: list[bytes]) -> Any:
     by_error = False

@@ -279,14 +279,14 @@ for _name, _since in (("REPLICAS", "5.0.0"), ("SLAVES", "3.0.0")):
     command(
         f"CLUSTER {_name}", 3, "admin stale", group="cluster", since=_since, summary="List a master's replicas",
         tips=("nondeterministic_output",), syntax="node-id",
-        deprecated="5.0.0 `CLUSTER REPLICAS`" if _name == "SLAVES" else "",
+        deprecated="5.0.0 `CLUSTER REPLICAS`" if _name == "SLAVES" else "", traits="while_unconfirmed",
     )(_replicas)  # fmt: skip
 
 
 @command(
     "CLUSTER COUNT-FAILURE-REPORTS", 3, "admin stale", group="cluster", since="3.0.0",
     summary="Return 0: Raft does not use failure reports",
-    tips=("nondeterministic_output",), syntax="node-id",
+    tips=("nondeterministic_output",), syntax="node-id", traits="while_unconfirmed",
 )  # fmt: skip
 def count_failure_reports(context: SessionContext, argv: list[bytes]) -> Any:
     if argv[2] not in [name_of(context.node, member) for member in _all_members(context.node)]:
@@ -299,7 +299,7 @@ def count_failure_reports(context: SessionContext, argv: list[bytes]) -> Any:
 
 @command(
     "CLUSTER FAILOVER", -2, "admin stale no_async_loading", group="cluster", since="3.0.0",
-    summary="Transfer leadership to this node", syntax="options=[FORCE|TAKEOVER]",
+    summary="Transfer leadership to this node", syntax="options=[FORCE|TAKEOVER]", traits="while_unconfirmed",
 )  # fmt: skip
 def failover(context: SessionContext, argv: list[bytes]) -> Any:
     node = context.node
@@ -346,7 +346,7 @@ for _name, _arity, _since, _syntax in (
 
 @command(
     "CLUSTER SAVECONFIG", 2, "admin stale no_async_loading", group="cluster", since="3.0.0",
-    summary="No-op: cluster membership is always persisted",
+    summary="No-op: cluster membership is always persisted", traits="while_unconfirmed",
 )  # fmt: skip
 def saveconfig(context: SessionContext, argv: list[bytes]) -> Any:
     return OK

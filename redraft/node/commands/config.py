@@ -30,7 +30,7 @@ container("CONFIG", -2, group="server", since="2.0.0", summary="Read and change 
 
 @_sub(
     "CONFIG GET", -3, since="2.0.0", summary="Return the settings matching patterns", syntax="{parameter}...",
-    history="7.0.0 Takes several patterns",
+    history="7.0.0 Takes several patterns", traits="in_place while_unconfirmed",
 )  # fmt: skip
 def get(context: SessionContext, argv: list[bytes]) -> Any:
     found = context.node.settings.get(argv[2:])
@@ -69,7 +69,7 @@ def set_(context: SessionContext, argv: list[bytes]) -> Any:
     return _execute(context, SetConfig(list(zip(argv[2::2], argv[3::2], strict=True))))
 
 
-@_sub("CONFIG RESETSTAT", 2, since="2.0.0", summary="Reset the INFO counters")
+@_sub("CONFIG RESETSTAT", 2, since="2.0.0", summary="Reset the INFO counters", traits="in_place while_unconfirmed")
 def resetstat(context: SessionContext, argv: list[bytes]) -> Any:
     return context.gather(_reset_statistics, None, acknowledge)
 

@@ -68,7 +68,7 @@ _sub = partial(
     group="server",
     since="1.0.0",
     enabled_by="enable-debug-command",
-    traits="in_place",
+    traits="in_place while_unconfirmed",
 )
 _blocking = partial(_sub, flags="admin noscript loading stale no_multi")
 """Declares a subcommand that blocks its session and therefore cannot run in MULTI."""

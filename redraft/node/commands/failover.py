@@ -64,7 +64,7 @@ def _choose_successors(node: Node, target: tuple[str, int] | None) -> dict[int, 
 @command(
     "FAILOVER", -1, "admin noscript stale", group="server", since="6.2.0", level=PEER_QUERIES,
     summary="Transfer the leadership of this node's shards to other replicas",
-    syntax="target=[TO {host port [FORCE]}] [ABORT] [TIMEOUT milliseconds]", traits="after_replies",
+    syntax="target=[TO {host port [FORCE]}] [ABORT] [TIMEOUT milliseconds]", traits="after_replies while_unconfirmed",
 )  # fmt: skip
 def failover(context: SessionContext, argv: list[bytes]) -> Any:
     if len(argv) == 2 and argv[1].lower() == b"abort":

@@ -22,7 +22,7 @@ _STOP_FIRST = "ERR hotkey tracking session in progress, stop tracking first"
 
 _hotkeys = partial(
     command, flags="admin noscript", group="server", since="8.6.0", tips=("request_policy:special",),
-    traits="after_replies",
+    traits="after_replies while_unconfirmed",
 )  # fmt: skip
 
 container("HOTKEYS", -2, group="server", since="8.6.0", summary="Find the most expensive keys", help_since="8.6.1")

@@ -40,7 +40,7 @@ def _node_id(word: bytes) -> NodeId:
 
 @command(
     "REDRAFT JOIN", -5, _FLAGS, group="server", since="7.0.0", acl="admin dangerous",
-    summary="Add the node at an address as a learner (sent by the joining node)",
+    summary="Add the node at an address as a learner (sent by the joining node)", secrets=lambda argv: [4],
 )  # fmt: skip
 def join(context: SessionContext, argv: list[bytes]) -> Any:
     node = context.node
@@ -79,6 +79,7 @@ def replace(context: SessionContext, argv: list[bytes]) -> Any:
 @command(
     "REDRAFT TABLE", -2, _FLAGS, group="server", since="7.0.0", acl="admin dangerous",
     summary="Return this node's copy of the cluster metadata, at the latest or the given version",
+    traits="while_unconfirmed",
 )  # fmt: skip
 def table(context: SessionContext, argv: list[bytes]) -> Any:
     tables = context.node.config.tables
@@ -126,6 +127,7 @@ def table(context: SessionContext, argv: list[bytes]) -> Any:
 @command(
     "REDRAFT SHARDS", -2, _FLAGS, group="server", since="7.0.0", acl="admin dangerous",
     summary="List shards with their slots, leaders and local replication progress; ALL includes retired shards",
+    traits="while_unconfirmed",
 )  # fmt: skip
 def shards(context: SessionContext, argv: list[bytes]) -> Any:
     """ALL is for readers of the logs. It adds `ready`: whether this node leads and has applied all earlier terms."""
@@ -157,7 +159,7 @@ def shards(context: SessionContext, argv: list[bytes]) -> Any:
 
 @command(
     "REDRAFT LEADERS", 2, _FLAGS, group="server", since="7.0.0", acl="admin dangerous",
-    summary="List the recent leader changes seen by this node, with their reasons",
+    summary="List the recent leader changes seen by this node, with their reasons", traits="while_unconfirmed",
 )  # fmt: skip
 def leaders(context: SessionContext, argv: list[bytes]) -> Any:
     changes = [
@@ -189,7 +191,7 @@ def promote(context: SessionContext, argv: list[bytes]) -> Any:
 
 @command(
     "REDRAFT TRANSFER", 3, _FLAGS, group="server", since="7.0.0", acl="admin dangerous",
-    summary="Transfer leadership to another voter", traits="for_leader",
+    summary="Transfer leadership to another voter", traits="for_leader while_unconfirmed",
 )  # fmt: skip
 def transfer(context: SessionContext, argv: list[bytes]) -> Any:
     return context.node.membership.transfer(_node_id(argv[2]))
@@ -198,6 +200,7 @@ def transfer(context: SessionContext, argv: list[bytes]) -> Any:
 @command(
     "REDRAFT TRANSFER-SHARD", 4, _FLAGS, group="server", since="7.0.0", acl="admin dangerous", level=PEER_QUERIES,
     summary="Make a node the leader of a shard, and exempt the shard from leader balancing while it leads",
+    traits="while_unconfirmed",
 )  # fmt: skip
 def transfer_shard(context: SessionContext, argv: list[bytes]) -> Any:
     group = parse.integer_in(argv[2], 1, (1 << 63) - 1, "ERR shard id must be a positive integer")
@@ -210,6 +213,7 @@ def transfer_shard(context: SessionContext, argv: list[bytes]) -> Any:
 @command(
     "REDRAFT OVERVIEW", 2, _FLAGS, group="server", since="7.0.0", acl="admin dangerous",
     summary="Describe all shards and nodes as JSON, from the reports of all reachable nodes; works without a leader",
+    traits="while_unconfirmed",
 )  # fmt: skip
 def overview(context: SessionContext, argv: list[bytes]) -> Any:
     return reply_later(context, partial(gather_view, context.node), msgspec.json.encode)
@@ -217,7 +221,7 @@ def overview(context: SessionContext, argv: list[bytes]) -> Any:
 
 @command(
     "REDRAFT REPORT", 2, _FLAGS, group="server", since="7.0.0", acl="admin dangerous",
-    summary="Internal: return this node's contribution to the cluster view",
+    summary="Internal: return this node's contribution to the cluster view", traits="while_unconfirmed",
 )  # fmt: skip
 def report(context: SessionContext, argv: list[bytes]) -> Any:
     return msgspec.json.encode(node_report(context.node))
@@ -244,7 +248,8 @@ def reply_later(
 
 @command(
     "REDRAFT MEMBERS", 2, _FLAGS, group="server", since="7.0.0", acl="admin dangerous",
-    summary="List the cluster's members, with their lag over all shards", traits="for_leader asks_peers",
+    summary="List the cluster's members, with their lag over all shards",
+    traits="for_leader asks_peers while_unconfirmed",
 )  # fmt: skip
 def members(context: SessionContext, argv: list[bytes]) -> Any:
     node = context.node
@@ -257,7 +262,7 @@ def members(context: SessionContext, argv: list[bytes]) -> Any:
 
 @command(
     "REDRAFT VIEW", 2, _FLAGS, group="server", since="7.0.0", acl="admin dangerous",
-    summary="List the cluster's members as seen by this node; works without a leader",
+    summary="List the cluster's members as seen by this node; works without a leader", traits="while_unconfirmed",
 )  # fmt: skip
 def view(context: SessionContext, argv: list[bytes]) -> Any:
     return _member_rows(member_statuses(context.node))
@@ -285,6 +290,7 @@ def leave(context: SessionContext, argv: list[bytes]) -> Any:
         "Return a checksum of the local replica of a shard (default: the first) and its applied index; replicas at "
         "the same index have the same checksum"
     ),
+    traits="while_unconfirmed",
 )  # fmt: skip
 def digest(context: SessionContext, argv: list[bytes]) -> Any:
     """Flush, then hash the image, so that the digest covers what a restart would load."""
@@ -314,7 +320,7 @@ def digest(context: SessionContext, argv: list[bytes]) -> Any:
 
 @command(
     "REDRAFT STATUS", 2, _FLAGS, group="server", since="7.0.0", acl="admin dangerous",
-    summary="Report this node's Raft state (leader, term, indexes) and version",
+    summary="Report this node's Raft state (leader, term, indexes) and version", traits="while_unconfirmed",
 )  # fmt: skip
 def status(context: SessionContext, argv: list[bytes]) -> Any:
     node = context.node

@@ -87,7 +87,7 @@ def cancel(context: SessionContext, argv: list[bytes]) -> Any:
 
 @_admin(
     "REDRAFT MOVES", 2, summary="List running and recently finished slot migrations",
-    tips=("request_policy:all_shards", "nondeterministic_output"), traits="for_leader",
+    tips=("request_policy:all_shards", "nondeterministic_output"), traits="for_leader while_unconfirmed",
 )  # fmt: skip
 def moves(context: SessionContext, argv: list[bytes]) -> Any:
     """Each shard's leader reports the moves out of its shard, since it knows their progress. The first listed
@@ -144,7 +144,7 @@ def _running_row(number: int, each: SlotMove, moving: MigrationManager, now_ns: 
 @_admin(
     "REDRAFT SLOT-KEYS", 4, summary="Count the keys in each slot of a range: [<slot> <keys> ...]",
     complexity="O(N) with N slots that have keys", tips=("request_policy:all_shards", "nondeterministic_output"),
-    traits="for_leader",
+    traits="for_leader while_unconfirmed",
 )  # fmt: skip
 def slot_keys(context: SessionContext, argv: list[bytes]) -> Any:
     """Each shard's leader counts its keys by slot, over all databases; empty slots are left out."""
@@ -155,7 +155,7 @@ def slot_keys(context: SessionContext, argv: list[bytes]) -> Any:
     "REDRAFT SLOT-BYTES", 4,
     summary="Report the memory usage of each slot in a range: [<slot> <bytes> ...]",
     complexity="O(N) with N keys in those slots", tips=("request_policy:all_shards", "nondeterministic_output"),
-    traits="for_leader",
+    traits="for_leader while_unconfirmed",
 )  # fmt: skip
 def slot_bytes(context: SessionContext, argv: list[bytes]) -> Any:
     """Like SLOT-KEYS, but in bytes. Scans every key, over several ticks, because one large key can dominate a slot."""

@@ -19,7 +19,7 @@ log = logging.getLogger("redraft.peers")
 
 @command(
     "REDRAFT PEER", -7, "noscript loading stale skip_slowlog no_auth no_multi admin", group="server", since="7.0.0",
-    summary="Internal: start the handshake between two nodes", acl="admin", traits="from_nodes",
+    summary="Internal: start the handshake between two nodes", acl="admin", traits="from_nodes while_unconfirmed",
 )  # fmt: skip
 def peer(context: SessionContext, argv: list[bytes]) -> Any:
     node = context.node
@@ -40,7 +40,7 @@ def peer(context: SessionContext, argv: list[bytes]) -> Any:
 
 @command(
     "REDRAFT PROOF", 6, "noscript loading stale skip_slowlog no_auth no_multi admin", group="server", since="7.0.0",
-    summary="Internal: prove knowledge of the cluster secret", acl="admin", traits="from_nodes",
+    summary="Internal: prove knowledge of the cluster secret", acl="admin", traits="from_nodes while_unconfirmed",
 )  # fmt: skip
 def proof(context: SessionContext, argv: list[bytes]) -> Any:
     node, session = context.node, context.session
@@ -56,6 +56,7 @@ def proof(context: SessionContext, argv: list[bytes]) -> Any:
 @command(
     "REDRAFT LOGIN", -2, "noscript loading stale skip_slowlog no_auth no_multi admin", group="server", since="7.0.0",
     summary="Internal: log in a node's own client by proving knowledge of the cluster secret", acl="admin",
+    traits="while_unconfirmed",
 )  # fmt: skip
 def login(context: SessionContext, argv: list[bytes]) -> Any:
     session, access, logins = context.session, context.node.access, context.node.user_service.logins

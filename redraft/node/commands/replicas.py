@@ -70,7 +70,7 @@ def rebalance(context: SessionContext, argv: list[bytes]) -> Any:
 
 @_admin(
     "REDRAFT BALANCE-LEADERS", 2, summary="Transfer each shard to its preferred leader now",
-    tips=("request_policy:all_shards", "response_policy:all_succeeded"), traits="for_leader",
+    tips=("request_policy:all_shards", "response_policy:all_succeeded"), traits="for_leader while_unconfirmed",
 )  # fmt: skip
 def balance_leaders(context: SessionContext, argv: list[bytes]) -> Any:
     context.shard_ctx.leadership.pinned_term = Term(0)

@@ -17,7 +17,7 @@ MAX_RELATIVE_ERROR = 0.05
 
 @command(
     "PFSELFTEST", 1, "admin", group="hyperloglog", acl="hyperloglog", since="2.8.9",
-    summary="Check the HyperLogLog implementation",
+    summary="Check the HyperLogLog implementation", traits="while_unconfirmed",
 )  # fmt: skip
 def pfselftest(context: SessionContext, argv: list[bytes]) -> Any:
     sparse, dense, expected = hyperloglog.empty(), hyperloglog.empty(), bytearray(cardinality.REGISTERS)

@@ -39,7 +39,7 @@ _UNSUPPORTED_HINTS = {
     "SIMULATE-FAILURE": _AUTOMATIC,
 }
 
-_sub = partial(command, flags=_FLAGS, group="sentinel", since="2.8.4")
+_sub = partial(command, flags=_FLAGS, group="sentinel", since="2.8.4", traits="while_unconfirmed")
 
 container("SENTINEL", -2, group="sentinel", since="2.8.4", summary="Discovery for Redis Sentinel clients")
 

@@ -47,7 +47,7 @@ def time(context: SessionContext, argv: list[bytes]) -> Any:
 @command(
     "SAVE", 1, "admin noscript no_async_loading no_multi", group="server", since="1.0.0",
     summary="Flush the memtable to disk and wait", complexity="O(N) where N is the number of changed keys",
-    traits="after_replies",
+    traits="after_replies while_unconfirmed",
 )  # fmt: skip
 def save(context: SessionContext, argv: list[bytes]) -> Any:
     return context.gather(_flush, None, acknowledge_flush)
@@ -69,6 +69,7 @@ def _start_flush(node: Node, request: None) -> bool:
 @command(
     "BGSAVE", -1, "admin noscript no_async_loading", group="server", since="1.0.0",
     summary="Flush the memtable to disk in the background", complexity="O(1)", syntax="[SCHEDULE]^3.2.2",
+    traits="while_unconfirmed",
 )  # fmt: skip
 def bgsave(context: SessionContext, argv: list[bytes]) -> Any:
     if len(argv) == 2 and argv[1].lower() == b"cancel":
@@ -90,6 +91,7 @@ def bgsave(context: SessionContext, argv: list[bytes]) -> Any:
 @command(
     "BGREWRITEAOF", 1, "admin noscript no_async_loading", group="server", since="1.0.0",
     summary="Flush the memtable in the background so that the log can be compacted", complexity="O(1)",
+    traits="while_unconfirmed",
 )  # fmt: skip
 def bgrewriteaof(context: SessionContext, argv: list[bytes]) -> Any:
     return context.gather(_start_flush, None, lambda _: Status(b"Background append only file rewriting started"))
@@ -112,7 +114,8 @@ def _last_save_s(node: Node, request: None) -> int:
     "SHUTDOWN", -1, "admin noscript loading stale no_multi allow_busy", group="server", since="1.0.0",
     summary="Stop the node; NOSAVE skips the final flush, so the next startup replays the log",
     complexity="O(N) where N is the number of changed keys",
-    syntax="[NOSAVE|SAVE] [NOW]^7.0.0 [FORCE]^7.0.0 [ABORT]^7.0.0 [FAILOVER]^9.0.0", traits="after_replies saves_first",
+    syntax="[NOSAVE|SAVE] [NOW]^7.0.0 [FORCE]^7.0.0 [ABORT]^7.0.0 [FAILOVER]^9.0.0",
+    traits="after_replies saves_first while_unconfirmed",
 )  # fmt: skip
 def shutdown(context: SessionContext, argv: list[bytes]) -> Any:
     words = [word.lower() for word in argv[1:]]
@@ -159,7 +162,7 @@ def _text(value: object) -> bytes:
 
 @command(
     "MONITOR", 1, "admin noscript loading stale", group="server", since="1.0.0",
-    summary="Stream every command that this node receives", traits="after_replies",
+    summary="Stream every command that this node receives", traits="after_replies while_unconfirmed",
 )  # fmt: skip
 def monitor(context: SessionContext, argv: list[bytes]) -> Any:
     session = context.session
@@ -201,7 +204,7 @@ _MODULES = "ERR Error loading the extension: redraft does not support modules"
 
 @command(
     "MODULE LIST", 2, "admin noscript", group="server", since="4.0.0", summary="List modules (always empty)",
-    tips=("nondeterministic_output_order",),
+    tips=("nondeterministic_output_order",), traits="while_unconfirmed",
 )  # fmt: skip
 def module_list(context: SessionContext, argv: list[bytes]) -> Any:
     return []

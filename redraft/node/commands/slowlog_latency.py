@@ -22,10 +22,11 @@ from redraft.resp.reply import Map, Verbatim
 SLOWLOG_DEFAULT_COUNT = 10
 _BAD_COUNT = "ERR count should be greater than or equal to -1"
 
-_slowlog = partial(command, flags="admin loading stale", group="server", traits="in_place")
+_slowlog = partial(command, flags="admin loading stale", group="server", traits="in_place while_unconfirmed")
 _latency = partial(
     command, flags="admin noscript loading stale", group="server",
-    tips=("nondeterministic_output", "request_policy:all_nodes", "response_policy:special"), traits="in_place",
+    tips=("nondeterministic_output", "request_policy:all_nodes", "response_policy:special"),
+    traits="in_place while_unconfirmed",
 )  # fmt: skip
 
 container("SLOWLOG", -2, group="server", since="2.2.12", summary="Inspect the slow log", help_since="6.2.0")
@@ -182,6 +183,7 @@ def latency_graph(context: SessionContext, argv: list[bytes]) -> Any:
     "LATENCY HISTOGRAM", -2, "admin noscript loading stale", group="server", since="7.0.0",
     summary="Return latency histograms for the given commands, or all",
     tips=("nondeterministic_output", "request_policy:all_nodes", "response_policy:special"), syntax="[command...]",
+    traits="while_unconfirmed",
 )  # fmt: skip
 def latency_histogram(context: SessionContext, argv: list[bytes]) -> Any:
     def reply(parts: list[list[CommandCounts]]) -> Any:
@@ -197,7 +199,8 @@ def latency_histogram(context: SessionContext, argv: list[bytes]) -> Any:
 @command(
     "LATENCY RESET", -2, "admin noscript loading stale", group="server", since="2.8.13",
     summary="Clear the samples of the given events, or all",
-    tips=("request_policy:all_nodes", "response_policy:all_succeeded"), syntax="[event...]", traits="in_place",
+    tips=("request_policy:all_nodes", "response_policy:all_succeeded"), syntax="[event...]",
+    traits="in_place while_unconfirmed",
 )  # fmt: skip
 def latency_reset(context: SessionContext, argv: list[bytes]) -> Any:
     names = [name.decode("latin-1") for name in argv[2:]]

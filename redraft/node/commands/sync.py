@@ -34,7 +34,7 @@ REPLICA, NO_KEYS, NO_FUNCTIONS = "replica", "no-keys", "no-functions"
 
 @command(
     "SYNC", 1, "admin noscript no_async_loading no_multi", group="server", since="1.0.0",
-    summary="Send all data as an RDB file", traits="after_replies in_place",
+    summary="Send all data as an RDB file", traits="after_replies in_place while_unconfirmed",
 )  # fmt: skip
 def sync(context: SessionContext, argv: list[bytes]) -> Any:
     node, session = context.node, context.session
@@ -50,7 +50,7 @@ def sync(context: SessionContext, argv: list[bytes]) -> Any:
 
 @command(
     "PSYNC", -3, "admin noscript no_async_loading no_multi", group="server", since="2.8.0",
-    summary="Like SYNC, preceded by a FULLRESYNC line", traits="after_replies in_place",
+    summary="Like SYNC, preceded by a FULLRESYNC line", traits="after_replies in_place while_unconfirmed",
     syntax="replicationid offset",
 )  # fmt: skip
 def psync(context: SessionContext, argv: list[bytes]) -> Any:
@@ -62,7 +62,7 @@ def psync(context: SessionContext, argv: list[bytes]) -> Any:
 
 @command(
     "REPLCONF", -1, "admin noscript loading stale allow_busy", group="server", since="3.0.0",
-    summary="Declare client capabilities and filters before SYNC", traits="in_place",
+    summary="Declare client capabilities and filters before SYNC", traits="in_place while_unconfirmed",
 )  # fmt: skip
 def replconf(context: SessionContext, argv: list[bytes]) -> Any:
     if len(argv) % 2 == 0:
@@ -90,7 +90,7 @@ def _apply_rdb_filter(session: Session, wanted: bytes) -> None:
     "REDRAFT EXPORT", -3, "noscript no_multi admin", group="server", since="7.0.0", acl="admin dangerous",
     summary="Send the RDB records of a shard that this node leads, or at a cut: <shard> [<token> <index>]"
     " [FORMAT|LOSSY-FORMAT <name>]",
-    traits="after_replies in_place",
+    traits="after_replies in_place while_unconfirmed",
 )  # fmt: skip
 def export(context: SessionContext, argv: list[bytes]) -> Any:
     node, session = context.node, context.session

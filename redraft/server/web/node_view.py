@@ -123,7 +123,7 @@ class NodeView:
 
     def _require_confirmed(self, command: Words) -> None:
         try:
-            check_confirmed(self._node.users, self.user_name, self._node.table.lookup_forwarded(list(command)))
+            check_confirmed(self._node, self.user_name, self._node.table.lookup_forwarded(list(command)))
         except CommandError as error:
             raise UnavailableError(error.text.removeprefix("CLUSTERDOWN ")) from None
 

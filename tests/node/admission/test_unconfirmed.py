@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from redraft.acl.unconfirmed import ALLOWED
-from redraft.node.commands.all import TABLE
 from support.access import ALL, administer, run
 from support.fleet import Fleet
 from support.shards import FourShardWorld
@@ -13,13 +11,13 @@ from support.world import World
 
 REFUSED = (
     "CONFIG SET requirepass mine", "CONFIG SET read-consistency stale", "CONFIG REWRITE", "ACL LIST", "ACL LOG",
-    "ACL GETUSER admin", "ACL SETUSER me on", "ACL DELUSER admin", "ACL LOAD", "ACL SAVE", "MONITOR", "SLOWLOG GET",
-    "REDRAFT ENTRIES 0 1", "REDRAFT REMOVE 1", "REDRAFT SPLIT 1", "REDRAFT CHANGES 1 FROM -", "SYNC",
+    "ACL GETUSER admin", "ACL SETUSER me on", "ACL DELUSER admin", "ACL LOAD", "ACL SAVE",
+    "REDRAFT ENTRIES 0 1", "REDRAFT REMOVE 1", "REDRAFT SPLIT 1",
 )  # fmt: skip
 HARMLESS = (
     "CLIENT PAUSE 1 WRITE", "CLIENT UNPAUSE", "CLIENT NO-EVICT on", "CLIENT KILL ID 999", "CLIENT UNBLOCK 999",
     "SLOWLOG RESET", "LATENCY RESET", "CONFIG RESETSTAT", "HOTKEYS GET", "ACL DRYRUN guest PING",
-    "CLUSTER SAVECONFIG",
+    "CLUSTER SAVECONFIG", "MONITOR", "SLOWLOG GET", "COMMANDLOG GET 1 slow", "REDRAFT CHANGES 1 FROM -",
 )  # fmt: skip
 
 
@@ -84,5 +82,24 @@ def test_one_of_two_voters_knows_its_users_until_it_restarts() -> None:
     assert "cannot confirm its users" in str(run(fleet, 2, "CONFIG SET timeout 9"))
 
 
-def test_the_allowed_commands_exist() -> None:
-    assert all(TABLE.find(name.encode()) for name in ALLOWED)
+@pytest.mark.parametrize("had_password", [False, True])
+def test_users_and_the_log_are_shown_only_if_they_hold_no_password(had_password: bool) -> None:
+    fleet = Fleet(cluster_secret="hunter2")
+    fleet.pass_time(3000)
+    if had_password:
+        assert run(fleet, 1, "ACL SETUSER app >pw", "ACL DELUSER app") == [b"OK", 1]
+    fleet.cut(3)
+    fleet.pass_time(3000)
+    replies = run(fleet, 3, "ACL LIST", "ACL GETUSER default", "ACL LOG", "REDRAFT ENTRIES 0 1", "CONFIG SET timeout 9")
+    assert [isinstance(each, Exception) for each in replies] == [had_password] * 4 + [True]
+
+
+def test_the_slow_log_and_monitor_show_no_credentials() -> None:
+    fleet = isolated(World, restarts=False)
+    fleet.pass_time(2000)
+    monitor = fleet[3].connect()
+    assert monitor("MONITOR") == b"OK"
+    administer(fleet, 3, "CONFIG SET slowlog-log-slower-than 0", "CONFIG SET cluster-secret hunter2")
+    run(fleet, 3, "AUTH admin hunter2", "ACL SETUSER a >hunter2", "REDRAFT JOIN 10.0.0.9:7000 new hunter2")
+    for shown in map(str, (monitor.replies(), run(fleet, 3, "SLOWLOG GET 99"))):
+        assert ("(redacted)" in shown, "hunter2" in shown) == (True, False)
