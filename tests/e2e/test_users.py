@@ -249,3 +249,28 @@ def test_the_last_node_of_an_open_cluster_hands_out_its_data(start: Start) -> No
         header = next(line for line in stream if line.strip())
         assert header.startswith(b"$"), header
         assert stream.read(5) == b"REDIS"
+
+
+def test_recovery_into_a_new_directory_keeps_the_survivors_rules(
+    start: Start, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    (tmp_path / "acl").write_text("user leaver on >x\n")
+    first = start("first", *SECRET, "--requirepass", "pw").wait_ready()
+    options = ("--port", free_port(), "--aclfile", tmp_path / "acl", *SECRET)
+    second = start("second", "--join", f"127.0.0.1:{first.port}", *options).wait_ready()
+    eventually(lambda: ask(first.port, "AUTH leaver x") == b"OK")
+    assert ask(second.port, "AUTH pw", "SET k v") == b"OK"
+    second.stop()
+    first.stop()
+    (tmp_path / "acl").write_text("")
+    start("second", *options).wait_ready().stop()  # without a majority, the removal stays uncommitted
+
+    survivors = ("--dir", tmp_path / "second", "--dir", tmp_path / "first")
+    assert succeeds("recover", "--yes", *survivors, "--to", tmp_path / "new")
+    assert "with their passwords: default\n" in capsys.readouterr().out
+    for _ in range(2):
+        server = start("new").wait_ready()
+        assert is_closed(server.port)
+        assert ask(server.port, "AUTH pw", "GET k") == b"v"
+        assert ask(server.port, "AUTH pw", "ACL USERS") == [b"default"]
+        server.stop()

@@ -29,9 +29,9 @@ from redraft.server.recovery.force_new_cluster import (
     recover,
     resolve_transactions,
 )
-from redraft.server.recovery.logins import describe_logins, possible_logins
+from redraft.server.recovery.logins import describe_logins, merged_access, possible_logins
 from redraft.server.recovery.restore import require_empty, table_after
-from redraft.server.startup.access_file import read_access
+from redraft.server.startup.access_file import read_access, write_access
 from redraft.server.store.shard_storage import open_shard, shard_groups
 from redraft.slots import SlotRanges
 from redraft.storage.directory import DataDirectory, read_identity
@@ -112,9 +112,12 @@ def _merge(paths: list[Path], new: Path, *, yes: bool) -> int:
             print(line)
         print(MERGE_WARNING, end="")
         confirm(CONFIRMATION, yes=yes)
-        merge_survivors.merge(chosen, images, new)
+        metadata = [*chosen[METADATA_GROUP].entries(METADATA_GROUP, Index(0))]
+        oldest_first = sorted(survivors, key=lambda each: each.end(METADATA_GROUP))
+        access_state = merged_access(metadata, [read_access(each.directory) for each in oldest_first])
+        merge_survivors.merge(chosen, images, new, lambda directory: write_access(directory, access_state))
         lost = _slots_of(chosen[METADATA_GROUP].store, {*map(GroupId, range(1, count + 1))} - chosen.keys())
-        logins = possible_logins(entries_after(chosen[METADATA_GROUP].store, METADATA_GROUP))
+        logins = possible_logins(metadata, access_state)
     print(*describe_logins(logins), sep="\n")
     if not all(image.is_whole for image in images.values()):
         print(_repair_first(new))

@@ -1,4 +1,4 @@
-"""Says who can log in to a recovered or restored node."""
+"""Who can log in to a recovered or restored node."""
 
 from __future__ import annotations
 
@@ -14,11 +14,31 @@ from redraft.node.users.definitions import with_inherited
 from redraft.raft.messages import Entry
 
 
-def possible_logins(metadata: Iterable[Entry], access_state: bytes | None = None) -> list[User]:
-    """The users that can log in to a node that starts without options on a metadata log. Raises CorruptDataError."""
-    table, state = UserTable(), decode_state(access_state or b"") or AccessState()
+def _user_table(metadata: Iterable[Entry]) -> UserTable:
+    table = UserTable()
     for index, change in user_changes(metadata):
         table.apply(change, index)
+    return table
+
+
+def merged_access(metadata: Iterable[Entry], access_states: Iterable[bytes | None]) -> bytes:
+    """The access state for a node made from survivors: the rules that they enforced beyond the metadata log.
+
+    Later states take precedence. The new node has read no configuration yet. Raises CorruptDataError.
+    """
+    table = _user_table(metadata)
+    merged = AccessState(index=table.index)
+    for data in access_states:
+        state = decode_state(data or b"") or AccessState()
+        merged.pending |= table.undeclared(state.pending, state.index)
+        if state.inherited or merged.inherited is None:
+            merged.inherited = state.inherited
+    return merged.encode()
+
+
+def possible_logins(metadata: Iterable[Entry], access_state: bytes | None = None) -> list[User]:
+    """The users that can log in to a node that starts without options on a metadata log. Raises CorruptDataError."""
+    table, state = _user_table(metadata), decode_state(access_state or b"") or AccessState()
     definitions = {name: each.rules for name, each in table.records.items()}
     definitions |= table.undeclared(state.pending, state.index)
     definitions |= dict.fromkeys((state.declared or {}).get(ARGUMENTS, {}).keys() - {DEFAULT_USER})

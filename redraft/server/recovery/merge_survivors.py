@@ -10,7 +10,7 @@ continues. By Raft's log matching property, nothing is lost. A log that was neve
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from itertools import chain, takewhile
 from pathlib import Path
@@ -174,7 +174,12 @@ def resolve_transactions(chosen: Mapping[GroupId, SurvivorData], images: Mapping
     return resolve(shards)
 
 
-def merge(chosen: Mapping[GroupId, SurvivorData], images: Mapping[GroupId, ChosenImage], path: Path) -> None:
+def merge(
+    chosen: Mapping[GroupId, SurvivorData],
+    images: Mapping[GroupId, ChosenImage],
+    path: Path,
+    add_files: Callable[[DataDirectory], None] | None = None,
+) -> None:
     """Build a single-node cluster at `path` from the chosen logs and images. Raises UserError, StorageError."""
     outcomes = resolve_transactions(chosen, images).appended  # here, since `restore` omits the flushed entries
 
@@ -188,4 +193,4 @@ def merge(chosen: Mapping[GroupId, SurvivorData], images: Mapping[GroupId, Chose
     config = chosen[METADATA_GROUP]
     count = max(each.directory.identity.shards for each in chosen.values())
     shards = [shard(GroupId(FIRST_SHARD_GROUP + place)) for place in range(count)]
-    restore(path, config.first_conf(METADATA_GROUP), [*config.entries(METADATA_GROUP, Index(0))], shards)
+    restore(path, config.first_conf(METADATA_GROUP), [*config.entries(METADATA_GROUP, Index(0))], shards, add_files)

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import secrets
 import shutil
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack
 from pathlib import Path
 from typing import NamedTuple
@@ -66,9 +66,16 @@ def require_empty(path: Path) -> None:
         raise UserError(f"redraft: {path} is not empty")
 
 
-def restore(path: Path, conf: ConfState, config: Sequence[Entry], shards: Sequence[RestoredShard]) -> list[str]:
+def restore(
+    path: Path,
+    conf: ConfState,
+    config: Sequence[Entry],
+    shards: Sequence[RestoredShard],
+    add_files: Callable[[DataDirectory], None] | None = None,
+) -> list[str]:
     """Build a single-node cluster at `path` from all shards and the metadata log `config`, whose initial membership is
-    `conf`. Returns the report on cross-shard transactions. Raises UserError, StorageError."""
+    `conf`. `add_files` runs before the directory is marked finished. Returns the report on cross-shard transactions.
+    Raises UserError, StorageError."""
     require_empty(path)
     table = ClusterMetadata()
     initial_members: dict[GroupId, ConfState] = {}
@@ -106,6 +113,8 @@ def restore(path: Path, conf: ConfState, config: Sequence[Entry], shards: Sequen
             stack.callback(image.close)
         report = resolve_transactions(directory, store, images).report
         complete_recovery(directory, store, images)
+        if add_files is not None:
+            add_files(directory)
         directory.set_identity(structs.replace(directory.identity, unfinished=False))
     return report
 

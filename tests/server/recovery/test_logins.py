@@ -6,7 +6,7 @@ import pytest
 
 from redraft.ids import Index
 from redraft.node.users.access_state import AccessState
-from redraft.server.recovery.logins import describe_logins, possible_logins
+from redraft.server.recovery.logins import describe_logins, merged_access, possible_logins
 from support.world import World
 
 
@@ -34,3 +34,14 @@ def test_a_directory_that_is_recovered_in_place_keeps_its_inherited_password() -
 def test_a_user_of_the_command_line_does_not_survive_a_start_without_options() -> None:
     state = AccessState(declared={"arguments": {b"bob": b"on nopass"}}, pending={b"bob": b"on nopass"})
     assert [user.name for user in possible_logins([], state.encode())] == [b"default"]
+
+
+@pytest.mark.parametrize(
+    ("survivors", "expected"),
+    [([None], None), ([(), None], ()), ([(b"a",), (), None], (b"a",)), ([(), (b"a",), (b"b",)], (b"b",))],
+)
+def test_merged_survivors_keep_the_newest_known_password(
+    survivors: list[tuple[bytes, ...] | None], expected: tuple[bytes, ...] | None
+) -> None:
+    states = [AccessState(inherited=each).encode() for each in survivors]
+    assert merged_access([], [*states, None, b"corrupt"]) == AccessState(inherited=expected).encode()
