@@ -44,7 +44,7 @@ groups:
           summary: "node {{ $labels.node }} lags by {{ $value }} entries on shard {{ $labels.shard }}"
 
       - alert: RedraftDiskNearlyFull
-        expr: redraft_disk_free_ratio < 0.1
+        expr: redraft_disk_free_ratio < 0.1 or (redraft_disk_free_ratio and redraft_disk_full == 1)
         for: 1m
         labels: {severity: critical}
         annotations:

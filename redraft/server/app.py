@@ -148,7 +148,7 @@ class App:
             address = settings.announce_address or members.get(NodeId(directory.identity.node_id)) or bound
             groups = shard_groups(directory.identity)
             used_bytes = sum(map(bytes_of_files, (directory.log_path, *map(directory.image_path, groups))))
-            disk = self._disk = Disk(directory.path, used_bytes)
+            disk = self._disk = Disk(directory.path, used_bytes, len(settings.shared_port_nodes) or 1)
             store = LogStore.of(directory, disk)
             storages = {group: open_shard(directory, store, group, opened, disk) for group in groups}
             persistence = LogWriter(store, settings)

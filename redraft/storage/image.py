@@ -543,7 +543,7 @@ class ImageWriter:
         """A flush spans all keys. Directly above the bottom level, it would make one compaction rewrite the image.
         RocksDB stacks overlapping files, so a copy of the previous meta record can take that level instead."""
         disk, size_bytes = self._image.disk, self._image.compactions.size_bytes
-        return size_bytes > max(COMPACTION_FILES * disk.file_bytes, disk.room_bytes() // 4)
+        return size_bytes > max(COMPACTION_FILES * disk.file_bytes, disk.share_bytes() // 4)
 
     def abort(self) -> None:
         """Discard the flush instead of finishing it, or after that has failed."""

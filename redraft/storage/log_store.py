@@ -635,7 +635,7 @@ class LogStore:
         with self._flushing, translated(f"compacting the log {self.path}"):
             if self._synced is not None and self._failed is None:
                 needed_bytes = self.compactions.needed_bytes + memtable_bytes(self._db)
-                if needed_bytes <= self._disk.room_bytes() + self._disk.floor_bytes // 2:
+                if needed_bytes * self._disk.processes <= self._disk.room_bytes() + self._disk.floor_bytes // 2:
                     self._db.compact_range(None, None)
 
     # Memory, statistics and shutdown.
@@ -654,7 +654,11 @@ class LogStore:
         """Flush RocksDB's write buffers (8 MB or more) to disk. Takes about 60 ms, in any thread, without blocking
         others. Raises StorageError."""
         with self._flushing, translated(f"writing the log {self.path}"):
-            if self._synced is not None and self._failed is None and memtable_bytes(self._db) < self._disk.room_bytes():
+            if (
+                self._synced is not None
+                and self._failed is None
+                and memtable_bytes(self._db) < self._disk.share_bytes()
+            ):
                 self._db.flush()
 
     def statistics(self) -> dict[str, int]:

@@ -15,8 +15,10 @@ from __future__ import annotations
 
 import os
 import struct
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
+from typing import BinaryIO
 
 from redraft.errors import CorruptDataError
 from redraft.ids import GroupId, Index
@@ -61,6 +63,19 @@ def read_sideloaded(directory: Path, pointer: bytes) -> bytes:
     return data
 
 
+@contextmanager
+def _appending(path: Path) -> Iterator[BinaryIO]:
+    """Open a file for appending. A failure truncates it again, or a full disk would leave no room to restart."""
+    file = path.open("ab")
+    size_bytes = file.tell()
+    try:
+        with file:
+            yield file
+    except OSError:
+        os.truncate(path, size_bytes)
+        raise
+
+
 class SideloadedFiles:
     """The files of one log store, and which entries need them."""
 
@@ -81,7 +96,7 @@ class SideloadedFiles:
         if is_new:
             self.last_number = self._open[group] = self.last_number + 1
         number = self._open[group]
-        with path_of(self._directory, number).open("ab") as file:
+        with _appending(path_of(self._directory, number)) as file:
             for entry in entries:
                 pointer = POINTER.pack(number, file.tell(), len(entry.data), crc_of(entry.data))
                 file.write(entry.data)

@@ -18,7 +18,7 @@ from redraft.raft.messages import ConfState, Entry, SnapshotMeta
 from redraft.storage import log_store, sideloaded
 from redraft.storage.log_reader import LAST_NUMBER, Hole, LogReader
 from redraft.storage.log_store import GroupUpdate, LogStore
-from redraft.storage.sideloaded import numbers_in, path_of
+from redraft.storage.sideloaded import SideloadedFiles, numbers_in, path_of
 
 ONE, TWO = GroupId(1), GroupId(2)
 LARGE = 1000
@@ -192,3 +192,15 @@ def test_a_repair_keeps_all_but_the_corrupt_entry(open_node: Callable[..., Any])
     flip(path_of(node.path / "log", 2))
     main(["repair", str(node.path), "--yes"])
     assert open_node().call(b"MGET", *values) == [None if key == b"key3" else values[key] for key in values]
+
+
+def test_a_failed_write_gives_its_space_back(tmp_path, monkeypatch):
+    def fail(_):
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    files = SideloadedFiles(tmp_path)
+    files.add(1, [Entry(index=1, term=1, data=b"kept")], 1 << 20)
+    monkeypatch.setattr("redraft.storage.sideloaded.os.fdatasync", fail)
+    with pytest.raises(OSError, match="No space"):
+        files.add(1, [Entry(index=2, term=1, data=bytes(100_000))], 1 << 20)
+    assert [each.read_bytes() for each in tmp_path.iterdir()] == [b"kept"]

@@ -171,8 +171,10 @@ def _node_problems(member: MemberStatus, probe: Probe, *, has_leader: bool) -> l
         found.append(f"{name}: {hold}")
     if corrupt := status.get("corrupt"):
         found.append(f"{name} has unrepaired corruption in {corrupt}: do not restart it, and see its log")
-    if (free := status.get("disk-free-percent", 100)) < FREE_PERCENT:
+    if (free := status.get("disk-free-percent", 100)) < FREE_PERCENT or status.get("disk-full"):
         found.append(f"the disk of {name} is nearly full: {free} % free")
+    if status.get("out-of-memory"):
+        found.append(f"{name} is nearly out of memory, so its shards refuse writes that add data")
     if trouble := status.get("archive-trouble"):
         found.append(f"{name} cannot archive the log: {trouble}")
     return found

@@ -19,6 +19,7 @@ class DiskState:
 
     def __init__(self) -> None:
         self.free_bytes = AMPLE_BYTES
+        """This process's share of the free space."""
         self.is_short = False
         """Whether all reclaimable space is needed now."""
         self.has_refused = False

@@ -32,6 +32,8 @@ class StoreNeeds(NamedTuple):
     """Whether waiting may free space."""
     log_lag: float = 0
     """How far the log store's background work is behind. Writes must wait at 1, and other leaders' entries at 2."""
+    processes: int = 1
+    """The number of nodes that share the free space."""
 
 
 class ProcessInfo(Protocol):

@@ -359,5 +359,7 @@ def status(context: SessionContext, argv: list[bytes]) -> Any:
             (b"shards-led", found.shards_led),
             (b"oldest-undecided-ms", oldest_undecided_ms(node)),
             (b"access-warning", node.user_service.passwords.warning.encode()),
+            (b"disk-full", int(node.disk.is_full)),
+            (b"out-of-memory", int(node.is_memory_full)),
         ]
     )

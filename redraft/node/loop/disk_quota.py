@@ -104,18 +104,20 @@ class DiskQuota:
         node, disk = self._node, self._disk
         self._measured_ms, (free, total), needs = node.steady_ms, node.process.disk_size(), node.process.store_needs()
         reserve = reserve_bytes(node.settings, total)
-        disk.free_bytes = free = free if reserve else AMPLE_BYTES
+        free = free if reserve else AMPLE_BYTES
+        disk.free_bytes = free // needs.processes
         unflushed = self._count_unflushed()
         self._is_exhausted = free < reserve // EXHAUSTED_DIVISOR + unflushed
         disk.refuses_deletions = free < reserve // LAST_DIVISOR
         hysteresis = disk.is_full * reserve // 4
         must_wait = self._judge_shortage(free - reserve - unflushed - hysteresis, needs)
-        is_lagging = self._limit_unflushed(free)
+        is_lagging = self._limit_unflushed(disk.free_bytes)
         disk.stalls_writes = is_lagging or needs.log_lag >= 1 or must_wait
         disk.is_ample = free - reserve > FREQUENT_BYTES and not disk.stalls_writes
-        disk.append_bytes = disk.proposal_bytes = free - reserve // EXHAUSTED_DIVISOR - unflushed
+        usable = (free - reserve // EXHAUSTED_DIVISOR) // needs.processes - unflushed
         if self._is_needed_for_deletions:
-            disk.append_bytes = disk.proposal_bytes = free - reserve // LAST_DIVISOR
+            usable = (free - reserve // LAST_DIVISOR) // needs.processes
+        disk.append_bytes = disk.proposal_bytes = usable
         if needs.log_lag >= 2:
             disk.append_bytes = 0
 

@@ -92,7 +92,7 @@ def _problems(node: Node) -> Iterator[str]:
         yield warning
     if node.clock_offsets.is_skewed:
         yield "its clock is out of sync"
-    if (free := node.process.disk_free_percent()) < FREE_PERCENT:
+    if (free := node.process.disk_free_percent()) < FREE_PERCENT or node.disk.is_full:
         yield f"its disk is nearly full: {free:.0f}% free"
     if node.is_memory_full:
         yield "it is nearly out of memory, so its shards refuse writes that add data"

@@ -136,6 +136,8 @@ NODE_METRICS: tuple[tuple[Metric, Callable[[Node], Samples]], ...] = (
         lambda node: len(node.integrity.unrepaired)),
     _scalar("redraft_disk_free_ratio", GAUGE, "Free fraction of the data disk.",
         lambda node: node.process.disk_free_percent() / 100),
+    _scalar("redraft_disk_full", GAUGE, "1 if this node has no disk space for writes that add data.",
+        lambda node: node.disk.is_full),
     _scalar("redraft_archive_failing", GAUGE, "1 if log archiving (archive-log) is failing on this node.",
         lambda node: bool(node.process.archive_error())),
     _scalar("redraft_archive_restorable_until_seconds", GAUGE,

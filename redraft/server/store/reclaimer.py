@@ -65,8 +65,11 @@ class Reclaimer:
 
     def needs(self) -> StoreNeeds:
         """What the stores need of the disk."""
-        headroom_bytes = 2 * COMPACTION_FILES * self._disk.file_bytes
-        return StoreNeeds(headroom_bytes, self._compaction_bytes, not self._is_idle, self._store.lag())
+        processes = self._disk.processes
+        headroom_bytes = (processes + 1) * COMPACTION_FILES * self._disk.file_bytes
+        return StoreNeeds(
+            headroom_bytes, processes * self._compaction_bytes, not self._is_idle, self._store.lag(), processes
+        )
 
     def on_flushed(self) -> None:
         """Note that a store has changed."""
@@ -84,7 +87,7 @@ class Reclaimer:
             stores = [self._store.compactions, *(each.image.compactions for each in self._storages.values())]
             self._used_bytes = sum(each.size_bytes for each in stores)
             self._disk.rescale(self._used_bytes)
-            if self._disk.room_bytes() < 4 * self._used_bytes or any(each.is_outdated() for each in stores):
+            if self._disk.share_bytes() < 4 * self._used_bytes or any(each.is_outdated() for each in stores):
                 await trio.to_thread.run_sync(self._update, [*self._storages.values()], self._store.payload_bytes())
             self._compaction_bytes = max((each.needed_bytes for each in stores if not each.is_paused), default=0)
             await self._wait(pause)
@@ -109,7 +112,7 @@ class Reclaimer:
         while True:
             await self._wait(pause)
             await self._reclaim_log()
-            if self._node.disk.is_short or self._disk.room_bytes() < 2 * self._used_bytes:
+            if self._node.disk.is_short or self._disk.share_bytes() < 2 * self._used_bytes:
                 for shard_ctx in sorted(filter(self._has_changed, self._node.shards), key=self._garbage, reverse=True):
                     if self._node.disk.is_short or self._has_much_garbage(shard_ctx):
                         await self._reclaim_image(shard_ctx, wake)
@@ -153,7 +156,7 @@ class Reclaimer:
         if compactions.is_paused and storage.changes - self._last_pass(shard_ctx).changes > MAX_UNCOMPACTED_FLUSHES:
             return True
         has_much = self._garbage(shard_ctx) * GARBAGE_DIVISOR > total_bytes(compactions.tables)
-        return has_much and self._disk.room_bytes() < self._used_bytes
+        return has_much and self._disk.share_bytes() < self._used_bytes
 
     async def _reclaim_image(self, shard_ctx: ShardContext, wake: Callable[[], None]) -> None:
         storage = self._storages[shard_ctx.shard.group]

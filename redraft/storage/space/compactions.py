@@ -45,7 +45,7 @@ class Compactions:
 
     def configure(self, options: Options, size_bytes: int) -> None:
         """Set the options with which a database of this size is opened."""
-        self.is_paused = self.is_suspended or size_bytes > self._disk.room_bytes()
+        self.is_paused = self.is_suspended or size_bytes > self._disk.share_bytes()
         self._applied, self._version, self.size_bytes = self._options(), None, size_bytes
         options.set_max_manifest_file_size(self._disk.file_bytes)
         for name, value in self._applied.items():
@@ -67,7 +67,7 @@ class Compactions:
         if version != self._version:
             self._version, self.tables = version, list_tables(database)
             self.size_bytes = total_bytes(self.tables)
-        size_bytes, room = self.size_bytes, self._disk.room_bytes()
+        size_bytes, room = self.size_bytes, self._disk.share_bytes()
         needed = size_bytes
         if room < 4 * (size_bytes + incoming_bytes):
             base_level = database.property_int_value("rocksdb.base-level") or BOTTOM_LEVEL
@@ -88,7 +88,7 @@ class Compactions:
 
     def fits(self) -> bool:
         """Whether there is room for one compaction."""
-        return self.needed_bytes <= self._disk.room_bytes()
+        return self.needed_bytes <= self._disk.share_bytes()
 
     def _linked_bytes(self) -> int:
         """The size of the files that a checkpoint shares, which are the oldest. Compacting them frees nothing. This

@@ -30,8 +30,9 @@ def disk_size(path: Path | str) -> tuple[int, int]:
 class Disk:
     """The space that the stores of one node share."""
 
-    def __init__(self, path: Path, used_bytes: int = 0) -> None:
-        """`used_bytes` is the current size of the stores."""
+    def __init__(self, path: Path, used_bytes: int = 0, processes: int = 1) -> None:
+        """`used_bytes` is the current size of the stores. `processes` counts the nodes on this file system."""
+        self.processes = processes
         self._path = path
         self.floor_bytes = 0
         """The free space that only the Raft log may use, because a failed log write stops the node."""
@@ -44,9 +45,13 @@ class Disk:
         free, total = disk_size(self._path)
         return free - self.floor_bytes if total else UNKNOWN_BYTES
 
+    def share_bytes(self) -> int:
+        """The room for work that cannot stop at the floor, even if all processes start such work at once."""
+        return self.room_bytes() // self.processes
+
     def rescale(self, used_bytes: int) -> None:
         """Adapt the file size to the space that the stores have or could take, if that has changed much."""
-        wanted = min(max((used_bytes + self.room_bytes()) // FILES_PER_DISK, MIN_FILE_BYTES), MAX_FILE_BYTES)
+        wanted = min(max((used_bytes + self.share_bytes()) // FILES_PER_DISK, MIN_FILE_BYTES), MAX_FILE_BYTES)
         if not wanted * 2 // 3 <= self.file_bytes <= wanted * 3 // 2:
             self.file_bytes = wanted
 

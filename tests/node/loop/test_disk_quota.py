@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import pairwise
+
 import pytest
 
 from redraft.errors import DiskFullError
@@ -99,6 +101,8 @@ def test_the_disk_quota_applies_to_a_single_node() -> None:
     pass_time(world, 200)
     assert refused([client("SET a 1")]) == [True]
     assert client("GET a") is None
+    assert b"its disk is nearly full" in client("REDRAFT OVERVIEW")
+    assert (b"disk-full", 1) in pairwise(client("REDRAFT STATUS"))
     disk.is_full = False
     world.node.raft_tick()
     assert client("SET a 1") == b"OK"
@@ -150,6 +154,15 @@ def test_an_entry_that_exceeds_the_free_space_is_refused() -> None:
     pass_time(world, 100)
     assert refused([client("SET", "a", bytes(2 << 20)), client("SET b 1")]) == [True, False]
     assert client("KEYS *") == [b"b"]
+
+
+def test_an_entry_may_take_only_its_process_s_share_of_the_free_space() -> None:
+    world = World(disk_reserve="1mb")
+    world.node.process = disk = Disk()
+    disk.is_full, disk.left_bytes, disk.store_needs = True, 8 << 20, lambda: StoreNeeds(processes=4)
+    client = world.connect()
+    pass_time(world, 100)
+    assert refused([client("SET", "a", bytes(size)) for size in (2 << 20, 1 << 19)]) == [True, False]
 
 
 def test_a_cross_shard_write_that_exceeds_the_free_space_is_refused() -> None:
