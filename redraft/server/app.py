@@ -69,6 +69,7 @@ from redraft.server.store.scrubber import Scrubber
 from redraft.server.store.shard_storage import DiskShardStorage, new_shard, open_shard, shard_groups
 from redraft.server.store.watermark_file import WatermarkFile
 from redraft.server.system import capacity, gc_control, sd_notify
+from redraft.server.system.allocator import release_free_memory
 from redraft.server.system.fd_limits import apply_fd_limits
 from redraft.server.transfer.migrate import MigrateRunner
 from redraft.server.transfer.rdb_sync import CheckpointExporter
@@ -264,6 +265,7 @@ class App:
         for storage in storages.values():
             storage.remove_leftovers()
         store.open_for_writing()
+        release_free_memory()  # the buffers that verified the log, before the images start to compact
         opened.open_first(images)
         node.state_loss.save_boot_history = directory.save_boot_history
         for data in kept[-1:]:
