@@ -402,3 +402,19 @@ def test_a_member_whose_membership_entries_are_lost_is_not_repaired(
     flip(max((directory / "log").glob("*.log")), 0.9)
     status, said = repair(directory, "--yes")
     assert (status, "members 1 2" in said) == (1, True)
+
+
+def test_later_entries_replay_if_the_one_that_added_their_database_is_lost(
+    repair: Callable[..., Any], open_node: Callable[..., Any], tmp_path: Path
+) -> None:
+    node = open_node(tmp_path / "running", databases=32)
+    node.call(b"SELECT", b"20")
+    for number in range(FLUSHED, KEYS):
+        node.call(b"SET", b"key%03d" % number, value(number))
+    directory = shutil.copytree(node.path, tmp_path / "data")
+    for path in (directory / "log").glob("*.log"):
+        path.write_bytes(path.read_bytes().replace(b"DATABASES", b"DATABASEX"))
+    assert repair(directory, "--yes")[0] == 0
+    node = open_node(directory, databases=32)
+    node.call(b"SELECT", b"20")
+    assert KEYS - 1 in keys_of(node)

@@ -12,7 +12,7 @@ import pytest
 from redraft.storage.image import Image
 from redraft.storage.image_records import FORMAT, ImageMeta
 from redraft.storage.sst.file_order import order_files
-from redraft.storage.sst.merged import MergedImage, Record
+from redraft.storage.sst.merged import Doubt, MergedImage, Record
 from support.sst_damage import HARMLESS, damage
 
 KEYS = [b"\0\0\0\0key%03d" % number for number in range(300)]
@@ -56,7 +56,8 @@ def test_intact_files_read_as_in_rocksdb(tmp_path: Path, *, has_manifest: bool) 
     expected = build(tmp_path, Random(0))
     if not has_manifest:
         next(tmp_path.glob("MANIFEST-*")).unlink()
-    assert proven(tmp_path) == expected
+    max_doubt = Doubt.NONE if has_manifest else Doubt.UNVERIFIED
+    assert {each.key: each.value for each in read(tmp_path) if each.doubt <= max_doubt} == expected
     assert not any(table.fault for table in order_files(tmp_path).tables)
 
 
@@ -103,3 +104,13 @@ def test_the_leftover_of_a_compaction_does_not_hide_a_missing_file(tmp_path: Pat
     missing.unlink()
     assert [table.path for table in order_files(tmp_path).tables if table.fault] == [missing]
     assert proven(tmp_path).items() <= expected.items()
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_missing_file_proves_nothing_without_the_manifest(tmp_path: Path, seed: int) -> None:
+    expected = build(tmp_path, Random(seed))
+    next(tmp_path.glob("MANIFEST-*")).unlink()
+    for file in sorted(tmp_path.glob("*.sst"))[:-1]:  # Without the newest, the image is at an earlier index.
+        aside = file.rename(tmp_path / "aside")
+        assert {}.items() < proven(tmp_path).items() <= expected.items()
+        aside.rename(file)

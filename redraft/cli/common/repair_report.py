@@ -15,6 +15,7 @@ from redraft.keyspace.keyspace import KeyspaceMeta
 from redraft.resp.quoting import quoted
 from redraft.server.recovery.repair_image import SalvagedImage
 from redraft.storage.directory import sync_directory, sync_file
+from redraft.storage.sst.merged import Doubt
 from redraft.storage.sst.table import Gap
 
 KEYS_FILE = "repair-keys.jsonl"
@@ -23,7 +24,7 @@ SHOWN_KEYS = 20
 
 def describe_keys(group: GroupId, image: SalvagedImage) -> Iterator[str]:
     """The report's lines about one shard."""
-    keyspace, outdated = image.keyspace, image.outdated
+    keyspace, outdated = image.keyspace, _outdated(image)
     for gap, reason in image.gaps:
         yield f"lost: shard {group}'s keys {_range(keyspace, gap)} that only one file had (count unknown): {reason}"
     for key, reason in islice(image.lost.items(), SHOWN_KEYS):
@@ -38,6 +39,9 @@ def describe_keys(group: GroupId, image: SalvagedImage) -> Iterator[str]:
         yield from (f"  {_name(keyspace, key)}" for key in sorted(outdated)[:SHOWN_KEYS])
     if len(outdated) > SHOWN_KEYS:
         yield f"  and {len(outdated) - SHOWN_KEYS} more"
+    if image.unverified:
+        count = counted(len(_unverified(image)), "key", grouped=False)
+        yield f"unverified: {count} of shard {group} may be outdated, and others may be lost: {image.unverified}"
 
 
 def write_keys(directory: Path, images: Mapping[GroupId, SalvagedImage]) -> None:
@@ -45,13 +49,22 @@ def write_keys(directory: Path, images: Mapping[GroupId, SalvagedImage]) -> None
     with (directory / KEYS_FILE).open("w") as file:
         for group, image in images.items():
             databases, has_slots = image.keyspace.numbers(), image.keyspace.has_slots
-            for status, keys in (("lost", image.lost), ("may-be-outdated", image.outdated)):
+            by_status = {"lost": [*image.lost], "may-be-outdated": _outdated(image), "unverified": _unverified(image)}
+            for status, keys in by_status.items():
                 for key in sorted(keys):
                     name = json_bytes(key_of(key, has_slots=has_slots))
                     fields = {"status": status, "shard": group, "database": databases.get(key[:4]), "key": name}
                     print(json.dumps(fields), file=file)
     sync_file(directory / KEYS_FILE)
     sync_directory(directory)
+
+
+def _outdated(image: SalvagedImage) -> list[bytes]:
+    return [key for key, doubt in image.doubts.items() if doubt > Doubt.UNVERIFIED]
+
+
+def _unverified(image: SalvagedImage) -> list[bytes]:
+    return [key for key, doubt in image.doubts.items() if doubt == Doubt.UNVERIFIED]
 
 
 def _name(keyspace: KeyspaceMeta, key: bytes) -> str:

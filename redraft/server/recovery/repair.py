@@ -80,7 +80,7 @@ class RepairResult(NamedTuple):
     @property
     def names_keys(self) -> bool:
         """Whether a key whose name is known is lost or may be outdated."""
-        return any(image.lost or image.outdated for image in self.images.values())
+        return any(image.lost or image.doubts for image in self.images.values())
 
     def add_faults(self, repairs: Mapping[GroupId, ShardRepair]) -> None:
         """Record what is wrong with the shards' images."""
@@ -164,10 +164,10 @@ def rebuild_directory(old: StoppedDirectory, new: Path, scratch: Path, max_doubt
         found.transactions.extend(resolution.report)
         shards: dict[GroupId, SalvagedShard] = {}
         for group, each in repairs.items():
-            found.entries[group] = each.write_log(store, resolution, found.lost_entries)
             if len(groups) > 1:
                 each.restore_ownership(table, is_log_intact=is_log_intact and not found.lost_entries)
-            found.images[group], shards[group] = each.write_image(directory, store), each.salvaged()
+            found.images[group], found.entries[group] = each.write(directory, store, resolution, found.lost_entries)
+            shards[group] = each.salvaged()
         if len(groups) > 1:
             if damage or found.lost_entries or any(each.has_lost_image for each in shards.values()):
                 require_known_owners(table, shards)

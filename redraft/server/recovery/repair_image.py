@@ -10,7 +10,7 @@ If the last case lacks the newest meta record, `repair_meta` replaces it.
 from __future__ import annotations
 
 import heapq
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Container, Iterator
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -24,7 +24,7 @@ from redraft.keyspace.keyspace import KeyspaceMeta
 from redraft.server.store.shard_storage import DiskShardStorage, point_of
 from redraft.shard.shard import FlushPoint
 from redraft.storage.image_reader import ImageReader
-from redraft.storage.image_records import PART_BYTES, WAS_DISCARDED, decode_meta
+from redraft.storage.image_records import FIRST_PART, PART_BYTES, WAS_DISCARDED, decode_meta
 from redraft.storage.loss_journal import read_losses
 from redraft.storage.sst.file_order import FileOrder, order_files
 from redraft.storage.sst.merged import Doubt, MergedImage, Record
@@ -53,6 +53,31 @@ class ImageSource:
     """Whether the newest meta record is lost. `point` is then from an older one, if any."""
     before_log: frozenset[Table] = frozenset()
     """With `lacks_meta`: the files known to hold no effect of an entry that is still in the log."""
+    unverified: str = ""
+    """Why keys outside the gaps may be outdated or lost too; empty if they cannot be."""
+
+    def doubt_all(self, reason: str, suspect_prefixes: Container[bytes] = ()) -> None:
+        """Mark every record as at least unverified, and those of some generations as possibly outdated."""
+        records = self.records
+
+        def doubted(record: Record) -> Record:
+            floor = Doubt.POSSIBLE if record.key[:4] in suspect_prefixes else Doubt.UNVERIFIED
+            return record._replace(doubt=max(record.doubt, floor))
+
+        self.records, self.unverified = lambda: map(doubted, records()), reason
+
+    def doubt_of_absent(self, key: bytes) -> Doubt:
+        """The evidence that a key without a record existed at `point`."""
+        if self.lacks_meta or any(gap.covers(key) for gap, _ in self.gaps):
+            return Doubt.POSSIBLE
+        return Doubt.UNVERIFIED if self.unverified else Doubt.NONE
+
+    def lost_ranges(self) -> list[tuple[Gap, str]]:
+        """The gaps that may have held live keys. Without the meta record, any generation may be live."""
+        if self.lacks_meta:
+            return [(gap, why) for gap, why in self.gaps if gap.low < FIRST_PART]
+        prefixes = self.point.keyspace.prefixes() if self.point else ()
+        return [(gap, why) for gap, why in self.gaps if any(gap.low[:4] <= each <= gap.high for each in prefixes)]
 
 
 class SalvagedImage(NamedTuple):
@@ -62,11 +87,14 @@ class SalvagedImage(NamedTuple):
     applied_index: Index
     """The applied index of the new image."""
     keyspace: KeyspaceMeta
+    """Gives the keys the database numbers that they have after the log is replayed."""
     gaps: list[tuple[Gap, str]]
     lost: dict[bytes, str]
     """The lost keys whose names are known, each with the cause."""
-    outdated: set[bytes]
-    """The kept keys that may be outdated, or may have been deleted."""
+    doubts: dict[bytes, Doubt]
+    """The keys that are not proven current after the replay."""
+    unverified: str
+    """See `ImageSource.unverified`."""
 
 
 def read_image(path: Path, log_start: Index, log_covers: LogCheck, stack: ExitStack) -> ImageSource:
@@ -107,10 +135,8 @@ def read_image(path: Path, log_start: Index, log_covers: LogCheck, stack: ExitSt
         states = (each for each, point in _earlier_points(path, order) if point.applied.index <= log_start)
         source.before_log = next((frozenset(each.tables) for each in states), frozenset())
     if order.last_sequence is None:
-        source.faults.append(
-            "the image's manifest is corrupt, so its files were ordered by their contents; if a file is missing too, "
-            "any key may be lost or outdated"
-        )
+        source.faults.append("the image's manifest is corrupt, so its files were ordered by their contents")
+        source.unverified = "a missing file cannot be detected without the manifest"
     return source
 
 
@@ -127,7 +153,7 @@ def _point(path: Path, image: MergedImage) -> tuple[FlushPoint | None, bool]:
     """The newest readable flush point, and whether it is current."""
     if (record := image.meta()) and record.value:
         with suppress(CorruptDataError):
-            return point_of(path, decode_meta(path, record.value)), not record.doubt
+            return point_of(path, decode_meta(path, record.value)), record.doubt <= Doubt.UNVERIFIED
     return None, False
 
 
@@ -139,30 +165,34 @@ def _earlier_points(path: Path, order: FileOrder) -> Iterator[tuple[FileOrder, F
             yield earlier, point
 
 
-def copy_image(source: ImageSource, storage: DiskShardStorage, point: FlushPoint, max_doubt: Doubt) -> SalvagedImage:
-    """Write the new image, without the records whose doubt exceeds `max_doubt`. Raises OSError, StorageError."""
+def copy_image(
+    source: ImageSource, storage: DiskShardStorage, max_doubt: Doubt, on_record: Callable[[Record], None]
+) -> tuple[int, dict[bytes, str]]:
+    """Write the new image, without the records whose doubt exceeds `max_doubt`. Return the number of keys, and the lost
+    ones. `on_record` gets each record, without its value if it is dropped. Raises OSError, StorageError."""
+    point = source.point
+    assert point is not None
     writer, prefixes = storage.writer(), point.keyspace.prefixes()
     lost = dict.fromkeys(sorted(source.losses), "the running node could not read its value")
-    keys, outdated = 0, set()
+    keys = 0
     readable = (record for record in source.records() if record.key not in source.losses)
     for record in heapq.merge(readable, [Record(*each) for each in sorted(source.losses.items())]):
         if record.key[:4] not in prefixes:
             continue
         if reason := _rejection(record, max_doubt):
             lost[record.key] = reason
+            on_record(record._replace(value=None))
             continue
         assert record.value is not None
         keys += 1
-        if record.doubt:
-            outdated.add(record.key)
+        on_record(record)
         if len(record.value) > PART_BYTES:
             for _ in writer.put_pieces(record.key, (record.value,)):
                 pass
         else:
             writer.put(record.key, record.value)
     writer.finish(point)
-    gaps = [(gap, why) for gap, why in source.gaps if any(gap.low[:4] <= each <= gap.high for each in prefixes)]
-    return SalvagedImage(keys, point.applied.index, point.keyspace, gaps, lost, outdated)
+    return keys, lost
 
 
 def _rejection(record: Record, max_doubt: Doubt) -> str:

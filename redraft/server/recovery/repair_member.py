@@ -57,8 +57,7 @@ def rebuild_member(old: StoppedDirectory, new: Path, max_doubt: Doubt) -> Repair
         directory = stack.enter_context(DataDirectory(new))
         store = stack.enter_context(closing(LogStore.of(directory)))
         for group, each in repairs.items():
-            found.entries[group] = each.write_log(store, Resolution(), found.lost_entries)
-            found.images[group] = each.write_image(directory, store)
+            found.images[group], found.entries[group] = each.write(directory, store, Resolution(), found.lost_entries)
         store.sync()
     verify_directory(new)
     found.add_faults(repairs)

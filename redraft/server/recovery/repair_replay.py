@@ -1,26 +1,28 @@
-"""Prepares a log for replay on an image whose log index is lost (`redraft repair`).
+"""Follows the doubts about an image's keys through its log, and prepares that log for replay (`redraft repair`).
 
-The image may already contain any prefix of the log, and no write may be applied twice. A write that replaces its keys
-is safe, as are the later writes to those keys. Any other write to a key that may already contain it is removed, and
-the key is reported as possibly outdated.
+A write that replaces its keys makes them current. Any other passes the highest doubt among its keys to all of them.
+
+An image whose log index is lost may already contain any prefix of the log, and no write may be applied twice. So a
+write that does not replace a key that may already contain it is removed, and the key is reported as possibly outdated.
 """
 
 from __future__ import annotations
 
 import re
-from collections import defaultdict
 from dataclasses import dataclass, field
 
 from msgspec import structs
 
 from redraft.errors import CommandError
-from redraft.keyspace.image_keys import image_key, key_of
+from redraft.keyspace import idempotency
+from redraft.keyspace.image_keys import image_key, prefix_of
 from redraft.keyspace.keyspace import KeyspaceMeta
 from redraft.node.commands.all import TABLE
 from redraft.raft.messages import Entry, EntryKind
 from redraft.server.recovery.repair_image import ImageSource
-from redraft.server.recovery.repair_slots import STEPS
+from redraft.server.recovery.repair_meta import database_limit, with_databases
 from redraft.shard import entry as entries
+from redraft.storage.sst.merged import Doubt, Record
 
 _VALID_TIME = re.compile(rb"[1-9]\d{0,14}")
 _EXPIRY_OPTIONS = {b"EX", b"PX", b"EXAT", b"PXAT"}
@@ -30,85 +32,108 @@ _EXPIRY_OPTIONS = {b"EX", b"PX", b"EXAT", b"PXAT"}
 class _Database:
     """What is known about a database's keys at the current entry."""
 
+    generation: int
+    """The generation that names its keys, even after it is flushed."""
     ahead: set[bytes] = field(default_factory=set)
     """Keys whose value may include later entries."""
-    exact: set[bytes] = field(default_factory=set)
-    """Keys whose value does not. A key in neither set is absent, perhaps because a later entry deleted it."""
-    uncertain: set[bytes] = field(default_factory=set)
-    """Keys for which the replay may give a different result than the original execution."""
+    doubts: dict[bytes, Doubt] = field(default_factory=dict)
+    dropped: set[bytes] = field(default_factory=set)
     is_flushed: bool = False
-
-    def is_exact(self, key: bytes) -> bool:
-        return (self.is_flushed or key in self.exact) and key not in self.uncertain
 
 
 class ReplayFilter:
-    """Filters the entries of one log, in order."""
+    """Takes the records of one image, and then filters the entries of its log in order. Keys are image keys."""
 
     def __init__(self, source: ImageSource, keyspace: KeyspaceMeta) -> None:
-        self._keyspace = keyspace
-        self._databases: defaultdict[int, _Database] = defaultdict(_Database)
-        numbers = keyspace.numbers()
-        for record in source.records():
-            if (number := numbers.get(record.key[:4])) is not None:
-                database = self._databases[number]
-                keys = database.exact if record.table in source.before_log else database.ahead
-                keys.add(key_of(record.key, has_slots=keyspace.has_slots))
+        self._source, self._keyspace = source, keyspace
+        self._databases = list(map(_Database, keyspace.generations))
+        self._receipts = _Database(idempotency.GENERATION)
+        self._by_prefix = {
+            prefix_of(each.generation, has_slots=keyspace.has_slots): each
+            for each in (*self._databases, self._receipts)
+        }
+        self._has_doubts = bool(source.gaps or source.lacks_meta or source.unverified)
+
+    def add(self, record: Record) -> None:
+        """Note a record of the new image, or a dropped one without its value."""
+        database = self._by_prefix[record.key[:4]]
+        if record.value is None:
+            database.dropped.add(record.key)
+            self._has_doubts = True
+        elif record.doubt or self._has_doubts:
+            database.doubts[record.key], self._has_doubts = record.doubt, True
+            if self._source.lacks_meta and record.table not in self._source.before_log:
+                database.ahead.add(record.key)
 
     def filter(self, entry: Entry) -> Entry:
         """Return the entry without its unsafe writes."""
-        if entry.kind is not EntryKind.NORMAL or not entry.data:
+        if entry.kind is not EntryKind.NORMAL or not entry.data or not self._has_doubts:
+            return entry
+        commands = list(entries.commands(entry.data))
+        admitted = [each for each in commands if self._admit(*each)]
+        if len(admitted) == len(commands):
             return entry
         fragments, selected = [], 0
-        for number, argv in entries.commands(entry.data):
-            if self._admit(number, argv):
-                fragments += [entries.select(number)] * (number != selected) + [entries.pack(tuple(argv))]
-                selected = number
+        for number, argv in admitted:
+            fragments += [entries.select(number)] * (number != selected) + [entries.pack(tuple(argv))]
+            selected = number
         header = entries.header(entry.data)
         return structs.replace(entry, data=entries.encode(header.time_ms, header.seed, fragments, level=header.level))
 
-    def uncertain_keys(self) -> set[bytes]:
-        """The image keys that may be outdated after the replay."""
-        return {
-            image_key(generation, key, has_slots=self._keyspace.has_slots)
-            for number, generation in enumerate(self._keyspace.generations)
-            for key in self._databases[number].uncertain
-        }
+    def doubts(self) -> dict[bytes, Doubt]:
+        """The keys that are not proven current after the replay."""
+        databases = (*self._databases, self._receipts)
+        return {key: doubt for each in databases for key, doubt in each.doubts.items() if doubt}
+
+    def numbering(self) -> KeyspaceMeta:
+        """The metadata that gives each key its database number after the replay."""
+        return structs.replace(self._keyspace, generations=[each.generation for each in self._databases])
 
     def _admit(self, number: int, argv: list[bytes]) -> bool:
         name, databases = argv[0].upper(), self._databases
-        if name in (b"FLUSHALL", b"FLUSHDB") and b"".join(argv[1:]).upper() in (b"", b"SYNC", b"ASYNC"):
-            for each in range(len(self._keyspace.generations)) if name == b"FLUSHALL" else (number,):
-                databases[each] = _Database(is_flushed=True)
+        if number >= len(databases):
+            return True  # It has no effect.
+        if limit := database_limit(argv):
+            self._keyspace = with_databases(self.numbering(), limit)
+            databases += map(_Database, self._keyspace.generations[len(databases) :])
+        elif name in (b"FLUSHALL", b"FLUSHDB") and b"".join(argv[1:]).upper() in (b"", b"SYNC", b"ASYNC"):
+            for each in range(len(databases)) if name == b"FLUSHALL" else (number,):
+                databases[each] = _Database(databases[each].generation, is_flushed=True)
         elif name == b"SWAPDB" and all(map(self._is_database, argv[1:])):
             first, second = map(int, argv[1:])
             databases[first], databases[second] = databases[second], databases[first]
         keys = self._keys(number, argv)
-        if _replaces(argv):
-            for database, key in keys:
+        replaces = _replaces(argv)
+        doubt = Doubt.NONE if replaces else max((self._doubt(*each) for each in keys), default=Doubt.NONE)
+        for database, key in keys:
+            database.doubts[key] = doubt
+            if replaces:
                 database.ahead.discard(key)
-                database.uncertain.discard(key)
-                database.exact.add(key)
-        elif not all(database.is_exact(key) for database, key in keys):
-            for database, key in keys:
-                database.uncertain.add(key)
         return not any(key in database.ahead for database, key in keys)
 
+    def _doubt(self, database: _Database, key: bytes) -> Doubt:
+        """The evidence that a write finds another value in the replay than it did originally."""
+        if key in database.ahead:
+            return Doubt.POSSIBLE
+        if key in database.doubts:
+            return database.doubts[key]
+        if key in database.dropped:
+            return Doubt.POSSIBLE
+        return Doubt.NONE if database.is_flushed else self._source.doubt_of_absent(key)
+
     def _keys(self, number: int, argv: list[bytes]) -> list[tuple[_Database, bytes]]:
-        name, database = argv[0].upper(), self._databases[number]
-        if name == b"REDRAFT":  # Internal commands, such as expiry, do not declare their keys.
-            return [] if argv[1] in STEPS else [(database, word) for word in argv[2:] if word in database.ahead]
         try:
-            keys = [(database, argv[position]) for position in TABLE.lookup_logged(argv).key_positions(argv)]
+            positions = TABLE.lookup_logged(argv).key_positions(argv)
         except CommandError:
             return []
-        if name in (b"MOVE", b"COPY"):
+        keys = [(self._databases[number], argv[position]) for position in positions]
+        if argv[0].upper() in (b"MOVE", b"COPY"):
             targets = filter(self._is_database, argv[len(keys) + 1 :])
             keys += [(self._databases[int(target)], keys[-1][1]) for target in targets]
-        return keys
+        return [(each, image_key(each.generation, key, has_slots=self._keyspace.has_slots)) for each, key in keys]
 
     def _is_database(self, word: bytes) -> bool:
-        return any(word == b"%d" % number for number in range(len(self._keyspace.generations)))
+        return any(word == b"%d" % number for number in range(self._keyspace.limit))
 
 
 def _replaces(argv: list[bytes]) -> bool:

@@ -19,8 +19,9 @@ from redraft.server.recovery.repair_log import (
     SalvagedEntry,
     copy_log,
     fill_holes,
+    startup_error,
 )
-from redraft.server.recovery.repair_meta import infer_keyspace
+from redraft.server.recovery.repair_meta import databases_needed, infer_keyspace, with_databases
 from redraft.server.recovery.repair_replay import ReplayFilter
 from redraft.server.recovery.repair_slots import SalvagedShard, ownership_from_metadata
 from redraft.server.recovery.transactions import Resolution, ShardHistory
@@ -35,7 +36,7 @@ from redraft.storage.stopped import StoppedDirectory
 
 
 class ShardRepair:
-    """The repair of one shard. Write its log, then its image. Methods raise OSError, StorageError."""
+    """The repair of one shard. Methods raise OSError, StorageError."""
 
     def __init__(
         self, old: StoppedDirectory, log: LogReader, state: GroupState, max_doubt: Doubt, stack: ExitStack
@@ -49,10 +50,10 @@ class ShardRepair:
             # The image has lost flushes: keep it, and treat the compacted entries after it as lost.
             self.base = SnapshotMeta(applied.index, applied.term, state.start.conf)
             state = state._replace(start=self.base)
+            self.source.doubt_all("the image lacks its latest flushes")
         elif applied and applied.index > state.start.index:
             self.base = SnapshotMeta(applied.index, applied.term, applied.conf)
         self._log, self._state, self._max_doubt = log, state, max_doubt
-        self._replay: ReplayFilter | None = None
 
     def history(self) -> ShardHistory:
         """The evidence about cross-shard transactions."""
@@ -70,27 +71,31 @@ class ShardRepair:
     def restore_ownership(self, table: ClusterMetadata, *, is_log_intact: bool) -> None:
         """Take the slots from the cluster metadata if the image has lost them. Raises UserError."""
         if (point := self.source.point) and self.source.lacks_meta:
+            is_log_intact = is_log_intact and not any(hole for _, hole in self._entries())
             owned = ownership_from_metadata(table, self._state.group, is_log_intact=is_log_intact)
             self.source.point = FlushPoint(point.applied, msgspec.structs.replace(point.keyspace, ownership=owned))
 
-    def write_log(self, store: LogStore, resolution: Resolution, lost: list[tuple[GroupId, Hole]]) -> tuple[int, Index]:
-        """As `copy_log`."""
-        entries, source = _with_outcomes(self._entries(), self._state.group, self.base.index, resolution), self.source
-        if source.point and source.lacks_meta and any(source.records()):
-            replay = self._replay = ReplayFilter(source, source.point.keyspace)
-            entries = ((replay.filter(entry), hole) for entry, hole in entries)
-        return copy_log(entries, self._state, self.base, store, lost)
-
-    def write_image(self, new: DataDirectory, store: LogStore) -> SalvagedImage:
-        """Write the new image, unless the shard starts empty."""
+    def write(
+        self, new: DataDirectory, store: LogStore, resolution: Resolution, lost: list[tuple[GroupId, Hole]]
+    ) -> tuple[SalvagedImage, tuple[int, Index]]:
+        """Write the new image, unless the shard starts empty, and the log. Also returns the result of `copy_log`."""
         source, group = self.source, self._state.group
-        if source.point is None:
-            return SalvagedImage(0, Index(0), Keyspace().meta(), [], {}, set())
-        with closing(Image(new.image_path(group))) as image:
-            result = copy_image(source, DiskShardStorage(image, store, group), source.point, self._max_doubt)
-        if self._replay is not None:
-            result.outdated.update(self._replay.uncertain_keys())
-        return result
+        entries = partial(_with_outcomes, group=group, last=self.base.index, resolution=resolution)
+        point = source.point or FlushPoint(AppliedPoint(), Keyspace().meta())
+        if source.lacks_meta or any(hole for _, hole in self._entries()):
+            needed = databases_needed(entry for entry, _ in entries(self._entries()))
+            if needed > len(point.keyspace.generations):
+                point = source.point = FlushPoint(point.applied, with_databases(point.keyspace, needed))
+        replay, keys, lost_keys = ReplayFilter(source, point.keyspace), 0, dict[bytes, str]()
+        if source.point is not None:
+            with closing(Image(new.image_path(group))) as image:
+                keys, lost_keys = copy_image(source, DiskShardStorage(image, store, group), self._max_doubt, replay.add)
+        filtered = ((replay.filter(entry), hole) for entry, hole in entries(self._entries()))
+        copied = copy_log(filtered, self._state, self.base, store, lost)
+        return SalvagedImage(
+            keys, point.applied.index, replay.numbering(), source.lost_ranges(), lost_keys, replay.doubts(),
+            source.unverified,
+        ), copied  # fmt: skip
 
     def _entries(self) -> Iterator[SalvagedEntry]:
         return fill_holes(self._log, self._state, self.base)
@@ -105,10 +110,11 @@ def _choose_source(
         source = read_image(old.image_path(state.group), start.index, partial(_log_covers, log, state), stack)
     applied = AppliedPoint(start.index, start.term, 0, start.conf)
     if source.lacks_meta and max_doubt > Doubt.NONE and any(source.records()):
-        keyspace, notes = infer_keyspace(source)
+        log_continues = source.point is not None and _log_covers(log, state, source.point.applied.index, None)
+        keyspace = infer_keyspace(source, log_continues=log_continues and not startup_error(old.path / "log"))
         if source.point is not None and source.point.applied.index > start.index:
             applied = source.point.applied
-        return replace(source, point=FlushPoint(applied, keyspace), faults=source.faults + notes)
+        return replace(source, point=FlushPoint(applied, keyspace))
     if source.point is not None and not source.lacks_meta:
         return source
     if not start.index:

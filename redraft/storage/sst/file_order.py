@@ -1,7 +1,7 @@
 """Orders an image's files from newest to oldest. Sequence numbers cannot, since compaction resets them to 0.
 
 With a manifest, the files of level 0 come first, and then each deeper level. Without one, only the flushes after the
-last compaction have a known order, and a missing file goes unnoticed.
+last compaction have a known order, and any unused file number may belong to a missing file.
 """
 
 from __future__ import annotations
@@ -29,6 +29,13 @@ class FileOrder(NamedTuple):
     def tables(self) -> list[Table]:
         """All files."""
         return self.ordered + self.unordered
+
+    def count_contiguous(self) -> int:
+        """The number of leading files between which no file can be missing unnoticed."""
+        if self.last_sequence is not None:
+            return len(self.ordered)
+        numbers = [int(table.path.stem) for table in self.ordered]
+        return sum(number == numbers[0] - rank for rank, number in enumerate(numbers))
 
     def earlier_states(self) -> Iterator[FileOrder]:
         """The image as it was before each of its latest flushes, newest first.

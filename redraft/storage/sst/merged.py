@@ -23,9 +23,11 @@ class Doubt(IntEnum):
     """The evidence that a record is outdated."""
 
     NONE = 0
-    POSSIBLE = 1
+    UNVERIFIED = 1
+    """Nothing points to this key, but the metadata that would prove it current is lost."""
+    POSSIBLE = 2
     """Unreadable data may hold a newer version or a deletion."""
-    LIKELY = 2
+    LIKELY = 3
     """The Bloom filter of that data also matches the key."""
 
 
@@ -46,6 +48,7 @@ class MergedImage:
     def __init__(self, order: FileOrder, stack: ExitStack) -> None:
         """`stack` closes the Bloom filters."""
         self._order, self._tables = order, order.tables
+        self._contiguous = order.count_contiguous()
         self._tombstones = [row for table in self._tables for row in table.range_tombstones or ()]
         self._incomplete = [
             (rank, table, open_filter(table, stack)) for rank, table in enumerate(self._tables) if not table.is_complete
@@ -96,7 +99,7 @@ class MergedImage:
         )
 
     def _doubt(self, key: bytes, rank: int) -> Doubt:
-        doubt = Doubt.NONE
+        doubt = Doubt.NONE if rank < self._contiguous else Doubt.UNVERIFIED
         for other_rank, table, may_contain in self._incomplete:
             if other_rank == rank or rank < other_rank < len(self._order.ordered):
                 continue  # An incomplete unordered file is never skipped: it may be the newest flush.
@@ -116,13 +119,12 @@ def _key(version: tuple[Row, int]) -> bytes:
 
 def _assemble(head: Record, count: int, parts: list[Record]) -> Record:
     """Join a split record. Unless all is current, the parts must be one whole version."""
-    parts = parts[:count]
+    parts, has_more = parts[:count], len(parts) > count
     if len(parts) < count or parts[-1].key != part_key(head.key, count - 1):
         return head._replace(value=None)
     pieces = [part.value or b"" for part in parts]
     doubt = max(each.doubt for each in (head, *parts))
-    if doubt and (
-        len({(each.doubt, each.table, each.sequence) for each in parts}) > 1 or len(pieces[-1]) == PART_BYTES
-    ):
+    may_be_mixed = len({(each.doubt, each.table, each.sequence) for each in parts}) > 1 or len(pieces[-1]) == PART_BYTES
+    if (doubt and has_more) or (doubt > Doubt.UNVERIFIED and may_be_mixed):
         return head._replace(value=None)
     return head._replace(value=b"".join(pieces), doubt=doubt)
