@@ -196,7 +196,7 @@ class Image:
         with self._opened.lock:
             if self._users.count > self._users.has_writer:
                 raise DiskFullError(f"{action} to free space: it is being read")
-            if self.disk.room_bytes() + self.disk.floor_bytes < RESTART_BYTES:
+            if self.disk.room_bytes() + self.disk.margin_bytes + self.disk.floor_bytes < RESTART_BYTES:
                 raise DiskFullError(f"{action}: the disk is full")
             self._close_files()
             self._is_writable, self.needs_restart = False, True
@@ -415,6 +415,7 @@ class Image:
         self._close_mirror()
         if self._is_writable:
             close_database(self._db, f"closing the image {self.path}")
+        self.compactions.running_bytes = 0
         self._opened.on_closed(self)
 
 

@@ -39,8 +39,9 @@ Exclusive = Callable[[], AbstractContextManager[None]]
 """Keeps readers out of the image."""
 
 
-def reclaim(image: Image, exclusive: Exclusive) -> Steps:
-    """Make one pass over an image. Flushes may run between the steps. Raises StorageError."""
+def reclaim(image: Image, exclusive: Exclusive, *, is_thorough: bool = False) -> Steps:
+    """Make one pass over an image. Flushes may run between the steps. A thorough pass also prunes files with little
+    garbage. Raises StorageError."""
     if image.has_failed_compaction():
         with exclusive():
             image.restart()
@@ -48,7 +49,7 @@ def reclaim(image: Image, exclusive: Exclusive) -> Steps:
     if not image.compactions.fits():
         image.compactions.is_suspended = True
         try:
-            yield from _prune(image, exclusive)
+            yield from _prune(image, exclusive, is_thorough=is_thorough)
         finally:
             image.compactions.is_suspended = False
     yield from _compact(image)
@@ -62,19 +63,20 @@ def _compact(image: Image) -> Steps:
         if not image.compactions.fits():
             return
         database, pin = image.hold()
+        image.compactions.running_bytes = image.compactions.needed_bytes
         with pin:
             database.compact_range(first, last)
         yield
         image.update_compactions()
 
 
-def _prune(image: Image, exclusive: Exclusive) -> Steps:
+def _prune(image: Image, exclusive: Exclusive, *, is_thorough: bool) -> Steps:
     with exclusive():
         image.restart()  # which ends a running compaction
     tables = image.compactions.tables
-    prunes_all = upper_bytes(tables) * WORTHWHILE_DIVISOR > total_bytes(tables)
+    prunes_all = is_thorough or upper_bytes(tables) * WORTHWHILE_DIVISOR > total_bytes(tables)
     for batch in batches(tables, min(COMPACTION_FILES * image.disk.file_bytes, image.disk.room_bytes() // 2)):
-        if image.compactions.fits() or not (prunes_all or batch[0].level == tables[0].level > 0):
+        if image.compactions.fits(times=2) or not (prunes_all or batch[0].level == tables[0].level > 0):
             return
         try:
             is_copied = _copy_live_records(image, batch, must_be_clean=prunes_all)

@@ -62,7 +62,7 @@ class Drill(ExitStack):
     def _value(self, key: int, version: int) -> bytes:
         return Random(version << 32 | key).randbytes(self.value_bytes)
 
-    def _batches(self, keys: Iterable[int]) -> Iterator[list[int]]:
+    def batches(self, keys: Iterable[int]) -> Iterator[list[int]]:
         left = iter(keys)
         while batch := [*itertools.islice(left, min(1000, max(1, BATCH_BYTES // self.value_bytes)))]:
             yield batch
@@ -70,7 +70,7 @@ class Drill(ExitStack):
     def write(self, keys: Iterable[int], *, retry_seconds: float = 0) -> bool:
         """Write new values. Returns False if the disks are full for longer than `retry_seconds`."""
         with closing(Connection(self.nodes[0].port)) as client:
-            for batch in self._batches(keys):
+            for batch in self.batches(keys):
                 version, began, self.last_batch = next(self._version), time.monotonic(), batch
                 words = [word for key in batch for word in (key, self._value(key, version))]
                 while isinstance(reply := client("MSET", *words), ReplyError):
@@ -97,7 +97,7 @@ class Drill(ExitStack):
         """Delete or expire all but the first keys."""
         kept = self.keys(kept_percent)
         with closing(Connection(self.nodes[0].port)) as client:
-            for batch in self._batches([key for key in self.versions if key not in kept]):
+            for batch in self.batches([key for key in self.versions if key not in kept]):
                 replies = client.pipeline([[command[0], b"%d" % key, *command[1:]] for key in batch])
                 assert replies == [1] * len(batch), replies
         self.versions = {key: version for key, version in self.versions.items() if key in kept}
@@ -108,7 +108,7 @@ class Drill(ExitStack):
             node.wait_ready()
             wait_for("the keys", lambda node=node: node("DBSIZE") == len(self.versions))
             with closing(Connection(node.port)) as client:
-                for batch in self._batches(self.versions):
+                for batch in self.batches(self.versions):
                     assert client("MGET", *batch) == [self._value(key, self.versions[key]) for key in batch]
         for shard in range(1, len(self.nodes[0]("REDRAFT", "SHARDS")) + 1) if not nodes else ():
             wait_for(f"equal replicas of shard {shard}", lambda shard=shard: len(self._digests(shard)) == 1)

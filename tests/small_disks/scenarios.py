@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
+from itertools import chain
+from random import Random
 
 from upgrade.releases import CURRENT, RELEASES, Node, extract, wait_for
 
@@ -29,6 +31,21 @@ def overwrite_cluster(drill: Drill) -> None:
     drill.start(3)
     drill.overwrite(4)
     drill.verify()
+
+
+def overwrite_hash(drill: Drill) -> None:
+    """Every flush writes the whole data set, however little was logged."""
+    (node,) = drill.start()
+    fields, random, model = drill.keys(40), Random(0), {}
+    with closing(Connection(node.port)) as client:
+        for batch in drill.batches([*fields, *fields[: len(fields) // 2]]):
+            model |= (values := {field: random.randbytes(drill.value_bytes) for field in batch})
+            reply = client("HSET", "hash", *chain(*values.items()))
+            assert isinstance(reply, int), reply
+        assert client("SAVE") == b"OK"
+    drill.restart(node)
+    for batch in drill.batches(fields):
+        assert node("HMGET", "hash", *batch) == [model[field] for field in batch]
 
 
 def delete(drill: Drill, nodes: int = 1) -> None:
@@ -173,7 +190,7 @@ def upgrade(drill: Drill) -> None:
 SCENARIOS = {
     each.__name__.replace("_", "-"): each
     for each in (
-        overwrite, overwrite_cluster, delete, delete_cluster, expire, large_values, split, snapshot, snapshot_when_full,
-        other_program, last_bytes, backup, upgrade,
+        overwrite, overwrite_cluster, overwrite_hash, delete, delete_cluster, expire, large_values, split, snapshot,
+        snapshot_when_full, other_program, last_bytes, backup, upgrade,
     )
 }  # fmt: skip

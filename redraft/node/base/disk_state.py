@@ -22,6 +22,9 @@ class DiskState:
         """This process's share of the free space."""
         self.is_short = False
         """Whether all reclaimable space is needed now."""
+        self.can_reclaim = False
+        """Whether the stores may have garbage."""
+        self.reclaim_round = 0
         self.has_refused = False
         """Set when an entry or a snapshot does not fit, which counts as a shortage for a while."""
         self.stalls_writes = False
@@ -39,6 +42,10 @@ class DiskState:
         """Whether that happened recently, so that reads must not wait for the local replicas."""
         self.is_ample = True
         """Whether there is so much space that no limit applies."""
+
+    def has_reclaimed_since(self, reclaim_round: int) -> bool:
+        """Whether the garbage that existed during that round is gone, as far as possible."""
+        return not self.can_reclaim or self.reclaim_round > reclaim_round + 1
 
     def admit_proposal(self, size_bytes: int) -> bool:
         """Take the space for a new entry, unless it does not fit."""

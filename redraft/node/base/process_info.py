@@ -34,6 +34,8 @@ class StoreNeeds(NamedTuple):
     """How far the log store's background work is behind. Writes must wait at 1, and other leaders' entries at 2."""
     processes: int = 1
     """The number of nodes that share the free space."""
+    reclaim_round: int = 0
+    """How often all stores have been visited to reclaim space."""
 
 
 class ProcessInfo(Protocol):

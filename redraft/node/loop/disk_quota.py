@@ -47,8 +47,6 @@ MAX_STALL_MS = 10_000
 """A node that has been short of space for this long is full, even if it is still reclaiming."""
 FLUSH_ALL_MS = 500
 """The interval between flushes of all shards while space is short."""
-MAX_FLUSH_FAILURES = 3
-"""Writes do not wait for a flush that has failed this often."""
 REFUSED_MS = 3000
 """How long a refused entry or snapshot counts as a shortage."""
 BEHIND_MS = 2000
@@ -107,17 +105,22 @@ class DiskQuota:
         free = free if reserve else AMPLE_BYTES
         disk.free_bytes = free // needs.processes
         unflushed = self._count_unflushed()
-        self._is_exhausted = free < reserve // EXHAUSTED_DIVISOR + unflushed
+        disk.can_reclaim, disk.reclaim_round = needs.can_reclaim, needs.reclaim_round
+        # A flush that has begun takes its space from `free`, and stops by itself.
+        reserved = unflushed - sum(size for each, size in self._unflushed.items() if each.flusher.has_begun)
+        self._is_exhausted = free < reserve // EXHAUSTED_DIVISOR + reserved
         disk.refuses_deletions = free < reserve // LAST_DIVISOR
         hysteresis = disk.is_full * reserve // 4
         must_wait = self._judge_shortage(free - reserve - unflushed - hysteresis, needs)
         is_lagging = self._limit_unflushed(disk.free_bytes)
         disk.stalls_writes = is_lagging or needs.log_lag >= 1 or must_wait
         disk.is_ample = free - reserve > FREQUENT_BYTES and not disk.stalls_writes
-        usable = (free - reserve // EXHAUSTED_DIVISOR) // needs.processes - unflushed
+        usable = (free - reserve // EXHAUSTED_DIVISOR) // needs.processes - reserved
         if self._is_needed_for_deletions:
             usable = (free - reserve // LAST_DIVISOR) // needs.processes
         disk.append_bytes = disk.proposal_bytes = usable
+        if must_wait:  # the writes that were admitted before the stall may use the reserve
+            disk.proposal_bytes = (free - reserve // FLOOR_DIVISOR) // needs.processes
         if needs.log_lag >= 2:
             disk.append_bytes = 0
 
@@ -143,15 +146,16 @@ class DiskQuota:
     def _judge_shortage(self, spare_bytes: int, needs: StoreNeeds) -> bool:
         """Set `is_short` and `is_full`, and flush everything in a shortage. Returns whether writes must wait."""
         disk, now_ms = self._disk, self._node.steady_ms
-        is_lacking = spare_bytes < needs.headroom_bytes or any(each.flusher.failures for each in self._unflushed)
+        is_lacking = spare_bytes < needs.headroom_bytes or any(each.flusher.is_blocked for each in self._unflushed)
         is_tight = is_lacking or (needs.can_reclaim and spare_bytes < needs.compaction_bytes)
         if not self._was_tight:
             self._tight_since_ms = now_ms
         self._was_tight, is_overdue = is_tight, now_ms - self._tight_since_ms >= MAX_STALL_MS
         if disk.has_refused:
             disk.has_refused, self._refused_until_ms = False, now_ms + REFUSED_MS
-        disk.is_short = is_tight or now_ms < self._refused_until_ms
-        can_free = needs.can_reclaim or any(each.flusher.failures < MAX_FLUSH_FAILURES for each in self._unflushed)
+        failures = max([each.flusher.failures for each in self._unflushed], default=0)
+        disk.is_short = is_tight or failures > 0 or now_ms < self._refused_until_ms
+        can_free = needs.can_reclaim or not all(each.flusher.is_blocked for each in self._unflushed)
         disk.is_full = is_lacking and (
             disk.is_full or self._is_exhausted or is_overdue or not (can_free or self._quiesced)
         )
@@ -159,12 +163,14 @@ class DiskQuota:
             self._flush_all_ms = now_ms + FLUSH_ALL_MS
             for shard_ctx in self._unflushed:
                 shard_ctx.flusher.request_unless_running()
-        return is_tight and not (disk.is_full or is_overdue)
+        return (is_tight or failures > 1) and not (disk.is_full or is_overdue)
 
     def _limit_unflushed(self, free_bytes: int) -> bool:
         """Flush the shard with the most unflushed entries if there are many. Returns whether writes must wait."""
-        sizes = {each: size for each, size in self._unflushed.items() if not each.flusher.failures}
-        waiting = {each: size for each, size in sizes.items() if not each.flusher.in_progress}
+        sizes = {each: size for each, size in self._unflushed.items() if not each.flusher.is_blocked}
+        waiting = {
+            each: size for each, size in sizes.items() if not (each.flusher.in_progress or each.flusher.failures)
+        }
         free_bytes = max(free_bytes, FLUSH_DIVISOR * MIN_FLUSH_BYTES)
         if sum(waiting.values()) > free_bytes // FLUSH_DIVISOR:
             max(waiting, key=waiting.__getitem__).flusher.request_unless_running()

@@ -19,7 +19,7 @@ image. Each replica decides this independently. If an image is found corrupt, al
 rebuilt too.
 
 A flush that runs out of disk space is undone: its keys are dirty again, and it is retried later. By then space may have
-been reclaimed, or the keys deleted. The node refuses writes that add data meanwhile (`node.loop.disk_quota`).
+been reclaimed, or the keys deleted. Writes wait after two failures, and are refused after three (`disk_quota`).
 
 A flush keeps its image's files open and uses part of every tick, so at most `MAX_FLUSHES` shards flush concurrently
 and the others queue.
@@ -67,7 +67,8 @@ SLICE_UNITS = 64
 MAX_FLUSHES = 4
 """The maximum number of concurrent flushes per node."""
 RETRY_MS, RETRY_FACTOR = 500, 4
-"""A flush that ran out of space is retried after this time, plus this multiple of its duration."""
+"""A failed flush is retried after this time, plus this multiple of its duration once it is blocked."""
+MAX_FAILURES = 3
 NAMED_KEYS = 5
 NO_ROOM = "no disk space to flush shard {}: free disk space, or delete the large keys that were changed last"
 
@@ -225,6 +226,7 @@ class Flusher:
         """The number of consecutive flushes that ran out of disk space."""
         self._retry_ms = 0
         """When the next attempt may begin; 0 if it may now."""
+        self._failed_round = 0
         self.snapshot_pins: dict[NodeId, Index] = {}
         """The index of the snapshot in transit to each node, which will need the log after it."""
         self._integrity = integrity
@@ -277,9 +279,19 @@ class Flusher:
             waiters.append(_Waiter(on_done, on_failed))
         self._wanted = True
 
+    @property
+    def is_blocked(self) -> bool:
+        """Whether the flush does not fit even after reclaiming space, so that nothing should wait for it."""
+        return self.failures >= MAX_FAILURES
+
+    @property
+    def has_begun(self) -> bool:
+        """Whether a flush is running, or between two of its first attempts."""
+        return (self.phase is not Phase.IDLE or self.failures > 0) and not self.is_blocked
+
     def retry_if_due(self) -> None:
-        """Start the next attempt of a flush that ran out of space, if it is time."""
-        if 0 < self._retry_ms <= self._node.steady_ms:
+        """Start the next attempt of a flush that ran out of space, once garbage has been reclaimed."""
+        if 0 < self._retry_ms <= self._node.steady_ms and self._node.disk.has_reclaimed_since(self._failed_round):
             self._retry_ms = 0
             self._flush_early()
 
@@ -613,21 +625,28 @@ class Flusher:
 
     def _on_disk_full(self) -> None:
         """Undo the flush, and schedule another attempt."""
-        reason = NO_ROOM.format(self._shard.group)
         if self.writer is not None:
             self.writer.abort()
         self._shard.undo_flush()
-        largest = large_unflushed_keys(self._shard.keyspace.databases, NAMED_KEYS)
-        names = "".join(f"; {repr(key[:100])[1:]} in database {number}: {size} bytes" for size, number, key in largest)
-        self._node.log_throttle.warning(log, "flush", "%s%s", reason, names)
         self.phase, self.writer, self._point, self._source = Phase.IDLE, None, None, None
         self._leave_queue()
         self._wants_rewrite |= self._is_rewriting
         self.failures += 1
+        self._failed_round = self._node.disk.reclaim_round
         took_ms = (self._node.clock.monotonic_ns() - self._started_ns) // 1_000_000
-        self._retry_ms, self._wanted = self._node.steady_ms + RETRY_MS + RETRY_FACTOR * took_ms, True
+        self._retry_ms, self._wanted = self._node.steady_ms + RETRY_MS + self.is_blocked * RETRY_FACTOR * took_ms, True
         self._state.activate()
-        waiters, self._after_flush, self._after_next_flush = self._after_flush, self._after_next_flush, []
+        if self.is_blocked:
+            self._report_blocked()
+        self._after_flush += self._after_next_flush
+        self._after_next_flush = []
+
+    def _report_blocked(self) -> None:
+        reason = NO_ROOM.format(self._shard.group)
+        largest = large_unflushed_keys(self._shard.keyspace.databases, NAMED_KEYS)
+        names = "".join(f"; {repr(key[:100])[1:]} in database {number}: {size} bytes" for size, number, key in largest)
+        self._node.log_throttle.warning(log, "flush", "%s%s", reason, names)
+        waiters, self._after_flush = self._after_flush, []
         for waiter in waiters:
             if waiter.on_failed is None:
                 self._after_flush.append(waiter)

@@ -33,6 +33,8 @@ log = logging.getLogger("redraft.storage")
 SHORT_SECONDS, TIGHT_SECONDS, AMPLE_SECONDS = 0.02, 0.05, 1.0
 """The interval between checks while writes wait, while the disk could fill soon, and otherwise."""
 RETRY_SECONDS = 2.0
+MARGIN_FLOORS = 2
+"""Flushes and compactions stay this far above the floor, so that their temporary files do not exhaust the node."""
 GARBAGE_DIVISOR = 4
 """An image has much garbage if this fraction of it was added above the bottom level."""
 MAX_UNCOMPACTED_FLUSHES = 64
@@ -43,6 +45,8 @@ class _Pass(NamedTuple):
     """An image's state after its last pass."""
 
     changes: int = -1
+    failures: int = 0
+    """The failed attempts of its flush, whose file may have left the pass too little room."""
     upper_bytes: int = 0
     room_bytes: int = 0
     """The room at the time, if that was too little for a compaction."""
@@ -60,6 +64,7 @@ class Reclaimer:
         self._passes: dict[ShardContext, _Pass] = {}
         self._used_bytes = self._compaction_bytes = 0
         self._log_trims = -1
+        self._round = 0
         self._is_idle = False
         """Whether no store had anything to reclaim at the last check, and there has been no flush since."""
 
@@ -68,7 +73,12 @@ class Reclaimer:
         processes = self._disk.processes
         headroom_bytes = (processes + 1) * COMPACTION_FILES * self._disk.file_bytes
         return StoreNeeds(
-            headroom_bytes, processes * self._compaction_bytes, not self._is_idle, self._store.lag(), processes
+            headroom_bytes,
+            processes * self._compaction_bytes,
+            not self._is_idle,
+            self._store.lag(),
+            processes,
+            self._round,
         )
 
     def on_flushed(self) -> None:
@@ -80,6 +90,7 @@ class Reclaimer:
         while True:
             node = self._node
             self._disk.floor_bytes = reserve_bytes(node.settings, node.process.disk_size()[1]) // FLOOR_DIVISOR
+            self._disk.margin_bytes = 0 if node.disk.is_full else MARGIN_FLOORS * self._disk.floor_bytes
             if not node.disk.is_ample:
                 node.log_retention.enforce_byte_limit()
             if (tidy := self._store.take_cleanup_job()) is not None:
@@ -89,6 +100,7 @@ class Reclaimer:
             self._disk.rescale(self._used_bytes)
             if self._disk.share_bytes() < 4 * self._used_bytes or any(each.is_outdated() for each in stores):
                 await trio.to_thread.run_sync(self._update, [*self._storages.values()], self._store.payload_bytes())
+            self._disk.compacting_bytes = max(each.running_bytes for each in stores)
             self._compaction_bytes = max((each.needed_bytes for each in stores if not each.is_paused), default=0)
             await self._wait(pause)
 
@@ -116,9 +128,10 @@ class Reclaimer:
                 for shard_ctx in sorted(filter(self._has_changed, self._node.shards), key=self._garbage, reverse=True):
                     if self._node.disk.is_short or self._has_much_garbage(shard_ctx):
                         await self._reclaim_image(shard_ctx, wake)
-                self._is_idle = self._log_trims == self._store.trims and not any(
-                    map(self._has_changed, self._node.shards)
-                )
+                if not self._disk.compacting_bytes:
+                    self._round += 1
+                    has_changed = any(map(self._has_changed, self._node.shards))
+                    self._is_idle = self._log_trims == self._store.trims and not has_changed
 
     async def _reclaim_log(self) -> None:
         store, trims = self._store, self._store.trims
@@ -137,6 +150,8 @@ class Reclaimer:
         last, storage = self._last_pass(shard_ctx), self._storages[shard_ctx.shard.group]
         if trio.current_time() < last.retry_at or not self._may_use(shard_ctx):
             return False
+        if shard_ctx.flusher.failures > last.failures and not shard_ctx.flusher.is_blocked:
+            return True
         return storage.changes != last.changes or 0 < last.room_bytes < self._disk.room_bytes() * 3 // 4
 
     def _may_use(self, shard_ctx: ShardContext) -> bool:
@@ -161,7 +176,8 @@ class Reclaimer:
     async def _reclaim_image(self, shard_ctx: ShardContext, wake: Callable[[], None]) -> None:
         storage = self._storages[shard_ctx.shard.group]
         changes, compactions = storage.changes, storage.image.compactions
-        with closing(storage.reclaim()) as steps:
+        failures, self._is_idle = shard_ctx.flusher.failures, False
+        with closing(storage.reclaim(is_thorough=failures > 0)) as steps:
             try:
                 while self._may_use(shard_ctx) and not storage.has_checkpoints():
                     with shard_ctx.flusher.using_image():
@@ -169,7 +185,7 @@ class Reclaimer:
                     wake()
                     if is_over:
                         left = upper_bytes(compactions.tables), max(1, self._disk.room_bytes())
-                        self._passes[shard_ctx] = _Pass(changes) if compactions.fits() else _Pass(changes, *left)
+                        self._passes[shard_ctx] = _Pass(changes, failures, *(() if compactions.fits() else left))
                         return
                     await self._reclaim_log()
             except CorruptDataError as error:

@@ -192,11 +192,11 @@ class DiskShardStorage:
             finally:
                 self._changing.release()
 
-    def reclaim(self) -> Steps:
+    def reclaim(self, *, is_thorough: bool = False) -> Steps:
         """Free the space of obsolete records. Each step is slow, may run in any thread, and counts as a use of the
         image (`Flusher.using_image`). Raises StorageError."""
         epoch = self.image.epoch
-        with closing(reclaim(self.image, self._replacing.exclusive)) as steps:
+        with closing(reclaim(self.image, self._replacing.exclusive, is_thorough=is_thorough)) as steps:
             while True:
                 with self._changing:
                     if self.image.epoch != epoch or next(steps, True):

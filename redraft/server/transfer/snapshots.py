@@ -270,7 +270,7 @@ class SnapshotReceiver:
         assert self._files is not None
         index, held, whole = self._manifest.meta.index, sum(self._files.held), self._manifest.size()
         disk = self._storage.image.disk
-        if (lacking := whole - held + disk.floor_bytes - disk.room_bytes()) > 0 and held < whole:
+        if (lacking := whole - held + disk.floor_bytes - disk.margin_bytes - disk.room_bytes()) > 0 and held < whole:
             refusal = f"{NO_ROOM} of shard {self._manifest.group}: node {self._node.id} needs {lacking} more free bytes"
             self._node.log_throttle.warning(log, self.peer, "%s", refusal.partition(" ")[2])
             self._session.answer(CommandError(refusal))

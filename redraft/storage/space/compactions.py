@@ -39,6 +39,8 @@ class Compactions:
         self.size_bytes = 0
         self.needed_bytes = 0
         """The room for the largest possible compaction."""
+        self.running_bytes = 0
+        """The room that a compaction running at the last update may need."""
         self.is_paused = False
         self.is_suspended = False
         """Set to keep compactions paused even if they fit."""
@@ -74,6 +76,8 @@ class Compactions:
             largest = largest_compaction_bytes(self.tables, base_level)
             needed = min(size_bytes, max(largest, COMPACTION_FILES * self._disk.file_bytes))
         self.needed_bytes = min(needed, live_bytes) + incoming_bytes
+        is_running = database.property_int_value("rocksdb.num-running-compactions")
+        self.running_bytes = min(needed, live_bytes) if is_running else 0
         self.is_paused = self.is_suspended or (
             room < size_bytes + incoming_bytes and room < self.needed_bytes + self._linked_bytes()
         )
@@ -83,12 +87,12 @@ class Compactions:
             self._applied = options
 
     def is_outdated(self) -> bool:
-        """Whether an update may change the options, even though there is plenty of room."""
-        return self.is_paused or (bool(self._applied) and self._applied != self._options())
+        """Whether an update may change anything, even though there is plenty of room."""
+        return self.is_paused or self.running_bytes > 0 or (bool(self._applied) and self._applied != self._options())
 
-    def fits(self) -> bool:
-        """Whether there is room for one compaction."""
-        return self.needed_bytes <= self._disk.share_bytes()
+    def fits(self, times: int = 1) -> bool:
+        """Whether there is room for one compaction, or for a multiple of it."""
+        return times * self.needed_bytes <= self._disk.share_bytes()
 
     def _linked_bytes(self) -> int:
         """The size of the files that a checkpoint shares, which are the oldest. Compacting them frees nothing. This

@@ -36,6 +36,10 @@ class Disk:
         self._path = path
         self.floor_bytes = 0
         """The free space that only the Raft log may use, because a failed log write stops the node."""
+        self.margin_bytes = 0
+        """The space above the floor that flushes and compactions leave too, until the node is full."""
+        self.compacting_bytes = 0
+        """The space that a running compaction may take. Unlike a flush, it cannot be stopped."""
         self.file_bytes = 0
         """The target size of an SST file. The size of a compaction is proportional to it."""
         self.rescale(used_bytes)
@@ -43,7 +47,7 @@ class Disk:
     def room_bytes(self) -> int:
         """The space that flushes, compactions and snapshots may use; negative below the floor."""
         free, total = disk_size(self._path)
-        return free - self.floor_bytes if total else UNKNOWN_BYTES
+        return free - self.floor_bytes - self.margin_bytes if total else UNKNOWN_BYTES
 
     def share_bytes(self) -> int:
         """The room for work that cannot stop at the floor, even if all processes start such work at once."""
@@ -69,6 +73,7 @@ class WriteMeter:
         DiskFullError."""
         self._unchecked_bytes += size_bytes
         if self._unchecked_bytes >= CHECK_BYTES:
-            if self._disk.room_bytes() + frees_space * self._disk.floor_bytes // 2 < self._unchecked_bytes:
+            extra_bytes = self._disk.floor_bytes // 2 if frees_space else -self._disk.compacting_bytes
+            if self._disk.room_bytes() + extra_bytes < self._unchecked_bytes:
                 raise DiskFullError(f"{self._action}: the disk is full")
             self._unchecked_bytes = 0

@@ -146,7 +146,8 @@ def test_a_healthy_cluster_has_no_findings(cluster: Cluster) -> None:
     [
         ({"clock-offset-ms": -1500}, {}, "the clock of node 2 at 10.0.0.2:6379 is 1500 ms behind"),
         ({"disk-full": 1}, {}, "the disk of node 2 at 10.0.0.2:6379 is nearly full: 50 % free"),
-        ({"out-of-memory": 1}, {}, "node 2 at 10.0.0.2:6379 is nearly out of memory, so its shards refuse writes that add data"),
+        ({"out-of-memory": 1}, {},
+         "node 2 at 10.0.0.2:6379 is nearly out of memory, so its shards refuse writes that add data"),
         ({"disk-free-percent": 9}, {}, "the disk of node 2 at 10.0.0.2:6379 is nearly full: 9 % free"),
         ({}, {"snapshot": "5/9"}, "node 2 at 10.0.0.2:6379 is behind: it is being sent a snapshot (5/9 bytes)"),
         ({}, {"forgetful": 1}, "node 2 at 10.0.0.2:6379 has lost Raft state (it is catching up)"),

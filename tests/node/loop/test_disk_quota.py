@@ -220,6 +220,29 @@ def test_a_flush_that_runs_out_of_space_is_repeated(
     assert world.connect().pipeline("MGET a b c d", "LLEN list") == [[None, b"2", None, b"1"], 1]
 
 
+def test_writes_wait_for_a_flush_that_fits_after_reclaiming(monkeypatch: pytest.MonkeyPatch) -> None:
+    def fail(*_: object) -> None:
+        raise DiskFullError("the disk is full")
+
+    world = World()
+    world.node.process = disk = Disk()
+    disk.store_needs = lambda: StoreNeeds(can_reclaim=True)
+    saver, writer = world.connect(), world.connect()
+    monkeypatch.setattr(DictWriter, "put", fail)
+    assert saver.pipeline("SET a 1", "SAVE") == [b"OK"]
+    pass_time(world, 200)
+    assert writer("SET b 0") == b"OK"
+    disk.store_needs = lambda: StoreNeeds(can_reclaim=True, reclaim_round=2)
+    pass_time(world, 1000)
+    writer.ask("SET b 1")
+    pass_time(world, MAX_STALL_MS + 2000)
+    assert saver.replies() == writer.replies() == []
+    monkeypatch.undo()
+    disk.store_needs = StoreNeeds
+    pass_time(world, 1000)
+    assert saver.replies() == writer.replies() == [b"OK"]
+
+
 def test_an_exhausted_leader_resigns_and_catches_up_later() -> None:
     fleet = Fleet(3)
     fleet.elect(1)
