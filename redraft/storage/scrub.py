@@ -55,7 +55,8 @@ Check = Generator[int, None, Corruption | None]
 class Verifier:
     """Creates the checks for one node, and remembers which files passed."""
 
-    def __init__(self) -> None:
+    def __init__(self, is_disk_short: Callable[[], bool] = lambda: False) -> None:
+        self._is_disk_short = is_disk_short
         self._fingerprints: dict[Path, tuple[int, object]] = {}
 
     def check_image(self, path: Path, flushed: int, is_current: Callable[[], bool]) -> Check:
@@ -66,7 +67,9 @@ class Verifier:
             if record is None or decode_meta(path, record).applied_index < flushed:
                 raise CorruptDataError(f"scrubbing the image {path}: the flush of entry {flushed} is missing")
 
-        return self._if_changed(path, flushed, _report(_scan_tables(path, "image", check_meta), is_current))
+        return self._if_changed(
+            path, flushed, _report(_scan_tables(path, "image", self._is_disk_short, check_meta), is_current)
+        )
 
     def check_log(self, store: LogStore) -> list[Check]:
         """Check a log store's tables, WAL and sideloaded entries. It must be open for writing and not under repair."""
@@ -87,7 +90,9 @@ class Verifier:
                 raise CorruptDataError(f"scrubbing the log {path}: its MANIFEST is truncated or out of date")
 
         def check_database() -> Check:
-            found = yield from _report(_scan_tables(path, "log", check_manifest, check_record), is_current)
+            found = yield from _report(
+                _scan_tables(path, "log", self._is_disk_short, check_manifest, check_record), is_current
+            )
             return found or (yield from _report(_scan_wal(path, writes), is_wal_current))
 
         checks = [self._if_changed(path, writes, check_database())]
@@ -129,6 +134,8 @@ def _read_from_device(path: Path, offset: int = 0, length: int | None = None) ->
         end = os.fstat(file.fileno()).st_size if length is None else offset + length
         os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_RANDOM)  # Read-ahead would be evicted and read twice.
         for at in range(offset, end, CHUNK_BYTES):
+            if not os.fstat(file.fileno()).st_nlink:
+                return  # a deleted file keeps its space while it is open
             os.posix_fadvise(file.fileno(), at, CHUNK_BYTES, os.POSIX_FADV_DONTNEED)
             yield os.pread(file.fileno(), min(CHUNK_BYTES, end - at), at)
 
@@ -144,9 +151,14 @@ def _manifest_version(path: Path) -> list[tuple[str, int, int]]:
 
 
 def _scan_tables(
-    path: Path, what: str, on_open: Callable[[Rdict], None], on_record: Callable[[bytes, bytes], None] | None = None
+    path: Path,
+    what: str,
+    is_disk_short: Callable[[], bool],
+    on_open: Callable[[Rdict], None],
+    on_record: Callable[[bytes, bytes], None] | None = None,
 ) -> Iterator[int]:
-    """Verify the blocks of a database's tables. After an error, reopen it and resume. Raises StorageError."""
+    """Verify the blocks of a database's tables. Reopen it and resume after an error, or if the space of its deleted
+    files is needed. Raises StorageError."""
     options = ReadOptions()
     options.fill_cache(False)  # type: ignore[call-arg]  # rocksdict's stub lacks the argument
     cursor, failed_version = b"", None
@@ -168,11 +180,14 @@ def _scan_tables(
                         if count % RECORDS_PER_STEP == 0:
                             cursor = iterator.key()
                             yield 0
+                            if is_disk_short() and version != _manifest_version(path):
+                                break
                         iterator.next()
-                    iterator.status()
+                    else:
+                        iterator.status()
+                        return
                 finally:
                     del iterator  # A traceback would keep it, and with it the files, open.
-            return
         except StorageError:
             if failed_version == version == _manifest_version(path):
                 raise

@@ -35,11 +35,13 @@ class DiskSpace(NoProcess):
         self.free_bytes = DISK_BYTES
         self.random = Random(0)
         self.can_reclaim = False
+        self._measurements = 0
         self.on_discard: Callable[[], None] = lambda: None
         """Called when the process starts to discard an image."""
 
     def store_needs(self) -> StoreNeeds:
-        return StoreNeeds(can_reclaim=self.can_reclaim)
+        self._measurements += 1
+        return StoreNeeds(can_reclaim=self.can_reclaim, reclaim_round=self._measurements // 20)
 
     def write(self, failure_share: float) -> None:
         """Take a step of a flush. Raises DiskFullError."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from contextlib import ExitStack, closing, nullcontext
+from pathlib import Path
 from random import Random
 
 import pytest
@@ -16,6 +17,7 @@ from redraft.storage.image_records import FORMAT, ImageMeta
 from redraft.storage.log_store import LogStore
 from redraft.storage.open_images import OpenImages
 from redraft.storage.reclaim import reclaim
+from redraft.storage.scrub import Verifier
 from redraft.storage.space.disk import Disk
 from redraft.storage.space.tables import total_bytes
 from redraft.storage.sst.file_order import order_files
@@ -183,3 +185,20 @@ def test_a_restart_that_runs_out_of_space_is_still_due(tmp_path, monkeypatch):
         assert image.needs_restart
         image.restart()
         assert image.get(key(1)) == b"\0a"
+
+
+def test_a_scrub_releases_deleted_files_at_every_step(tmp_path):
+    def deleted():
+        links = [str(each.resolve()) for each in Path("/proc/self/fd").iterdir()]
+        return [each for each in links if each.startswith(str(tmp_path)) and each.endswith(".sst (deleted)")]
+
+    records = {key(number): b"\0" + Random(number).randbytes(20_000) for number in range(130)}
+    with closing(Image(tmp_path / "image")) as image:
+        flush(image, records)
+        steps = 0
+        for _ in Verifier(lambda: True).check_image(image.path, 1, lambda: True):
+            assert not deleted()
+            flush(image, records)
+            list(reclaim(image, nullcontext))
+            steps += 1
+        assert steps > 4

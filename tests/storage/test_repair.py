@@ -13,7 +13,7 @@ import pytest
 from msgspec import structs
 
 from redraft.cli.main import main
-from redraft.errors import RedraftError
+from redraft.errors import DiskFullError, RedraftError
 from redraft.ids import FIRST_SHARD_GROUP, Index, NodeId
 from redraft.raft.messages import ConfState
 from redraft.slots import key_slot
@@ -287,6 +287,22 @@ def test_a_directory_that_cannot_be_replaced_stays_where_it_is(
     status, said = repair(directory, "--yes")
     assert (status, "Device or resource busy" in said) == (1, True)
     assert everything(directory) == before
+
+
+def test_the_repaired_directory_can_go_elsewhere(directory, repair, tmp_path_factory, monkeypatch):
+    def fail(*_):
+        raise DiskFullError("the disk is full")
+
+    flip(next((directory / IMAGE).glob("*.sst")), 0.3)
+    before, target = everything(directory), tmp_path_factory.mktemp("other") / "new"
+    for name, fault in (("pathlib.Path.is_mount", lambda _: True), ("redraft.storage.image.Image.ingest", fail)):
+        with monkeypatch.context() as patch:
+            patch.setattr(name, fault)
+            status, output = repair(directory, "--yes")
+        assert (status, "Use --to" in output) == (1, True)
+    assert [repair(directory, "--yes", "--to", str(to))[0] for to in (directory / "new", target, target)] == [1, 0, 1]
+    assert everything(directory) == before
+    assert "no corruption found" in repair(target)[1]
 
 
 def test_a_bit_flip_in_a_multi_block_entry_does_not_lose_all_later_entries(

@@ -15,7 +15,7 @@ from redraft.cli.common.offline import confirm, opened
 from redraft.cli.common.parser import Parser
 from redraft.cli.common.repair_report import KEYS_FILE, describe_keys, write_keys
 from redraft.common.plural import counted
-from redraft.errors import OLD_COPY, UserError, reason_of
+from redraft.errors import OLD_COPY, DiskFullError, UserError, reason_of
 from redraft.ids import METADATA_GROUP
 from redraft.server.recovery.repair import RepairResult, members_of, rebuild_directory
 from redraft.server.recovery.repair_member import rebuild_member
@@ -25,6 +25,7 @@ from redraft.storage.sst.merged import Doubt
 from redraft.storage.stopped import StoppedDirectory
 
 CONFIRMATION = "repair"
+ELSEWHERE = "Use --to with a new directory on another disk"
 MAX_DOUBT = {"auto": Doubt.POSSIBLE, "keep": Doubt.LIKELY, "drop": Doubt.NONE}
 """The highest doubt with which a key is kept, by `--outdated`."""
 
@@ -41,6 +42,9 @@ def build_parser() -> Parser:
         examples=("redraft repair redraft-data",),
     )
     parser.add_argument("dir", help="the node's data directory")
+    parser.add_argument(
+        "--to", metavar="DIR", help="create the repaired directory there, and leave the old one in place"
+    )
     parser.add_argument("--yes", action="store_true", help="skip the confirmation prompt")
     parser.add_argument(
         "--outdated", choices=MAX_DOUBT, default="auto",
@@ -56,12 +60,13 @@ def run(arguments: list[str]) -> int:
     """Run `redraft repair` and return the exit status. Raises UserError, StorageError."""
     parser = build_parser()
     options = parser.parse_args(arguments)
-    if not options.dir:
+    if "" in (options.dir, options.to):
         parser.error("the directory name is empty")
     path = Path(options.dir).resolve()
     with opened(str(path)) as directory:
         _require_startable(directory)
-        new, scratch = path.with_name(path.name + ".repaired"), path.with_name(path.name + ".scratch")
+        target = _target(path, options.to)
+        new, scratch = target.with_name(target.name + ".repaired"), target.with_name(target.name + ".scratch")
         for left in (new, scratch):
             if left.exists():
                 raise UserError(f"redraft: {left} already exists, possibly from an interrupted repair; remove it")
@@ -70,14 +75,24 @@ def run(arguments: list[str]) -> int:
             if found.is_whole:
                 print(f"no corruption found in {path}: start the node")
                 return 0
+            if target.is_mount():
+                raise UserError(f"redraft: {path} is corrupt, but a mount point cannot be replaced. {ELSEWHERE}")
             if found.names_keys:
                 write_keys(new, found.images)
             print(_report(directory, found), end="")
             confirm(CONFIRMATION, yes=options.yes)
             kept = path.with_name(f"{path.name}.damaged-{time.strftime('%Y%m%d-%H%M%S')}")
             _copy_access(path, new)
-            _replace(path, new, kept)
-            sync_directory(path.parent)
+            if target == path:
+                _replace(path, new, kept)
+            else:
+                kept = path
+                new.rename(target)
+            sync_directory(target.parent)
+        except DiskFullError as error:
+            raise UserError(
+                f"redraft: {target.parent} has no room for the repaired copy of {path}. {ELSEWHERE}"
+            ) from error
         except OSError as error:
             raise UserError(
                 f"redraft: repairing {path} failed at {error.filename or path}: {reason_of(error)}"
@@ -85,10 +100,20 @@ def run(arguments: list[str]) -> int:
         finally:
             for left in (new, scratch):
                 shutil.rmtree(left, ignore_errors=True)
-    print(f"repaired {path}; the old directory is {kept}")
+    print(f"repaired {target}; the old directory is {kept}")
     if foreign := sorted(each.name for each in kept.iterdir() if not any(map(each.match, OWN_NAMES))):
         print(f"not part of the node's data, and left in the old directory: {', '.join(foreign)}")
     return 0
+
+
+def _target(path: Path, to: str | None) -> Path:
+    """Where the repaired directory goes. Raises UserError."""
+    if to is None:
+        return path
+    target = Path(to).resolve()
+    if target.exists() or path in target.parents:
+        raise UserError(f"redraft: --to must name a new directory outside {path}")
+    return target
 
 
 def _require_startable(directory: StoppedDirectory) -> None:
@@ -123,9 +148,7 @@ def _replace(path: Path, new: Path, kept: Path) -> None:
             if not path.exists():
                 kept.rename(path)
     except OSError as error:
-        raise UserError(
-            f"redraft: {path} cannot be replaced: {reason_of(error)}. Copy it to another place, and repair the copy"
-        ) from error
+        raise UserError(f"redraft: {path} cannot be replaced: {reason_of(error)}. {ELSEWHERE}") from error
 
 
 def _rebuild(directory: StoppedDirectory, new: Path, scratch: Path, max_doubt: Doubt) -> RepairResult:
@@ -186,5 +209,5 @@ def _report(directory: StoppedDirectory, found: RepairResult) -> str:
             "The counts may include leftover keys of slots that have migrated to another shard.",
             "The node recovers slot ownership when it starts; an unfinished migration is not resumed.",
         ]
-    lines += ["The old directory is kept unchanged next to the new one.", ""]
+    lines += ["The old directory is kept unchanged.", ""]
     return "\n".join(lines)

@@ -56,7 +56,7 @@ class Scrubber:
         self._store = store
         self._storages = storages
         self._wake = wake
-        self._verifier = Verifier()
+        self._verifier = Verifier(lambda: node.disk.is_short)
         self._debt_bytes = 0.0
         self._is_pass_complete = True
 
