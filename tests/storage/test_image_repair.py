@@ -13,8 +13,8 @@ import pytest
 from redraft.errors import CorruptDataError
 from redraft.ids import FIRST_SHARD_GROUP
 from redraft.node.replica.flusher import Phase
-from redraft.server.store import shard_storage
-from redraft.server.store.shard_storage import complete_install
+from redraft.server.store import replacement, shard_storage
+from redraft.server.store.replacement import complete_install
 from redraft.storage.directory import write_file
 from redraft.storage.image import Image
 from redraft.storage.log_store import LogStore
@@ -147,7 +147,7 @@ def test_corruption_of_the_rebuilt_image_stops_the_node(node: Any, monkeypatch: 
     def damaged(*arguments: Any, **options: Any) -> None:
         raise CorruptDataError("the data is corrupt")
 
-    monkeypatch.setattr(shard_storage, "_check_snapshot", damaged)
+    monkeypatch.setattr(shard_storage, "check_snapshot", damaged)
     node.node.shards[0].flusher.on_image_corrupt(CorruptDataError("the data is corrupt"))
     with pytest.raises(CorruptDataError):
         run_until_idle(node)
@@ -163,7 +163,7 @@ def test_a_power_failure_while_swapping_in_the_new_image_is_safe(
 ) -> None:
     """Before the marker is written, startup refuses the corrupt image; afterwards it uses the new one."""
     left = steps
-    sync = shard_storage.sync_directory
+    sync = replacement.sync_directory
 
     def cut(path: Path) -> None:
         nonlocal left
@@ -176,8 +176,8 @@ def test_a_power_failure_while_swapping_in_the_new_image_is_safe(
         write_file(path, data)
         cut(path.parent)
 
-    monkeypatch.setattr(shard_storage, "sync_directory", cut)
-    monkeypatch.setattr(shard_storage, "write_file", mark)
+    monkeypatch.setattr(replacement, "sync_directory", cut)
+    monkeypatch.setattr(replacement, "write_file", mark)
     node.node.shards[0].flusher.on_image_corrupt(CorruptDataError("the data is corrupt"))
     if steps < 3:
         with pytest.raises(PowerCut):

@@ -33,7 +33,7 @@ from redraft.keyspace.image_keys import key_of
 from redraft.raft.messages import NON_MEMBER
 from redraft.rdb import payload
 from redraft.resp.quoting import quoted
-from redraft.server.store.shard_storage import point_of
+from redraft.server.store.image_state import point_of
 from redraft.shard.shard import FlushPoint
 from redraft.storage.image_reader import ImageReader
 from redraft.storage.log_reader import GroupState

@@ -43,7 +43,8 @@ from redraft.raft.membership import (
 )
 from redraft.raft.messages import ConfState, Entry, EntryKind, HardState, SnapshotMeta
 from redraft.server.recovery.transactions import Resolution, ShardHistory, resolve
-from redraft.server.store.shard_storage import point_of, shard_groups
+from redraft.server.store.image_state import point_of
+from redraft.server.store.shard_storage import shard_groups
 from redraft.storage.directory import DataDirectory
 from redraft.storage.image import Image
 from redraft.storage.log_store import GroupUpdate, LogStore

@@ -46,7 +46,8 @@ from redraft.server.recovery.repair_log import (
 from redraft.server.recovery.repair_shard import ShardRepair
 from redraft.server.recovery.repair_slots import SalvagedShard, require_known_owners
 from redraft.server.recovery.transactions import resolve
-from redraft.server.store.shard_storage import DiskShardStorage, point_of, shard_groups
+from redraft.server.store.image_state import point_of
+from redraft.server.store.shard_storage import DiskShardStorage, shard_groups
 from redraft.shard.shard import AppliedPoint
 from redraft.storage.directory import ACCESS_FILE, DataDirectory, NodeIdentity, read_peers, save_access_state
 from redraft.storage.image import Image

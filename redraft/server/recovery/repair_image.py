@@ -21,7 +21,8 @@ from redraft.errors import CorruptDataError, StorageError
 from redraft.ids import Index
 from redraft.keyspace.cold.lost_values import is_loss_record
 from redraft.keyspace.keyspace import KeyspaceMeta
-from redraft.server.store.shard_storage import DiskShardStorage, point_of
+from redraft.server.store.image_state import point_of
+from redraft.server.store.shard_storage import DiskShardStorage
 from redraft.shard.shard import FlushPoint
 from redraft.storage.image_reader import ImageReader
 from redraft.storage.image_records import FIRST_PART, PART_BYTES, WAS_DISCARDED, decode_meta

@@ -25,7 +25,8 @@ from redraft.errors import UserError, reason_of
 from redraft.ids import METADATA_GROUP, NO_NODE, GroupId, Index, NodeId
 from redraft.raft.messages import ConfState, Entry, EntryKind, HardState, SnapshotMeta
 from redraft.server.recovery.force_new_cluster import complete_recovery, resolve_transactions
-from redraft.server.store.shard_storage import open_shard, point_of, shard_groups
+from redraft.server.store.image_state import point_of
+from redraft.server.store.shard_storage import open_shard, shard_groups
 from redraft.storage.directory import (
     FORMAT,
     DataDirectory,

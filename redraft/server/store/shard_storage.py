@@ -1,31 +1,42 @@
 """A shard's on-disk storage: its image and its part of the log store.
 
-Flushes, snapshot installations and image rebuilds all change the same directory. Marker files let startup complete a
-replacement that a crash interrupted.
+Flushes, snapshot installations and image rebuilds all change the same directory.
 """
 
 from __future__ import annotations
 
-import hashlib
 import shutil
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
-import msgspec
 from msgspec import structs
 
 from redraft.errors import CorruptDataError, DiskFullError, StorageError
 from redraft.ids import FIRST_SHARD_GROUP, GroupId, Index
 from redraft.keyspace.cache.value_cache import NO_LIMIT
 from redraft.keyspace.keyspace import Keyspace
-from redraft.keyspace.transactions import EMPTY_LEDGER
 from redraft.node.replica.flusher import ImageDigest, ImageWriter, ShardStorage
 from redraft.raft.messages import NON_MEMBER, ConfState, SnapshotMeta
+from redraft.server.store.image_state import (
+    check_snapshot,
+    digest_of,
+    meta_of,
+    point_of,
+    point_of_snapshot,
+    verify_checkpoint,
+)
+from redraft.server.store.replacement import (
+    UNFINISHED_CHECKPOINT,
+    complete_install,
+    complete_restore,
+    restore_log,
+    write_marker,
+)
 from redraft.server.store.shared_lock import SharedLock
 from redraft.server.system.gc_control import gc_suspended
 from redraft.shard.shard import AppliedPoint, FlushPoint
@@ -33,7 +44,7 @@ from redraft.storage import image as images
 from redraft.storage.checkpoint_writer import CheckpointWriter
 from redraft.storage.directory import DataDirectory, NodeIdentity, make_directory, sync_directory, write_file
 from redraft.storage.image import Image
-from redraft.storage.image_records import DISCARDED, FORMAT, FORMAT_WITHOUT_SLOTS, ImageMeta
+from redraft.storage.image_records import DISCARDED
 from redraft.storage.log_store import LogStore
 from redraft.storage.loss_journal import append_losses, read_losses
 from redraft.storage.markers import (
@@ -41,25 +52,15 @@ from redraft.storage.markers import (
     CORRUPT_MARKER,
     NEW_IMAGE,
     NEW_IMAGE_MARKER,
-    RESTORE_MARKER,
     SNAPSHOT_MARKER,
 )
 from redraft.storage.open_images import OpenImages
 from redraft.storage.reclaim import Steps, reclaim
 from redraft.storage.rocks import is_corruption, translated
 from redraft.storage.space.disk import Disk
-from redraft.values.packed import canonical
 
-YIELD_EVERY = 500
-YIELD_SECONDS = 0.001
-"""Worker threads sleep this long every `YIELD_EVERY` records, or the node's thread would wait 5 ms for the GIL."""
-
-UNFINISHED_CHECKPOINT = f"{NEW_IMAGE}.tmp"
-"""RocksDB's temporary directory for a checkpoint that will become the new image."""
 EXPORT_PREFIX, SENDING_PREFIX = "copy-", "sending-"
 """Name prefixes of the checkpoints beside an image: for backups and exports, and for snapshots."""
-
-_decode_point = msgspec.msgpack.Decoder(FlushPoint).decode
 
 
 class DiskShardStorage:
@@ -159,7 +160,7 @@ class DiskShardStorage:
         """Return a function that hashes the image's current contents, callable from any thread. Raises StorageError."""
         meta = self.image.meta()
         assert meta is not None
-        return partial(_digest, point_of(self.image.path, meta), self.image.items())
+        return partial(digest_of, point_of(self.image.path, meta), self.image.items())
 
     # Disk space.
 
@@ -282,7 +283,7 @@ class DiskShardStorage:
             sync_directory(self.incoming)
         image = Image(self.incoming)
         try:
-            point = _point_of_snapshot(image, meta)
+            point = point_of_snapshot(image, meta)
             with gc_suspended():
                 keyspace = Keyspace.load(point.keyspace, image.items(), cache_bytes=cache_bytes, validates=True)
         finally:
@@ -301,7 +302,7 @@ class DiskShardStorage:
         with self._replacing.exclusive():
             self.image.close()
             path = self.image.path
-            _write_marker(path, SNAPSHOT_MARKER, meta)
+            write_marker(path, SNAPSHOT_MARKER, meta)
             complete_install(path, self._store, self._group, is_whole=True)
             self.image.reopen()
             self.image.open_for_writing()
@@ -368,7 +369,7 @@ class DiskShardStorage:
         self.discard_prepared()
         with self._replacing.exclusive():
             self.image.close()
-            _write_marker(self.image.path, CLEAR_MARKER, SnapshotMeta(conf=NON_MEMBER))
+            write_marker(self.image.path, CLEAR_MARKER, SnapshotMeta(conf=NON_MEMBER))
             complete_install(self.image.path, self._store, self._group)
             self.image.reopen()
             self.image.open_for_writing()
@@ -417,7 +418,7 @@ class DiskShardStorage:
         with self._changing:
             self._clear_errors()
             self._generations |= generations
-            writer.finish(_meta_of(point))
+            writer.finish(meta_of(point))
             self._remove_new_image()
             with suppress(DiskFullError):  # the flush is durable, and the next one tries again
                 self.image.drop_generations(sorted(self._generations - generations))
@@ -431,13 +432,13 @@ class DiskShardStorage:
         """
         self._store.sync()
         try:
-            writer.finish(_meta_of(point))
+            writer.finish(meta_of(point))
         finally:
             writer.abort()
             new.close_if_unused()
         applied = point.applied
         meta = SnapshotMeta(applied.index, applied.term, applied.conf)
-        _check_snapshot(new.path, meta, yields=True)
+        check_snapshot(new.path, meta, yields=True)
         try:
             with self._changing:
                 self._swap_in(meta, point)
@@ -448,16 +449,11 @@ class DiskShardStorage:
         """Replace the image with the verified one in `NEW_IMAGE`."""
         with self._replacing.exclusive():
             self.image.close()
-            _write_marker(self.image.path, NEW_IMAGE_MARKER, meta)
+            write_marker(self.image.path, NEW_IMAGE_MARKER, meta)
             complete_install(self.image.path, self._store, self._group, is_whole=True)
             self.image.reopen()
             self.image.open_for_writing()
         self._generations = point.keyspace.image_generations()
-
-
-def _meta_of(point: FlushPoint) -> ImageMeta:
-    form = FORMAT if point.keyspace.has_slots else FORMAT_WITHOUT_SLOTS
-    return ImageMeta(form, point.applied.index, msgspec.msgpack.encode(point))
 
 
 def shard_groups(identity: NodeIdentity) -> list[GroupId]:
@@ -478,7 +474,7 @@ def open_shard(
     """
     path = directory.image_path(group)
     if not store.is_rebuilding:
-        _complete_restore(path, store, group)
+        complete_restore(path, store, group)
     complete_install(path, store, group)
     return DiskShardStorage(Image(path, opened, disk), store, group)
 
@@ -495,7 +491,7 @@ def new_shard(
 
     Raises StorageError.
     """
-    _restore_log(directory.image_path(group), store, group, SnapshotMeta(conf=conf))
+    restore_log(directory.image_path(group), store, group, SnapshotMeta(conf=conf))
     identity = directory.identity
     first_shards = identity.first_shards or identity.shards
     directory.set_identity(structs.replace(identity, shards=identity.shards + 1, first_shards=first_shards))
@@ -504,135 +500,11 @@ def new_shard(
     return storage
 
 
-def point_of(path: Path, meta: ImageMeta) -> FlushPoint:
-    """Decode the flush point in an image's meta record. Raises CorruptDataError."""
-    try:
-        return _decode_point(meta.state)
-    except msgspec.MsgspecError as error:
-        raise CorruptDataError(f"the image {path} has no readable state: {error}") from error
-
-
-def _digest(point: FlushPoint, records: Iterator[tuple[bytes, bytes]]) -> ImageDigest:
-    named = point.keyspace.prefixes()
-    fields = [each for each in structs.astuple(point.keyspace) if each != EMPTY_LEDGER]  # as older versions hash it
-    whole = hashlib.sha256(msgspec.msgpack.encode((point.applied, fields)))
-    keys = 0
-    for key, stored in records:
-        if key[:4] in named:
-            record = canonical(stored)
-            whole.update(b"%d %d " % (len(key), len(record)) + key + record)
-            keys += 1
-            if keys % YIELD_EVERY == 0:
-                time.sleep(YIELD_SECONDS)
-    return ImageDigest(point, keys, whole.hexdigest())
-
-
 class _Prepared(NamedTuple):
     """A snapshot loaded into memory. It keeps no files open, since installation may come much later."""
 
     keyspace: Keyspace
     point: FlushPoint
-
-
-def _point_of_snapshot(image: Image, expected: SnapshotMeta) -> FlushPoint:
-    meta = image.meta()
-    if meta is None:
-        raise CorruptDataError("the snapshot is empty")
-    point = point_of(image.path, meta)
-    if point.applied.index != expected.index or point.applied.term != expected.term:
-        raise CorruptDataError(f"the snapshot is at entry {point.applied.index} instead of {expected.index}")
-    return point
-
-
-def verify_checkpoint(directory: Path, taken: SnapshotMeta) -> None:
-    """Verify the result of `copy_to` in a worker thread. Raises CorruptDataError."""
-    _check_snapshot(directory, taken, yields=True)
-
-
-def _check_snapshot(path: Path, expected: SnapshotMeta, *, yields: bool = False) -> None:
-    """Verify a snapshot or image by reading it all; `yields` yields the GIL periodically. Raises CorruptDataError."""
-    image = Image(path)
-    try:
-        _point_of_snapshot(image, expected)
-        for number, _ in enumerate(image.items(), 1):
-            if yields and number % YIELD_EVERY == 0:
-                time.sleep(YIELD_SECONDS)
-    finally:
-        image.close()
-
-
-def _write_marker(image: Path, name: str, meta: SnapshotMeta) -> None:
-    """Durably write a marker file that records a pending replacement. Raises StorageError."""
-    with translated(f"replacing the image {image}"):
-        write_file(image.with_name(name), msgspec.msgpack.encode(meta))
-
-
-def _restore_log(image: Path, store: LogStore, group: GroupId, start: SnapshotMeta) -> None:
-    """Durably reset a shard's log to `start`. Raises StorageError.
-
-    During a log store repair, a restart would find the old log, so a marker makes it redo the reset. The node
-    acknowledges nothing while that marker exists.
-    """
-    store.restore(group, start)
-    store.sync()
-    if store.is_rebuilding:
-        with translated(f"making {image.parent}"):
-            make_directory(image.parent)
-        _write_marker(image, RESTORE_MARKER, start)
-        store.after_replacement.append(partial(_remove_restore_marker, image))
-
-
-def _complete_restore(image: Path, store: LogStore, group: GroupId) -> None:
-    """Redo a log reset that had only reached the repair copy when the process exited. Raises StorageError."""
-    marker = image.with_name(RESTORE_MARKER)
-    if marker.exists():
-        with translated(f"reading {marker}"):
-            start = msgspec.msgpack.decode(marker.read_bytes(), type=SnapshotMeta)
-        _restore_log(image, store, group, start)
-        _remove_restore_marker(image)
-
-
-def _remove_restore_marker(image: Path) -> None:
-    marker = image.with_name(RESTORE_MARKER)
-    with translated(f"removing {marker}"):
-        marker.unlink(missing_ok=True)
-        sync_directory(image.parent)
-
-
-def complete_install(image: Path, store: LogStore, group: GroupId, *, is_whole: bool = False) -> None:
-    """Complete any pending snapshot installation, image replacement or deletion. Call before opening the image.
-
-    The new image is verified first unless `is_whole` is set, because installing it destroys the old image and, for a
-    snapshot, the log. Raises StorageError.
-    """
-    for name, directory in ((SNAPSHOT_MARKER, "incoming"), (NEW_IMAGE_MARKER, NEW_IMAGE)):
-        marker, incoming = image.with_name(name), image.with_name(directory)
-        if not marker.exists():
-            continue
-        with translated(f"replacing the image {image}"):
-            meta = msgspec.msgpack.decode(marker.read_bytes(), type=SnapshotMeta)
-            if incoming.exists() and not is_whole:
-                _check_snapshot(incoming, meta)
-            if name == SNAPSHOT_MARKER and store.group(group).start.index < meta.index:
-                _restore_log(image, store, group, meta)
-            old = image.parent / "old"
-            if incoming.exists():
-                shutil.rmtree(old, ignore_errors=True)
-                if image.exists():
-                    image.rename(old)
-                incoming.rename(image)
-                sync_directory(image.parent)
-            shutil.rmtree(old, ignore_errors=True)
-            marker.unlink()
-            sync_directory(image.parent)
-    marker = image.with_name(CLEAR_MARKER)
-    if marker.exists():
-        with translated(f"removing the image {image}"):
-            _restore_log(image, store, group, msgspec.msgpack.decode(marker.read_bytes(), type=SnapshotMeta))
-            for name in (image.name, "incoming", "aside", NEW_IMAGE, UNFINISHED_CHECKPOINT):
-                shutil.rmtree(image.with_name(name), ignore_errors=True)
-            marker.unlink()
-            sync_directory(image.parent)
 
 
 class _NewImageWriter:

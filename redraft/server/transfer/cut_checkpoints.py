@@ -28,7 +28,8 @@ from redraft.node.node import Node
 from redraft.node.replica.flusher import Flusher, Phase
 from redraft.node.transactions.cut import Cut
 from redraft.raft.messages import SnapshotMeta
-from redraft.server.store.shard_storage import EXPORT_PREFIX, DiskShardStorage, verify_checkpoint
+from redraft.server.store.image_state import verify_checkpoint
+from redraft.server.store.shard_storage import EXPORT_PREFIX, DiskShardStorage
 
 MAX_CUTS = 4
 RESERVATION_SECONDS = 30.0

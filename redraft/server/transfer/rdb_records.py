@@ -19,7 +19,7 @@ from redraft.rdb.contents import has_expired
 from redraft.rdb.encode import encode
 from redraft.rdb.file import OMITTED
 from redraft.rdb.formats import Feature, Format, features_of, oldest_format
-from redraft.server.store.shard_storage import point_of
+from redraft.server.store.image_state import point_of
 from redraft.shard.shard import FlushPoint
 from redraft.slots import key_slot
 from redraft.storage.image import Image

@@ -82,7 +82,7 @@ def test_only_the_vote_is_kept(path: Path) -> None:
     assert found(path) == found(path) == GONE
 
 
-STEPS = [("_write_marker", shard_storage), ("restore", LogStore), ("sync", LogStore), ("rmtree", shutil)]
+STEPS = [("write_marker", shard_storage), ("restore", LogStore), ("sync", LogStore), ("rmtree", shutil)]
 
 
 @pytest.mark.parametrize(("step", "owner"), STEPS, ids=[step for step, _ in STEPS])
@@ -106,7 +106,7 @@ def test_a_drop_is_atomic_under_a_power_failure_at_any_step(
         opened.storage.clear()
     monkeypatch.undo()
     opened.close()
-    assert found(path) == (WHOLE if step == "_write_marker" and before else GONE)
+    assert found(path) == (WHOLE if step == "write_marker" and before else GONE)
 
 
 def test_a_power_failure_while_writing_the_marker_is_safe(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
