@@ -10,13 +10,14 @@ import pytest
 
 from redraft.cluster.changes import Announce
 from redraft.cluster.metadata_group import Proposal
-from redraft.ids import NodeId
+from redraft.ids import FIRST_SHARD_GROUP, NodeId
 from redraft.node.replica.flusher import Phase
 from sim.chaos import Chaos
 from sim.clients import Clients
 from sim.cluster import Cluster
 from sim.dials import address_of
 from sim.events import MS, SECOND
+from sim.full_disks import FEW_BYTES
 from sim.invariants import Invariants
 from sim.machine import Machine, Speeds
 from sim.shell import Shell
@@ -358,3 +359,21 @@ def test_a_clone_may_run_while_the_node_that_would_fence_it_is_stalled() -> None
         assert chaos._start_copy(ended)
     cluster.run(20 * SECOND)
     assert (ended.call_count, cluster.up()) == (1, [copied, other])
+
+
+def test_a_replica_that_restarts_with_a_discarded_image_stays_halted_until_a_snapshot_arrives() -> None:
+    shell = Shell()
+    cluster, follower = shell.cluster, away(shell)
+    cluster.settle(10 * SECOND)
+    assert away(shell) is follower
+    follower.space.free_bytes = FEW_BYTES[-1]
+    cluster.run_until(lambda: follower.disk.images[FIRST_SHARD_GROUP].is_discarded, 10 * SECOND, "the image stays")
+    follower.kill(power=True)
+    follower.start()
+    shell.line("until up $F1")
+    shard = follower.shard_ctx(FIRST_SHARD_GROUP).shard
+    assert shard.raft.is_halted
+    assert not any(database.size for database in shard.keyspace.parts())
+    cluster.run_until(lambda: not shard.raft.is_halted, 10 * SECOND, "no snapshot comes")
+    assert not follower.disk.images[FIRST_SHARD_GROUP].is_discarded
+    cluster.settle(10 * SECOND)
