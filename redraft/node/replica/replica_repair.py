@@ -146,7 +146,7 @@ class ReplicaRepair:
     def make_way_for(self, meta: SnapshotMeta, is_reachable: Callable[[NodeId], bool]) -> bool:
         """Halt a replica that needs a snapshot, so that its image can be discarded. Returns whether it may be now."""
         shard, flusher = self._shard, self._flusher
-        is_busy = flusher.uses_image() or flusher.gap_end or shard.raft.has_pending_snapshot or shard.raft.is_alone
+        is_busy = flusher.gap_end or shard.raft.has_pending_snapshot or shard.raft.is_alone
         if is_busy or shard.raft.leader is not None or not shard.flushed:
             return False
         others = {each: each != shard.raft.id and is_reachable(each) for each in meta.conf.members()}
@@ -157,7 +157,7 @@ class ReplicaRepair:
             shard.halt()
             flusher.stop_using_image()
             self.halted.emit()
-        return shard.raft.is_halted
+        return shard.raft.is_halted and not flusher.uses_image()  # halting ends a long pass of the reclaimer
 
     def can_install(self) -> bool:
         """Whether a snapshot has arrived from which the halted replica can resume now."""

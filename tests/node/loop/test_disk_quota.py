@@ -9,6 +9,7 @@ import pytest
 from redraft.errors import DiskFullError
 from redraft.node.base.process_info import NoProcess, StoreNeeds
 from redraft.node.loop.disk_quota import MAX_STALL_MS
+from redraft.raft.messages import SnapshotMeta
 from support.fleet import RAFT_TICK_MS, Fleet, say
 from support.processes import ReplyError
 from support.world import DictWriter, World
@@ -269,3 +270,17 @@ def test_the_quota_applies_to_forwarded_transactions() -> None:
     *_, aborted = say(fleet, client, "MULTI", "SET a 2", "EXEC")
     assert str(aborted).startswith("EXECABORT Transaction discarded because of: OOM")
     assert say(fleet, client, "MULTI", "DEL a", "EXEC")[-1] == [1]
+
+
+def test_an_image_that_is_always_in_use_still_makes_way_for_a_snapshot() -> None:
+    fleet = Fleet(3)
+    fleet.elect(1)
+    say(fleet, fleet[1].connect(), "SET a 1")
+    shard_ctx = fleet[3].node.shards[0]
+    shard_ctx.flusher.request_unless_running()
+    notice(fleet)
+    meta = SnapshotMeta(1000, 1, shard_ctx.shard.raft.conf)
+    with shard_ctx.flusher.using_image():
+        assert not shard_ctx.repair.make_way_for(meta, lambda _: True)
+        assert not shard_ctx.flusher.has_stable_image()
+    assert shard_ctx.repair.make_way_for(meta, lambda _: True)
