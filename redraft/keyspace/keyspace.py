@@ -329,6 +329,7 @@ class Keyspace:
     def begin_flush(self, writer: RecordWriter) -> Flush:
         """Start a flush of the current state. The caller must capture `meta()` at the same moment."""
         parts, self.imported_bytes = self.parts(), 0
+        self.cold_store.failures.readable = None  # these keys may have changed, which the dirty sets will not show
         for database in parts:
             database.changes = 0
         return Flush(parts, writer, has_slots=self.has_slots)

@@ -59,7 +59,7 @@ class ReadFailures:
         self.recorded: set[tuple[int, bytes]] = set()
         """Those for which the running flush has written one."""
         self.readable: list[tuple[int, bytes]] | None = None
-        """While a corrupt image is being rebuilt, the values that were just read from it."""
+        """While a corrupt image is being rebuilt, the values that were just read from it during this attempt."""
 
     def report(self, generation: int, key: bytes, reason: str) -> bool:
         """Report a failed read, and return whether the value is lost."""

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from redraft.error_codes import REPLICA_CORRUPT, VALUE_LOST
-from redraft.errors import CorruptDataError
+from redraft.errors import CorruptDataError, DiskFullError
 from redraft.keyspace.cache.replacement import unload
 from redraft.raft.log import Gap
 from support.fleet import Fleet, say
@@ -125,6 +125,28 @@ def test_values_read_during_a_rebuild_are_unloaded_again() -> None:
     assert world.node.shards[0].shard.keyspace.databases[0].footprint.cold_values == 2
     world.finish()
     assert client("MGET", "a", "b") == [b"1", b"2"]
+
+
+def test_a_write_between_two_attempts_at_a_rebuild_is_kept(monkeypatch: pytest.MonkeyPatch) -> None:
+    def fail(*_: object) -> None:
+        raise DiskFullError("the disk is full")
+
+    world = lone_node()
+    client, flusher = world.connect(), world.node.shards[0].flusher
+    client("GET bad")
+    world.settle()
+    monkeypatch.setattr(flusher.writer, "finish", fail)
+    world.finish()
+    assert flusher.failures == 1
+    assert client("INCR a") == 2
+    assert flusher.writer is None
+    for _ in range(100):
+        if flusher.writer is None:
+            world.advance(100)
+            world.node.raft_clock.tick()
+            world.settle()
+    assert flusher.writer is not None
+    assert client("GET a") == b"2"
 
 
 def cluster(corrupt_node: int, size: int = 3) -> Fleet:
