@@ -6,9 +6,12 @@ from collections.abc import Iterator
 
 import pytest
 
+from redraft.levels import FIRST
+from sim.cluster import Cluster
 from sim.events import MS, SECOND
 from sim.profiles import use_profiles
 from sim.run import Run
+from sim.single_request import SingleRequest
 
 
 @pytest.fixture(autouse=True)
@@ -37,3 +40,17 @@ def test_a_cluster_runs_at_the_released_level_and_then_at_a_higher_one(level: in
     run.go(8 * SECOND)
     assert level in seen
     assert max(seen) > level
+
+
+@pytest.mark.parametrize("name", ["SCRIPT", "FUNCTION"])
+def test_flushing_scripts_logs_nothing_that_the_first_release_lacks(name: str) -> None:
+    cluster = Cluster(3, 1)
+    cluster.initial_level = FIRST
+    for machine in cluster.machines.values():
+        machine.level = FIRST
+    cluster.start()
+    cluster.settle(10 * SECOND)
+    replies: list[object] = []
+    SingleRequest(cluster, cluster.up()[0], (name, "FLUSH"), replies.append)
+    cluster.run(SECOND)
+    assert replies == [b"OK"]

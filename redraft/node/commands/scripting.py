@@ -105,7 +105,8 @@ def script_load(speculation: ScriptContext, argv: list[bytes]) -> Any:
 )  # fmt: skip
 def script_flush(speculation: ScriptContext, argv: list[bytes]) -> Any:
     check_flush_mode(argv, "ERR SCRIPT FLUSH only support SYNC|ASYNC option")
-    speculation.record([b"REDRAFT", b"FORGET"])  # even if none was logged: nodes also cache scripts locally
+    if speculation.table.level >= SCRIPTS:
+        speculation.record([b"REDRAFT", b"FORGET"])  # even if none was logged: nodes also cache scripts locally
     return OK
 
 
