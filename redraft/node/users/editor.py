@@ -90,12 +90,17 @@ class UserEditor:
         reads_all: bool = False,
         declares: Callable[[], Definitions] = dict,
         on_commit: Callable[[], None] = lambda: None,
+        goes_first: bool = False,
     ) -> None:
         """Queue an edit. `done` is called, perhaps immediately, when it has failed or holds on all reachable nodes.
         `reads_all` says that the edit depends on more users than it returns. `declares` is called after each
-        evaluation, for `ChangeUsers.declared`. `on_commit` is called before the next edit is evaluated."""
-        deadline_ns = self._clock.monotonic_ns() + PROPOSAL_TIMEOUT_MS * 1_000_000
-        self._queue.append(_Request(edit, done, reads_all, deadline_ns, declares, on_commit))
+        evaluation, for `ChangeUsers.declared`. `on_commit` is called before the next edit is evaluated. With
+        `goes_first` it overtakes the edits that have neither started nor timed out."""
+        now_ns, position = self._clock.monotonic_ns(), len(self._queue)
+        while goes_first and position > self._is_waiting and self._queue[position - 1].deadline_ns > now_ns:
+            position -= 1
+        deadline_ns = now_ns + PROPOSAL_TIMEOUT_MS * 1_000_000
+        self._queue.insert(position, _Request(edit, done, reads_all, deadline_ns, declares, on_commit))
         self._run()
 
     def on_applied(self) -> None:

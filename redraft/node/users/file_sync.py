@@ -58,12 +58,17 @@ class FileSync:
         self._store.save()
         self._is_due = bool(state.pending or any(self._definitions.declared.values()))
 
-    def step(self) -> None:
-        """Start committing, as soon as the feature level allows it."""
+    def step(self, *, goes_first: bool = True) -> None:
+        """Start committing, as soon as the feature level allows it. The edits hold here already, so they go before
+        the clients' changes, which they would otherwise undo."""
         if self._is_due and self._node.config.table.level >= USERS:
             self._is_due = False
             self._editor.submit(
-                self._changes, self._on_done, declares=self._committable_edits, on_commit=self._on_commit
+                self._changes,
+                self._on_done,
+                declares=self._committable_edits,
+                on_commit=self._on_commit,
+                goes_first=goes_first,
             )
 
     def known(self, origin: str) -> dict[bytes, Rules]:
@@ -112,7 +117,7 @@ class FileSync:
     def _on_done(self, error: CommandError | None) -> None:
         if error is not None:
             self._is_due = True
-            self.step()
+            self.step(goes_first=not error.text.startswith("ERR"))  # a rejected edit must not block the others
 
     def _on_commit(self) -> None:
         state = self._store.state

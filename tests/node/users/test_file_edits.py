@@ -8,6 +8,7 @@ import pytest
 
 from redraft.acl.user import hash_password
 from redraft.config.settings import Settings
+from redraft.node.peers.metadata_proposals import PROPOSAL_TIMEOUT_MS
 from support.access import ADMIN, ALL, accepting, administer, founded, restart, restart_all
 from support.fleet import Fleet
 
@@ -71,6 +72,20 @@ def test_an_edit_holds_without_a_majority_and_survives_until_it_is_committed(use
     fleet.heal()
     fleet.pass_time(3000)
     assert accepting(fleet, "a", "app") == []
+
+
+def test_an_edit_that_waits_for_a_majority_does_not_undo_a_later_change(users: Users) -> None:
+    fleet = users.found("")
+    fleet.cut(3)
+    users.write(APP)
+    restart(fleet, 3, *users.options)
+    fleet.pass_time(PROPOSAL_TIMEOUT_MS - 1000)
+    results = []
+    fleet[3].node.user_service._editor.submit(lambda _: {b"app": None}, results.append)
+    fleet.pass_time(1500)
+    fleet.heal()
+    fleet.pass_time(3000)
+    assert (results, accepting(fleet, "a", "app")) == ([None], [])
 
 
 @pytest.mark.parametrize("state", ["kept", "missing", "corrupt"])
