@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from redraft.errors import DiskFullError
 from redraft.node.node import Node
 from redraft.node.peers.peer_watermarks import all_groups
 from redraft.node.shards.ready_loop import Persist
@@ -53,8 +54,16 @@ def flush_at_stop(node: Node) -> None:
     """Flush the shards of a node that has stopped serving. After SHUTDOWN NOSAVE, flush only those whose log has a gap,
     which would otherwise make the next start fail. Raises StorageError."""
     request = node.shutdown_requested
-    for shard_ctx in node.shards if request is None or request.flush else []:
-        shard_ctx.flusher.run_to_end()
+    try:
+        for shard_ctx in node.shards if request is None or request.flush else []:
+            shard_ctx.flusher.run_to_end()
+    except DiskFullError:
+        _close_log_gaps(node)  # those flushes may still fit
+        raise
+    _close_log_gaps(node)
+
+
+def _close_log_gaps(node: Node) -> None:
     # Completing one shard's flush can reveal corruption in another shard's log.
     while node.log_repair.has_gaps():
         node.log_repair.close_gaps()
