@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import json
 import os
 import shutil
 import sys
@@ -13,7 +14,7 @@ from pathlib import Path
 import pytest
 from hypothesis import settings
 
-from support import processes
+from support import processes, tiers
 from support.preloaded import Preloaded
 from support.processes import RedisServer, Server
 from support.tries import tries
@@ -63,8 +64,17 @@ def pytest_configure(config: pytest.Config) -> None:
     config.option.loadscopereorder = False
 
 
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Run slow files first, so that workers finish together."""
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--quick", action="store_true", help="run only the quick tier (tests/support/tiers.py)")
+
+
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    """Select the tier. Run slow files first, so that workers finish together."""
+    if config.getoption("--quick"):
+        quick = tiers.select([item.nodeid for item in items], json.loads(tiers.LIMITS.read_text()))
+        quick |= {item.nodeid for item in items if item.get_closest_marker("smoke")}
+        config.hook.pytest_deselected(items=[item for item in items if item.nodeid not in quick])
+        items[:] = [item for item in items if item.nodeid in quick]
     items.sort(key=lambda item: {item.path.parent.name, item.path.parent.parent.name}.isdisjoint(LONG))
 
 

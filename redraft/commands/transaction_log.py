@@ -4,24 +4,34 @@ from __future__ import annotations
 
 from functools import partial
 
+import msgspec
+
 from redraft.commands.context import Context
 from redraft.commands.table import command
-from redraft.keyspace.transactions import Prepared, decode_header
+from redraft.errors import CommandError
+from redraft.keyspace.transactions import Prepared, TransactionHeader, decode_header
 from redraft.levels import TRANSACTIONS
 from redraft.resp.reply import OK, Status
 
 _internal = partial(command, flags="write admin", group="server", since="7.0.0", internal=True, level=TRANSACTIONS)
 
 
+def _header(data: bytes) -> TransactionHeader:
+    try:
+        return decode_header(data)
+    except msgspec.DecodeError as error:
+        raise CommandError(f"ERR invalid transaction header: {error}") from error
+
+
 @_internal("REDRAFT PREPARE", 4, summary="Store the entry that would commit a transaction: <header> <entry>")
 def prepare(context: Context, argv: list[bytes]) -> Status:
-    context.keyspace.ledger = context.keyspace.ledger.with_prepared(Prepared(decode_header(argv[2]), argv[3]))
+    context.keyspace.ledger = context.keyspace.ledger.with_prepared(Prepared(_header(argv[2]), argv[3]))
     return OK
 
 
 @_internal("REDRAFT COMMIT", 3, summary="Record that the rest of this entry commits a transaction: <header>")
 def commit(context: Context, argv: list[bytes]) -> Status:
-    context.keyspace.ledger = context.keyspace.ledger.with_commit(decode_header(argv[2]))
+    context.keyspace.ledger = context.keyspace.ledger.with_commit(_header(argv[2]))
     return OK
 
 

@@ -133,6 +133,7 @@ def test_redis_benchmark_runs_to_completion(server: Server, pipeline: int) -> No
 
 
 @pytest.mark.parametrize("protocol", [2, 3])
+@pytest.mark.smoke
 def test_common_redis_py_calls_work(server: Server, protocol: int) -> None:
     client = server.client(protocol=protocol, decode_responses=True)
     assert client.ping()

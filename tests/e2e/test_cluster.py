@@ -31,6 +31,7 @@ def cluster(running: RealCluster) -> RealCluster:
     return running
 
 
+@pytest.mark.smoke
 def test_any_node_accepts_any_command(cluster: RealCluster) -> None:
     for node in cluster.ports:
         client = cluster.client(node)
@@ -40,6 +41,7 @@ def test_any_node_accepts_any_command(cluster: RealCluster) -> None:
         assert sorted(cluster.client(node).scan_iter("key:*")) == [b"key:1", b"key:2", b"key:3"]
 
 
+@pytest.mark.smoke
 def test_a_killed_leader_loses_nothing_that_was_acknowledged(cluster: RealCluster) -> None:
     acknowledged = unknown = 0
     for _ in range(3):

@@ -43,7 +43,7 @@ def item(random: Random, number: int) -> Item:
 
 
 @pytest.mark.parametrize("seed", range(tries(3)))
-def test_no_logged_command_crashes_a_replica_or_causes_divergence(seed: int) -> None:
+def test_no_logged_command_crashes_a_replica_or_causes_divergence(seed: int, caplog: pytest.LogCaptureFixture) -> None:
     random = Random(seed)
     replicas = Replicas(seed, size=3)
     number = 0
@@ -60,6 +60,7 @@ def test_no_logged_command_crashes_a_replica_or_causes_divergence(seed: int) -> 
                 replicas.read(drawn(random, random.choice(EVERY)), random.choice(DATABASES))
             except CommandError:
                 continue
+    assert [each.exc_text for each in caplog.records if each.exc_info] == [], "a handler had an internal error"
 
 
 def run(seed: int, entries: int) -> str:

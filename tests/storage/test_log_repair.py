@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from redraft.errors import CORRUPTION_ADVICE, CorruptDataError
+from redraft.errors import CORRUPTION_ADVICE, CorruptDataError, DiskFullError
 from redraft.ids import FIRST_SHARD_GROUP, METADATA_GROUP, GroupId, Index, NodeId, Term
 from redraft.node.base.state import ShutdownRequest
 from redraft.node.lifecycle import flush_at_stop
@@ -131,6 +131,20 @@ def test_a_node_that_is_stopped_without_saving_closes_the_gap_first(
     read_all(node)
     node.node.shutdown_requested = ShutdownRequest(flush=False)
     flush_at_stop(node.node)
+    assert_whole(node, open_node, caplog)
+
+
+def test_a_shutdown_closes_the_gap_even_if_a_flush_does_not_fit(node, open_node, caplog, monkeypatch):
+    def fail_once():
+        monkeypatch.delattr(flusher, "run_to_end")
+        raise DiskFullError("the disk is full")
+
+    flip(node.path / "log", MIDDLE)
+    read_all(node)
+    flusher = node.node.shards[0].flusher
+    flusher.run_to_end = fail_once
+    with pytest.raises(DiskFullError):
+        flush_at_stop(node.node)
     assert_whole(node, open_node, caplog)
 
 
