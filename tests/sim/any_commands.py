@@ -37,8 +37,6 @@ from redraft.rdb import payload
 from redraft.rdb.contents import HashContent, ListContent, SortedSetContent, StreamContent, StreamGroup, StringContent
 from sim.profiles import parameter
 
-FIRST_REDIS_8_SEED = 600_000
-"""Earlier seeds are excluded so that the runs that detect seeded bugs do not change."""
 FIRST_FREE = 2
 DATABASES = 4
 """The minimum number of databases on any node."""
@@ -128,9 +126,9 @@ def any_command(random: Random, families: Sequence[st.SearchStrategy[Command]] =
             return _in_free_databases(tuple(map(as_bytes, found)), random)
 
 
-def draws_redis_8(seed: int) -> bool:
+def draws_redis_8() -> bool:
     """Whether a run includes the commands of feature level 22."""
-    return parameter("redis_8", seed >= FIRST_REDIS_8_SEED)
+    return parameter("redis_8", True)
 
 
 def any_wait(random: Random) -> Command:

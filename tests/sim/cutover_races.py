@@ -12,6 +12,7 @@ from redraft.ids import METADATA_GROUP, GroupId
 from redraft.slots import in_ranges
 from sim.events import MS, SECOND
 from sim.evicted_hashes import name_in
+from sim.profiles import draws_scenarios
 from sim.switches import is_included
 
 if TYPE_CHECKING:
@@ -21,8 +22,6 @@ if TYPE_CHECKING:
     from sim.machine import Machine
 
 SHARE = 0.3
-FIRST_SEED = 479_300
-"""Earlier seeds are excluded so that the runs used by regression tests do not change."""
 COUNTERS = 6
 """Counters per migration."""
 STALE_NS = 3 * SECOND
@@ -37,7 +36,7 @@ class CutoverRaces:
         self._random = clients.cluster.random("cutover")
         self._keys: dict[int, list[str]] = {}
         """The counters of each migration, by its number."""
-        is_drawn = self._random.random() < SHARE and clients.cluster.seed >= FIRST_SEED
+        is_drawn = self._random.random() < SHARE and draws_scenarios()
         self.enabled = is_included("cutover", is_drawn=is_drawn) and not chaos.only_loads
 
     def start(self) -> None:

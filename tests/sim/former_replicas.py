@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 from redraft.ids import GroupId
 from sim import long_jobs
 from sim.events import MS, SECOND
+from sim.profiles import draws_scenarios
 from sim.recurring_events import RecurringEvents
 from sim.single_request import SingleRequest
 from sim.switches import is_included
@@ -27,10 +28,6 @@ if TYPE_CHECKING:
     from sim.machine import Machine
 
 SHARE = 0.3
-FIRST_SEED = 463_716
-"""Earlier seeds are excluded so that the runs used by regression tests do not change."""
-FIRST_SEED_APART = 478_000
-"""The first seed that also isolates the machine, for the same reason."""
 LOOK_NS = 500 * MS
 WATCH_NS = 15 * SECOND
 """Timeout for a machine to drop its replicas."""
@@ -42,7 +39,7 @@ class FormerReplicas(RecurringEvents):
     """Schedules these rollbacks, one at a time."""
 
     def __init__(self, clients: Clients, chaos: Chaos, *, enabled: bool) -> None:
-        share = SHARE if enabled and clients.cluster.seed >= FIRST_SEED else 0.0
+        share = SHARE if enabled and draws_scenarios() else 0.0
         super().__init__(clients, chaos, "former_holder", share, 5 * SECOND)
         self._watched_until_ns = 0
 
@@ -88,8 +85,8 @@ class FormerReplicas(RecurringEvents):
         machine.disk.born_ns += 1
         self._chaos.injected["is_former_holder"] = self._chaos.injected.get("is_former_holder", 0) + 1
         self._chaos.restart_later(machine, SECOND)
-        is_known = self._cluster.seed >= long_jobs.FIRST_SEED or is_included("long_jobs", is_drawn=False)
-        if self._cluster.seed >= FIRST_SEED_APART and 0 < self._cluster.settings.get("node_gone_after", 0) < 60:
+        is_known = draws_scenarios() or is_included("long_jobs", is_drawn=False)
+        if draws_scenarios() and 0 < self._cluster.settings.get("node_gone_after", 0) < 60:
             self._keep_apart(machine)
         elif is_known and self._random.random() < 0.5:
             self._give_back(machine)

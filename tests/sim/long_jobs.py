@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 
 from sim.events import SECOND
 from sim.machine import Speeds
+from sim.profiles import draws_scenarios
 from sim.recurring_events import RecurringEvents
 
 if TYPE_CHECKING:
@@ -18,8 +19,6 @@ if TYPE_CHECKING:
     from sim.machine import Machine
 
 SHARE = 0.4
-FIRST_SEED = 466_800
-"""Earlier seeds are excluded so that the runs used by regression tests do not change."""
 JOB_NS = (2 * SECOND, 15 * SECOND)
 LASTS_NS = 5 * SECOND
 """Jobs that start within this period are slow."""
@@ -29,7 +28,7 @@ class LongJobs(RecurringEvents):
     """Schedules the slow jobs of a run."""
 
     def __init__(self, clients: Clients, chaos: Chaos) -> None:
-        super().__init__(clients, chaos, "long_jobs", SHARE if clients.cluster.seed >= FIRST_SEED else 0.0, 15 * SECOND)
+        super().__init__(clients, chaos, "long_jobs", SHARE if draws_scenarios() else 0.0, 15 * SECOND)
 
     def happen(self, machine: Machine) -> bool:
         slow_down_jobs(machine)

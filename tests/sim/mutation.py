@@ -23,12 +23,12 @@ class Mutation(NamedTuple):
     copies: int = 0
     """Replicas per shard; 0 for all nodes."""
     profiles: str = ""
-    """The profiles to apply (`sim.profiles`), separated by spaces."""
+    """The profiles to apply after `core` (`sim.profiles`), separated by spaces."""
 
     @property
     def arguments(self) -> tuple[str, ...]:
         """The arguments for `tools/simulate`."""
         only = [word for kind in self.only.split() for word in ("--only", kind)]
-        profiles = [word for name in self.profiles.split() for word in ("--profile", name)]
+        profiles = [word for name in ("core", *self.profiles.split()) for word in ("--profile", name)]
         size = ("--shards", str(self.shards), "--copies", str(self.copies))
         return ("--minutes-virtual", str(MINUTES), *size, *only, *profiles)

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 
 from redraft.ids import NodeId
 from sim.events import MS, SECOND
+from sim.profiles import draws_scenarios
 from sim.recurring_events import RecurringEvents
 
 if TYPE_CHECKING:
@@ -21,8 +22,6 @@ if TYPE_CHECKING:
     from sim.machine import Machine
 
 SHARE = 0.3
-FIRST_SEED = 462_900
-"""Earlier seeds are excluded so that the runs used by regression tests do not change."""
 POLL_NS = 20 * MS
 WATCH_NS = 15 * SECOND
 """How long to wait for a machine to lead a group with a learner."""
@@ -32,7 +31,7 @@ class NarrowChanges(RecurringEvents):
     """Schedules these scenarios, one at a time per machine."""
 
     def __init__(self, clients: Clients, chaos: Chaos, *, enabled: bool) -> None:
-        share = SHARE if enabled and clients.cluster.seed >= FIRST_SEED else 0.0
+        share = SHARE if enabled and draws_scenarios() else 0.0
         super().__init__(clients, chaos, "narrow_change", share, 2 * SECOND)
         self._watched_until_ns: dict[int, int] = {}
 

@@ -15,6 +15,8 @@ from sim.events import MS, SECOND
 T = TypeVar("T")
 
 PROFILES: dict[str, dict[str, Any]] = {
+    # The base of every seeded bug. Turn a new workload off here, so that the seeds that detect them stay valid.
+    "core": {"scenarios": False, "redis_8": False, "caching": False, "has_budgets": False, "copy_counts": (0, 3)},
     # Three nodes, little load and every requested fault: the cheapest runs.
     "light": {
         "nodes": 3, "clients": 3, "client_pause_ns": 800 * MS, "streams": 0, "lockstep": False, "pubsub": False,
@@ -118,6 +120,11 @@ def use_profiles(names: Iterable[str]) -> None:
     _fixed.clear()
     for name in names:
         _fixed.update(PROFILES[name])
+
+
+def draws_scenarios() -> bool:
+    """Whether a seed may draw rare scenarios, such as user changes or long jobs, that `--only` did not ask for."""
+    return parameter("scenarios", True)
 
 
 def parameter(name: str, drawn: T) -> T:

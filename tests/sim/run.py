@@ -41,7 +41,7 @@ from sim.long_scripts import LongScripts
 from sim.narrow_changes import NarrowChanges
 from sim.operators import Operators
 from sim.pipeline_bursts import PipelineBursts
-from sim.profiles import parameter
+from sim.profiles import draws_scenarios, parameter
 from sim.pubsub import PubSubWorkload
 from sim.recurring_events import RecurringEvents
 from sim.replica_chaos import ReplicaChaos
@@ -63,7 +63,7 @@ MAX_COPY_NS = 300 * SECOND
 PUBSUB_SHARE = 0.2
 """Fraction of runs with pub/sub clients."""
 CACHING_SHARE = 0.3
-"""Fraction of runs with client-side caches, from `FIRST_BUDGET_SEED` on."""
+"""Fraction of runs with client-side caches."""
 IDLE_SHARE = 0.4
 """Fraction of runs with idle periods."""
 LOCKSTEP_SHARE = 0.6
@@ -84,14 +84,8 @@ SPLIT_SHARE = 0.1
 """Fraction of single-shard runs with shard splits."""
 BUDGET_SHARE = 0.3
 """Fraction of runs with tiny value cache budgets."""
-FIRST_BUDGET_SEED = 151
-"""Earlier seeds detect the seeded bugs, and have budgets only if a profile says so."""
 LEASELESS_SHARE = 0.08
 """Fraction of runs in which `max-clock-drift` disables leases."""
-FIRST_LEASELESS_SEED = 460_500
-"""Earlier seeds are excluded so that the runs used by regression tests do not change."""
-FIRST_FEW_COPIES_SEED = 466_500
-"""From this seed on, a quarter of multi-shard runs use one or two replicas per shard."""
 
 
 class Outcome(NamedTuple):
@@ -268,12 +262,12 @@ class Run:
         self.transactions: TransactionWorkload | None = None
         if not self.cluster.is_single_shard:
             self._add_transactions()
-        caches = parameter("caching", seed >= FIRST_BUDGET_SEED and Random(f"{seed}/caching").random() < CACHING_SHARE)
+        caches = parameter("caching", Random(f"{seed}/caching").random() < CACHING_SHARE)
         self.caching = CachingWorkload(self.clients) if caches and self._keeps_guarantees else None
         self.workloads: list[ContinuousWorkload] = []
-        if parameter("has_budgets", seed >= FIRST_BUDGET_SEED and Random(f"{seed}/budgets").random() < BUDGET_SHARE):
+        if parameter("has_budgets", Random(f"{seed}/budgets").random() < BUDGET_SHARE):
             self._add_budgets()
-        if draws_redis_8(seed):
+        if draws_redis_8():
             self._add_redis_8()
         self.clients.others += self.workloads
 
@@ -426,13 +420,13 @@ def drawn_shards(seed: int) -> int:
 
 def drawn_copies(seed: int) -> int:
     """Return a multi-shard seed's replicas per shard; 0 means all nodes."""
-    choices = (0, 3) if seed < FIRST_FEW_COPIES_SEED else (0, 0, 0, 3, 3, 3, 1, 2)
+    choices = (0, 0, 0, 3, 3, 3, 1, 2)
     return Random(f"{seed}/copies").choice(parameter("copy_counts", choices))
 
 
 def has_no_leases(seed: int) -> bool:
     """Whether a seed sets `max-clock-drift` high enough to disable leases."""
-    return seed >= FIRST_LEASELESS_SEED and Random(f"{seed}/leaseless").random() < LEASELESS_SHARE
+    return draws_scenarios() and Random(f"{seed}/leaseless").random() < LEASELESS_SHARE
 
 
 @contextmanager

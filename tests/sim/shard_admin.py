@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Any
 from redraft.cluster.view import decode_view
 from sim.events import SECOND
 from sim.invariants import require
+from sim.profiles import draws_scenarios
 from sim.recurring_events import RecurringEvents
 from sim.single_request import SingleRequest
-from sim.user_changes import FIRST_SEED
 
 if TYPE_CHECKING:
     from sim.chaos import Chaos
@@ -24,7 +24,7 @@ class ShardAdmin(RecurringEvents):
     """Schedules the commands and checks their replies."""
 
     def __init__(self, clients: Clients, chaos: Chaos) -> None:
-        share = SHARE if clients.cluster.seed >= FIRST_SEED else 0.0
+        share = SHARE if draws_scenarios() else 0.0
         super().__init__(clients, chaos, "shard_admin", share, 3 * SECOND)
 
     def happen(self, machine: Machine) -> bool:

@@ -96,7 +96,7 @@ class Stream:
         self._database = 0
         """The database in which the next command is expected to run."""
         self._echoes = 0
-        self._families = (*FAMILIES, *(REDIS_8_FAMILIES if draws_redis_8(self._cluster.seed) else ()))
+        self._families = (*FAMILIES, *(REDIS_8_FAMILIES if draws_redis_8() else ()))
 
     @property
     def waits(self) -> bool:

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 from sim.events import SECOND
 from sim.invariants import require
+from sim.profiles import draws_scenarios
 from sim.recurring_events import RecurringEvents
 from sim.single_request import SingleRequest
 
@@ -24,8 +25,6 @@ if TYPE_CHECKING:
     from sim.machine import Machine
 
 SHARE = 0.3
-FIRST_SEED = 590_000
-"""Runs of lower seeds stay as they were, unless they ask for `users`."""
 SHARED_USERS = ("a", "b")
 
 
@@ -38,7 +37,7 @@ class UserChanges(RecurringEvents):
     """Schedules and checks the user changes of a run."""
 
     def __init__(self, clients: Clients, chaos: Chaos) -> None:
-        super().__init__(clients, chaos, "users", SHARE if clients.cluster.seed >= FIRST_SEED else 0.0, 2 * SECOND)
+        super().__init__(clients, chaos, "users", SHARE if draws_scenarios() else 0.0, 2 * SECOND)
         self._number = 0
         self.expected: dict[tuple[str, str], bool] = {}
         """Whether a user must or must not have a rule. Unknown outcomes are left out."""
