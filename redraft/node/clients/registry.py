@@ -58,7 +58,7 @@ class SessionRegistry:
         """The sessions whose output must not be sent yet, with the number of placeholders in it (`pending_reply`)."""
         self.timers = Timers()
         self.session_closed: Event[[Session]] = Event()
-        """Callbacks for each closed session, including proxy sessions."""
+        """Callbacks for each closed session, including proxy sessions. They must be idempotent (`clean_up`)."""
         self.woken: dict[Session, None] = {}
         """An ordered set of the unblocked sessions that are waiting to resume."""
         self.sheds_clients = False
@@ -105,12 +105,16 @@ class SessionRegistry:
         session.mark_closed()
         if not session.is_internal:
             del self.clients[session.id]
+        self.clean_up(session)
+        if session.link is not None:
+            session.link.close()
+
+    def clean_up(self, session: Session) -> None:
+        """Release all that a closed session holds. Repeated whenever its in-flight EXEC runs a session command."""
         self.outgoing.pop(session, None)
         self.fanout.pop(session, None)
         self.woken.pop(session, None)
         self.session_closed.emit(session)
-        if session.link is not None:
-            session.link.close()
         if (blocked := session.blocked) is not None:
             session.blocked = None  # break the reference cycle: old objects are not garbage collected
             if blocked.timer is not None:

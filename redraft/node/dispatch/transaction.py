@@ -132,6 +132,8 @@ class Transactions:
     def step_reply(self, session: Session, command: Command, argv: list[bytes]) -> Any:
         """Run a session command that is a step of a transaction. Returns its reply."""
         reply = self._session_commands.execute(session, command, argv, None, in_transaction=True)
+        if session.closed:  # the step still had to run: others may see its effect, as with PUBLISH
+            self._registry.clean_up(session)
         return None if reply is NO_REPLY else self._shard.executor.limited(command, session, reply)
 
     def _execute_locally(
