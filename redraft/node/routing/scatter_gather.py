@@ -21,6 +21,7 @@ Invariant: a session has at most one command here and is blocked meanwhile.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import NamedTuple
 
 from redraft.commands.command import Command, Kind
@@ -33,6 +34,7 @@ from redraft.node.clients.memory_limits import MemoryLimits
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import NO_REPLY, Blocked, Session, SessionKind
 from redraft.node.clients.unknown_outcome import ends_with_lost_leader, may_contain_lost_leader
+from redraft.node.routing.scan import Scan
 from redraft.node.shards.context import ShardContext
 from redraft.node.transactions.splitting import ERRORS, ReplyMerger, SubRequest, policy_of
 from redraft.resp.budget import TOO_LARGE
@@ -47,6 +49,9 @@ NOT_BUSY = b"-NOTBUSY "
 PARTLY_REFUSED = b"-UNKNOWN a shard has too few good replicas: the write may have been applied to other shards\r\n"
 PARTLY_BUSY = b"-UNKNOWN a shard is busy running a script: the write may have been applied to other shards\r\n"
 
+OnReplies = Callable[[list[bytes]], bytes | None]
+"""Returns the client's reply given those of the sub-requests, or None if it has started a further sub-request."""
+
 
 class Repeat(NamedTuple):
     """Describes how to repeat an all-shard command."""
@@ -59,7 +64,7 @@ class Repeat(NamedTuple):
 class _ScatteredCommand(NamedTuple):
     session: Session
     parts: list[Session]
-    merge_replies: ReplyMerger
+    merge_replies: OnReplies
     again: Repeat | None
     """How to repeat the command if slots move while it runs."""
     map_version: int
@@ -108,15 +113,43 @@ class ScatterGather:
 
         self._begin(session, dict(sub_requests), reply, again)
 
+    def begin_scan(self, session: Session, command: Command, scan: Scan, again: Repeat) -> None:
+        """Run a SCAN call's sub-requests one after another, and block the session meanwhile."""
+        on_page = partial(self._on_page, session, command, scan, again, is_first=True)
+        self._begin(session, dict([scan.sub_request()]), on_page, again)
+
+    def _on_page(
+        self,
+        session: Session,
+        command: Command,
+        scan: Scan,
+        again: Repeat,
+        replies: list[bytes],
+        *,
+        is_first: bool = False,
+    ) -> bytes | None:
+        if not (is_first or replies[0].startswith(ERRORS)):
+            command.forwarded_calls -= 1  # count the sub-requests as one call
+        if not scan.add_page(replies[0], self._limits.replies.exceeds_limit) or self._slot_map.is_any_frozen():
+            return scan.reply()
+        shard_index, argv = scan.sub_request()
+        sub_session = self._sub_session_in(session, shard_index)
+        on_page = partial(self._on_page, session, command, scan, again)
+        self._track(_ScatteredCommand(session, [sub_session], on_page, again, self._slot_map.version))
+        sub_session.backlog.append(argv)  # for the next tick: this one may have sent its frames already
+        self._registry.unblock(sub_session, NO_REPLY)
+        return None
+
     def _begin(
-        self, session: Session, commands: dict[int, list[bytes]], merge_replies: ReplyMerger, again: Repeat | None
+        self, session: Session, commands: dict[int, list[bytes]], merge_replies: OnReplies, again: Repeat | None
     ) -> None:
-        calls = {}
-        for shard_index, argv in commands.items():
-            sub_session = self.new_sub_session(session)
-            sub_session.inherit_from(session, shard_index, self._slot_map.version)
-            calls[sub_session] = argv
+        calls = {self._sub_session_in(session, shard_index): argv for shard_index, argv in commands.items()}
         self.dispatch(session, calls, merge_replies, again)
+
+    def _sub_session_in(self, session: Session, shard_index: int) -> Session:
+        sub_session = self.new_sub_session(session)
+        sub_session.inherit_from(session, shard_index, self._slot_map.version)
+        return sub_session
 
     def new_sub_session(self, session: Session) -> Session:
         """Create a sub-session that acts for `session`."""
@@ -127,21 +160,23 @@ class ScatterGather:
         self,
         session: Session,
         calls: dict[Session, list[bytes]],
-        merge_replies: ReplyMerger,
+        merge_replies: OnReplies,
         again: Repeat | None = None,
     ) -> None:
         """Execute a command in each sub-session, and block `session` until all have finished. They are then closed,
         except for its `sub_watchers`."""
-        scattered = _ScatteredCommand(session, list(calls), merge_replies, again, self._slot_map.version)
-        self._registry.block(session, Blocked("leader", on_cancel=lambda: self._end(scattered)))
-        self._registry.sub_sessions.update({sub_session.id: sub_session for sub_session in calls})
-        self.in_flight.append(scattered)
+        self._track(_ScatteredCommand(session, list(calls), merge_replies, again, self._slot_map.version))
         for sub_session, argv in calls.items():
             shard_ctx = self._node.shards[sub_session.shard_index]
             shard_ctx.activate()
             permit = shard_ctx.leadership.sole_voter_permit or shard_ctx.leadership.permit()
             packed = pack_all([argv])  # lets writes be batched with other clients'
             shard_ctx.dispatcher.route(sub_session, [argv], packed, permit)
+
+    def _track(self, scattered: _ScatteredCommand) -> None:
+        self._registry.block(scattered.session, Blocked("leader", on_cancel=lambda: self._end(scattered)))
+        self._registry.sub_sessions.update({sub_session.id: sub_session for sub_session in scattered.parts})
+        self.in_flight.append(scattered)
 
     def answer_finished(self) -> None:
         """Reply to the sessions whose sub-requests have all finished."""
@@ -160,7 +195,8 @@ class ScatterGather:
             else:
                 replies = [b"".join(sub_session.out) for sub_session in scattered.parts]
                 self._end(scattered)
-                registry.finish(scattered.session, scattered.merge_replies(replies))
+                if (reply := scattered.merge_replies(replies)) is not None:
+                    registry.finish(scattered.session, reply)
 
     def _is_too_large(self, scattered: _ScatteredCommand) -> bool:
         """Whether the combined replies exceed the reply limit, which only reads can do."""

@@ -52,7 +52,7 @@ from redraft.node.routing.held_sessions import HeldSessions, maybe_command
 from redraft.node.routing.local_shards import LocalShards
 from redraft.node.routing.locator import ShardLocator
 from redraft.node.routing.pipeline_batcher import PipelineBatcher
-from redraft.node.routing.scan import scan
+from redraft.node.routing.scan import Scan
 from redraft.node.routing.scatter_gather import Repeat, ScatterGather
 from redraft.node.scripts.handover import HANDED_OVER
 from redraft.node.scripts.script_cache import ReceivedScripts
@@ -503,7 +503,10 @@ class ShardRouter:
                 shard_indexes = partial(self._local_shards.shard_indexes, found.command) if is_once else None
                 again = None if found.command.has_keys else Repeat(argv, shard_indexes)
                 shard_ctx.dispatcher.feed_monitors(session, found.command, argv)
-                self._scatter_gather.begin(session, found.command, *divided, again=again)
+                if isinstance(divided, Scan):
+                    self._scatter_gather.begin_scan(session, found.command, divided, Repeat(argv, None))
+                else:
+                    self._scatter_gather.begin(session, found.command, *divided, again=again)
                 return True
             text = errors.CROSS_SLOT if found.command.has_keys or EXECUTES_QUEUE in found.command.traits else NOT_ATOMIC
             found = Resolved(Destination.REFUSED, found.command, CommandError(text.format(name=found.command.name)))
@@ -539,8 +542,8 @@ class ShardRouter:
 
     def _split(
         self, session: Session, command: Command, argv: list[bytes]
-    ) -> tuple[list[SubRequest], ReplyMerger] | None:
-        """Return a command's sub-requests and reply merger, or None if it cannot be split. Raises CommandError."""
+    ) -> tuple[list[SubRequest], ReplyMerger] | Scan | None:
+        """Return a command's sub-requests and merger or its `Scan`; None if it is indivisible. Raises CommandError."""
         if command.has_keys:
             if self._is_cluster_aware(session):
                 return None
@@ -548,7 +551,7 @@ class ShardRouter:
             return split_by_keys(command, argv, lambda key: shard_indexes[key_slot(key)])
         if SCANS in command.traits:
             covered = set(self._local_shards.shard_indexes(command, session))
-            return scan(self._slot_map, len(self._slot_map.all_shards()), covered, argv)
+            return Scan(self._slot_map, covered, argv)
         merge_replies = self._pick if PICKS in command.traits else all_shards_merger(command)
         if IN_ANY_SHARD in command.traits and self._cross_shard.serves(session):
             merge_replies = logical_or  # EVALSHA finds a script in any shard

@@ -1,4 +1,4 @@
-"""A SCAN cursor is valid on every node, across restarts and leader changes."""
+"""A SCAN cursor is valid on every node, across restarts and leader changes. A call can span shards."""
 
 from __future__ import annotations
 
@@ -6,6 +6,9 @@ import random
 
 import pytest
 
+from redraft.node.routing import scan
+from redraft.resp.budget import ReplyBudget
+from support.cross_shard import LAYOUTS, A, B, C, D, sharded_fleet
 from support.fleet import Fleet, say
 from support.tries import tries
 
@@ -45,3 +48,64 @@ def test_a_scan_outlives_leaders_restarts_and_other_scans(fleet: Fleet, seed: in
             fleet.pass_time(200)
     assert cursor == "0"
     assert throughout <= answered
+
+
+def pages_of(fleet: Fleet, options: str = "") -> list[list[str]]:
+    client, cursor, pages = fleet[1].connect(), b"0", []
+    while cursor != b"0" or not pages:
+        [[cursor, keys]] = say(fleet, client, f"SCAN {cursor.decode()} {options}")
+        pages.append([key.decode() for key in keys])
+    return pages
+
+
+def one_key_per_shard(layout: str) -> Fleet:
+    fleet = sharded_fleet(layout)
+    assert say(fleet, fleet[1].connect(), f"MSET {A} 1 {B} 1 {C} 1 {D} 1") == [b"OK"]
+    return fleet
+
+
+@pytest.mark.parametrize("layout", LAYOUTS)
+def test_a_call_continues_into_the_next_shard_until_count_is_met(layout: str) -> None:
+    fleet = one_key_per_shard(layout)
+    assert pages_of(fleet) == [sorted([A, B, C, D])]
+    assert pages_of(fleet, "COUNT 1 count 3") == [sorted([A, B, C]), [D]]
+    assert pages_of(fleet, f"MATCH *{C}") == pages_of(fleet, f"MATCH {C}*") == [[C]]
+    assert pages_of(fleet, "TYPE list") == [[]]
+    client = fleet[1].connect()
+    assert b"cmdstat_scan:calls=6," in say(fleet, client, "INFO commandstats")[0]
+    assert "syntax" in str(say(fleet, client, "SCAN 0 COUNT")[0])
+    say(fleet, client, *[f"SET other:{number} x" for number in range(91)])
+    assert [*map(len, pages_of(fleet, "COUNT 30"))] == [30, 30, 30, 5]
+
+
+def test_a_call_ends_at_the_maximum_of_ranges_or_the_reply_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    fleet = one_key_per_shard("one node")
+    monkeypatch.setattr(scan, "MAX_RANGES", 2)
+    assert pages_of(fleet) == [sorted([A, B]), sorted([C, D])]
+    monkeypatch.setattr(ReplyBudget, "exceeds_limit", lambda _, size: size > 40)
+    assert pages_of(fleet) == [[A], [B], [C], [D]]
+
+
+def test_the_keys_before_an_unavailable_shard_are_returned() -> None:
+    fleet = one_key_per_shard("remote")
+    fleet.kill(3)
+    client = fleet[1].connect()
+    client.ask("SCAN 0")
+    fleet.pass_time(8000)
+    [[cursor, keys]] = client.replies()
+    assert keys == sorted([A.encode(), B.encode()])
+    client.ask(f"SCAN {cursor.decode()}")
+    fleet.pass_time(8000)
+    assert "CLUSTERDOWN" in str(client.replies()[0])
+
+
+def test_a_client_may_close_between_two_shards() -> None:
+    fleet = one_key_per_shard("replicated")
+    for ticks in range(1, 10):
+        client = fleet[1].connect()
+        client.ask("SCAN 0")
+        for _ in range(ticks):
+            fleet.tick_all()
+        client.hang_up()
+        fleet.settle()
+        assert not fleet[1].node.registry.sub_sessions
