@@ -217,6 +217,16 @@ class Batch:
         self.owners: list[Any] = []
         """For the node: the distinct owners of the items, in order of arrival."""
 
+    def items_at_entry_time(self) -> int:
+        """How many leading items execute at the entry's timestamp: all but the reads at the end, which may have joined
+        long after the proposal. Nothing joins an exclusive batch."""
+        if self.index is None:
+            return 0
+        count = len(self.items)
+        while count and not self.is_exclusive and _is_read(self.items[count - 1].command):
+            count -= 1
+        return count
+
     def add_write(self, owner: Any, command: Command, argv: list[bytes], database: int) -> None:
         """Append a logged write."""
         self._add(owner, command, [argv], database)
@@ -259,7 +269,7 @@ class Batch:
             self.logged_bytes += len(packed)
             self.logged += len(mixed.logged)
             self.writes += mixed.writes
-        last = self.items[-1] if self.items else None
+        last = self.items[-1] if self.items and self.index is None else None  # see `items_at_entry_time`
         if last is not None and type(earlier := last.command) is Mixed and last.database == database:
             earlier.commands += mixed.commands
             earlier.logged += mixed.logged
@@ -472,6 +482,14 @@ class Batch:
         self.database = database
         self.fragments.append(entry.select(database))
         self.logged += 1
+
+
+def _is_read(command: Command | Mixed | Transaction | EffectReplay) -> bool:
+    if isinstance(command, Command):
+        return command.kind is not Kind.DATA_WRITE
+    if isinstance(command, Mixed):
+        return not command.logged
+    return isinstance(command, Transaction) and not _writes_of(command)
 
 
 def _writes_of(transaction: Transaction) -> list[TransactionStep]:

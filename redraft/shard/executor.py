@@ -37,7 +37,7 @@ from redraft.keyspace.keyspace import Keyspace
 from redraft.keyspace.waiters import Waiter
 from redraft.resp.budget import TOO_LARGE, TOO_LARGE_AFTER_WRITE, ReplyBudget, reply_bytes
 from redraft.resp.reply import OK, QUEUED
-from redraft.shard.batch import Batch, Recipients, Transaction
+from redraft.shard.batch import Batch, Recipients, Run, Transaction
 from redraft.shard.entry import EntryHeader, LoggedRun
 from redraft.shard.error_counts import ErrorCounts
 from redraft.shard.event_emitter import EventEmitter, Listener
@@ -402,8 +402,19 @@ class Executor:
     def apply_batch(self, batch: Batch, header: EntryHeader) -> list[list[Reply]]:
         """Execute a batch with its entry's header and return the replies of each run."""
         self.begin(header)
+        if self.read_context.clock_ms == header.time_ms:
+            return self._apply_items(batch.items)
+        count, clock_ms = batch.items_at_entry_time(), self.read_context.clock_ms
+        self.read_clock.set_clock(header.time_ms)
+        try:
+            replies = self._apply_items(batch.items[:count])
+        finally:
+            self.read_clock.set_clock(clock_ms)
+        return replies + self._apply_items(batch.items[count:])
+
+    def _apply_items(self, items: list[Run]) -> list[list[Reply]]:
         replies: list[list[Reply]] = []
-        for command, argvs, database, recipients in batch.items:
+        for command, argvs, database, recipients in items:
             if not isinstance(command, Command):
                 if isinstance(command, Mixed):
                     replies.append(self.execute(recipients, command.commands, argvs, database))

@@ -6,7 +6,8 @@ replica and never decreases. If a key has expired by the leader's clock but not 
 the key reappear. The same holds for each field of a hash.
 
 Commands that only report time (TTL) use the leader's clock, clamped to at least the replicated time. The leader's clock
-is the timestamp it would assign to an entry now (`state_clock`), not its wall clock.
+is the timestamp it would assign to an entry now (`state_clock`), not its wall clock. Reads among an entry's writes use
+its timestamp instead, so time stands still in a transaction (`Batch.items_at_entry_time`).
 
 Invariant: reads hide keys by replicated time, except within `as_of`.
 """

@@ -245,6 +245,7 @@ class Speculator:
         self._seed = seed & 0xFFFFFFFF
         self._header = entry.EntryHeader(time_ms, seed, level=level)
         executor.begin(self._header)
+        executor.read_clock.set_clock(time_ms)  # an earlier trial may have run at another leader's later time
         return self._undo
 
     def seed_reads(self, seed: int) -> None:

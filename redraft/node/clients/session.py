@@ -135,6 +135,7 @@ class Session:
         "connected_ms",
         "database",
         "encrypted",
+        "exec_time_us",
         "fast_path",
         "flags",
         "forwarded_shards",
@@ -242,6 +243,8 @@ class Session:
         self.multi_bytes = 0
         """The total size of the queued commands' arguments."""
         self.multi_failed = False
+        self.exec_time_us = 0
+        """What TIME returns in the running EXEC; 0 until it is first called."""
         self.watched: set[tuple[int, bytes]] = set()
         self.sub_watchers: tuple[Session, ...] = ()
         """The sub-sessions that watch its keys in further shards (`node.routing.spanning_watches`)."""
@@ -354,6 +357,7 @@ class Session:
     def end_multi(self) -> None:
         """Leave the transaction, if one is open."""
         self.multi = None
+        self.exec_time_us = 0
         self.multi_failed = False
         self.fast_path = self._allows_fast_path()
 

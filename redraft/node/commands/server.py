@@ -41,6 +41,8 @@ _SAVE_IN_PROGRESS = "ERR Background save already in progress"
 def time(context: SessionContext, argv: list[bytes]) -> Any:
     """In a transaction, use the clock of its shard, which is the one that its keys expire by."""
     now_us = context.shard_ctx.clocks.now_us()
+    if context.in_transaction:
+        now_us = context.session.exec_time_us = context.session.exec_time_us or now_us
     return [b"%d" % (now_us // 1_000_000), b"%d" % (now_us % 1_000_000)]
 
 
