@@ -21,6 +21,11 @@ from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import NO_REPLY, Blocked, Session
 
 
+def changes_data(command: Command) -> bool:
+    """Whether a command may change keys or functions. Changes to the script cache are logged, but never paused."""
+    return command.kind is Kind.DATA_WRITE and ("write" in command.flags or command.has_keys)
+
+
 class Pause:
     """A node's CLIENT PAUSE state."""
 
@@ -116,6 +121,4 @@ class Pause:
         self._registry.block(session, Blocked("pause"))
 
     def _is_write(self, command: Command) -> bool:
-        # Caching a script changes no keys.
-        changes_keys = command.kind is Kind.DATA_WRITE and ("write" in command.flags or command.has_keys)
-        return changes_keys or (self.is_active and PAUSES_WITH_WRITES in command.traits)
+        return changes_data(command) or (self.is_active and PAUSES_WITH_WRITES in command.traits)

@@ -12,6 +12,7 @@ from redraft.commands.command import Basis, Command, Kind, Reply
 from redraft.commands.traits import PICKS
 from redraft.errors import CommandError
 from redraft.node.base.slot_map import SlotMap
+from redraft.node.clients.pause import changes_data
 from redraft.node.clients.session import Session
 from redraft.node.clients.unknown_outcome import is_lost_leader_error
 from redraft.node.stats.recorder import StatsRecorder
@@ -86,7 +87,7 @@ class Pipeline(Operation):
 
     def check_script_flags(self, declares_no_writes: Callable[[Command, list[bytes]], bool]) -> None:
         """Set `declares_no_writes`, given that test for one call."""
-        writes = (step for unit in self._units for step in unit.steps if step.command.kind is Kind.DATA_WRITE)
+        writes = (step for unit in self._units for step in unit.steps if changes_data(step.command))
         self.declares_no_writes = all(declares_no_writes(step.command, step.argv) for step in writes)
 
     def plan(self, slot_map: SlotMap) -> None:

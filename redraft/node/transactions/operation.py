@@ -25,8 +25,8 @@ class Operation(ABC):
         """The shards to lock."""
         self.is_read_only = False
         self.declares_no_writes = False
-        """Whether it would be read-only but for scripts flagged `no-writes`. That exempts it from pauses. It does not
-        make a retry safe, because a function can be replaced before it runs."""
+        """Whether it changes no data (`pause.changes_data`), trusting the `no-writes` flag of scripts. That exempts it
+        from pauses. It may still log effects if it is speculative, so this does not make a retry safe."""
         self.needs_locks = False
         """Whether `on_locked` must be called even if the commands could be read without locks."""
         self.is_speculative = False

@@ -14,6 +14,7 @@ from redraft.errors import CommandError
 from redraft.ids import NodeId
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.base.timers import Timer
+from redraft.node.clients.pause import changes_data
 from redraft.node.clients.session import NO_REPLY, Session
 from redraft.node.transactions.calls import ShardCalls
 from redraft.node.transactions.client_operations import SPECULATIVE_WEIGHT
@@ -63,6 +64,7 @@ class TryOperation(Operation):
     def __init__(self, wait: Wait, node: NodeId, on_end: Callable[[Wait, Reply], None]) -> None:
         super().__init__(wait.session)
         self.is_speculative = True
+        self.declares_no_writes = not changes_data(wait.command)
         self.weight = SPECULATIVE_WEIGHT + len(wait.call.keys)
         self._wait = wait
         self._node = node
