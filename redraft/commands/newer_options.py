@@ -7,29 +7,33 @@ from functools import cache
 
 from redraft.commands import syntax
 from redraft.commands.command import Command, Kind
+from redraft.levels import FIRST, REDIS_8
 
+LEVELS = {(7, 2): REDIS_8}
+"""The feature level that the options of a Redis version and later ones need."""
 _MAX_TOKEN_BYTES = 32
 
 
-def _newer_tokens(arguments: Iterable[syntax.Argument], in_newer_group: bool) -> Iterator[bytes]:
+def _newer_tokens(arguments: Iterable[syntax.Argument], group_level: int) -> Iterator[tuple[bytes, int]]:
     for each in arguments:
-        is_newer = in_newer_group or (each.since is not None and [*map(int, each.since.split("."))] > [7, 1])
-        if is_newer and each.token:
-            yield each.token.encode()
-        yield from _newer_tokens(each.arguments, is_newer)
+        since = () if each.since is None else tuple(map(int, each.since.split(".")))
+        level = max([group_level, *(needed for version, needed in LEVELS.items() if since >= version)])
+        if level > FIRST and each.token:
+            yield each.token.encode(), level
+        yield from _newer_tokens(each.arguments, level)
 
 
 @cache
-def _tokens_of(declared_syntax: str) -> frozenset[bytes]:
-    return frozenset(_newer_tokens(syntax.parse(declared_syntax), in_newer_group=False))
+def _tokens_of(declared_syntax: str) -> dict[bytes, int]:
+    return dict(sorted(_newer_tokens(syntax.parse(declared_syntax), FIRST)))
 
 
-def may_have_newer_option(command: Command, argv: list[bytes]) -> bool:
-    """Whether a write has an argument that is spelled like an option which needs `levels.REDIS_8`."""
+def option_level(command: Command, argv: list[bytes]) -> int:
+    """The highest level needed by a write's arguments that are spelled like newer options; 0 if there are none."""
     if command.kind is not Kind.DATA_WRITE or len(argv) == command.blind_argc:
-        return False
+        return 0
     tokens = _tokens_of(command.syntax)
-    return bool(tokens) and any(len(word) <= _MAX_TOKEN_BYTES and word.upper() in tokens for word in argv)
+    return max(tokens.get(word.upper(), 0) for word in argv if len(word) <= _MAX_TOKEN_BYTES) if tokens else 0
 
 
 def is_opaque(command: Command) -> bool:

@@ -11,15 +11,12 @@ from __future__ import annotations
 
 from typing import Any
 
-from redraft.values.list import List
-from redraft.values.stream import Stream
 from redraft.values.value import AnyValue
 
 LARGE_MEMBERS = 10_000
 """Collections with more members than this are freed incrementally."""
 LAZY_FREE_ALLOCATIONS = 64
 """Redis frees a value in the background if it has more allocations than this (lazyfree.c)."""
-LIST_NODE_BYTES = 8192
 
 
 class LazyFreeQueue:
@@ -46,7 +43,8 @@ class LazyFreeQueue:
 
     def on_unlinked(self, value: AnyValue) -> None:
         """Count an UNLINKed value as lazily freed if Redis would, even though it is too small to be queued here."""
-        self.freed_objects += _allocations(value) > LAZY_FREE_ALLOCATIONS and len(value) <= LARGE_MEMBERS
+        if not isinstance(value, (bytes, bytearray)):
+            self.freed_objects += value.allocations() > LAZY_FREE_ALLOCATIONS and len(value) <= LARGE_MEMBERS
 
     def retire_database(self, segments: list[dict[bytes, Any]], *parts: Any) -> None:
         """Queue a database's segments and auxiliary containers (built-in, or with `release`), of any size."""
@@ -85,15 +83,3 @@ class LazyFreeQueue:
     def _count(self, objects: int) -> None:
         self.pending_objects -= objects
         self.freed_objects += objects
-
-
-def _allocations(value: AnyValue) -> int:
-    """The number of allocations that Redis would use for a value."""
-    if isinstance(value, (bytes, bytearray)):
-        return 1
-    if isinstance(value, Stream):
-        pending = [len(group.pending) for group in value.groups.values()]
-        return len(value.nodes) + (len(pending) * (1 + pending[0]) if pending else 0)
-    if isinstance(value, List):
-        return value.memory_bytes() // LIST_NODE_BYTES
-    return len(value) if value.encoding() in (b"hashtable", b"skiplist") else 1

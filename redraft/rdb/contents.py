@@ -3,15 +3,21 @@
 `compact` selects the compact encoding (listpack, intset) when writing. Readers leave it False, because the consumer
 applies its own thresholds.
 
+Each class in `Content` has `split`, which divides a value into parts as `rdb.parts` reads them, and `canonical`, whose
+`repr` is equal for equal data, whether that came from a dump or an AOF. Code in higher layers matches on `Content`
+exhaustively, so that mypy reports each place that lacks a new class.
+
 A stream entry ID is one integer: milliseconds << 64 | sequence.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import repeat
 from typing import TypeAlias
+
+from redraft.rdb.part_size import batches, row_bytes, scored_bytes
 
 HashRow: TypeAlias = tuple[bytes, bytes, int]
 """A field, its value, and its deadline or 0."""
@@ -23,12 +29,28 @@ class StringContent:
 
     data: bytes
 
+    def split(self) -> Iterator[StringContent]:
+        """A string is one part."""
+        yield self
+
+    def canonical(self) -> object:
+        """The bytes."""
+        return self.data
+
 
 @dataclass(frozen=True, slots=True)
 class ListContent:
     """A decoded list. Like every collection except a stream, it is never empty."""
 
     elements: list[bytes]
+
+    def split(self) -> Iterator[ListContent]:
+        """Parts with consecutive elements."""
+        return map(ListContent, batches(iter(self.elements), len))
+
+    def canonical(self) -> object:
+        """The elements in order."""
+        return self.elements
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,6 +59,14 @@ class SetContent:
 
     members: list[bytes]
     compact: bool = False
+
+    def split(self) -> Iterator[SetContent]:
+        """Parts with consecutive members."""
+        return map(SetContent, batches(iter(self.members), len))
+
+    def canonical(self) -> object:
+        """The sorted members."""
+        return sorted(self.members)
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,6 +95,14 @@ class HashContent:
             return self
         return self.from_rows([row for row in self.rows() if not 0 < row[2] <= now_ms], self.compact)
 
+    def split(self) -> Iterator[HashContent]:
+        """Parts with consecutive fields."""
+        return map(HashContent.from_rows, batches(self.rows(), row_bytes))
+
+    def canonical(self) -> object:
+        """The sorted rows."""
+        return sorted(self.rows())
+
 
 @dataclass(frozen=True, slots=True)
 class SortedSetContent:
@@ -72,6 +110,14 @@ class SortedSetContent:
 
     pairs: list[tuple[float, bytes]]
     compact: bool = False
+
+    def split(self) -> Iterator[SortedSetContent]:
+        """Parts with consecutive pairs."""
+        return map(SortedSetContent, batches(iter(self.pairs), scored_bytes))
+
+    def canonical(self) -> object:
+        """The pairs, with a score of -0 as 0."""
+        return [(score + 0.0, member) for score, member in self.pairs]
 
 
 @dataclass(frozen=True, slots=True)
@@ -146,6 +192,20 @@ class StreamContent:
     entries_added: int
     groups: list[StreamGroup]
     producers: StreamProducers = field(default_factory=StreamProducers)
+
+    def split(self) -> Iterator[StreamContent]:
+        """One part per node, then one with the counters and groups."""
+        for node in self.nodes:
+            yield StreamContent([node], node.last, 0, 0, [])
+        yield replace(self, nodes=[])
+
+    def canonical(self) -> object:
+        """The entries and groups, without the consumer statistics that an AOF does not reproduce."""
+        groups = [
+            (group.name, group.last_id, [(each.number, each.consumer) for each in group.pending], [*group.released])
+            for group in self.groups
+        ]
+        return [entry for node in self.nodes for entry in node.entries], self.last_id, groups
 
 
 Content: TypeAlias = StringContent | ListContent | SetContent | HashContent | SortedSetContent | StreamContent

@@ -11,14 +11,11 @@ from __future__ import annotations
 import math
 import struct
 from collections.abc import Callable, Iterator
-from dataclasses import replace
-from typing import TypeVar
 
 from redraft.rdb import field_ttls, listpack, newer, stream, types, writer, ziplist
 from redraft.rdb.contents import (
     Content,
     HashContent,
-    HashRow,
     ListContent,
     SetContent,
     SortedSetContent,
@@ -27,16 +24,10 @@ from redraft.rdb.contents import (
 )
 from redraft.rdb.decode import read_score
 from redraft.rdb.errors import PayloadError
+from redraft.rdb.part_size import batches, row_bytes, scored_bytes
 from redraft.rdb.reader import Reader
 
-PART_BYTES = 64 * 1024
-"""A part ends with the member that brings it to this size."""
-BUCKET_MEMBERS = 1000
-_MEMBER_BYTES = PART_BYTES // BUCKET_MEMBERS
-"""Minimum size charged per member, which limits a part to about `BUCKET_MEMBERS`."""
-
 _DOUBLE = struct.Struct("<d")
-T = TypeVar("T")
 
 
 def read_parts(reader: Reader, kind: int) -> Iterator[Content]:
@@ -46,53 +37,13 @@ def read_parts(reader: Reader, kind: int) -> Iterator[Content]:
         yield from read(reader)
         return
     if kind in field_ttls.ROWS:
-        yield from map(field_ttls.hash_of, _batches(field_ttls.ROWS[kind](reader), _row_bytes))
+        yield from map(field_ttls.hash_of, batches(field_ttls.ROWS[kind](reader), row_bytes))
         return
     packed = reader.string()
     if kind == types.STRING:
         yield StringContent(packed)
     else:
-        yield from split(newer.decode_any(b"".join([bytes((kind,)), writer.length(len(packed)), packed])))
-
-
-def split(content: Content) -> Iterator[Content]:
-    """Split an already decoded collection into parts."""
-    match content:
-        case ListContent(elements):
-            yield from map(ListContent, _batches(iter(elements), len))
-        case SetContent(members):
-            yield from map(SetContent, _batches(iter(members), len))
-        case HashContent():
-            yield from map(HashContent.from_rows, _batches(content.rows(), _row_bytes))
-        case SortedSetContent(pairs):
-            yield from map(SortedSetContent, _batches(iter(pairs), _scored_bytes))
-        case StreamContent(nodes):
-            for node in nodes:
-                yield StreamContent([node], node.last, 0, 0, [])
-            yield replace(content, nodes=[])
-        case _:
-            yield content
-
-
-def _batches(members: Iterator[T], size: Callable[[T], int]) -> Iterator[list[T]]:
-    part: list[T] = []
-    remaining = PART_BYTES
-    for member in members:
-        part.append(member)
-        remaining -= max(size(member), _MEMBER_BYTES)
-        if remaining <= 0:
-            yield part
-            part, remaining = [], PART_BYTES
-    if part:
-        yield part
-
-
-def _row_bytes(row: HashRow) -> int:
-    return len(row[0]) + len(row[1])
-
-
-def _scored_bytes(pair: tuple[float, bytes]) -> int:
-    return len(pair[1])
+        yield from newer.decode_any(b"".join([bytes((kind,)), writer.length(len(packed)), packed])).split()
 
 
 # Readers for types that are not encoded as a single string.
@@ -103,12 +54,12 @@ def _strings(reader: Reader) -> Iterator[bytes]:
 
 
 def _list(reader: Reader) -> Iterator[Content]:
-    return map(ListContent, _batches(_strings(reader), len))
+    return map(ListContent, batches(_strings(reader), len))
 
 
 def _quicklist(reader: Reader) -> Iterator[Content]:
     nodes = (element for node in _strings(reader) for element in ziplist.read(node))
-    return map(ListContent, _batches(nodes, len))
+    return map(ListContent, batches(nodes, len))
 
 
 def _quicklist_2(reader: Reader) -> Iterator[Content]:
@@ -119,16 +70,16 @@ def _quicklist_2(reader: Reader) -> Iterator[Content]:
                 raise PayloadError("unknown quicklist node type")
             yield from listpack.read(data) if container == types.NODE_PACKED else (data,)
 
-    return map(ListContent, _batches(elements(), len))
+    return map(ListContent, batches(elements(), len))
 
 
 def _set(reader: Reader) -> Iterator[Content]:
-    return map(SetContent, _batches(_strings(reader), len))
+    return map(SetContent, batches(_strings(reader), len))
 
 
 def _hash(reader: Reader) -> Iterator[Content]:
     rows = ((reader.string(), reader.string(), 0) for _ in range(reader.length()))
-    return map(HashContent.from_rows, _batches(rows, _row_bytes))
+    return map(HashContent.from_rows, batches(rows, row_bytes))
 
 
 def _sorted_set(read: Callable[[Reader], float]) -> Callable[[Reader], Iterator[Content]]:
@@ -141,7 +92,7 @@ def _sorted_set(read: Callable[[Reader], float]) -> Callable[[Reader], Iterator[
                     raise PayloadError("sorted set score is NaN")
                 yield score, member
 
-        return map(SortedSetContent, _batches(pairs(), _scored_bytes))
+        return map(SortedSetContent, batches(pairs(), scored_bytes))
 
     return parts
 

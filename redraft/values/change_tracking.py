@@ -13,9 +13,8 @@ speculation, have no entry.
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from functools import partial
-from typing import Any
+from typing import Any, cast
 
 from redraft.values.expiring_hash import ExpiringHash
 from redraft.values.hash import Hash, Moves
@@ -24,12 +23,11 @@ from redraft.values.members import Members
 from redraft.values.set import Set
 from redraft.values.sorted_set import SortedSet, sort_key_of
 from redraft.values.thresholds import Thresholds
-from redraft.values.value import AnyValue
+from redraft.values.value import AnyValue, Trackable, Undo
 
 LARGE = 256
 """Smaller collections are copied: that takes a few microseconds."""
 
-Undo = Callable[[], Any]
 _UNDO_LOGS: dict[int, list[Undo]] = {}
 """The undo actions of each tracked object, by object id."""
 
@@ -209,7 +207,7 @@ class TrackedList(List):
         super().insert(position, element)
 
 
-_CLASSES: dict[type, type] = {
+_CLASSES: dict[type, type[Trackable]] = {
     Set: TrackedSet,
     Hash: TrackedHash,
     ExpiringHash: TrackedExpiringHash,
@@ -223,21 +221,9 @@ def maybe_track(value: AnyValue) -> bool:
     tracked_class = _CLASSES.get(type(value))
     if tracked_class is None or len(value) < LARGE:
         return False
-    if isinstance(value, List):
-        _UNDO_LOGS[id(value)] = [
-            partial(_restore_list, value, value.blocks, value.size, value._starts, value.strings_total)
-        ]
-        value.blocks = value.blocks.copy()
-    elif isinstance(value, Members):
-        _UNDO_LOGS[id(value)] = [partial(setattr, value, "compact", value.compact)]
+    _UNDO_LOGS[id(value)] = [cast(Trackable, value).begin_tracking()]
     value.__class__ = tracked_class
     return True
-
-
-def _restore_list(
-    value: List, blocks: list[list[bytes]], size: int, starts: list[int] | None, total: int | None
-) -> None:
-    value.blocks, value.size, value._starts, value.strings_total = blocks, size, starts, total
 
 
 def undo(value: AnyValue) -> None:

@@ -52,7 +52,9 @@ COLLECTIONS: dict[int, type[Value]] = {}
 
 def register(cls: type[Value]) -> type[Value]:
     """Class decorator that registers a collection type with the codec."""
-    if cls.tag in COLLECTIONS or cls.tag <= TAG_STRING_RAW:
+    if cls.tag >= HAS_GROWN:
+        raise ValueError(f"tag {cls.tag} overlaps the flags of a record")
+    if cls.tag in COLLECTIONS or cls.tag <= TAG_STRING_RAW or cls.tag == TAG_LOST:
         raise ValueError(f"tag {cls.tag} is taken")
     COLLECTIONS[cls.tag] = cls
     return cls

@@ -17,12 +17,13 @@ from typing import ClassVar, Self
 
 from redraft.values import codec, slices
 from redraft.values.sizes import SLOT_BYTES, bytes_for_length, list_bytes, object_bytes, string_bytes, strings_bytes
-from redraft.values.value import Payload
+from redraft.values.value import Payload, Undo
 
 FULL_BLOCK = 1024
 """Pushing onto a block of this size starts a new block."""
 SPLIT_BLOCK = 2 * FULL_BLOCK
 """A block that grows beyond this size through inserts is split in two."""
+QUICKLIST_NODE_BYTES = 8192
 BLOCK_BYTES = 80
 """The memory of a block without its slots."""
 
@@ -233,6 +234,20 @@ class List:
         return number, position - starts[number - 1]
 
     # The `Value` protocol.
+
+    def begin_tracking(self) -> Undo:
+        """Switch to a copy of the block list, and return a function that restores the original."""
+        saved = self.blocks, self.size, self._starts, self.strings_total
+        self.blocks = self.blocks.copy()
+
+        def restore() -> None:
+            self.blocks, self.size, self._starts, self.strings_total = saved
+
+        return restore
+
+    def allocations(self) -> int:
+        """The number of quicklist nodes that Redis would use."""
+        return self.memory_bytes() // QUICKLIST_NODE_BYTES
 
     def release(self, count: int) -> int:
         """Free up to `count` elements of a discarded list and return the number freed."""

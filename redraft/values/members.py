@@ -16,9 +16,11 @@ Invariants (`check`): members are distinct; the index, if present, maps exactly 
 from __future__ import annotations
 
 from collections.abc import Iterable
+from functools import partial
 
 from redraft.values.scan_order import POSITIONS, ScanOrder
 from redraft.values.sizes import bytes_for_length, list_bytes, numbers_bytes, object_bytes, strings_bytes, table_bytes
+from redraft.values.value import Undo
 
 LINEAR_MEMBERS = 16
 """Collections up to this size have no index."""
@@ -154,6 +156,14 @@ class Members:
         if order is not None and not order.unindexed:
             order.add(member)
             self._scan_order = order
+
+    def begin_tracking(self) -> Undo:
+        """Return a function that restores the encoding."""
+        return partial(setattr, self, "compact", self.compact)
+
+    def allocations(self) -> int:
+        """The number of allocations that Redis would use."""
+        return 1 if self.compact else len(self.members)
 
     def release(self, count: int) -> int:
         """Free up to `count` (at least 1) members of a discarded value and return the number freed."""

@@ -281,6 +281,11 @@ class Stream:
 
     # The `Value` protocol.
 
+    def allocations(self) -> int:
+        """Redis's estimate of its allocations, which takes the first group as typical."""
+        pending = [len(group.pending) for group in self.groups.values()]
+        return len(self.nodes) + (len(pending) * (1 + pending[0]) if pending else 0)
+
     def release(self, count: int) -> int:
         """Free about `count` entries of a discarded stream and return the number freed."""
         freed = 0

@@ -6,17 +6,23 @@ incrementally. `bytes` strings need no copy; a `bytearray` is copied.
 
 Every implementation must guarantee that:
 
-* members are immutable (`bytes`, `int`, `float`, or tuples of these), so a shallow copy is a snapshot;
+* no later write changes the result of `freeze` or `copy`. A shallow copy suffices only for immutable members; nested
+  containers must be copied on write, as a stream's nodes are;
 * iteration is in insertion or sorted order, never in a Python set's, so the same commands produce the same encoding on
   every replica;
-* `decode(b"".join(freeze().pieces()))` equals the value.
+* `decode(b"".join(freeze().pieces()))` equals the value;
+* speculation can roll a large value back without copying its members: either `copy` shares them, or the type has a
+  subclass in `values.change_tracking`.
+
+`tests/values/test_contract.py` checks every registered type.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import ClassVar, Protocol, Self, TypeAlias, TypeGuard
 
+Undo: TypeAlias = Callable[[], object]
 Payload: TypeAlias = bytes | memoryview
 """A record without its header. A view avoids a copy of a large one."""
 
@@ -57,6 +63,12 @@ class Value(Protocol):
     def memory_bytes(self) -> int:
         """Memory usage, as if no member were shared with another value. Only the first call may visit the members."""
 
+    def allocations(self) -> int:
+        """The number of allocations that Redis would free, which decides whether UNLINK counts as a lazy free."""
+
+    def release(self, count: int) -> int:
+        """Free about `count` members of a discarded value, at least one, and return the number freed."""
+
     def check(self) -> None:
         """Assert the invariants."""
 
@@ -65,10 +77,18 @@ class Divisible(Value, Protocol):
     """A collection type whose values can be transferred in portions."""
 
     def portion(self, start: int, end: int) -> Self:
-        """A new value with the members at positions [`start`, `end`). Positions survive encoding and decoding."""
+        """A new value with the members at positions [`start`, `end`). Positions run up to `len`, and survive
+        encoding and decoding."""
 
     def join(self, other: Self) -> None:
         """Append the next portion, whose members must all be new."""
+
+
+class Trackable(Value, Protocol):
+    """A collection type with a subclass in `values.change_tracking`."""
+
+    def begin_tracking(self) -> Undo:
+        """Save the state for which the subclass records no undo actions, and return a function that restores it."""
 
 
 StringValue: TypeAlias = bytes | bytearray

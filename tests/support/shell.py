@@ -75,6 +75,9 @@ class FakeCollection:
     def check(self) -> None:
         """This type has no invariants."""
 
+    def allocations(self) -> int:
+        return 1
+
 
 class AnyShell(Protocol):
     """Runs commands one at a time.

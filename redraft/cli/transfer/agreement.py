@@ -20,7 +20,7 @@ from redraft.cli.transfer.selection import Selection
 from redraft.cli.transfer.translation import translate_change
 from redraft.errors import CommandError, UserError
 from redraft.rdb import newer
-from redraft.rdb.contents import Content, HashContent, SetContent, SortedSetContent, StreamContent, StringContent
+from redraft.rdb.contents import Content, StringContent
 from redraft.rdb.errors import PayloadError
 from redraft.rdb.file import Key, LargeKey, Library
 from redraft.resp.quoting import quoted
@@ -94,19 +94,4 @@ def _apply_function(libraries: dict[bytes, bytes], arguments: list[bytes]) -> No
 
 
 def _digest(content: Content) -> Content:
-    """A hash that ignores encodings, and the consumer statistics that an AOF does not reproduce."""
-    canonical: object = content
-    match content:
-        case SetContent(found):
-            canonical = sorted(found)
-        case HashContent():
-            canonical = sorted(content.rows())
-        case SortedSetContent(pairs):
-            canonical = [(score + 0.0, member) for score, member in pairs]
-        case StreamContent():
-            groups = [
-                (group.name, group.last_id, [(each.number, each.consumer) for each in group.pending], [*group.released])
-                for group in content.groups
-            ]
-            canonical = [entry for node in content.nodes for entry in node.entries], content.last_id, groups
-    return StringContent(sha256(repr((type(content), canonical)).encode()).digest())
+    return StringContent(sha256(repr((type(content), content.canonical())).encode()).digest())

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterable, Iterator
+from typing import assert_never
 
 from redraft.cli.transfer.deadlines import Deadlines
 from redraft.cli.transfer.field_commands import expire_each
@@ -25,6 +26,7 @@ from redraft.rdb.contents import (
     ListContent,
     SetContent,
     SortedSetContent,
+    StreamContent,
     StringContent,
     has_expired,
 )
@@ -169,6 +171,10 @@ def append_commands(name: bytes, part: Content, before: int) -> Iterator[Command
             yield from map(tuple, expire_each(name, fields, deadlines))
         case SortedSetContent(pairs):
             yield b"ZADD", name, *_alternating([b"%.17g" % score for score, _ in pairs], [each for _, each in pairs])
+        case StreamContent():
+            raise TypeError("a stream is written by stream_chunks")
+        case _:
+            assert_never(part)
 
 
 def _alternating(first: list[bytes], second: list[bytes]) -> list[bytes]:

@@ -18,7 +18,6 @@ from redraft.errors import UserError
 from redraft.rdb import functions, newer, payload, types
 from redraft.rdb.errors import PayloadError
 from redraft.rdb.file import LARGE_BYTES, Key, LargeKey, Library
-from redraft.rdb.parts import split
 from redraft.rdb.skipping import unsupported_type_name, without_key_metadata
 from redraft.resp.client import ErrorReply
 from redraft.resp.quoting import quoted
@@ -112,4 +111,4 @@ class ScanSource:
         self.found.timed_hashes += kind in types.WITH_FIELD_TTLS
         if len(body) <= LARGE_BYTES:
             return Key(name, deadline_ms, body)
-        return LargeKey(name, deadline_ms, kind, split(newer.decode_any(body)))
+        return LargeKey(name, deadline_ms, kind, newer.decode_any(body).split())

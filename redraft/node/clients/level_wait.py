@@ -15,11 +15,10 @@ from functools import partial
 
 from redraft.commands import errors
 from redraft.commands.command import Command
-from redraft.commands.newer_options import is_opaque, may_have_newer_option
+from redraft.commands.newer_options import LEVELS, is_opaque, option_level
 from redraft.error_codes import NO_LEADER
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE, NodeId
-from redraft.levels import REDIS_8
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import NO_REPLY, Blocked, Session
@@ -54,7 +53,9 @@ class LevelWait:
         self._sessions: dict[Session, None] = {}
         self._timed_out_at: tuple[int, int] | None = None
         """The `_progress` at the last timeout. Commands fail immediately until it changes."""
-        if self._config.table.level < REDIS_8 <= self._config.supported_level:
+        self._data_level = max([each for each in LEVELS.values() if each <= self._config.supported_level], default=0)
+        """The highest level that an option, a script or a payload may need."""
+        if self._config.table.level < self._data_level:
             checks.append(self._check_options)
 
     def expects(self, level: int) -> bool:
@@ -68,13 +69,15 @@ class LevelWait:
             raise errors.newer_command(command.name, command.level, level) if table.version else CommandError(NO_LEADER)
 
     def _check_options(self, session: Session, command: Command, argv: list[bytes]) -> None:
-        """Raise LevelPendingError if a call may need `REDIS_8` and should wait for it."""
+        """Raise LevelPendingError if a call may need a higher level and should wait for it."""
         if is_opaque(command):  # most need nothing, so they wait only in a new cluster whose level is about to be set
-            may_need = self._config.table.may_have_level(REDIS_8) and self._all_support(REDIS_8)
+            level = self._data_level
+            may_need = self._config.table.may_have_level(level) and self._all_support(level)
         else:
-            may_need = may_have_newer_option(command, argv)
-        if may_need and self._should_wait(REDIS_8) and not self._node.loading:
-            raise LevelPendingError(errors.newer_option(command.name, REDIS_8).text)
+            level = option_level(command, argv)
+            may_need = level > self._config.table.level
+        if may_need and self._should_wait(level) and not self._node.loading:
+            raise LevelPendingError(errors.newer_option(command.name, level).text)
 
     def _should_wait(self, level: int) -> bool:
         return (
@@ -108,7 +111,7 @@ class LevelWait:
     def resume(self) -> None:
         """Retry the waiting commands."""
         self._note_missing_leader()
-        if self._config.table.level >= REDIS_8 and self._check_options in self._checks:
+        if self._config.table.level >= self._data_level and self._check_options in self._checks:
             self._checks.remove(self._check_options)
         sessions, self._sessions = self._sessions, {}
         for session in sessions:

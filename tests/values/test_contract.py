@@ -1,0 +1,237 @@
+"""What every value type must provide, from the keyspace to import and display. A new type needs only a sample."""
+
+from __future__ import annotations
+
+import json
+import tracemalloc
+from typing import Any, NamedTuple, get_args
+
+import pytest
+
+import redraft.commands.all  # noqa: F401 - registers every collection type
+from redraft.cli.common import value_format
+from redraft.cli.transfer.key_writer import append_commands, chunks
+from redraft.commands import newer_options
+from redraft.commands.context import Context
+from redraft.commands.dump_contents import content_of, value_of
+from redraft.commands.table import TABLE
+from redraft.errors import CorruptDataError
+from redraft.http.pages import PREVIEW_COMMANDS
+from redraft.keyspace.keyspace import Keyspace
+from redraft.keyspace.undo_log import KeyspaceUndoLog
+from redraft.rdb import payload
+from redraft.rdb.contents import Content
+from redraft.rdb.encode import encode
+from redraft.rdb.parts import read_parts
+from redraft.rdb.reader import Reader
+from redraft.values import codec, packed
+from redraft.values.value import Value, is_divisible
+
+
+class Sample(NamedTuple):
+    """Commands on the key `k`, separated by semicolons."""
+
+    add: str
+    """Adds member number `#`."""
+    change: str
+    """Writes to every mutable part of the value."""
+    finish: str = ""
+    """Runs after the members were added."""
+
+
+SAMPLES = {
+    codec.TAG_STRING: Sample("SET k v#", "APPEND k x"),
+    codec.TAG_STRING_RAW: Sample("SETRANGE k # v", "SETRANGE k 0 x"),
+    codec.TAG_LIST: Sample("RPUSH k m#", "LSET k 1 x; LPOP k; RPUSH k y; LINSERT k BEFORE m3 z"),
+    codec.TAG_HASH: Sample("HSET k m# v#", "HSET k m2 x new y; HDEL k m1"),
+    codec.TAG_SET: Sample("SADD k #", "SREM k 1; SADD k x"),
+    codec.TAG_ZSET: Sample("ZADD k # m#", "ZINCRBY k 7.5 m2; ZREM k m1; ZADD k 0 x"),
+    codec.TAG_STREAM: Sample(
+        "XADD k #-1 f v#",
+        "XDEL k 3-1; XADD k 9999-1 f x; XACK k g 1-1; XCLAIM k g other 0 2-1; XGROUP CREATE k h 0",
+        "XGROUP CREATE k g 0; XREADGROUP GROUP g c COUNT 2 STREAMS k >",
+    ),
+    codec.TAG_EXPIRING_HASH: Sample(
+        "HSETEX k PXAT 9000000# FIELDS 1 m# v#",
+        "HPERSIST k FIELDS 1 m2; HPEXPIREAT k 5000 FIELDS 1 m3; HDEL k m1; HSET k new y",
+    ),
+}
+SMALL, LARGE = 4, 1100
+
+every_type = pytest.mark.parametrize("tag", SAMPLES)
+every_collection = pytest.mark.parametrize("tag", sorted(codec.COLLECTIONS))
+both_sizes = pytest.mark.parametrize("size", [SMALL, LARGE])
+
+
+class Key:
+    """The key `k` in a keyspace of its own, with `size` members of a sample."""
+
+    def __init__(self, tag: int, size: int) -> None:
+        self.keyspace = Keyspace()
+        self.context = Context(self.keyspace)
+        self.context.in_transaction = True
+        for number in range(1, size + 1):
+            self.run(SAMPLES[tag].add.replace("#", str(number)))
+        self.run(SAMPLES[tag].finish)
+
+    def run(self, commands: str) -> None:
+        for command in filter(None, commands.split(";")):
+            self.execute(*command.encode().split())
+
+    def execute(self, *words: bytes) -> Any:
+        return TABLE.lookup(list(words)).handler(self.context, list(words))
+
+    @property
+    def value(self) -> Any:
+        return self.context.get(b"k")
+
+
+def record(value: Any) -> bytes:
+    return codec.encode(value, None)
+
+
+def test_every_type_has_a_sample() -> None:
+    values = [Key(tag, SMALL).value for tag in SAMPLES]
+    assert set(SAMPLES) == {codec.TAG_STRING, codec.TAG_STRING_RAW, *codec.COLLECTIONS}
+    assert [record(value)[0] & codec.TYPE_MASK for value in values] == list(SAMPLES)
+    assert {type(content_of(value)) for value in values} == set(get_args(Content))
+
+
+@pytest.mark.parametrize("tag", [codec.TAG_STRING, codec.TAG_LIST, codec.TAG_LOST, codec.HAS_GROWN])
+def test_a_tag_that_has_another_meaning_is_refused(tag: int) -> None:
+    with pytest.raises(ValueError, match=f"tag {tag} "):
+        codec.register(type("New", (), {"tag": tag}))
+
+
+@every_collection
+def test_the_interface_is_complete(tag: int) -> None:
+    value = Key(tag, SMALL).value
+    names = [name for name in (*vars(Value), *Value.__annotations__) if not name.startswith("_")]
+    assert [name for name in names if not hasattr(value, name)] == []
+
+
+@every_type
+def test_scripts_and_payloads_wait_for_the_level_of_the_type(tag: int) -> None:
+    assert TABLE.lookup(SAMPLES[tag].add.encode().split()).level <= max(newer_options.LEVELS.values())
+
+
+@every_type
+@both_sizes
+def test_a_record_round_trips_whether_or_not_it_stays_packed(tag: int, size: int) -> None:
+    value = Key(tag, size).value
+    stored = packed.maybe_pack(value) or packed.from_untrusted(record(value))[0]
+    for read in (codec.decode(record(value))[0], packed.unpack(stored) if type(stored) is packed.Packed else stored):
+        assert record(read) == record(value)
+        assert content_of(read) == content_of(value)
+
+
+@every_collection
+def test_a_truncated_record_is_corrupt(tag: int) -> None:
+    whole = record(Key(tag, SMALL).value)
+    for end in (1, len(whole) // 2, len(whole) - 1):
+        with pytest.raises(CorruptDataError):
+            codec.decode(whole[:end])
+
+
+@every_type
+@both_sizes
+def test_writes_do_not_change_a_frozen_value(tag: int, size: int) -> None:
+    key = Key(tag, size)
+    frozen = codec.freeze(key.value)
+    key.run(SAMPLES[tag].change)
+    assert b"".join(codec.frozen_pieces(frozen, None)) == record(Key(tag, size).value) != record(key.value)
+
+
+@every_type
+@both_sizes
+@pytest.mark.parametrize("copy", ["COPY k other", "RENAME k other; COPY other k"])
+def test_a_copy_and_its_original_are_independent(tag: int, size: int, copy: str) -> None:
+    key = Key(tag, size)
+    key.run(f"{copy}; {SAMPLES[tag].change}")
+    assert record(key.context.get(b"other")) == record(Key(tag, size).value)
+
+
+@every_type
+@both_sizes
+def test_speculation_is_rolled_back(tag: int, size: int) -> None:
+    key = Key(tag, size)
+    undo_log = KeyspaceUndoLog(key.keyspace)
+    key.run(SAMPLES[tag].change)
+    undo_log.undo()
+    assert record(key.value) == record(Key(tag, size).value)
+    key.keyspace.check()
+
+
+@every_collection
+def test_speculation_does_not_copy_the_members_of_a_large_value(tag: int) -> None:
+    key = Key(tag, 2 * LARGE)
+    undo_log = KeyspaceUndoLog(key.keyspace)
+    tracemalloc.start()
+    try:
+        key.context.db.mutable(b"k", 0)
+        allocated_bytes = tracemalloc.get_traced_memory()[0]
+    finally:
+        tracemalloc.stop()
+        undo_log.undo()
+    assert allocated_bytes < 8 * len(key.value)
+
+
+@every_collection
+def test_costs_grow_with_the_members(tag: int) -> None:
+    small, large = Key(tag, SMALL).value, Key(tag, LARGE).value
+    assert 0 < small.memory_bytes() < large.memory_bytes()
+    assert small.allocations() < large.allocations() <= LARGE
+
+
+@every_collection
+def test_a_value_is_freed_in_bounded_steps(tag: int) -> None:
+    value = Key(tag, LARGE).value
+    while before := len(value):
+        assert 0 < value.release(min(before, 100)) <= 200
+        assert before - 200 <= len(value) < before
+
+
+@pytest.mark.parametrize("tag", [tag for tag, cls in sorted(codec.COLLECTIONS.items()) if is_divisible(cls)])
+def test_portions_join_to_the_value(tag: int) -> None:
+    value = Key(tag, LARGE).value
+    first, second = (codec.decode(record(value.portion(*span)))[0] for span in ((0, 600), (600, len(value))))
+    first.join(second)
+    first.check()
+    assert content_of(first).canonical() == content_of(value).canonical()
+
+
+@every_type
+@both_sizes
+def test_a_dump_round_trips_and_differs_after_a_write(tag: int, size: int) -> None:
+    key = Key(tag, size)
+    restored = value_of(payload.load(payload.dump(content_of(key.value))), key.keyspace.thresholds)
+    assert content_of(restored).canonical() == content_of(key.value).canonical()
+    key.run(SAMPLES[tag].change)
+    assert content_of(restored).canonical() != content_of(key.value).canonical()
+
+
+@every_type
+def test_a_large_value_is_imported_in_parts(tag: int) -> None:
+    content = content_of(Key(tag, LARGE).value)
+    body = encode(content)
+    for parts in (list(content.split()), list(read_parts(Reader(body[1:]), body[0]))):
+        assert len(parts) > 1 or tag not in codec.COLLECTIONS
+        target = Key(codec.TAG_STRING, 0)
+        for chunk in chunks(b"k", body[0], parts):
+            for command in chunk:
+                target.execute(*command)
+        assert content_of(target.value).canonical() == content.canonical()
+
+
+def test_an_import_does_not_skip_unknown_contents() -> None:
+    with pytest.raises(AssertionError):
+        list(append_commands(b"k", object(), 0))
+
+
+@every_type
+def test_a_value_can_be_displayed(tag: int) -> None:
+    key = Key(tag, SMALL)
+    assert value_format.lines(content_of(key.value))
+    assert json.loads(json.dumps(value_format.as_json(content_of(key.value))))
+    name, *arguments = PREVIEW_COMMANDS[codec.type_name(key.value)]
+    assert key.execute(name, b"k", *arguments)
