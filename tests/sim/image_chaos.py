@@ -1,4 +1,4 @@
-"""Corrupts the image of a running node, which must rebuild it from memory (`node.replica.flusher`).
+"""Corrupts the image of a running node, which must rebuild it from memory (`node.replica.image_repair`).
 
 A flush or a snapshot copy detects the corruption. After that, no flush may write to the image. The rebuilt image is
 verified when any node loads it.
@@ -33,7 +33,7 @@ class ImageChaos(RecurringEvents):
             return False  # a leader that detects corruption steps down
         shard_ctx = self._random.choice(machine.node.shards)
         group = shard_ctx.shard.group
-        if machine.disk.images[group].point is None or shard_ctx.flusher.needs_rebuild:
+        if machine.disk.images[group].point is None or shard_ctx.flusher.repair.needs_rebuild:
             return False
         storage = machine.storages[group]
         storage.damage(stops_flushes=storage.is_damaged or self._random.random() < 0.5)

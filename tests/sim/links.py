@@ -118,7 +118,7 @@ class LinkKeeper:
                 machine.storages[group].verify()
             except CorruptDataError as error:
                 machine.cluster.before(machine)
-                shard_ctx.flusher.on_image_corrupt(error)
+                shard_ctx.flusher.repair.on_corrupt(error)
                 machine.cluster.changed(machine)
                 fail(str(error))
                 return

@@ -328,7 +328,7 @@ MUTATIONS = (
         ("node/commands/once.py", "scripts.settings.once_window * 1000", "100"),
     )),
     Mutation("damaged-image-stays", "a node does not rebuild an image that it found corrupt", (
-        ("node/replica/flusher.py", "        self.needs_rebuild = True\n", ""),
+        ("node/replica/image_repair.py", "        self.needs_rebuild = True\n", ""),
     ), only="damage_image"),
     Mutation("applies-past-corruption", "a replica keeps applying entries after a failed cold read", (
         ("node/replica/replica_repair.py", "        else:\n            self._shard.halt()\n", ""),

@@ -37,7 +37,7 @@ class Scrubs(RecurringEvents):
                 machine.storages[shard_ctx.shard.group].verify()
             except CorruptDataError as error:
                 shard_ctx.activate()
-                shard_ctx.flusher.on_image_corrupt(error)
+                shard_ctx.flusher.repair.on_corrupt(error)
         if rebuilds_log:
             machine.log_store.renew()
         self._cluster.changed(machine)

@@ -232,7 +232,7 @@ def test_corruption_in_a_shared_file_rebuilds_both_images(
     shared = max(each for each in node.image.path.glob("*.sst") if each.stat().st_nlink > 1)
     with shared.open("r+b") as opened:
         opened.write(bytes(100))
-    node.node.shards[finder].flusher.on_image_corrupt(CorruptDataError("the data is corrupt"))
+    node.node.shards[finder].flusher.repair.on_corrupt(CorruptDataError("the data is corrupt"))
     node.node.shards[finder].visit()
     until(node, lambda: caplog.text.count("image was rebuilt") == 2)
     node.close()

@@ -77,8 +77,8 @@ def test_a_snapshot_is_verified_before_it_is_sent(
     try:
         node.storage.checkpoint(tmp_path / "sending")
     except CorruptDataError as error:
-        node.node.shards[0].flusher.on_image_corrupt(error)
-        node.node.shards[0].flusher.on_image_corrupt(error)
+        node.node.shards[0].flusher.repair.on_corrupt(error)
+        node.node.shards[0].flusher.repair.on_corrupt(error)
     run_until_idle(node)
     assert node.storage.checkpoint(tmp_path / "sending").index == node.shard.flushed
     assert_made_anew(node, open_node, caplog)
@@ -132,14 +132,14 @@ def test_the_log_is_kept_until_an_intact_image_exists(node: Any, monkeypatch: py
     assert flusher.phase is Phase.WRITING
     while flusher.phase is Phase.WRITING:
         flusher.step()
-    flusher.on_image_corrupt(CorruptDataError("seen by another thread while the flush is being finished"))
+    flusher.repair.on_corrupt(CorruptDataError("seen by another thread while the flush is being finished"))
     job = node.node.jobs.take()
     job.run()
     job.done()
-    assert flusher.needs_rebuild
+    assert flusher.repair.needs_rebuild
     assert node.store.group(FIRST_SHARD_GROUP).first_index() == first
     run_until_idle(node)
-    assert not flusher.needs_rebuild
+    assert not flusher.repair.needs_rebuild
     assert node.store.group(FIRST_SHARD_GROUP).first_index() > first
 
 
@@ -148,7 +148,7 @@ def test_corruption_of_the_rebuilt_image_stops_the_node(node: Any, monkeypatch: 
         raise CorruptDataError("the data is corrupt")
 
     monkeypatch.setattr(shard_storage, "check_snapshot", damaged)
-    node.node.shards[0].flusher.on_image_corrupt(CorruptDataError("the data is corrupt"))
+    node.node.shards[0].flusher.repair.on_corrupt(CorruptDataError("the data is corrupt"))
     with pytest.raises(CorruptDataError):
         run_until_idle(node)
 
@@ -178,7 +178,7 @@ def test_a_power_failure_while_swapping_in_the_new_image_is_safe(
 
     monkeypatch.setattr(replacement, "sync_directory", cut)
     monkeypatch.setattr(replacement, "write_file", mark)
-    node.node.shards[0].flusher.on_image_corrupt(CorruptDataError("the data is corrupt"))
+    node.node.shards[0].flusher.repair.on_corrupt(CorruptDataError("the data is corrupt"))
     if steps < 3:
         with pytest.raises(PowerCut):
             run_until_idle(node)

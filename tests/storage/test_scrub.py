@@ -41,7 +41,7 @@ def node(open_node: Callable[..., Any]) -> Any:
 def run_pass(node: Any) -> tuple[int, int]:
     """Scrub, finish the repairs, and return the corruptions found and repaired so far."""
     trio.run(node.scrubber.run_pass)
-    while node.node.is_repairing_log or node.node.shards[0].flusher.needs_rebuild:
+    while node.node.is_repairing_log or node.node.shards[0].flusher.repair.needs_rebuild:
         node.tick()
     return node.node.integrity.found, node.node.integrity.repaired
 

@@ -20,7 +20,7 @@ from redraft.ids import NodeId
 from redraft.levels import FIRST, PEER_QUERIES
 from redraft.node.clients.session import NO_REPLY, Blocked
 from redraft.node.node import SessionContext
-from redraft.node.replica.flusher import ImageDigest
+from redraft.node.replica.storage import ImageDigest
 from redraft.node.status.cluster_view import gather_view, node_report, visible_keys
 from redraft.node.status.members import member_statuses
 from redraft.node.status.raft_summary import raft_summary
@@ -314,7 +314,7 @@ def digest(context: SessionContext, argv: list[bytes]) -> Any:
 
     node.registry.block(session, Blocked("digest"))
     shard_ctx.activate()
-    shard_ctx.flusher.digest(on_computed, lambda why: node.registry.unblock(session, CommandError(f"MISCONF {why}")))
+    shard_ctx.digests.request(on_computed, lambda why: node.registry.unblock(session, CommandError(f"MISCONF {why}")))
     return NO_REPLY
 
 

@@ -7,22 +7,15 @@ bounds both the dirty set and the log replayed at restart. The phases are:
          → finishing (a background job fsyncs and ingests the file)
          → idle      (the log is compacted up to the image's index, except what `log_retention` keeps)
 
-A flush, snapshot, scrub or backup may find the image corrupt. The memtable and the log are unaffected, so the node logs
-an error, transfers leadership if possible, and rebuilds the image from memory in the next flush. The new image is
-verified before it replaces the old one. If it is corrupt too, the disk is unusable and the node stops. Cold values
-are copied from the old image; if one is unreadable, `replica_repair` takes over.
+If the image is corrupt (`image_repair`), the next flush writes a complete new one.
 
 Migrated keys do not trigger a flush until the migration ends, because a restart can replay them from the log. After a
 split, unless the new shard is small, its first flush starts from a checkpoint of the source's local image, drops the
 other slots, and writes only the differences (`storage.checkpoint_writer`). The result is installed like a rebuilt
-image. Each replica decides this independently. If an image is found corrupt, all images that share files with it are
-rebuilt too.
+image. Each replica decides this independently.
 
 A flush that runs out of disk space is undone: its keys are dirty again, and it is retried later. By then space may have
 been reclaimed, or the keys deleted. Writes wait after two failures, and are refused after three (`disk_quota`).
-
-A flush keeps its image's files open and uses part of every tick, so at most `MAX_FLUSHES` shards flush concurrently
-and the others queue.
 
 Invariants: a shard has at most one flush in progress; the log is compacted only up to a durable image; a snapshot
 replaces the image only while no other thread uses it.
@@ -32,26 +25,25 @@ from __future__ import annotations
 
 import enum
 import logging
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from itertools import islice
-from typing import NamedTuple, Protocol
+from typing import NamedTuple
 
 from redraft.errors import CorruptDataError, DiskFullError
 from redraft.ids import Index, NodeId
 from redraft.keyspace.cold.store import ColdReadError
-from redraft.keyspace.flush import Flush, RecordWriter, large_unflushed_keys
-from redraft.keyspace.keyspace import Keyspace
+from redraft.keyspace.flush import Flush, large_unflushed_keys
 from redraft.node.base.events import Event
-from redraft.node.base.integrity import Integrity, image_name
 from redraft.node.base.jobs import Jobs
 from redraft.node.base.state import NodeState, ShardState
+from redraft.node.replica.flush_queue import FlushQueue
 from redraft.node.replica.flush_reservation import DeferredWriter, FlushReservation
-from redraft.node.replica.leadership import Leadership
+from redraft.node.replica.image_repair import ImageRepair
 from redraft.node.replica.log_retention import LogRetention, ShardLog
 from redraft.node.replica.prefetcher import Prefetcher
+from redraft.node.replica.storage import ImageWriter, ShardStorage
 from redraft.raft.messages import SnapshotMeta
-from redraft.shard.shard import AppliedPoint, FlushPoint
+from redraft.shard.shard import FlushPoint
 
 log = logging.getLogger("redraft.flush")
 
@@ -64,111 +56,11 @@ RECOUNT_BYTES = 16 * 1024
 """Dirty keys are counted again only after this many more bytes were logged, since that visits every database."""
 SLICE_UNITS = 64
 """Units of work between clock checks."""
-MAX_FLUSHES = 4
-"""The maximum number of concurrent flushes per node."""
 RETRY_MS, RETRY_FACTOR = 500, 4
 """A failed flush is retried after this time, plus this multiple of its duration once it is blocked."""
 MAX_FAILURES = 3
 NAMED_KEYS = 5
 NO_ROOM = "no disk space to flush shard {}: free disk space, or delete the large keys that were changed last"
-
-
-class FlushQueue:
-    """A FIFO queue of the shards that are flushing or waiting to flush."""
-
-    def __init__(self) -> None:
-        self._queued: dict[object, Callable[[], None]] = {}
-
-    def join(self, flusher: object, on_turn: Callable[[], None]) -> None:
-        """Enqueue a shard, keeping its position if already queued. `on_turn` is called when it may flush."""
-        self._queued[flusher] = on_turn
-
-    def must_wait(self, flusher: object) -> bool:
-        """Whether a shard is in the queue, and must wait."""
-        return flusher in self._queued and flusher not in islice(self._queued, MAX_FLUSHES)
-
-    def leave(self, flusher: object) -> None:
-        """Dequeue a shard whose flush has finished or is no longer needed."""
-        self._queued.pop(flusher, None)
-        for on_turn in islice(self._queued.values(), MAX_FLUSHES - 1, MAX_FLUSHES):
-            on_turn()
-
-
-class ImageWriter(RecordWriter, Protocol):
-    """Writes the file of one flush; implemented by the storage layer."""
-
-    def finish(self, point: FlushPoint) -> None:
-        """Add the written records and `point` to the image, atomically and durably. Slow; may run in any thread."""
-
-    def abort(self) -> None:
-        """Discard the written records."""
-
-
-class ImageDigest(NamedTuple):
-    """A digest of an image's contents."""
-
-    point: FlushPoint
-    keys: int
-    sha256: str
-    """The hash of all keys and records in key order, with their lengths, and of the image's metadata."""
-
-
-class ShardStorage(Protocol):
-    """A shard's disk operations other than Raft's own log access; implemented by the storage layer."""
-
-    load_error: str
-    """Why the replica started without its keys, because its image is known to be corrupt; empty if it did not."""
-
-    def load(self, *, cache_bytes: int) -> tuple[Keyspace, AppliedPoint]:
-        """The keyspace in the image, with at most `cache_bytes` of resident values, and the point in the log that it
-        reflects. Raises CorruptDataError."""
-
-    def read(self, image_key: bytes) -> bytes | None:
-        """A record of the image, or None. Raises StorageError."""
-
-    def read_all(self, image_keys: list[bytes]) -> list[bytes | None]:
-        """Batch version of `read`, for any thread. Raises StorageError."""
-
-    def writer(self) -> ImageWriter:
-        """Return a writer for the next flush."""
-
-    def new_image(self, source: ShardStorage | None = None) -> ImageWriter:
-        """Start writing a complete image, which replaces the current one when finished. It shares files with the image
-        of `source` where the records are identical. Raises CorruptDataError."""
-
-    def shared_files(self) -> set[tuple[int, int]]:
-        """The device and inode of each of the image's files that has another hard link."""
-
-    def log_bytes(self, after: int, last: int) -> int:
-        """The payload bytes of the stored log entries in (`after`, `last`]."""
-
-    def compact_log(self, index: Index) -> None:
-        """Compact the log up to and including `index`."""
-
-    def drop_log(self, first: Index) -> None:
-        """Truncate the log from `first` on, because some of those entries are corrupt."""
-
-    def digest(self) -> Callable[[], ImageDigest]:
-        """Return a function that computes the digest of the current image. It is slow and may run in any thread."""
-
-    def install(self, meta: SnapshotMeta) -> tuple[Keyspace, AppliedPoint]:
-        """Install the prepared snapshot as the image and restart the log after it. Durable, and atomic across power
-        failures. Returns the snapshot's contents."""
-
-    def replace_image(self) -> tuple[Keyspace, AppliedPoint]:
-        """Like `install`, but keep the log, which must include the snapshot's last entry."""
-
-    def mark_corrupt(self) -> None:
-        """Let a restart wait for a snapshot instead of refusing the current image."""
-
-    def record_losses(self, records: dict[bytes, bytes]) -> None:
-        """Durably note loss records by image key, in case the node crashes before the image is rebuilt."""
-
-    def preserve_image(self) -> str:
-        """Keep the image's files for manual recovery, and return their location."""
-
-    def clear(self) -> None:
-        """Delete the image and the log, durably and atomically."""
 
 
 class _Waiter(NamedTuple):
@@ -195,23 +87,19 @@ class Flusher:
         node: NodeState[ShardState],
         state: ShardState,
         flush_queue: FlushQueue,
-        flushers: Sequence[Flusher],
         jobs: Jobs,
         prefetcher: Prefetcher,
-        leadership: Leadership,
         storage: ShardStorage,
         retention: LogRetention,
-        integrity: Integrity,
+        repair: ImageRepair,
     ) -> None:
         self._node = node
         self._state = state
         self._shard = state.shard
         self._flush_queue = flush_queue
-        self._flushers = flushers
         self._jobs = jobs
         self._prefetcher = prefetcher
         self._is_prefetching = False
-        self._leadership = leadership
         shard = self._shard
         self._storage = storage
         self.phase = Phase.IDLE
@@ -229,7 +117,8 @@ class Flusher:
         self._failed_round = 0
         self.snapshot_pins: dict[NodeId, Index] = {}
         """The index of the snapshot in transit to each node, which will need the log after it."""
-        self._integrity = integrity
+        self.repair = repair
+        repair.abandoned.subscribe(self._on_image_abandoned)
         self._retention = retention
         self._log = ShardLog(shard, self.snapshot_pins, storage.log_bytes, storage.compact_log, self._flush_early)
         retention.add(self._log)
@@ -242,8 +131,6 @@ class Flusher:
         """The number of background jobs that use the image, apart from the flush."""
         self._error: CorruptDataError | DiskFullError | None = None
         """The error that finishing the flush has met, if any."""
-        self.needs_rebuild = False
-        """Whether the image is corrupt and the next flush must rebuild it."""
         self.gap_end = Index(0)
         """The index up to which the log must be compacted to remove a corrupt gap (`log_repair`); otherwise 0."""
         self._is_rebuilding = False
@@ -320,7 +207,7 @@ class Flusher:
 
     def can_capture(self) -> bool:
         """Whether a flush could begin at any entry."""
-        return self.phase is Phase.IDLE and not (self.needs_rebuild or self._shard.raft.has_pending_snapshot)
+        return self.phase is Phase.IDLE and not (self.repair.needs_rebuild or self._shard.raft.has_pending_snapshot)
 
     def capture(self, token: bytes, index: Index) -> None:
         """If reserved under `token`, flush the state as of an entry, now or when that is applied."""
@@ -341,7 +228,9 @@ class Flusher:
             self._state.visit()
 
     def _is_postponed(self) -> bool:
-        return bool(self._retry_ms) or (self.reservation is not None and not (self.needs_rebuild or self.gap_end))
+        return bool(self._retry_ms) or (
+            self.reservation is not None and not (self.repair.needs_rebuild or self.gap_end)
+        )
 
     def request_unless_running(self) -> None:
         """Request a flush to free memory or disk space, unless one is under way."""
@@ -354,7 +243,7 @@ class Flusher:
 
     def has_stable_image(self) -> bool:
         """Whether this node has an image of the shard that is not about to be replaced."""
-        return self._shard.flushed > 0 and not self.needs_rebuild and not self._shard.raft.has_pending_snapshot
+        return self._shard.flushed > 0 and not self.repair.needs_rebuild and not self._shard.raft.has_pending_snapshot
 
     @property
     def in_progress(self) -> bool:
@@ -365,59 +254,7 @@ class Flusher:
         """The duration of the current flush in seconds; -1 if there is none."""
         return -1 if self.phase is Phase.IDLE else (self._node.clock.monotonic_ns() - self._started_ns) // 1_000_000_000
 
-    def digest(self, on_done: Callable[[ImageDigest], None], on_failed: Callable[[str], None] | None = None) -> None:
-        """Flush everything applied so far, then compute a digest of the image."""
-        self.request(lambda: self._digest(on_done, on_failed), on_failed)
-
-    def _digest(self, on_done: Callable[[ImageDigest], None], on_failed: Callable[[str], None] | None) -> None:
-        compute = self._storage.digest()
-        found: list[ImageDigest | CorruptDataError] = []
-        self._image_users += 1
-
-        def run() -> None:
-            try:
-                found.append(compute())
-            except CorruptDataError as error:
-                # Keep only the text: the traceback would keep the image's iterators, and thus the image, open.
-                found.append(CorruptDataError(str(error)))
-
-        def on_computed() -> None:
-            self._state.visit()  # the shard may have quiesced
-            self._image_users -= 1
-            if isinstance(found[0], CorruptDataError):
-                self.on_image_corrupt(found[0])
-                self.digest(on_done, on_failed)
-            else:
-                on_done(found[0])
-
-        self._jobs.add(run, on_computed)
-
-    def on_image_corrupt(self, error: CorruptDataError) -> None:
-        """Schedule a rebuild of the corrupt image from memory, and transfer leadership."""
-        if self.needs_rebuild:
-            return
-        # Log only the text: a retained log record would keep the image's iterators, and thus its files, open.
-        log.error(
-            "this node's image is corrupt: %s; transferring leadership and rebuilding the image from memory",
-            str(error),
-        )  # fmt: skip
-        self.abandon_image(error)
-
-    def abandon_image(self, error: CorruptDataError) -> None:
-        """Abort any flush, and write no more to the corrupt image or to those that share its files."""
-        if not self._shard.raft.is_alone:
-            self._storage.mark_corrupt()
-        self._integrity.on_corrupt(image_name(self._shard.group))
-        self.stop_using_image()
-        self._leadership.resign()
-        if shared := self._storage.shared_files():
-            for other in self._flushers:
-                if shared & other._storage.shared_files():
-                    other._on_shared_files_corrupt(error)
-
-    def stop_using_image(self) -> None:
-        """Abort any flush, and write no more to the image. A rebuild or a snapshot must replace it."""
-        self.needs_rebuild = True
+    def _on_image_abandoned(self) -> None:
         self._abort()
         self._shard.abort_flush()
         self._wanted = True
@@ -498,7 +335,7 @@ class Flusher:
         """Flush everything now, in this thread (SHUTDOWN), unless the replica has halted. Raises StorageError."""
         self.completing.emit()
         self._finish_writing()
-        while self._shard.applied.index != self._shard.flushed or self.needs_rebuild or self.gap_end:
+        while self._shard.applied.index != self._shard.flushed or self.repair.needs_rebuild or self.gap_end:
             if self._shard.raft.is_halted:
                 return
             failures = self.failures
@@ -533,10 +370,8 @@ class Flusher:
         self._shard.clear()
 
     def _on_image_replaced(self) -> None:
-        self.needs_rebuild = False
         self.failures = self._retry_ms = 0
-        self._shard.keyspace.cold_store.failures.readable = None
-        self._integrity.on_replaced(image_name(self._shard.group))
+        self.repair.on_replaced()
         self._retention.set_unflushed(self._log, 0)
 
     def _abort(self) -> None:
@@ -577,7 +412,7 @@ class Flusher:
         self._wanted = False
         self._started_ns = self._node.clock.monotonic_ns()
         self._retention.set_unflushed(self._log, 0)
-        self._is_rebuilding = self.needs_rebuild
+        self._is_rebuilding = self.repair.needs_rebuild
 
     def _begin(self) -> None:
         self._reset_triggers()
@@ -594,7 +429,7 @@ class Flusher:
             if self._is_rebuilding:
                 raise
             # The image was closed while idle, and cannot be opened again.
-            self.on_image_corrupt(error)
+            self.repair.on_corrupt(error)
             return
         if self._is_rewriting:
             self._shard.keyspace.rewrite_all()
@@ -604,24 +439,18 @@ class Flusher:
     def _maybe_checkpoint(self) -> ImageWriter | None:
         """Return a checkpoint-based writer if this shard was split from one with an intact image."""
         source, self._source, self._next_source = self._next_source, None, None
-        if source is None or not source._shard.flushed or source.needs_rebuild:
+        if source is None or not source._shard.flushed or source.repair.needs_rebuild:
             return None
         if any(database.cold_bytes() for database in self._shard.keyspace.parts()):
             return None  # the shard has been flushing all along, and would have to read its values back
         try:
             writer = self._storage.new_image(source._storage)
         except CorruptDataError as error:
-            source._on_shared_files_corrupt(error)
+            source.repair.on_shared_files_corrupt(error)
             return None
         self._source = source
         self._shard.keyspace.rewrite_all()
         return writer
-
-    def _on_shared_files_corrupt(self, error: CorruptDataError) -> None:
-        """Rebuild this image because it shares files with another shard's corrupt image."""
-        if self._shard.flushed:  # otherwise the replica has been dropped meanwhile
-            self.on_image_corrupt(error)
-            self._state.visit()
 
     def _on_disk_full(self) -> None:
         """Undo the flush, and schedule another attempt."""
@@ -666,7 +495,7 @@ class Flusher:
             try:
                 self.writer = self._deferred.target = self._storage.writer()
             except CorruptDataError as error:
-                self.on_image_corrupt(error)
+                self.repair.on_corrupt(error)
                 return
             self._deferred = DeferredWriter()  # only the flush may keep the writer alive
         monotonic_ns, settings = self._node.clock.monotonic_ns, self._node.settings
@@ -711,10 +540,10 @@ class Flusher:
             raise corruption
         if corruption is not None:
             self.phase = Phase.IDLE
-            self.on_image_corrupt(corruption)
+            self.repair.on_corrupt(corruption)
             if self._source is not None:
-                self._source._on_shared_files_corrupt(corruption)
-        if (self.needs_rebuild and not self._is_rebuilding) or self._shard.raft.is_halted:
+                self._source.repair.on_shared_files_corrupt(corruption)
+        if (self.repair.needs_rebuild and not self._is_rebuilding) or self._shard.raft.is_halted:
             # This flush went to the corrupt image, so disregard it.
             self.phase = Phase.IDLE
             self.writer = self._point = None

@@ -25,8 +25,9 @@ from redraft.keyspace.image_keys import image_key
 from redraft.node.base.events import Event
 from redraft.node.base.integrity import Integrity
 from redraft.node.base.state import NodeState, ShardState
-from redraft.node.replica.flusher import Flusher, ShardStorage
+from redraft.node.replica.flusher import Flusher
 from redraft.node.replica.leadership import Leadership
+from redraft.node.replica.storage import ShardStorage
 from redraft.raft.messages import SnapshotMeta
 from redraft.raft.quorum import VoteResult, vote_result
 from redraft.values import codec
@@ -139,7 +140,7 @@ class ReplicaRepair:
         log.error("shard %d: a value is unreadable: %s; waiting for a snapshot", self._shard.group, reason)
         self._shard.raft.step_down()
         self._leadership.refresh()
-        self._flusher.abandon_image(CorruptDataError(reason))
+        self._flusher.repair.abandon_image(CorruptDataError(reason))
         if not self._node.loading:
             self.halted.emit()
 
@@ -155,7 +156,7 @@ class ReplicaRepair:
         if not shard.raft.is_halted and meta.index > shard.raft.last_index:
             self.is_active = True
             shard.halt()
-            flusher.stop_using_image()
+            flusher.repair.stop_using_image()
             self.halted.emit()
         return shard.raft.is_halted and not flusher.uses_image()  # halting ends a long pass of the reclaimer
 
@@ -185,9 +186,9 @@ class ReplicaRepair:
             "shard %d: values are lost, because no other replica has them: %s; the corrupt image is kept in %s",
             self._shard.group, reason, self._storage.preserve_image(),
         )  # fmt: skip
-        if not self._flusher.needs_rebuild:
+        if not self._flusher.repair.needs_rebuild:
             self._failures.recorded.clear()  # any running flush is discarded
-            self._flusher.on_image_corrupt(CorruptDataError(reason))
+            self._flusher.repair.on_corrupt(CorruptDataError(reason))
         self._compact_log()
 
     def _on_rebuilt(self) -> None:
@@ -201,7 +202,7 @@ class ReplicaRepair:
         self._compact_log()
         if late := failures.lost - failures.recorded:
             # The new image may have these values, so a replay from it would execute writes that failed.
-            self._flusher.on_image_corrupt(CorruptDataError("a value was lost during the rebuild"))
+            self._flusher.repair.on_corrupt(CorruptDataError("a value was lost during the rebuild"))
         failures.recorded = set()
         failures.lost = {each for each in sorted(late) if self._journal(*each)}
         self.step()

@@ -34,8 +34,10 @@ from redraft.node.replica.durability_waits import DurabilityWaits
 from redraft.node.replica.eviction import Evictor
 from redraft.node.replica.eviction_candidates import EvictionCandidates
 from redraft.node.replica.expiry import ActiveExpiry
-from redraft.node.replica.flusher import Flusher, ShardStorage
+from redraft.node.replica.flusher import Flusher
 from redraft.node.replica.idle_flush import IdleFlush
+from redraft.node.replica.image_digests import ImageDigests
+from redraft.node.replica.image_repair import ImageRepair
 from redraft.node.replica.key_accesses import KeyAccesses
 from redraft.node.replica.leadership import Leadership
 from redraft.node.replica.memory_quota import MemoryQuota
@@ -43,6 +45,7 @@ from redraft.node.replica.prepared_keys import PreparedKeys
 from redraft.node.replica.proxy_sessions import ProxySessions
 from redraft.node.replica.replica_repair import ReplicaRepair
 from redraft.node.replica.session_prefetch import SessionPrefetch
+from redraft.node.replica.storage import ShardStorage
 from redraft.node.replica.watches import Watches
 from redraft.node.replica.write_quota import WriteQuota
 from redraft.node.scripts.handover import Handover
@@ -90,18 +93,11 @@ class ShardContext(ShardState):
         claim_timers = ClaimTimers(node, self, node.registry.timers, node.pause, self.clocks.now_ms)
         self.blocking = Blocking(node, self, self.access, node.registry, node.recorder, self.proxies, claim_timers)
         self.durability_waits = DurabilityWaits(node.registry, node.clock, shard.raft)
+        image_repair = ImageRepair(self, node.image_repairs, self.leadership, storage, node.integrity)
         self.flusher = Flusher(
-            node,
-            self,
-            node.flush_queue,
-            node.flushers,
-            node.jobs,
-            node.prefetcher,
-            self.leadership,
-            storage,
-            node.log_retention,
-            node.integrity,
+            node, self, node.flush_queue, node.jobs, node.prefetcher, storage, node.log_retention, image_repair
         )
+        self.digests = ImageDigests(self.flusher, storage, node.jobs)
         self.memory_quota = MemoryQuota(
             node, self, node.duplicates, node.eviction_hold, node.eviction_peers, node.memory_quotas
         )
@@ -317,6 +313,7 @@ class ShardContext(ShardState):
     def _register(self, node: NodeServices[ShardContext]) -> None:
         """Connect this shard to the node's shared components and settings."""
         node.memory_quotas.append(self.memory_quota)
+        node.image_repairs.append(self.flusher.repair)
         node.flushers.append(self.flusher)
         node.limits.add_shard(self.shard)
         node.liveness.add(self.shard.group, self.shard.raft)

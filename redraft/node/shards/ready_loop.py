@@ -25,13 +25,14 @@ from redraft.node.replica.access import WaitReceiver
 from redraft.node.replica.blocking import FOLLOW_MS, Blocking
 from redraft.node.replica.durability_waits import DurabilityWaits
 from redraft.node.replica.expiry import ActiveExpiry
-from redraft.node.replica.flusher import Flusher, ShardStorage
+from redraft.node.replica.flusher import Flusher
 from redraft.node.replica.key_accesses import KeyAccesses
 from redraft.node.replica.leadership import Leadership
 from redraft.node.replica.memory_quota import MemoryQuota
 from redraft.node.replica.proxy_sessions import ProxySessions
 from redraft.node.replica.replica_repair import ReplicaRepair
 from redraft.node.replica.shard_clock import ShardClock
+from redraft.node.replica.storage import ShardStorage
 from redraft.node.replica.watches import Watches
 from redraft.node.transport.outbox import Outbox
 from redraft.raft.member import RaftNode
@@ -398,7 +399,7 @@ class ReadyLoop:
         try:
             keyspace = self._storage.load(cache_bytes=self._shard.keyspace.resident_bytes())[0]
         except CorruptDataError as error:
-            self._flusher.on_image_corrupt(error)
+            self._flusher.repair.on_corrupt(error)
             return False
         self._shard.executor.replace_keyspace(keyspace)
         self._watches.attach(keyspace)

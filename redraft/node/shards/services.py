@@ -50,7 +50,9 @@ from redraft.node.replica.eviction import Evictor
 from redraft.node.replica.eviction_hold import EvictionHold, PolicyHold
 from redraft.node.replica.eviction_peers import EvictionPeers
 from redraft.node.replica.flush_pacer import FlushPacer
-from redraft.node.replica.flusher import Flusher, FlushQueue
+from redraft.node.replica.flush_queue import FlushQueue
+from redraft.node.replica.flusher import Flusher
+from redraft.node.replica.image_repair import ImageRepair
 from redraft.node.replica.log_retention import LogRetention
 from redraft.node.replica.memory_guard import MemoryGuard
 from redraft.node.replica.memory_quota import MemoryQuota
@@ -160,6 +162,7 @@ class NodeServices(NodeState[S_co]):
         self.resize_value_cache()
         self.flush_pacer = FlushPacer(settings, clock, self.value_cache, self.limits)
         self.memory_quotas: list[MemoryQuota] = []
+        self.image_repairs: list[ImageRepair] = []
         self.flushers: list[Flusher] = []
         self.flush_queue = FlushQueue()
         self.log_retention = LogRetention(settings, self.disk)

@@ -190,7 +190,7 @@ class Reclaimer:
                     await self._reclaim_log()
             except CorruptDataError as error:
                 shard_ctx.activate()
-                shard_ctx.flusher.on_image_corrupt(error)
+                shard_ctx.flusher.repair.on_corrupt(error)
             except StorageError as error:
                 self._passes[shard_ctx] = _Pass(retry_at=trio.current_time() + RETRY_SECONDS)
                 self._warn(error)

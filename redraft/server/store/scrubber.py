@@ -98,7 +98,7 @@ class Scrubber:
             and self._has_space(name, reason, storage.image.size_bytes())
         ):
             shard_ctx.activate()
-            shard_ctx.flusher.on_image_corrupt(CorruptDataError(reason))
+            shard_ctx.flusher.repair.on_corrupt(CorruptDataError(reason))
             self._wake()
 
     async def _scrub_log(self) -> None:

@@ -158,7 +158,7 @@ class CutCheckpoints:
     def _on_corrupt(self, group: GroupId, error: CorruptDataError) -> None:
         shard_ctx = self._node.shards[shard_index_of(group)]
         if shard_ctx.shard.is_held:
-            shard_ctx.flusher.on_image_corrupt(error)
+            shard_ctx.flusher.repair.on_corrupt(error)
             shard_ctx.activate()
 
     def _flusher(self, group: GroupId) -> Flusher:

@@ -240,7 +240,7 @@ class CheckpointExporter:
         try:
             meta = await trio.to_thread.run_sync(copy)
         except CorruptDataError as error:
-            self._node.shards[group - FIRST_SHARD_GROUP].flusher.on_image_corrupt(error)
+            self._node.shards[group - FIRST_SHARD_GROUP].flusher.repair.on_corrupt(error)
         if meta is None:  # retry outside the handler: the exception keeps the first checkpoint's files open
             await self._flush([group])
             meta = await trio.to_thread.run_sync(copy)

@@ -89,7 +89,7 @@ async def send_snapshot(
             manifest = await trio.to_thread.run_sync(_checkpoint, storage, directory, shard_ctx.shard.group)
         except CorruptDataError as error:
             # Repair the image, or every retry would hit the same corruption.
-            shard_ctx.flusher.on_image_corrupt(error)
+            shard_ctx.flusher.repair.on_corrupt(error)
             raise
         log.info("sending node %d a snapshot at index %d", peer, manifest.meta.index)
         address, context = node.members.address(peer), reactor.peer_context()

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from redraft.node.replica.flusher import MAX_FLUSHES, Phase
+from redraft.node.replica.flush_queue import MAX_FLUSHES
+from redraft.node.replica.flusher import Phase
 from support.shards import ShardedWorld
 
 

@@ -126,14 +126,14 @@ def test_a_leader_with_a_corrupt_image_steps_down_and_rebuilds_it(fleet: Fleet) 
     storage = fleet[1].node.shards[0].flusher._storage
     assert isinstance(storage, DictStorage)
     storage.records.clear()
-    fleet[1].node.shards[0].flusher.on_image_corrupt(CorruptDataError("the data is corrupt"))
+    fleet[1].node.shards[0].flusher.repair.on_corrupt(CorruptDataError("the data is corrupt"))
     fleet.pass_time(1000)
     fleet[1].finish()
     assert fleet[1].node.shards[0].shard.raft.leader is None
     assert fleet[1].node.shards[0].shard.raft.leader_id in (2, 3)
     assert fleet[1].node.config.raft.leader is None
     assert len(storage.records) == 2
-    assert not fleet[1].node.shards[0].flusher.needs_rebuild
+    assert not fleet[1].node.shards[0].flusher.repair.needs_rebuild
 
 
 def test_a_leader_with_a_corrupt_log_steps_down(fleet: Fleet) -> None:

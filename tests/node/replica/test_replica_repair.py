@@ -121,7 +121,7 @@ def test_values_read_during_a_rebuild_are_unloaded_again() -> None:
     world.settle()
     assert client.pipeline("GET a", "INCR b") == [b"1", 2]
     world.settle()
-    assert world.node.shards[0].flusher.needs_rebuild
+    assert world.node.shards[0].flusher.repair.needs_rebuild
     assert world.node.shards[0].shard.keyspace.databases[0].footprint.cold_values == 2
     world.finish()
     assert client("MGET", "a", "b") == [b"1", b"2"]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from redraft.keyspace.transactions import TransactionHeader, encode_header, missing_commits
-from redraft.node.replica import flusher
+from redraft.node.replica import flush_queue
 from redraft.shard.entry import encode, pack
 from support.cross_shard import LAYOUTS, A, B, C, D, sharded_fleet
 from support.fleet import deaf, say
@@ -33,7 +33,7 @@ def image_of(shard_ctx):
 
 @pytest.mark.parametrize("layout", LAYOUTS)
 def test_reserved_replicas_flush_one_instant_whenever_the_cut_arrives(layout, monkeypatch):
-    monkeypatch.setattr(flusher, "MAX_FLUSHES", 1)
+    monkeypatch.setattr(flush_queue, "MAX_FLUSHES", 1)
     fleet = sharded_fleet(layout, flush_log_bytes=1)
     admin, writer, chosen = fleet[1].connect(), fleet[len(fleet.worlds)].connect(), replicas(fleet, 1)
     say(fleet, writer, f"MSET {A} 0 {B} 0 {C} 0 {D} 0")

@@ -1,0 +1,89 @@
+"""The disk operations that a replica needs. The server implements them on RocksDB, and the simulator in memory."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import NamedTuple, Protocol
+
+from redraft.ids import Index
+from redraft.keyspace.flush import RecordWriter
+from redraft.keyspace.keyspace import Keyspace
+from redraft.raft.messages import SnapshotMeta
+from redraft.shard.shard import AppliedPoint, FlushPoint
+
+
+class ImageWriter(RecordWriter, Protocol):
+    """Writes the file of one flush; implemented by the storage layer."""
+
+    def finish(self, point: FlushPoint) -> None:
+        """Add the written records and `point` to the image, atomically and durably. Slow; may run in any thread."""
+
+    def abort(self) -> None:
+        """Discard the written records."""
+
+
+class ImageDigest(NamedTuple):
+    """A digest of an image's contents."""
+
+    point: FlushPoint
+    keys: int
+    sha256: str
+    """The hash of all keys and records in key order, with their lengths, and of the image's metadata."""
+
+
+class ShardStorage(Protocol):
+    """A shard's disk operations other than Raft's own log access; implemented by the storage layer."""
+
+    load_error: str
+    """Why the replica started without its keys, because its image is known to be corrupt; empty if it did not."""
+
+    def load(self, *, cache_bytes: int) -> tuple[Keyspace, AppliedPoint]:
+        """The keyspace in the image, with at most `cache_bytes` of resident values, and the point in the log that it
+        reflects. Raises CorruptDataError."""
+
+    def read(self, image_key: bytes) -> bytes | None:
+        """A record of the image, or None. Raises StorageError."""
+
+    def read_all(self, image_keys: list[bytes]) -> list[bytes | None]:
+        """Batch version of `read`, for any thread. Raises StorageError."""
+
+    def writer(self) -> ImageWriter:
+        """Return a writer for the next flush."""
+
+    def new_image(self, source: ShardStorage | None = None) -> ImageWriter:
+        """Start writing a complete image, which replaces the current one when finished. It shares files with the image
+        of `source` where the records are identical. Raises CorruptDataError."""
+
+    def shared_files(self) -> set[tuple[int, int]]:
+        """The device and inode of each of the image's files that has another hard link."""
+
+    def log_bytes(self, after: int, last: int) -> int:
+        """The payload bytes of the stored log entries in (`after`, `last`]."""
+
+    def compact_log(self, index: Index) -> None:
+        """Compact the log up to and including `index`."""
+
+    def drop_log(self, first: Index) -> None:
+        """Truncate the log from `first` on, because some of those entries are corrupt."""
+
+    def digest(self) -> Callable[[], ImageDigest]:
+        """Return a function that computes the digest of the current image. It is slow and may run in any thread."""
+
+    def install(self, meta: SnapshotMeta) -> tuple[Keyspace, AppliedPoint]:
+        """Install the prepared snapshot as the image and restart the log after it. Durable, and atomic across power
+        failures. Returns the snapshot's contents."""
+
+    def replace_image(self) -> tuple[Keyspace, AppliedPoint]:
+        """Like `install`, but keep the log, which must include the snapshot's last entry."""
+
+    def mark_corrupt(self) -> None:
+        """Let a restart wait for a snapshot instead of refusing the current image."""
+
+    def record_losses(self, records: dict[bytes, bytes]) -> None:
+        """Durably note loss records by image key, in case the node crashes before the image is rebuilt."""
+
+    def preserve_image(self) -> str:
+        """Keep the image's files for manual recovery, and return their location."""
+
+    def clear(self) -> None:
+        """Delete the image and the log, durably and atomically."""
