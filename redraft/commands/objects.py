@@ -10,6 +10,7 @@ from redraft.commands.context import Context
 from redraft.commands.table import command, container
 from redraft.common.integers import parse_int64
 from redraft.errors import CommandError
+from redraft.keyspace import database_memory
 from redraft.keyspace.undo_log import KeyspaceUndoLog
 from redraft.values import string
 from redraft.values.value import AnyValue
@@ -110,4 +111,4 @@ def memory_usage(context: Context, argv: list[bytes]) -> Any:
             raise CommandError(errors.SYNTAX)
         if parse.integer(argv[position + 1]) < 0:
             raise CommandError(errors.SYNTAX)
-    return context.db.usage_bytes(argv[2]) if context.exists(argv[2]) else None
+    return database_memory.usage_bytes(context.db, argv[2]) if context.exists(argv[2]) else None

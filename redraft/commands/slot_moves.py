@@ -26,7 +26,7 @@ from redraft.commands.context import Context
 from redraft.commands.table import command
 from redraft.error_codes import STALE_MIGRATION
 from redraft.errors import CommandError
-from redraft.keyspace import library
+from redraft.keyspace import database_memory, library, slot_transfer
 from redraft.keyspace.bulk import CONTINUATION_SUFFIX, IDEMPOTENCY_DB
 from redraft.keyspace.cache.value_cache import ValueCache
 from redraft.keyspace.database import Database
@@ -111,7 +111,7 @@ def _delete_some(context: Context, move: int, slots: SlotRanges) -> bool:
     with _accounted(context, move):
         deleted = context.keyspace.delete_slots(slots, CLEARED_KEYS)
         for database in context.keyspace.parts() if deleted else ():
-            database.compact()
+            database_memory.compact(database)
     return deleted >= CLEARED_KEYS
 
 
@@ -205,11 +205,14 @@ def import_bulk(context: Context, argv: list[bytes]) -> Reply:
     with _accounted(context, parse.positive(argv[2])), _as_unused(context.keyspace.cache):
         if payload.strings:
             database = _database(context, payload.database)
-            (database.import_strings if defers_flush else database.replace_all)(payload.string_keys, payload.strings)
+            if defers_flush:
+                slot_transfer.import_strings(database, payload.string_keys, payload.strings)
+            else:
+                database.replace_all(payload.string_keys, payload.strings)
             _record_access(context, database, payload.string_keys)
         _import_records(context, [payload.database] * len(payload.keys), payload.keys, payload.records, int(argv[5]))
     if defers_flush and len(payload.keys) > 1:  # a single key may be a portion of a large value that has since expired
-        _database(context, payload.database).dirty_by_slot(payload.keys)
+        slot_transfer.dirty_by_slot(_database(context, payload.database), payload.keys)
     context.keyspace.imported_bytes = context.keyspace.imported_bytes + len(argv[7]) if defers_flush else 0
     return context.now_ms
 

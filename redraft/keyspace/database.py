@@ -16,6 +16,8 @@ Flushing is copy-on-write. While log index N is being flushed, every mutating me
 key's state as of N. A value may therefore be modified in place only between `mutable` or `begin_change` and the end of
 the command handler.
 
+Batch operations and maintenance are in `keyspace.loading`, `keyspace.slot_transfer` and `keyspace.database_memory`.
+
 Invariants (`check`): `order` has exactly the keys of the segments; `deadlines` has only live keys; `expiry_index`
 mirrors `deadlines`; every changed key is in `dirty`, or in `dirty_strings` with its value, or exists in one of the
 `dirty_slots`.
@@ -23,25 +25,23 @@ mirrors `deadlines`; every changed key is in `dirty`, or in `dirty_strings` with
 
 from __future__ import annotations
 
-from bisect import bisect_right
-from collections import Counter, deque
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Sized
 from functools import partial
 from itertools import islice
-from operator import contains, getitem, setitem
+from operator import getitem
 from random import Random
 from typing import Protocol
 
 from redraft.ids import SLOT_COUNT
-from redraft.keyspace.cache.packing import pack_new
 from redraft.keyspace.cache.value_cache import ValueCache
 from redraft.keyspace.cold.marker import ChangeSet, Cold, Stored, ttl_summary, type_name_of
 from redraft.keyspace.cold.store import ColdStore
 from redraft.keyspace.deadlines import Deadlines
 from redraft.keyspace.expiry_index import NEVER_MS
 from redraft.keyspace.field_deadlines import FieldDeadlines
-from redraft.keyspace.footprint import Footprint, is_oversized, is_sparse
-from redraft.keyspace.key_order import RUN_KEYS, KeyOrder
+from redraft.keyspace.footprint import Footprint
+from redraft.keyspace.key_order import KeyOrder
 from redraft.keyspace.lazy_free import LazyFreeQueue
 from redraft.keyspace.scan_index import CRC_BITS, ScanIndex
 from redraft.keyspace.segments import (
@@ -51,13 +51,11 @@ from redraft.keyspace.segments import (
     SEGMENTS,
     UNUSED,
     allocate,
-    fill,
-    rebuild,
     segment_of,
 )
-from redraft.keyspace.sizes import VALUE_BYTES, content_bytes
+from redraft.keyspace.sizes import VALUE_BYTES
 from redraft.keyspace.slot_counts import SlotCounts
-from redraft.slots import key_slot, slots_of
+from redraft.slots import key_slot
 from redraft.values import codec
 from redraft.values.change_tracking import TrackedExpiringHash
 from redraft.values.expiring_hash import ExpiringHash
@@ -97,8 +95,6 @@ class Database:
     """
 
     __slots__ = (
-        "_newest_key",
-        "_slot_counts",
         "cache",
         "changes",
         "cold_store",
@@ -116,12 +112,14 @@ class Database:
         "in_flight",
         "is_rewritten",
         "lazy_free",
+        "newest_key",
         "on_change",
         "order",
         "positions",
         "segments",
         "set_aside",
         "size",
+        "slot_counts",
     )
 
     def __init__(
@@ -137,17 +135,17 @@ class Database:
         self.lazy_free = LazyFreeQueue() if lazy_free is None else lazy_free
         """Frees large deleted values incrementally."""
         self.segments: list[dict[bytes, Stored]] = [UNUSED] * SEGMENTS
-        """Values by key, partitioned by `segment_of`. Read-only outside this class. Allocated with the first key, since
-        many databases stay empty."""
+        """Values by key, partitioned by `segment_of`. Read-only outside this package. Allocated with the first key,
+        since many databases stay empty."""
         self.size = 0
         """The number of keys."""
-        self._slot_counts: SlotCounts | None = None
+        self.slot_counts: SlotCounts | None = None
         self.positions = ScanIndex(partial(_existing, self.segments), partial(_size, self.segments))
         self.order = KeyOrder(on_run=self.positions.add_all)
         self.deadlines = Deadlines(self.segments)
         self.expiry_index = self.deadlines.index
         self.field_deadlines = FieldDeadlines(self.segments, self.expiry_index)
-        self._newest_key = b""
+        self.newest_key = b""
         """The key object that `put` added last."""
         self.dirty: set[bytes] = set()
         """Changed keys. The next flush writes their state at the time it starts."""
@@ -221,11 +219,11 @@ class Database:
 
     def stored_all(self, keys: list[bytes]) -> list[Stored]:
         """Batch version of `stored`. All keys must exist."""
-        return list(map(getitem, self._segments_of(keys), keys))
+        return list(map(getitem, self.segments_of(keys), keys))
 
     def maybe_stored_all(self, keys: list[bytes]) -> list[Stored | None]:
         """Batch version of `stored`."""
-        return list(map(dict.get, self._segments_of(keys), keys))
+        return list(map(dict.get, self.segments_of(keys), keys))
 
     def type_name(self, key: bytes, now_ms: int) -> bytes | None:
         """The type of the key's value, or None if it is missing or expired."""
@@ -260,7 +258,7 @@ class Database:
         """Whether `is_flushed` may be false for any key."""
         return bool(self.dirty or self.dirty_strings or self.dirty_slots or self.in_flight or any(self.set_aside or ()))
 
-    def _segments_of(self, keys: Iterable[bytes]) -> list[dict[bytes, Stored]]:
+    def segments_of(self, keys: Iterable[bytes]) -> list[dict[bytes, Stored]]:
         """The segment of each key, so that lookups can run in a C loop where the CPU overlaps their cache misses."""
         segments = self.segments
         return [segments[number >> HASH_SHIFT & SEGMENT_MASK] for number in list(map(hash, keys))]
@@ -306,9 +304,9 @@ class Database:
 
     def count_slots(self, keys: int) -> bool:
         """Precompute `count_by_slot` for about `keys` more keys. Returns whether work remains."""
-        if self._slot_counts is None:
-            self._slot_counts = SlotCounts(self.segments, segment_of)
-        return self._slot_counts.count(keys)
+        if self.slot_counts is None:
+            self.slot_counts = SlotCounts(self.segments, segment_of)
+        return self.slot_counts.count(keys)
 
     def count_by_slot(self) -> Mapping[int, int]:
         """A live view of the key count of each non-empty slot, including expired keys. The first call is O(n) unless
@@ -316,8 +314,8 @@ class Database:
         if not self.size:
             return {}
         self.count_slots(self.size + 1)
-        assert self._slot_counts is not None
-        return self._slot_counts.by_slot
+        assert self.slot_counts is not None
+        return self.slot_counts.by_slot
 
     def random_key(self, random: Random) -> bytes | None:
         """A uniformly random key, which may be expired, or None if the database is empty."""
@@ -341,11 +339,11 @@ class Database:
         segment[key] = value
         if old is None:
             self.order.add(key)
-            self._newest_key = key
+            self.newest_key = key
             self.size += 1
             footprint.key_bytes += len(key)
-            if self._slot_counts is not None:
-                self._slot_counts.add(key, 1)
+            if self.slot_counts is not None:
+                self.slot_counts.add(key, 1)
         elif type(old) is bytes:
             footprint.held_bytes -= len(old)
         else:
@@ -413,43 +411,12 @@ class Database:
         if new:
             self.footprint.key_bytes += sum(map(len, new))
             self.size += len(new)
-            if self._slot_counts is not None:
-                self._slot_counts.add_all(new, 1)
+            if self.slot_counts is not None:
+                self.slot_counts.add_all(new, 1)
             self.order.add_all(new)
         if self.deadlines.size:
             for key in self.deadlines.among(keys):
                 self.deadlines.discard(key)
-
-    def import_strings(self, keys: list[bytes], values: list[bytes]) -> None:
-        """Import distinct migrating keys: `replace_all` plus `dirty_by_slot`, with a fast path if all are new."""
-        allocate(self.segments)
-        segments = self._segments_of(keys)
-        if self.flushing is not None or self.on_change is not None or any(map(contains, segments, keys)):
-            self.replace_all(keys, values)
-            self.dirty_by_slot(keys)
-            return
-        deque(map(setitem, segments, keys, values), maxlen=0)
-        self.changes += len(keys)
-        self.size += len(keys)
-        self.footprint.key_bytes += sum(map(len, keys))
-        self.footprint.held_bytes += sum(map(len, values))
-        self.order.add_all(keys)
-        counts = Counter(slots_of(keys))
-        self._dirty_between(min(counts), max(counts))
-        if self._slot_counts is not None:
-            self._slot_counts.add_counted(keys, counts)
-
-    def dirty_by_slot(self, keys: list[bytes]) -> None:
-        """Mark existing keys dirty by slot instead of individually. A migration imports millions of keys in a few
-        slots, and a set of them would stall the node on every resize."""
-        slots = list(slots_of(keys))
-        self._dirty_between(min(slots), max(slots))
-        for key in keys:
-            self.dirty.discard(key)
-            self.dirty_strings.pop(key, None)
-
-    def _dirty_between(self, first_slot: int, last_slot: int) -> None:
-        self.dirty_slots |= (2 << last_slot) - (1 << first_slot)
 
     def delete(self, key: bytes, *, keep_in_index: bool = False) -> bool:
         """Delete a key, expired or not, and return whether it existed. With `keep_in_index` the caller updates
@@ -481,57 +448,11 @@ class Database:
                 self.field_deadlines.set(key, None)
         self.order.discard(key)
         self.positions.discard(self.size)
-        if self._slot_counts is not None:
-            self._slot_counts.add(key, -1)
+        if self.slot_counts is not None:
+            self.slot_counts.add(key, -1)
         if self.deadlines.size:
             self.deadlines.discard(key, keep_in_index)
         return value
-
-    def delete_first(self, first: int, end: int, limit: int) -> int:
-        """Delete the first `limit` keys in a position range, ordered by position and name. Returns the count."""
-        found: list[tuple[int, bytes]] = []
-        for positions, keys in self.keys_between(first, end):
-            count = bisect_right(positions, positions[min(len(positions), limit - len(found)) - 1])
-            found += zip(positions[:count], keys[:count], strict=True)
-            if len(found) >= limit:
-                break
-        keys = [key for _, key in sorted(found)[:limit]]
-        if self.flushing is not None or self.on_change is not None:
-            others = keys
-        else:
-            others = self.take_strings(keys)
-            self.dirty.update(keys)
-            self.changes += len(keys) - len(others)
-        for key in others:
-            self.delete(key)
-        return len(keys)
-
-    def take_strings(self, keys: Iterable[bytes]) -> list[bytes]:
-        """Remove the keys that hold a string without a TTL, three times as fast as `take`. Returns the other keys.
-
-        Observers and the dirty set are bypassed.
-        """
-        segments, deadlines, discard = self.segments, self.deadlines, self.order.discard
-        others: list[bytes] = []
-        taken: list[bytes] = []
-        size = 0
-        for key in keys:
-            segment = segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK]
-            value = segment.get(key)
-            if type(value) is not bytes or (deadlines.size and key in deadlines):
-                others.append(key)
-                continue
-            del segment[key]
-            discard(key)
-            taken.append(key)
-            size += len(value)
-        self.size -= len(taken)
-        self.positions.discard(self.size, len(taken))
-        if self._slot_counts is not None:
-            self._slot_counts.add_all(taken, -1)
-        self.footprint.held_bytes -= size
-        self.footprint.key_bytes -= sum(map(len, taken))
-        return others
 
     def set_deadline(self, key: bytes, deadline_ms: int | None) -> None:
         """Set or clear the deadline (Unix ms) of an existing key."""
@@ -542,7 +463,7 @@ class Database:
         if deadline_ms is None:
             self.deadlines.discard(key)
         else:
-            self.deadlines.set(key, deadline_ms, key is self._newest_key)
+            self.deadlines.set(key, deadline_ms, key is self.newest_key)
 
     def mutable(self, key: bytes, now_ms: int, *, notify: bool = True) -> AnyValue | None:
         """The key's value for in-place modification by the current command, or None if it is missing.
@@ -639,55 +560,7 @@ class Database:
         """The part of `memory_bytes` used by key indexes."""
         return self.footprint.index_bytes(self)
 
-    def slot_counts_bytes(self) -> int:
-        """Memory used by the per-slot counts. Not all replicas have them, so they are excluded from `memory_bytes`,
-        which drives eviction and OOM errors."""
-        return 0 if self._slot_counts is None else self._slot_counts.memory_bytes()
-
-    def usage_bytes(self, key: bytes) -> int:
-        """Memory used by a key, its value and its share of the indexes; 0 if the key is missing."""
-        return self.content_bytes(key) + self.index_bytes() // self.size if key in self else 0
-
-    def content_bytes(self, key: bytes) -> int:
-        """Like `usage_bytes`, without the indexes."""
-        value = self.stored(key)
-        if key in self.footprint.uncounted:
-            self.footprint.measure(key, value)
-        return 0 if value is None else content_bytes(key, value)
-
-    def shrink(self) -> None:
-        """Reclaim some of the capacity left by deleted keys. Python's dicts do not shrink on deletion."""
-        self.footprint.shrink()
-        self._newest_key = b""
-        fields = self.field_deadlines
-        for segments in (self.segments, self.deadlines.segments, fields.firsts.segments, fields.ends.segments):
-            if is_sparse(segments[-1]):  # representative of all segments, and shrunk last
-                rebuild(segments, is_sparse)
-
-    def compact(self) -> None:
-        """A stricter `shrink`, for keys that have migrated: their dict entries would otherwise count against
-        `maxmemory` in both shards. Each copy at least halves a dict, so the cost is amortized over the deletions."""
-        if rebuild(self.segments, is_oversized) + rebuild(self.deadlines.segments, is_oversized):
-            self.footprint.shrink()
-
-    def load(self, keys: list[bytes], values: Sequence[Stored]) -> None:
-        """Add a batch of an image's keys without marking them dirty. `finish_load` must follow the last batch."""
-        allocate(self.segments)
-        fill(self._segments_of, keys, values)
-        self.size, self._slot_counts = self.size + len(keys), None
-        self.footprint.load(keys, values)
-        pack_new(self)
-
-    def finish_load(self, keys: list[bytes], *, by_slot: bool = False) -> None:
-        """Index all loaded keys. They are sorted by name, or by slot with `by_slot`."""
-        assert self.size == len(keys)
-        if by_slot:
-            self.positions.load(keys)
-        else:
-            for first in range(0, len(keys), RUN_KEYS):
-                self.positions.add_all(keys[first : first + RUN_KEYS])
-            self.positions.index_pending(len(keys))
-        self.order = KeyOrder(keys, on_run=self.positions.add_all, is_sorted=not by_slot)
+    # The whole database.
 
     def dirty_all(self) -> None:
         """Mark every key dirty, to replace an image that is corrupt. O(1)."""
@@ -708,7 +581,7 @@ class Database:
         self.deadlines = Deadlines(self.segments)
         self.expiry_index = self.deadlines.index
         self.field_deadlines = FieldDeadlines(self.segments, self.expiry_index)
-        self.dirty, self.dirty_strings, self.dirty_slots, self._slot_counts = set(), {}, 0, None
+        self.dirty, self.dirty_strings, self.dirty_slots, self.slot_counts = set(), {}, 0, None
         self.in_flight = self.cache.changed[self] = None
 
     def _before_change(self, key: bytes, *, notify: bool = True) -> None:
@@ -739,7 +612,7 @@ class Database:
         assert list(self.order.keys_from(b"")) == sorted(live)
         self.order.check()
         self.positions.check(live)
-        if (counts := self._slot_counts) is not None:
+        if (counts := self.slot_counts) is not None:
             counted = [key for key in live if segment_of(key) < counts.counted_segments]
             assert {**counts.by_slot} == {**Counter(map(key_slot, counted))}
         for _, value in held:

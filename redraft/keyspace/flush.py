@@ -36,6 +36,7 @@ from itertools import chain, islice
 from typing import TYPE_CHECKING, Protocol
 
 from redraft.ids import SLOT_COUNT
+from redraft.keyspace import database_memory
 from redraft.keyspace.cache.staging import cold_among
 from redraft.keyspace.cold.marker import ChangeSet, Cold, Stored
 from redraft.keyspace.cold.store import ColdKey
@@ -391,7 +392,9 @@ def large_unflushed_keys(databases: Mapping[int, Database], count: int) -> list[
     """The size, database and name of the largest changed keys, among the first `SAMPLED_KEYS`."""
     changed = ((number, key) for number, each in databases.items() for key in chain(each.dirty, each.dirty_strings))
     sample = {(number, key) for number, key in islice(changed, SAMPLED_KEYS) if key in databases[number]}
-    return nlargest(count, ((databases[number].usage_bytes(key), number, key) for number, key in sample))
+    return nlargest(
+        count, ((database_memory.usage_bytes(databases[number], key), number, key) for number, key in sample)
+    )
 
 
 class Flush:

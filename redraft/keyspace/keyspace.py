@@ -22,7 +22,7 @@ from typing import Protocol
 import msgspec
 
 from redraft.errors import CorruptDataError
-from redraft.keyspace import idempotency, library
+from redraft.keyspace import database_memory, idempotency, library, slot_transfer
 from redraft.keyspace.bulk import IDEMPOTENCY_DB, BulkCache
 from redraft.keyspace.cache.value_cache import NO_LIMIT, ValueCache
 from redraft.keyspace.cold.store import ColdStore
@@ -449,7 +449,9 @@ class Keyspace:
         for first, last in slots:
             for database in self.parts():
                 if database.size:
-                    deleted += database.delete_first(first << CRC_BITS, last + 1 << CRC_BITS, limit - deleted)
+                    deleted += slot_transfer.delete_first(
+                        database, first << CRC_BITS, last + 1 << CRC_BITS, limit - deleted
+                    )
                 if deleted >= limit:
                     return deleted
         return deleted
@@ -534,7 +536,7 @@ class Keyspace:
 
     def slot_counts_bytes(self) -> int:
         """Memory used by the per-slot counts, which `memory_bytes` excludes."""
-        return sum(database.slot_counts_bytes() for database in self.databases.values())
+        return sum(database_memory.slot_counts_bytes(database) for database in self.databases.values())
 
     def unwritten_bytes(self) -> int:
         """Memory used by the dirty sets, including those of a running flush; 0 if they are empty."""
@@ -547,7 +549,7 @@ class Keyspace:
     def shrink(self) -> None:
         """Reclaim container capacity left by deleted keys."""
         for database in self.parts():
-            database.shrink()
+            database_memory.shrink(database)
 
     def statistics(self) -> dict[str, int]:
         """Counts for INFO."""

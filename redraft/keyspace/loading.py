@@ -9,13 +9,16 @@ Loading must not need more memory than serving did, so records are stored in sma
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from itertools import chain, islice
 
+from redraft.keyspace.cache.packing import pack_new
 from redraft.keyspace.cold.lost_values import is_loss_record, lost_marker
 from redraft.keyspace.cold.marker import Cold, Stored, cold_marker, marker_of, ttl_summary
 from redraft.keyspace.database import Database
 from redraft.keyspace.deadlines import LoadedDeadlines
+from redraft.keyspace.key_order import RUN_KEYS, KeyOrder
+from redraft.keyspace.segments import allocate, fill
 from redraft.keyspace.sizes import PACKED_BYTES, VALUE_BYTES, value_bytes
 from redraft.values.codec import (
     COLLECTIONS,
@@ -80,14 +83,14 @@ class ImageLoader:
         all_keys: list[bytes] = []
         while self.next_prefix() == prefix:
             keys, values = self._read_batch(end)
-            database.load(keys, values)
+            load_batch(database, keys, values)
             all_keys += keys
             self._loaded += len(keys)
             self._report()
             self._next = self._next or next(self._records, None)
         database.deadlines.load(self._deadlines, self._report)
         database.field_deadlines.load(self._first_fields, self._last_fields, self._report)
-        database.finish_load(all_keys, by_slot=self._has_slots)
+        finish_load(database, all_keys, by_slot=self._has_slots)
 
     def _report(self) -> None:
         if self._progress is not None:
@@ -165,3 +168,24 @@ class ImageLoader:
                 break
         self._free_bytes = free_bytes
         return keys, values
+
+
+def load_batch(database: Database, keys: list[bytes], values: Sequence[Stored]) -> None:
+    """Add a batch of an image's keys without marking them dirty. `finish_load` must follow the last batch."""
+    allocate(database.segments)
+    fill(database.segments_of, keys, values)
+    database.size, database.slot_counts = database.size + len(keys), None
+    database.footprint.load(keys, values)
+    pack_new(database)
+
+
+def finish_load(database: Database, keys: list[bytes], *, by_slot: bool = False) -> None:
+    """Index all loaded keys. They are sorted by name, or by slot with `by_slot`."""
+    assert database.size == len(keys)
+    if by_slot:
+        database.positions.load(keys)
+    else:
+        for first in range(0, len(keys), RUN_KEYS):
+            database.positions.add_all(keys[first : first + RUN_KEYS])
+        database.positions.index_pending(len(keys))
+    database.order = KeyOrder(keys, on_run=database.positions.add_all, is_sorted=not by_slot)

@@ -11,6 +11,7 @@ from collections.abc import Callable
 
 import pytest
 
+from redraft.keyspace import database_memory
 from redraft.keyspace.cache.packing import pack_new
 from redraft.values.sizes import allocated
 from support.member import Member
@@ -86,7 +87,7 @@ def figures(name: str, keys: int, number: int, size: int, key_bytes: int) -> tup
     database.footprint.count(keys, database.peek)
     pack_new(database)
     database.order.close_run()
-    database.shrink()
+    database_memory.shrink(database)
     member.shard.keyspace.maintain_indexes(1 << 20)
     gc.collect()
     taken = sum(allocated(trace.size) for trace in tracemalloc.take_snapshot().traces)

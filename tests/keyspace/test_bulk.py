@@ -7,7 +7,7 @@ from unittest import mock
 
 import pytest
 
-from redraft.keyspace import bulk, scan_index
+from redraft.keyspace import bulk, scan_index, slot_transfer
 from redraft.keyspace.bulk import Span, SpanResult
 from redraft.keyspace.database import Database
 from redraft.keyspace.keyspace import Keyspace
@@ -104,7 +104,7 @@ def test_a_bucket_is_sorted_once_however_small_the_deletion_batches(monkeypatch:
     database.replace_all(keys, keys)
     with mock.patch.object(scan_index, "_positions_of", side_effect=scan_index._positions_of) as places_of:
         for gone in range(10, 500, 10):
-            assert database.delete_first(0, scan_index.POSITIONS, 10) == 10
+            assert slot_transfer.delete_first(database, 0, scan_index.POSITIONS, 10) == 10
             assert {*database.keys_from(b"")} == {*sorted(keys, key=scan_index.scan_position)[gone:]}
     assert places_of.call_count == 1
     database.check()

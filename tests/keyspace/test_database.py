@@ -6,6 +6,7 @@ import random
 
 import pytest
 
+from redraft.keyspace import loading
 from redraft.keyspace.database import Database
 from redraft.keyspace.deadlines import LoadedDeadlines
 
@@ -147,9 +148,9 @@ def test_keys_are_returned_in_byte_order(database: Database) -> None:
 
 
 def test_loaded_keys_keep_their_deadlines_and_are_not_dirty(database: Database) -> None:
-    database.load([b"a", b"b"], [b"1", bytearray(b"2")])
+    loading.load_batch(database, [b"a", b"b"], [b"1", bytearray(b"2")])
     database.deadlines.load(LoadedDeadlines([b"b"], [NOW_MS]))
-    database.finish_load([b"a", b"b"])
+    loading.finish_load(database, [b"a", b"b"])
     assert keys(database) == [b"a", b"b"]
     assert database.deadline(b"b") == NOW_MS
     assert database.get(b"a", NOW_MS) == b"1"
@@ -161,8 +162,8 @@ def test_loaded_keys_keep_their_deadlines_and_are_not_dirty(database: Database) 
 def test_every_change_makes_its_key_dirty(database: Database) -> None:
     letters = b"abcde"
     keys = [bytes([each]) for each in letters]
-    database.load(keys, [bytearray(b"1") for _ in letters])
-    database.finish_load(keys)
+    loading.load_batch(database, keys, [bytearray(b"1") for _ in letters])
+    loading.finish_load(database, keys)
     database.put(b"a", b"2")
     database.put(b"b", b"2", keeps_deadline=False)
     database.delete(b"c")

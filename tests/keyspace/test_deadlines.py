@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from redraft.keyspace import expiry_index
+from redraft.keyspace import expiry_index, loading
 from redraft.keyspace.database import Database
 from redraft.keyspace.deadlines import LoadedDeadlines
 
@@ -22,9 +22,9 @@ def _database(deadlines: dict[bytes, int], *, is_loaded: bool = False) -> Databa
     database = Database(0)
     if is_loaded:
         keys = sorted(deadlines)
-        database.load(keys, [b"v"] * len(keys))
+        loading.load_batch(database, keys, [b"v"] * len(keys))
         database.deadlines.load(LoadedDeadlines(keys, [deadlines[key] for key in keys]))
-        database.finish_load(keys)
+        loading.finish_load(database, keys)
         return database
     for key, deadline_ms in deadlines.items():
         database.put(key, b"v")

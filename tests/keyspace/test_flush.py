@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from redraft.keyspace import flush as flushes
+from redraft.keyspace import slot_transfer
 from redraft.keyspace.cache.recency import Recency
 from redraft.keyspace.flush import BATCH_KEYS, MAX_BUCKET_KEYS, RUN_KEYS
 from redraft.keyspace.image_keys import key_of, slot_of
@@ -404,11 +405,11 @@ def test_fully_dirty_slots_are_flushed_consistently_under_concurrent_changes(
             case 3 if database.peek(key) is not None:
                 database.set_deadline(key, rng.randrange(1, 100))
             case 4:
-                database.delete_first(key_slot(key) << 32, 1 << 46, 30)
+                slot_transfer.delete_first(database, key_slot(key) << 32, 1 << 46, 30)
             case 5 if new := [each for each in near if database.peek(each) is None]:
-                database.import_strings(new, [value] * len(new))
+                slot_transfer.import_strings(database, new, [value] * len(new))
             case 6:
-                database.import_strings(near, [value] * len(near))
+                slot_transfer.import_strings(database, near, [value] * len(near))
 
     for _ in range(6):
         for _ in range(30):
@@ -428,7 +429,7 @@ def test_fully_dirty_slots_are_flushed_consistently_under_concurrent_changes(
 def test_migrated_keys_are_neither_listed_for_the_flush_nor_scanned_in_one_step(image: Any) -> None:
     keyspace = Keyspace(1)
     keys = [b"%d" % number for number in range(8 * RUN_KEYS)]
-    keyspace.databases[0].import_strings(keys, keys)
+    slot_transfer.import_strings(keyspace.databases[0], keys, keys)
     assert keyspace.dirty_keys() == 0
     flush, most = keyspace.begin_flush(image), 0
     waiting = 0

@@ -8,6 +8,7 @@ from random import Random
 import pytest
 from keyspace.conftest import Bag
 
+from redraft.keyspace import database_memory, slot_transfer
 from redraft.keyspace.cold.marker import Cold, Stored
 from redraft.keyspace.database import Database
 from redraft.keyspace.sizes import content_bytes, value_bytes
@@ -58,13 +59,13 @@ def test_the_total_covers_all_keys_after_any_change(seed: int) -> None:
                 plain = {
                     each for each in some if type(database.peek(each)) is bytes and database.deadline(each) is None
                 }
-                assert database.take_strings(some) == [each for each in some if each not in plain]
+                assert slot_transfer.take_strings(database, some) == [each for each in some if each not in plain]
                 assert not any(database.exists(each, 0) for each in plain)
             case 8 if (value := database.take(key)) is not None:
                 database.put(random.choice(keys), value)
         if step % 10 == 0:
             database.check()
-            database.shrink()  # this also remeasures the strings
+            database_memory.shrink(database)  # this also remeasures the strings
             assert database.memory_bytes() == _sum_of_usages(database), f"seed {seed}, step {step}"
     for key in keys:
         database.delete(key)
@@ -103,7 +104,7 @@ def test_memory_of_deleted_keys_is_released() -> None:
     full = sum(map(sys.getsizeof, database.segments))
     for key in keys[100:]:
         database.delete(key)
-    database.shrink()
+    database_memory.shrink(database)
     database.check()
     assert sum(map(sys.getsizeof, database.segments)) < full / 20
     assert database.get(b"99", 0) == b"99"

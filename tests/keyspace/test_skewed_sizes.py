@@ -14,7 +14,7 @@ import pytest
 from redraft.commands.all import TABLE
 from redraft.commands.context import Context
 from redraft.errors import CommandError
-from redraft.keyspace import bulk
+from redraft.keyspace import bulk, database_memory
 from redraft.keyspace.cache.packing import pack_new
 from redraft.keyspace.cold.marker import marker_of, ttl_summary
 from redraft.keyspace.image_keys import image_key
@@ -115,7 +115,7 @@ class Writer:
 
     def assert_counted(self, key: bytes = KEY) -> None:
         self.database.check()
-        counted = self.database.content_bytes(key)
+        counted = database_memory.content_bytes(self.database, key)
         value = self.database.stored(key)
         assert value is not None
         assert_close(counted, real_bytes(key, self.database.maybe_packed(key, value) or value))

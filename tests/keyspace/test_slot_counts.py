@@ -7,6 +7,7 @@ from random import Random
 
 import pytest
 
+from redraft.keyspace import slot_transfer
 from redraft.keyspace.database import Database
 from redraft.keyspace.scan_index import POSITIONS
 from redraft.slots import key_slot
@@ -27,9 +28,9 @@ def test_keys_may_be_added_and_deleted_during_counting(seed: int) -> None:
             case 2:
                 database.delete(keys[0])
             case 3:
-                database.take_strings(keys)
+                slot_transfer.take_strings(database, keys)
             case 4:
-                database.delete_first(random.randrange(POSITIONS), POSITIONS, 3)
+                slot_transfer.delete_first(database, random.randrange(POSITIONS), POSITIONS, 3)
             case _:
                 database.count_slots(5)
         database.check()

@@ -73,7 +73,7 @@ MIGRATION_MUTATIONS = (
         ("node/migration/chunks.py", "cursor < POSITIONS and scan_position(key) >= cursor", "cursor < POSITIONS"),
     ), shards=3, only="move"),
     Mutation("brought-keys-are-clean", "imported strings are never flushed", (
-        ("keyspace/database.py", "        self._dirty_between(min(counts), max(counts))\n", ""),
+        ("keyspace/slot_transfer.py", "    _dirty_between(database, min(counts), max(counts))\n", ""),
     ), shards=3, only="move"),
     Mutation("walk-of-now", "a flush writes imported keys' current values, not those at its index", (
         ("keyspace/flush.py", "elif self._slots and key not in self.saved and", "elif False and"),

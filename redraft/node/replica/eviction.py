@@ -20,6 +20,7 @@ from typing import NamedTuple
 from redraft.commands.command import Command
 from redraft.commands.table import CommandTable
 from redraft.ids import NO_NODE, NodeId
+from redraft.keyspace import database_memory
 from redraft.levels import EVICTIONS
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.replica.eviction_candidates import DbKey, EvictionCandidates
@@ -99,7 +100,7 @@ class Evictor:
     def size_of(self, db_key: DbKey) -> int:
         """The memory that evicting a key frees; 0 if it does not exist."""
         database = self._shard.keyspace.maybe_database(db_key[0])
-        return 0 if database is None else database.usage_bytes(db_key[1])
+        return 0 if database is None else database_memory.usage_bytes(database, db_key[1])
 
     def incoming_bytes(self) -> int:
         """The estimated growth from the writes that this node has admitted and not yet applied."""

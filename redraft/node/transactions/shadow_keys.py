@@ -12,6 +12,7 @@ from redraft.commands.command import Reply
 from redraft.commands.context import Context
 from redraft.commands.table import CommandTable
 from redraft.errors import CommandError
+from redraft.keyspace import database_memory
 from redraft.keyspace.cold.store import ColdReadError
 from redraft.keyspace.keyspace import Keyspace
 from redraft.keyspace.waiters import DbKey
@@ -40,7 +41,9 @@ def copy_keys(table: CommandTable, keyspace: Keyspace, calls: list[Call]) -> dic
     records, total = {}, 0
     for number, key in dict.fromkeys(db_key for call in calls for db_key in _keys_of(table, *call)):
         database = keyspace.maybe_database(number)
-        if database is not None and (size := database.usage_bytes(key)) <= min(MAX_KEY_BYTES, MAX_TOTAL_BYTES - total):
+        if database is not None and (size := database_memory.usage_bytes(database, key)) <= min(
+            MAX_KEY_BYTES, MAX_TOTAL_BYTES - total
+        ):
             total += size
             with suppress(ColdReadError):  # the call itself reports it
                 records[number, key] = database.record(key) if key in database else b""
