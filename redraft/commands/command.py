@@ -12,7 +12,7 @@ from __future__ import annotations
 import enum
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from redraft.commands.events import EventRule, read
 from redraft.commands.joined import Joined
@@ -36,6 +36,9 @@ from redraft.commands.traits import (
 from redraft.errors import CommandError
 from redraft.levels import FIRST
 
+if TYPE_CHECKING:
+    from redraft.commands.footprint import Footprint
+
 Reply = Any
 """A reply value, see `resp.reply`."""
 Handler = Callable[[Any, list[bytes]], Reply]
@@ -44,6 +47,9 @@ KeyFinder = Callable[[list[bytes]], list[int]]
 SecretFinder = Callable[[list[bytes]], Iterable[int]]
 ScriptRewrite = Callable[[list[bytes], Callable[[bytes], bytes | None]], list[bytes]]
 CrossSlotCheck = Callable[[list[bytes]], bool]
+FootprintRule = Callable[["Footprint", list[bytes], int], "Footprint"]
+"""Takes the footprint that the key specs imply, the call and its database; returns the actual footprint. May raise
+CommandError if the handler would fail before it accesses any key."""
 NoopCheck = Callable[["Callable[[bytes], Any]", list[bytes]], bool]
 """Takes a function that returns a key's value, and a call; returns whether the call would change nothing now."""
 REDACTED = b"(redacted)"
@@ -215,6 +221,8 @@ class Command:
     """The argument count at which the command is a blind write: it overwrites its first key and replies OK."""
     in_script: ScriptRewrite | None = None
     """Rewrites a call whose result differs in scripts, given a function that returns the type of its key."""
+    footprint_rule: FootprintRule | None = None
+    """Set if the key specs do not describe what a call accesses (`commands.footprint`)."""
     subcommands: dict[bytes, Command] = field(default_factory=dict)
     growth: Growth | None = None
     """Set for writes whose size is not bounded by their request."""
@@ -230,6 +238,12 @@ class Command:
     """Whether `reply_implies_hit` holds and a null reply also implies that the key is missing."""
     counts_lookups: bool = field(init=False)
     """Whether the command is a write whose key lookups count as keyspace hits and misses."""
+    key_modes: tuple[bool, bool, bool, bool] = field(init=False)
+    """Whether the first key is read, whether it is written, and the same for the other keys."""
+    uses_first_key_only: bool = field(init=False)
+    """Whether the footprint is just `argv[1]`, in the selected database."""
+    has_inner_calls: bool = field(init=False)
+    """Whether the command may execute other commands, as a script does."""
     touches_keys: bool = field(init=False)
     """Whether a call counts as an access to its keys. For a script, the commands that it calls count instead."""
     touches_first_key: bool = field(init=False)
@@ -292,8 +306,10 @@ class Command:
         self.may_be_noop = NEEDS_KEYS in self.traits or self.is_noop is not None
         self.blocking = "blocking" in self.flags and self.kind is not Kind.SESSION
         self.is_speculative = SPECULATIVE in self.traits
-        has_inner_calls = self.is_speculative or self.group == "scripting"
-        self.touches_keys = self.has_keys and NO_TOUCH not in self.traits and not has_inner_calls
+        self.key_modes = self._key_modes()
+        self.uses_first_key_only = self.has_keys and one_key and self.first_key == 1 and self.footprint_rule is None
+        self.has_inner_calls = self.is_speculative or self.group == "scripting"
+        self.touches_keys = self.has_keys and NO_TOUCH not in self.traits and not self.has_inner_calls
         self.touches_first_key = (
             self.touches_keys and one_key and self.first_key == 1 and CROSS_DATABASE not in self.traits
         )
@@ -302,7 +318,7 @@ class Command:
         self.is_light = (self.run is not None and self.kind is Kind.DATA_WRITE and not self.is_speculative) or (
             "fast" in self.flags and not returns_data
         )
-        may_take_long = self.is_speculative or self.group == "scripting" or WALKS_VALUES in self.traits
+        may_take_long = self.has_inner_calls or WALKS_VALUES in self.traits
         self.is_unbatched = self.kind is Kind.SESSION or self.blocking or may_take_long
         if self.has_keys and not (self.is_unbatched or self.internal):
             self.role = Role.READ if self.kind is Kind.DATA_READ else Role.WRITE
@@ -310,6 +326,13 @@ class Command:
             self.role = (
                 Role.BEGIN if BEGINS_QUEUE in self.traits else Role.END if EXECUTES_QUEUE in self.traits else None
             )
+
+    def _key_modes(self) -> tuple[bool, bool, bool, bool]:
+        modes = [access.flags[0] for access in self.accesses()] or ["RO"]
+        first, others = modes[0], modes[-1]
+        if self.kind is Kind.DATA_WRITE and first == others == "RO":  # Redis flags XREADGROUP's streams as read-only
+            first = others = "RW"
+        return first in ("RO", "RW"), first != "RO", others in ("RO", "RW"), others != "RO"
 
     def copy(self) -> Command:
         """Copy the declaration, with fresh statistics."""

@@ -9,6 +9,7 @@ from redraft.commands import errors, expiry, parse
 from redraft.commands.conditions import CONDITIONS, Condition, digest_of
 from redraft.commands.context import Context
 from redraft.commands.events import Call
+from redraft.commands.footprint import Footprint
 from redraft.commands.key_finders import NumkeysFinder
 from redraft.commands.strings import store_string
 from redraft.commands.table import command
@@ -57,6 +58,7 @@ def delex(context: Context, argv: list[bytes]) -> Any:
 @_comparing(
     "DELIFEQ", 3, "write fast", since="9.0.0", summary="Delete a key if it holds a given string", access="RM delete",
     syntax="key value", events="g del", traits="needs_keys",
+    footprint=lambda named, argv, database: Footprint(named.writes, named.writes),  # Valkey flags it as a plain removal
 )  # fmt: skip
 def delifeq(context: Context, argv: list[bytes]) -> Any:
     return int(context.string(argv[1]) == argv[2] and context.delete(argv[1]))

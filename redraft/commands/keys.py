@@ -14,6 +14,8 @@ from typing import Any
 from redraft.commands import errors, parse
 from redraft.commands.context import Context
 from redraft.commands.events import Call
+from redraft.commands.footprint import Footprint
+from redraft.commands.options import options
 from redraft.commands.table import command
 from redraft.common import glob
 from redraft.errors import CommandError
@@ -149,6 +151,17 @@ def renamenx(context: Context, argv: list[bytes]) -> Any:
     return int(_rename(context, argv[1], argv[2], overwrite=False))
 
 
+def _database_number(word: bytes) -> int:
+    return parse.database_number(word, parse.INT_MAX)
+
+
+def _copy_footprint(named: Footprint, argv: list[bytes], database: int) -> Footprint:
+    for option, at in options(argv, 3, {b"db": 1}):
+        if option == b"db" and at + 1 < len(argv):
+            database = _database_number(argv[at + 1])
+    return Footprint(named.reads, [(database, argv[2])])
+
+
 def _copy_events(call: Call) -> None:
     """Emit the events of COPY. The target counts as a new key even if it replaces one."""
     for database, key in call.changed:
@@ -161,7 +174,7 @@ def _copy_events(call: Call) -> None:
     complexity="O(N) where N is the number of members of a collection, O(1) for a string.",
     keys=(1, 2, 1), access="RO access; OW update", acl="keyspace",
     syntax="source destination [DB destination-db] [REPLACE]", events=_copy_events,
-    traits="cross_database walks_values",
+    traits="cross_database walks_values", footprint=_copy_footprint,
 )  # fmt: skip
 def copy(context: Context, argv: list[bytes]) -> Any:
     source, target = argv[1], argv[2]
@@ -192,6 +205,10 @@ def copy(context: Context, argv: list[bytes]) -> Any:
     return 1
 
 
+def _move_footprint(named: Footprint, argv: list[bytes], database: int) -> Footprint:
+    return Footprint(named.reads, [*named.writes, (_database_number(argv[2]), argv[1])])
+
+
 def _move_events(call: Call) -> None:
     if call.changed:
         call.emit_moved("move_from", call.argv[1], "move_to", call.argv[1], int(call.argv[2]))
@@ -200,7 +217,7 @@ def _move_events(call: Call) -> None:
 @command(
     "MOVE", 3, "write fast", group="generic", since="1.0.0", summary="Move a key to another database",
     keys=(1, 1, 1), access="RW access update", acl="keyspace", syntax="key db", events=_move_events,
-    traits="cross_database",
+    traits="cross_database", footprint=_move_footprint,
 )  # fmt: skip
 def move(context: Context, argv: list[bytes]) -> Any:
     key = argv[1]
@@ -225,6 +242,7 @@ def move(context: Context, argv: list[bytes]) -> Any:
     "FLUSHDB", -1, "write", group="server", since="1.0.0", acl="keyspace dangerous",
     summary="Delete all keys of the selected database", complexity="O(1); memory is freed in the background.",
     tips=("request_policy:all_shards", "response_policy:all_succeeded"), syntax="async=[ASYNC^4.0.0|SYNC^6.2.0]",
+    footprint=lambda named, argv, database: Footprint(writes=[(database, None)]),
 )  # fmt: skip
 def flushdb(context: Context, argv: list[bytes]) -> Any:
     _check_flush(argv)
@@ -250,9 +268,14 @@ def _check_flush(argv: list[bytes]) -> None:
         raise CommandError(errors.SYNTAX)
 
 
+def _swap_footprint(named: Footprint, argv: list[bytes], database: int) -> Footprint:
+    both = [(_database_number(word), None) for word in argv[1:]]
+    return Footprint(both, both)
+
+
 @command(
     "SWAPDB", 3, "write fast", group="server", since="4.0.0", acl="keyspace dangerous",
-    summary="Exchange two databases", syntax="index1 index2", traits="in_one_shard",
+    summary="Exchange two databases", syntax="index1 index2", traits="in_one_shard", footprint=_swap_footprint,
 )  # fmt: skip
 def swapdb(context: Context, argv: list[bytes]) -> Any:
     count = context.keyspace.limit

@@ -11,6 +11,7 @@ from functools import partial
 from redraft.commands import errors, parse
 from redraft.commands.blocking_calls import parse_blocking
 from redraft.commands.context import Context
+from redraft.commands.footprint import Footprint
 from redraft.commands.reservations import is_reserved, value_of_type
 from redraft.commands.stream_arguments import parse_read
 from redraft.commands.stream_groups import GROUP_GONE
@@ -47,6 +48,7 @@ def wait_skips(context: Context, argv: list[bytes]) -> int:
 
 @_internal(
     "REDRAFT WAIT-ADD", -8, "write admin",
+    footprint=lambda named, argv, database: Footprint([(database, key) for key in parse_blocking(argv[5:]).keys]),
     summary="Add a placeholder unless it exists, and return its stream ids: <token> <began-ms or 0> <node> <command>",
 )  # fmt: skip
 def wait_add(context: Context, argv: list[bytes]) -> list[bytes]:

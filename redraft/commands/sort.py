@@ -14,6 +14,7 @@ from typing import Any
 
 from redraft.commands import errors, parse
 from redraft.commands.context import Context
+from redraft.commands.footprint import Footprint
 from redraft.commands.key_finders import KeywordFinder
 from redraft.commands.table import command
 from redraft.errors import CommandError
@@ -89,14 +90,22 @@ def _options(argv: list[bytes], level: int, *, may_store: bool) -> _SortOptions:
     return request
 
 
-def _may_cross_slots(argv: list[bytes]) -> bool:
-    """Whether a BY or GET pattern may refer to keys outside the sorted key's slot."""
+def _key_patterns(argv: list[bytes]) -> list[bytes]:
+    """The BY and GET patterns that refer to other keys."""
     try:
         request = _options(argv, FIRST, may_store=True)  # later levels look up no further patterns
     except CommandError:
-        return False  # the key's shard will report the error
-    patterns = [pattern for pattern in (request.by, *request.patterns) if pattern is not None and b"*" in pattern]
-    return any(maybe_pattern_slot(pattern) != key_slot(argv[1]) for pattern in patterns)
+        return []  # the key's shard will report the error
+    return [pattern for pattern in (request.by, *request.patterns) if pattern is not None and b"*" in pattern]
+
+
+def _may_cross_slots(argv: list[bytes]) -> bool:
+    """Whether a BY or GET pattern may refer to keys outside the sorted key's slot."""
+    return any(maybe_pattern_slot(pattern) != key_slot(argv[1]) for pattern in _key_patterns(argv))
+
+
+def _footprint(named: Footprint, argv: list[bytes], database: int) -> Footprint:
+    return Footprint([*named.reads, (database, None)], named.writes) if _key_patterns(argv) else named
 
 
 def _in_script(argv: list[bytes], type_of: Callable[[bytes], bytes | None]) -> list[bytes]:
@@ -226,6 +235,7 @@ _sort = partial(
     keys=(1, 1, 1),
     acl="set sortedset list dangerous",
     may_cross_slots=_may_cross_slots,
+    footprint=_footprint,
     in_script=_in_script,
 )
 

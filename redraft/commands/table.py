@@ -9,6 +9,7 @@ from redraft.commands import errors
 from redraft.commands.command import (
     Command,
     CrossSlotCheck,
+    FootprintRule,
     Handler,
     KeyFinder,
     NoopCheck,
@@ -251,6 +252,7 @@ def command(
     may_cross_slots: CrossSlotCheck | None = None,
     blind_argc: int = 0,
     in_script: ScriptRewrite | None = None,
+    footprint: FootprintRule | None = None,
 ) -> Callable[[Handler], Handler]:
     """Declare the decorated function as a command's handler.
 
@@ -268,7 +270,7 @@ def command(
             full, handler, arity, frozenset(flags.split()), group, since, summary, complexity, *keys, find_keys, access,
             frozenset(acl.split()), tuple(tips), run, level, internal, enabled_by, syntax, history,
             deprecated, frozenset(traits.split()), joined, events, secrets, is_noop, may_cross_slots, blind_argc,
-            in_script,
+            in_script, footprint,
         )  # fmt: skip
         parent, _, sub = full.partition("|")
         if sub:

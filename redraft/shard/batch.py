@@ -371,11 +371,11 @@ class Batch:
         """Whether any of its transactions watches keys."""
         return any(isinstance(run.command, Transaction) and run.command.watched for run in self.items)
 
-    def abort_watching(self, is_changed: Callable[[bytes], bool]) -> None:
+    def abort_watching(self, is_changed: Callable[[DbKey], bool]) -> None:
         """Leave out the transactions that watch a key which was changed ahead of this batch."""
         for item in [each.item for each in self.expiring] + [each.item for each in self.speculative]:
             run = self.items[item]
-            if isinstance(run.command, Transaction) and any(is_changed(key) for _, key in run.command.watched):
+            if isinstance(run.command, Transaction) and any(map(is_changed, run.command.watched)):
                 self.items[item] = run._replace(command=run.command._replace(until_ms=0))
         self.expire(0)
 

@@ -69,7 +69,7 @@ TRANSACTION_MUTATIONS = (
          (ATTEMPT, "operation.fail(UNKNOWN_OUTCOME)", "operation.fail('CLUSTERDOWN')"), aim="appends prepare-crashes"),
     # Reading.
     _bug("leader-reads-prepared-keys", "a leader reads a key that a prepared transaction changes",
-         ("node/replica/access.py", "or not self._prepared.blocks(command, argvs)", "or True"),
+         ("node/replica/access.py", "or not self._prepared.blocks(command, argvs, database)", "or True"),
          aim="point-reads late-decisions"),
     _bug("follower-reads-prepared-keys", "a follower reads a key that a prepared transaction changes",
          ("node/replica/prepared_keys.py", "if prepared is None or",

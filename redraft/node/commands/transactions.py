@@ -73,9 +73,7 @@ def watch(context: SessionContext, argv: list[bytes]) -> Any:
         raise CommandError(errors.WATCH_INSIDE_MULTI)
     if not session.watch_dirty:
         for key in argv[1:]:
-            context.shard_ctx.watches.watch(
-                session, session.database, key, context.shard_ctx.state_ms, context.shard_ctx.shard.unapplied()
-            )
+            context.shard_ctx.watches.watch(session, session.database, key, context.shard_ctx.state_ms)
     return OK
 
 

@@ -244,7 +244,7 @@ class ReadIndexReads:
         """Whether reads must wait for an entry that expires a key or decides a prepared transaction."""
         return any(
             self._shard.read_clock.has_newly_expired(command, [argv], session.database)
-            or self._prepared.blocks(command, [argv])
+            or self._prepared.blocks(command, [argv], session.database)
             for argv, command in zip(commands, map(self._node.table.lookup_forwarded, commands), strict=True)
         )
 

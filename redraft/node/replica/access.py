@@ -51,9 +51,9 @@ class ShardAccess:
         self._watches = watches
         self._has_newly_expired = shard.read_clock.has_newly_expired
 
-    def reads_prepared(self, command: Command, argv: list[bytes]) -> bool:
+    def reads_prepared(self, command: Command, argv: list[bytes], database: int) -> bool:
         """Whether a blocking read must not start before the prepared transaction is decided."""
-        return self._prepared.blocks(command, [argv])
+        return self._prepared.blocks(command, [argv], database)
 
     def read(
         self,
@@ -87,7 +87,7 @@ class ShardAccess:
         else:
             has_expired = self._has_newly_expired(command, argvs, database)
             if not (has_expired or (queue_for and queue_for.segments)) and (
-                self._executor.keyspace.ledger.prepared is None or not self._prepared.blocks(command, argvs)
+                self._executor.keyspace.ledger.prepared is None or not self._prepared.blocks(command, argvs, database)
             ):
                 return self._shard.read(recipients, command, argvs, database)
         if queue_for is not None:
@@ -111,19 +111,20 @@ class ShardAccess:
         for command, argv in zip(mixed.commands, argvs, strict=True):
             if command.role is READ:
                 has_expired = has_expired or self._has_newly_expired(command, [argv], database)
-                is_prepared = is_prepared or self._prepared.blocks(command, [argv])
+                is_prepared = is_prepared or self._prepared.blocks(command, [argv], database)
         return has_expired, is_prepared
 
     def defer_blocking_read(self, session: Session, command: Command, argv: list[bytes]) -> bool:
         """If a blocking read must wait for a prepared transaction, make its session resume after the next entry."""
-        if not self._prepared.blocks(command, [argv]):
+        if not self._prepared.blocks(command, [argv], session.database):
             return False
         session.segment_for(self._expiry.propose_cycle(session.database))
         return True
 
     def _reads_prepared_keys(self, transaction: Transaction) -> bool:
-        return self._prepared.includes_any(key for _, key in transaction.watched) or any(
-            step.command is not None and self._prepared.blocks(step.command, [step.argv]) for step in transaction.steps
+        return self._prepared.includes_any(transaction.watched) or any(
+            step.command is not None and self._prepared.blocks(step.command, [step.argv], step.database)
+            for step in transaction.steps
         )
 
     def _reads_expired_keys(self, transaction: Transaction) -> bool:

@@ -145,7 +145,7 @@ class Blocking:
             if began_ms and self._keeps_positions:
                 named.append(b"%d" % began_ms)
             self._access.write(session, command, [argv], wait=LoggedWait(receiver, (self._waiter_command, named)))
-        elif self._access.reads_prepared(command, argv):
+        elif self._access.reads_prepared(command, argv, session.database):
             self._deferred_reads[token] = self._prepared_id()
             self._fail_later(token, NO_LEADER)
         else:

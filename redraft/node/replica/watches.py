@@ -21,13 +21,14 @@ watched.
 from __future__ import annotations
 
 import enum
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from redraft.commands import errors
 from redraft.commands.command import Command, Kind
+from redraft.commands.footprint import Scope, covers, footprint
 from redraft.commands.table import CommandTable
 from redraft.errors import CommandError
 from redraft.keyspace.cold.store import ColdReadError
@@ -65,7 +66,8 @@ class Watch:
 class Watches:
     """The watched keys of one shard."""
 
-    def __init__(self, keyspace: Keyspace, table: CommandTable) -> None:
+    def __init__(self, keyspace: Keyspace, table: CommandTable, unapplied: Callable[[], Iterable[Batch]]) -> None:
+        self._unapplied = unapplied
         self._keyspace = keyspace
         self._table = table
         self.watchers: dict[tuple[int, bytes], dict[Session, Watch]] = {}
@@ -81,8 +83,8 @@ class Watches:
         if self.watchers:
             keyspace.observe(self)
 
-    def watch(self, session: Session, database: int, key: bytes, now_ms: int, unapplied: Iterable[Batch]) -> None:
-        """Start watching a key; `unapplied` are the shard's in-flight batches."""
+    def watch(self, session: Session, database: int, key: bytes, now_ms: int) -> None:
+        """Start watching a key."""
         db_key = (database, key)
         if db_key in session.watched:
             return
@@ -95,7 +97,7 @@ class Watches:
         session.watched.add(db_key)
         self.sessions[session.id] = session
         self.watchers.setdefault(db_key, {})[session] = Watch(db.generation, state, now_ms)
-        for batch in unapplied:
+        for batch in self._unapplied():
             # A write that was proposed before and is not applied yet may change the key after the client has read it.
             if self._may_change(batch, db_key):
                 session.watch_suspect = batch
@@ -127,15 +129,14 @@ class Watches:
         """Mark a batch as suspect for the watchers of a write's keys. Called only while there are watchers."""
         if command.is_speculative:
             return  # its keys are known only after speculative execution
-        targets = _target_keys(command, argv, database)
-        if targets is None:
-            for sessions in self.watchers.values():
-                for session in sessions:
+        for scope in self._reached(footprint(command, argv, database).writes):
+            if scope[1] is None:
+                for session in self.sessions.values():
+                    if any(covers((scope,), db_key) for db_key in session.watched):
+                        session.watch_suspect = batch
+            elif scope in self.watchers:
+                for session in self.watchers[scope]:
                     session.watch_suspect = batch
-            return
-        for db_key in self._reached(targets):
-            for session in self.watchers.get(db_key, ()):
-                session.watch_suspect = batch
 
     def on_speculated(self, batch: Batch) -> None:
         """Mark a batch as suspect for the watchers of the keys that its speculative execution changed."""
@@ -153,45 +154,40 @@ class Watches:
             for step, arguments, number in run.calls():
                 if step.kind is not Kind.DATA_WRITE or step.is_speculative:
                     continue  # `on_speculated` handles scripts
-                targets = _target_keys(step, arguments, number)
-                if targets is None or db_key in self._reached(targets):
+                if covers(self._reached(footprint(step, arguments, number).writes), db_key):
                     return True
         return False
 
-    def targets_of(self, data: bytes) -> set[bytes] | None:
-        """The keys, in any database, that an entry may change if it is applied next; None means any key."""
-        found: list[DbKey] = []
+    def targets_of(self, data: bytes) -> set[Scope]:
+        """What an entry may change if it is applied next."""
+        found: list[Scope] = []
         for database, argv in entry.commands(data):
-            command = self._table.lookup_logged(argv)
-            if command.kind is Kind.DATA_WRITE:
-                targets = _target_keys(command, argv, database)
-                if targets is None:
-                    return None
-                found += targets
-        return {key for _, key in self._reached(found)}
+            found += footprint(self._table.lookup_logged(argv), argv, database).writes
+        return set(self._reached(found))
 
-    def _reached(self, db_keys: list[DbKey]) -> list[DbKey]:
-        """These keys, and those that blocked commands may change in turn when these change (a BLMOVE's destination)."""
+    def _reached(self, written: Sequence[Scope]) -> Sequence[Scope]:
+        """These scopes, and the keys that blocked commands may change in turn (a BLMOVE's destination)."""
         waiters = self._keyspace.waiters
         if not waiters:
-            return db_keys
-        reached = dict.fromkeys(db_keys)
+            return written
+        reached = dict.fromkeys(written)
         queue = list(reached)
         while queue:
-            for waiter in waiters.at(queue.pop()):
-                command = self._table.lookup_logged(waiter.argv)
-                for position in command.key_positions(waiter.argv):
-                    db_key = (waiter.database, waiter.argv[position])
-                    if db_key not in reached:
-                        reached[db_key] = None
-                        queue.append(db_key)
+            database, key = queue.pop()
+            if database is None or key is None:
+                continue  # a blocked command stays within its database
+            for waiter in waiters.at((database, key)):
+                for scope in footprint(self._table.lookup_logged(waiter.argv), waiter.argv, database).writes:
+                    if scope not in reached:
+                        reached[scope] = None
+                        queue.append(scope)
         return list(reached)
 
     def must_abort(self, session: Session, now_ms: int) -> bool:
         """Whether the session's EXEC must abort."""
         if session.watch_dirty:
             return True
-        if session.watch_suspect is not None and not session.watch_suspect.applied:
+        if session.watch_suspect is not None and (not session.watch_suspect.applied or self._may_unblock(session)):
             return True
         for database, key in session.watched:
             db = self._keyspace.database(database)
@@ -206,6 +202,13 @@ class Watches:
             elif watch.key is KeyState.NORMAL and watch.generation == db.generation:
                 return True  # otherwise SWAPDB brought in an already expired key
         return False
+
+    def _may_unblock(self, session: Session) -> bool:
+        """Check the unapplied writes again: a command of the suspect batch may have blocked since they were batched,
+        and change a watched key when they serve it."""
+        return bool(self._keyspace.waiters) and any(
+            self._may_change(batch, db_key) for batch in self._unapplied() for db_key in session.watched
+        )
 
     def until_ms(self, session: Session, now_ms: int) -> int:
         """The earliest deadline of the session's watched keys and their fields after now; NEVER_MS if none expires."""
@@ -253,19 +256,3 @@ def _next_field_deadline(database: Database, key: bytes, after_ms: int) -> int:
         with suppress(ColdReadError):
             database.peek(key)
     return database.field_deadlines.next_ms(key, after_ms)
-
-
-def _target_keys(command: Command, argv: list[bytes], database: int) -> list[DbKey] | None:
-    """The keys that a write may change; None means any key.
-
-    Internal commands without keys never conflict with a watch. REAP deletes only expired keys and fields, which
-    `Watches.must_abort` detects by the clock, and the others concern waits, scripts and slots of other shards. This
-    matters because a REAP is almost always in flight when many keys expire.
-    """
-    try:
-        positions = command.key_positions(argv)
-    except CommandError:
-        return []
-    if not positions:
-        return [] if command.internal else None
-    return [(database, argv[position]) for position in positions]

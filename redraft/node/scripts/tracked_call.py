@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import suppress
 from typing import Any
 
-from redraft.errors import CommandError
+from redraft.commands.footprint import footprint, key_names
 from redraft.node.scripts.calls import READ, Call, ScriptEnvironment
 
 
@@ -27,8 +26,8 @@ class TrackedCall(Call):
         """`redis.call`."""
         command = self._scripts.find(argv)
         if command.kind is READ:
-            with suppress(CommandError):  # the command reports its own error
-                if keys := [argv[at] for at in command.key_positions(argv) if argv[at] not in self._known]:
-                    self._known.update(keys)
-                    self._report(keys)
+            reads = key_names(footprint(command, argv, 0).reads)
+            if keys := [key for key in reads if key not in self._known]:
+                self._known.update(keys)
+                self._report(keys)
         return self._inner.call(argv)

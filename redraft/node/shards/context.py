@@ -83,7 +83,7 @@ class ShardContext(ShardState):
         # The replica.
         self.clocks = factories.clocks(node, self, node.peers, node.clock_offsets)
         self.leadership = Leadership(node, self, self.clocks, node.registry, node.peers, node.clock_offsets)
-        self.watches = Watches(shard.keyspace, node.table)
+        self.watches = Watches(shard.keyspace, node.table, shard.unapplied)
         self.proxies = ProxySessions(node, self, node.registry, node.peers)
         self.active_expiry = ActiveExpiry(node, self, node.pause, node.prefetcher)
         self.prepared_keys = PreparedKeys(shard, self.watches)

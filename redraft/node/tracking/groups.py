@@ -15,6 +15,7 @@ from typing import NamedTuple
 from redraft.acl.permissions import Permissions
 from redraft.acl.requirements import READ
 from redraft.commands.command import Command, Kind
+from redraft.commands.footprint import Footprint, footprint, key_names
 from redraft.commands.table import CommandTable
 from redraft.commands.traits import (
     BEGINS_QUEUE,
@@ -76,14 +77,6 @@ class CommandGroup:
     """When to stop holding back the replies."""
 
 
-def keys_of(command: Command, argv: list[bytes]) -> list[bytes]:
-    """The keys that a call names; none if it is malformed."""
-    try:
-        return [argv[position] for position in command.key_positions(argv)]
-    except CommandError:
-        return []
-
-
 def may_read(session: Session, key: bytes) -> bool:
     """Whether a session's user may read a key, and thus learn of its changes."""
     return session.permissions is None or session.permissions.allows_key(key, READ)
@@ -103,15 +96,15 @@ def next_group(
         if (command := _maybe_command(table, argv)) is None:
             _consume_caching(session, mode, table.maybe_called(argv))
         elif session.multi is None or NOT_QUEUED in command.traits:
-            keys = keys_of(command, argv)
+            used = footprint(command, argv, session.database)
             may_block = command.blocks(argv) or MAY_WAIT in command.traits
             is_alone = may_block or (command.kind is Kind.SESSION and STATELESS not in command.traits)
-            if group.length and (is_alone or (_is_cacheable(command) and not group.writes.keys().isdisjoint(keys))):
+            if group.length and (is_alone or (group.writes and _reads_own_write(group, command, used))):
                 break
             if EXECUTES_QUEUE in command.traits:
                 _add_transaction(group, session, mode)
             else:
-                _add(group, session, mode, (command, argv), keys)
+                _add(group, session, mode, (command, argv), used)
             _consume_caching(session, mode, command)
             if is_alone:
                 group.length, group.may_block = 1, may_block
@@ -133,15 +126,19 @@ def _is_cacheable(command: Command) -> bool:
     return "readonly" in command.flags or command.group == "scripting"
 
 
-def _add(group: CommandGroup, session: Session, mode: TrackingMode, call: Call, keys: list[bytes]) -> None:
+def _reads_own_write(group: CommandGroup, command: Command, used: Footprint) -> bool:
+    return _is_cacheable(command) and not group.writes.keys().isdisjoint(key_names(used.reads))
+
+
+def _add(group: CommandGroup, session: Session, mode: TrackingMode, call: Call, used: Footprint) -> None:
     command, argv = call
     if _is_cacheable(command) and mode.tracks_next_read:
         group.has_scripts |= command.group == "scripting" and command.has_keys
-        for key in keys:
-            if is_trackable(session, mode, key):
+        for _, key in used.reads:  # as in Redis, tracking ignores databases
+            if key is not None and is_trackable(session, mode, key):
                 group.reads.setdefault(key, argv)
     if command.kind is Kind.DATA_WRITE or BY_NODE in command.traits:
-        group.writes.update(dict.fromkeys(keys))
+        group.writes.update(dict.fromkeys(key_names(used.writes)))
         group.write_calls.append(call)
 
 
@@ -150,7 +147,7 @@ def _add_transaction(group: CommandGroup, session: Session, mode: TrackingMode) 
         if SETS_CACHING in command.traits:  # its handler may run after the transaction's reads
             mode.caching |= argv[2].lower() == (b"yes" if mode.optin else b"no")
         else:
-            _add(group, session, mode, (command, argv), keys_of(command, argv))
+            _add(group, session, mode, (command, argv), footprint(command, argv, session.database))
 
 
 def _consume_caching(session: Session, mode: TrackingMode, command: Command | None) -> None:

@@ -1,7 +1,7 @@
 """Recognizes a client's own changes, which NOLOOP does not report.
 
 The log does not say who wrote what, and one entry has the writes of many clients. A change counts as the client's own
-only if every call of the entry that names the key matches a call of the client. In any doubt the key is invalidated.
+only if every call of the entry that writes the key matches a call of the client. In any doubt the key is invalidated.
 """
 
 from __future__ import annotations
@@ -11,18 +11,19 @@ from collections.abc import Iterable, Iterator
 from functools import partial
 from hashlib import blake2b
 
+from redraft.commands.footprint import footprint, key_names
 from redraft.ids import Index, NodeId
 from redraft.node.base.state import NodeState
 from redraft.node.clients.session import Session
 from redraft.node.shards.context import ShardContext
-from redraft.node.tracking.groups import Call, Change, CommandGroup, keys_of
+from redraft.node.tracking.groups import Call, Change, CommandGroup
 from redraft.node.transactions.splitting import is_splittable
 from redraft.node.transport.queries import PeerQueries, QueryKind
 from redraft.raft.errors import CompactedError
 from redraft.shard import entry
 
 Writes = dict[bytes, list[bytes]]
-"""The digests of the calls that name each key."""
+"""The digests of the calls that write each key."""
 
 _NEVER_AWAITED = ("string", "bitmap", "hyperloglog", "hash", "set")
 """The command groups whose values no blocking command waits for."""
@@ -38,7 +39,7 @@ def _digests(calls: Iterable[Call]) -> Iterator[tuple[bytes, bytes]]:
         if command.has_keys and is_splittable(command):
             for at in command.key_positions(argv):
                 yield argv[at], _digest(name, argv[at : at + command.key_step])
-        elif keys := keys_of(command, argv):
+        elif keys := key_names(footprint(command, argv, 0).writes):
             digest = _digest(name, argv[1:])
             yield from ((key, digest) for key in keys)
 
@@ -95,7 +96,7 @@ class OwnWrites:
         if calls and self._node.shards[change.shard_index].blocking.last_served_index >= change.log_index:
             for command, argv in calls:  # the pop of a blocked client is not in the entry that serves it
                 if command.group not in _NEVER_AWAITED:
-                    writes.update({key: [] for key in keys_of(command, argv)})
+                    writes.update({key: [] for key in key_names(footprint(command, argv, 0).writes)})
         return writes
 
     def _read(self, change: Change) -> list[Call]:

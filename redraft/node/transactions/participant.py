@@ -8,6 +8,7 @@ from __future__ import annotations
 from contextlib import suppress
 from functools import partial
 
+from redraft.commands.footprint import Scope, covers
 from redraft.error_codes import NO_DISK, NO_LEADER
 from redraft.ids import NO_NODE, NodeId
 from redraft.keyspace.transactions import Prepared, encode_header
@@ -71,7 +72,7 @@ class Participant:
         self.lock = ShardLock(shard_ctx, messenger)
         self._logging: Batch | None = None
         """The PREPARE, COMMIT or ABORT entry in flight."""
-        self._awaited_keys: set[bytes] = set()
+        self._awaited_keys: set[Scope] = set()
         """The keys of blocked commands when that entry was proposed, which it may change by serving them."""
         self._ballot: Ballot | None = None
         """What is known about the outcome of the prepared transaction."""
@@ -364,7 +365,7 @@ class Participant:
             self._logging = batch
             self._awaited_keys = set()
             if self._shard.keyspace.waiters and (self._shard_ctx.watches.watchers or self._has_queued_watchers()):
-                self._awaited_keys = self._shard_ctx.watches.targets_of(batch.data) or set()
+                self._awaited_keys = self._shard_ctx.watches.targets_of(batch.data)
 
     def _propose(self, batch: Batch) -> bool:
         self._shard_ctx.ready_loop.request_drive()
@@ -390,9 +391,9 @@ class Participant:
 
     def _abort_overtaken(self, committed: Batch) -> None:
         """Abort the held-back EXECs whose watched keys a commit may have changed after their watches were checked."""
-        keys = self._shard_ctx.watches.targets_of(committed.data)
+        keys = self._shard_ctx.watches.targets_of(committed.data) | self._awaited_keys
         for batch in self._shard.unproposed():
-            batch.abort_watching(lambda key: keys is None or key in keys or key in self._awaited_keys)
+            batch.abort_watching(lambda key: covers(keys, key))
 
     def _finish(self, holder: LockRequest) -> None:
         """Release a holder's lock, and send its replies if its commands were executed."""

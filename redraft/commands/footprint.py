@@ -1,0 +1,83 @@
+"""A call's footprint: the keys that it may read and write, whatever the data.
+
+It follows from the key specs of the declaration. A command that uses other keys than it names, or uses them in another
+database, also declares a `FootprintRule`. Without keys or a rule:
+
+* A client's read covers the selected database, and an internal read all databases.
+* A client's write covers all databases.
+* An internal write covers nothing. It may change only what clients cannot see: expired data and other shards' slots.
+
+Deleting an expired key is not a write. The blocked commands that a call unblocks have their own footprints.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterable, Sequence
+from dataclasses import dataclass
+
+from redraft.commands.command import Command, Kind
+from redraft.errors import CommandError
+
+Scope = tuple[int | None, bytes | None]
+"""(database, key) for one key, (database, None) for a whole database, or `ALL_DATABASES`."""
+ALL_DATABASES: Scope = (None, None)
+
+
+@dataclass(slots=True)  # freezing it would double the cost of `footprint`
+class Footprint:
+    """What one call may access. Scopes may repeat and overlap. Treat it as immutable."""
+
+    reads: Sequence[Scope] = ()
+    writes: Sequence[Scope] = ()
+    """The call may also look these up, but needs their old values only if they are in `reads`."""
+
+    @property
+    def scopes(self) -> list[Scope]:
+        """Everything that is read or written."""
+        return [*self.reads, *self.writes]
+
+
+NOTHING = Footprint()
+
+
+def footprint(command: Command, argv: list[bytes], database: int) -> Footprint:
+    """The footprint of a call with a valid argument count. It is empty if the call is too malformed to find its keys.
+
+    A script has its declared keys and `ALL_DATABASES`, because only running it tells which others it uses.
+    """
+    reads_first, writes_first, reads_others, writes_others = command.key_modes
+    if command.uses_first_key_only:
+        only = ((database, argv[1]),)
+        return Footprint(only if reads_first else (), only if writes_first else ())
+    try:
+        if command.has_keys:
+            keys: list[Scope] = [(database, argv[at]) for at in command.key_positions(argv)]
+            if command.has_inner_calls:
+                keys.append(ALL_DATABASES)
+            found = Footprint(
+                keys[0 if reads_first else 1 : None if reads_others else 1],
+                keys[0 if writes_first else 1 : None if writes_others else 1],
+            )
+        else:
+            found = _without_keys(command, database)
+        return found if command.footprint_rule is None else command.footprint_rule(found, argv, database)
+    except CommandError:
+        return NOTHING
+
+
+def _without_keys(command: Command, database: int) -> Footprint:
+    if command.kind is Kind.DATA_READ:
+        return Footprint(reads=[ALL_DATABASES if command.internal else (database, None)])
+    if command.kind is Kind.SESSION or command.internal or command.group == "scripting":
+        return NOTHING
+    return Footprint(writes=[ALL_DATABASES])
+
+
+def covers(scopes: Container[Scope], scope: Scope) -> bool:
+    """Whether one of `scopes` includes all of `scope`."""
+    return scope in scopes or (scope[0], None) in scopes or ALL_DATABASES in scopes
+
+
+def key_names(scopes: Iterable[Scope]) -> list[bytes]:
+    """The names of the single keys among `scopes`."""
+    return [key for _, key in scopes if key is not None]
