@@ -64,6 +64,7 @@ from sim.watched import (
     WatchedShard,
 )
 from sim.wires import Connection, Network
+from support.footprint_check import checked_table
 from support.memory_log import MemoryStorage
 from support.newer import commands_of
 
@@ -128,6 +129,7 @@ class Machine:
     """A simulated machine with its disk and at most one process."""
 
     def __init__(self, cluster: Cluster, number: int, address: str, random: Random) -> None:
+        self.footprint_violations: list[str] = []
         self.cluster = cluster
         self.number = number
         self.address = address
@@ -280,7 +282,7 @@ class Machine:
                 settings,
                 self.clock,
                 random,
-                commands_of(self.level),
+                checked_table(commands_of(self.level), self.footprint_violations),
                 self.id,
                 logs,
                 shards,
