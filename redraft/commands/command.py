@@ -12,11 +12,12 @@ from __future__ import annotations
 import enum
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from redraft.commands.events import EventRule, read
 from redraft.commands.joined import Joined
 from redraft.commands.options import block_time_at
+from redraft.commands.scopes import Footprint
 from redraft.commands.traits import (
     BEGINS_QUEUE,
     BLOCKS_BY_OPTION,
@@ -36,9 +37,6 @@ from redraft.commands.traits import (
 from redraft.errors import CommandError
 from redraft.levels import FIRST
 
-if TYPE_CHECKING:
-    from redraft.commands.footprint import Footprint
-
 Reply = Any
 """A reply value, see `resp.reply`."""
 Handler = Callable[[Any, list[bytes]], Reply]
@@ -47,7 +45,7 @@ KeyFinder = Callable[[list[bytes]], list[int]]
 SecretFinder = Callable[[list[bytes]], Iterable[int]]
 ScriptRewrite = Callable[[list[bytes], Callable[[bytes], bytes | None]], list[bytes]]
 CrossSlotCheck = Callable[[list[bytes]], bool]
-FootprintRule = Callable[["Footprint", list[bytes], int], "Footprint"]
+FootprintRule = Callable[[Footprint, list[bytes], int], Footprint]
 """Takes the footprint that the key specs imply, the call and its database; returns the actual footprint. May raise
 CommandError if the handler would fail before it accesses any key."""
 NoopCheck = Callable[["Callable[[bytes], Any]", list[bytes]], bool]

@@ -9,8 +9,8 @@ from redraft.commands import errors, expiry, parse
 from redraft.commands.conditions import CONDITIONS, Condition, digest_of
 from redraft.commands.context import Context
 from redraft.commands.events import Call
-from redraft.commands.footprint import Footprint
 from redraft.commands.key_finders import NumkeysFinder
+from redraft.commands.scopes import Footprint
 from redraft.commands.strings import store_string
 from redraft.commands.table import command
 from redraft.errors import CommandError

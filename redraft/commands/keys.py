@@ -14,8 +14,8 @@ from typing import Any
 from redraft.commands import errors, parse
 from redraft.commands.context import Context
 from redraft.commands.events import Call
-from redraft.commands.footprint import Footprint
 from redraft.commands.options import options
+from redraft.commands.scopes import Footprint
 from redraft.commands.table import command
 from redraft.common import glob
 from redraft.errors import CommandError

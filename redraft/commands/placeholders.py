@@ -11,8 +11,8 @@ from functools import partial
 from redraft.commands import errors, parse
 from redraft.commands.blocking_calls import parse_blocking
 from redraft.commands.context import Context
-from redraft.commands.footprint import Footprint
 from redraft.commands.reservations import is_reserved, value_of_type
+from redraft.commands.scopes import Footprint
 from redraft.commands.stream_arguments import parse_read
 from redraft.commands.stream_groups import GROUP_GONE
 from redraft.commands.table import command

@@ -14,8 +14,8 @@ from typing import Any
 
 from redraft.commands import errors, parse
 from redraft.commands.context import Context
-from redraft.commands.footprint import Footprint
 from redraft.commands.key_finders import KeywordFinder
+from redraft.commands.scopes import Footprint
 from redraft.commands.table import command
 from redraft.errors import CommandError
 from redraft.levels import FIRST, NEWEST, REDIS_8

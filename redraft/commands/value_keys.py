@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from redraft.commands.command import Command, Kind
-from redraft.commands.footprint import footprint, key_names
+from redraft.commands.footprint import footprint
 from redraft.commands.key_uses import uses
+from redraft.commands.scopes import key_names
 
 _METADATA_ONLY = frozenset({
     "exists", "touch", "type", "ttl", "pttl", "expiretime", "pexpiretime", "expire", "pexpire", "expireat",

@@ -12,7 +12,8 @@ from types import FunctionType
 from typing import Any
 
 from redraft.commands.command import Command, Kind
-from redraft.commands.footprint import Scope, covers, footprint
+from redraft.commands.footprint import footprint
+from redraft.commands.scopes import Scope, covers
 from redraft.commands.table import CommandTable
 from redraft.keyspace.database import Database
 from redraft.keyspace.keyspace import Keyspace

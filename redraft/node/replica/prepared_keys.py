@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from redraft.commands.command import Command
-from redraft.commands.footprint import Scope, covers, footprint
+from redraft.commands.footprint import footprint
+from redraft.commands.scopes import Scope, covers
 from redraft.node.replica.watches import Watches
 from redraft.shard.shard import Shard
 

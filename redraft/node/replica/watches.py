@@ -28,7 +28,8 @@ from typing import TYPE_CHECKING
 
 from redraft.commands import errors
 from redraft.commands.command import Command, Kind
-from redraft.commands.footprint import Scope, covers, footprint
+from redraft.commands.footprint import footprint
+from redraft.commands.scopes import Scope, covers
 from redraft.commands.table import CommandTable
 from redraft.errors import CommandError
 from redraft.keyspace.cold.store import ColdReadError

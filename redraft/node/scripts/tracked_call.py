@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from redraft.commands.footprint import footprint, key_names
+from redraft.commands.footprint import footprint
+from redraft.commands.scopes import key_names
 from redraft.node.scripts.calls import READ, Call, ScriptEnvironment
 
 

@@ -15,7 +15,8 @@ from typing import NamedTuple
 from redraft.acl.permissions import Permissions
 from redraft.acl.requirements import READ
 from redraft.commands.command import Command, Kind
-from redraft.commands.footprint import Footprint, footprint, key_names
+from redraft.commands.footprint import footprint
+from redraft.commands.scopes import Footprint, key_names
 from redraft.commands.table import CommandTable
 from redraft.commands.traits import (
     BEGINS_QUEUE,

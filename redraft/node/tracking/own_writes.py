@@ -11,7 +11,8 @@ from collections.abc import Iterable, Iterator
 from functools import partial
 from hashlib import blake2b
 
-from redraft.commands.footprint import footprint, key_names
+from redraft.commands.footprint import footprint
+from redraft.commands.scopes import key_names
 from redraft.ids import Index, NodeId
 from redraft.node.base.state import NodeState
 from redraft.node.clients.session import Session

@@ -8,7 +8,7 @@ from __future__ import annotations
 from contextlib import suppress
 from functools import partial
 
-from redraft.commands.footprint import Scope, covers
+from redraft.commands.scopes import Scope, covers
 from redraft.error_codes import NO_DISK, NO_LEADER
 from redraft.ids import NO_NODE, NodeId
 from redraft.keyspace.transactions import Prepared, encode_header
