@@ -20,19 +20,25 @@ def _statuses(words: Iterable[str]) -> list[Status]:
     return [Status(word.encode()) for word in words]
 
 
-def entry(declared: Command) -> list[Any]:
+def flags(declared: Command, *, is_extended: bool) -> frozenset[str]:
+    """A command's flags. With `is_extended`, scripts may call the blocking pops, as they may since Redis 7.2."""
+    return declared.flags - {"noscript"} if is_extended and declared.blocking else declared.flags
+
+
+def entry(declared: Command, *, is_extended: bool = False) -> list[Any]:
     """A command's ten-element COMMAND INFO entry."""
+    shown = flags(declared, is_extended=is_extended)
     return [
         declared.name.encode(),
         declared.arity,
-        SetReply(_statuses(flag for flag in FLAGS if flag in declared.flags)),
+        SetReply(_statuses(flag for flag in FLAGS if flag in shown)),
         declared.first_key,
         declared.last_key,
         declared.key_step,
         SetReply(_statuses(f"@{category}" for category in declared.acl_categories())),
         SetReply([tip.encode() for tip in declared.tips]),
         SetReply(_key_specs(declared)),
-        SetReply([entry(sub) for sub in declared.public_subcommands()]),
+        SetReply([entry(sub, is_extended=is_extended) for sub in declared.public_subcommands()]),
     ]
 
 

@@ -9,6 +9,7 @@ from redraft.commands import errors, parse, sorted_sets
 from redraft.commands.context import Context
 from redraft.commands.table import command
 from redraft.errors import CommandError
+from redraft.resp import doubles
 from redraft.resp.reply import NIL_ARRAY, DoubleText
 from redraft.values import geohash
 from redraft.values.geohash import LATITUDE_MAX, LONGITUDE_MAX, Position
@@ -61,7 +62,9 @@ def member_position(held: SortedSet, member: bytes) -> Position:
 
 
 def format_position(position: Position) -> list[DoubleText]:
-    """Format coordinates with up to 17 decimals and no trailing zeros (util.c, ld2string)."""
+    """Format coordinates like other doubles, or like Redis 7.0 with up to 17 decimals (util.c, ld2string)."""
+    if doubles.is_shortest:
+        return [DoubleText(doubles.format_double(part)) for part in position]
     return [DoubleText(_trimmed(b"%.17f" % part)) for part in position]
 
 

@@ -18,7 +18,7 @@ from redraft.commands.members import draw, draw_count, scan_options_with_flag, s
 from redraft.commands.table import command
 from redraft.common.integers import INT64_MAX
 from redraft.errors import CommandError
-from redraft.resp.encoder import format_double
+from redraft.resp import doubles
 from redraft.resp.reply import NIL_ARRAY, Pairs
 from redraft.values.sorted_set import SortedSet
 
@@ -269,10 +269,12 @@ def zscan(context: Context, argv: list[bytes]) -> Any:
     found: list[bytes] = []
     for score, member in pairs:
         if matches is None or matches(member):
-            found += (member, _listpack_score(score) if small else format_double(score))
+            found += (member, _listpack_score(score) if small else doubles.with_17_digits(score))
     return [following, found]
 
 
 def _listpack_score(score: float) -> bytes:
-    """Format a score as Redis stores it in a listpack: a whole number that fits in 64 bits is written as an integer."""
-    return b"%d" % int(score) if abs(score) < 1 << 63 and score == int(score) else format_double(score)
+    """Format a score as Redis stores it in a listpack. Redis 7.0 writes a whole number of 64 bits as an integer."""
+    if not doubles.is_shortest and abs(score) < 1 << 63 and score == int(score):
+        return b"%d" % score
+    return doubles.format_double(score)

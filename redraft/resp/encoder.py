@@ -11,6 +11,7 @@ from itertools import chain
 from typing import Any
 
 from redraft.errors import CommandError
+from redraft.resp.doubles import format_double
 from redraft.resp.reply import (
     OK,
     Attribute,
@@ -35,7 +36,6 @@ _NULL_LINE = (b"", b"", b"$-1", b"_")
 _SMALL_INTS = [b":%d\r\n" % n for n in range(1024)]
 _SMALL_INT_LINES = [b":%d" % n for n in range(256)]
 _BULK_HEADERS = [b"$%d" % n for n in range(1024)]
-_DOUBLE = b"%.17g"
 
 MANY_STRINGS = 32
 """Minimum array length at which it pays to check for strings of one length, such as IDs, which need only a join."""
@@ -105,11 +105,6 @@ def encode_error(text: str) -> bytes:
     return b"-%b\r\n" % text.replace("\r", " ").replace("\n", " ").encode("latin-1", "replace")
 
 
-def format_double(number: float) -> bytes:
-    """Format a double like Redis 7.0: up to 17 significant digits, and no exponent for integers that fit."""
-    return _DOUBLE % number
-
-
 def _elements(out: list[bytes], values: Iterable[Any], protocol: int) -> None:
     """Append the lines of each value to `out`, without their terminators."""
     for value in values:
@@ -128,7 +123,7 @@ def _elements(out: list[bytes], values: Iterable[Any], protocol: int) -> None:
         elif kind is Status:
             out.append(b"+" + value.text)
         elif kind is float:
-            text = _DOUBLE % value
+            text = format_double(value)
             if protocol == 3:
                 out.append(b"," + text)
             else:

@@ -26,7 +26,13 @@ local function ask(one, many, count, ...)
     local word = words[i]
     local kind = type(word)
     if kind == 'number' then
-      word = format(word % 1 == 0 and word > 0 and word < 2 ^ 53 and '%d' or '%.17g', word) -- the same, but cheaper
+      if word % 1 == 0 and word > -2 ^ 53 and word < 2 ^ 53 and (word ~= 0 or 1 / word > 0) then
+        word = format('%d', word)
+      else
+        local text, failure = host.shortest(word)
+        if failure then return text, failure end
+        word = text or format('%.17g', word)
+      end
       words[i] = word
     elseif kind ~= 'string' then
       return 'ERR Lua redis lib command arguments must be strings or integers', OWN_ERROR

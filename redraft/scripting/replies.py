@@ -21,7 +21,7 @@ from itertools import islice
 from typing import Any
 
 from redraft.errors import CommandError
-from redraft.resp.encoder import format_double
+from redraft.resp.doubles import format_double
 from redraft.resp.reply import (
     OK,
     BigNumber,

@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Callable
+from math import isfinite
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -24,6 +25,7 @@ from lupa.lua51 import LuaMemoryError, LuaRuntime
 
 from redraft.errors import CommandError, UncatchableError
 from redraft.redis_version import RedisVersion
+from redraft.resp import doubles
 from redraft.resp.budget import reply_bytes
 from redraft.resp.reply import OK, Status
 from redraft.scripting.bytecode import TooComplex, patch_bytecode
@@ -140,6 +142,7 @@ class State:
                 b"set_repl": self._set_repl,
                 b"set_protocol": self._set_protocol,
                 b"sha1": self._sha1,
+                b"shortest": self._shortest,
                 b"take_seed": take_seed,
             }
         )
@@ -387,6 +390,10 @@ class State:
         result = self._call_host(self._switch_invocation, invocation)
         self._protocol = protocol
         return result
+
+    def _shortest(self, number: float) -> Any:
+        """Format a command's numeric argument, or return None to leave that to Lua. Zero loses its sign."""
+        return self._text(doubles.format_double(number + 0.0)) if doubles.is_shortest and isfinite(number) else None
 
     def _sha1(self, text: bytes) -> Any:
         return self._text(hashlib.sha1(text, usedforsecurity=False).hexdigest().encode())

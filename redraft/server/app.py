@@ -50,6 +50,7 @@ from redraft.node.shards.context import ShardContext, Stored
 from redraft.node.status.cluster_activity import ClusterActivity
 from redraft.node.status.history import History
 from redraft.raft.messages import ConfState, SnapshotMeta
+from redraft.resp import doubles
 from redraft.server.loop.peer_dialer import maintain_links
 from redraft.server.loop.reactor import Reactor
 from redraft.server.net.certificates import Certificates
@@ -221,6 +222,7 @@ class App:
             open_shard=add_shard,
             first_shards=identity.first_shards,
         )
+        _follow_version(node)
         node.limits.machine_bytes, node.limits.measure_free = capacity.machine_bytes(), capacity.free_bytes
         node.limits.address_space_bytes = capacity.address_space_bytes()
         node.resize_value_cache()
@@ -429,6 +431,17 @@ def maybe_raise_format(node: Node, directory: DataDirectory, store: LogStore) ->
     if not directory.may_sideload and node.config.table.level >= SIDELOADING:
         directory.raise_format(FORMAT)
         store.may_sideload = True
+
+
+def _follow_version(node: Node) -> None:
+    """Make the process print doubles like the Redis version whose replies the node gives."""
+
+    def refresh() -> None:
+        doubles.is_shortest = node.extends_replies()
+
+    node.settings.on_change("redis-version", refresh)
+    node.proposals.applied.subscribe(refresh)
+    refresh()
 
 
 def _group_log(store: LogStore, group: GroupId, identity: NodeIdentity) -> GroupLog:

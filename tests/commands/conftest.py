@@ -7,6 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from redraft.values import codec
+from support.doubles import print_like_redis_7_0
 from support.processes import RedisServer
 from support.shell import AnyShell, FakeCollection, RealShell, Shell
 
@@ -25,9 +26,10 @@ def shell() -> Shell:
 
 
 @pytest.fixture(params=["redraft", pytest.param("redis", marks=pytest.mark.redis_server)])
-def either(request: pytest.FixtureRequest) -> Iterator[AnyShell]:
+def either(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[AnyShell]:
     """Run the test on both redraft and redis-server, which verifies its expectations."""
     if request.param == "redraft":
+        print_like_redis_7_0(monkeypatch)
         yield Shell()
         return
     real: RedisServer = request.getfixturevalue("redis_server")

@@ -150,3 +150,7 @@ def test_an_upgraded_cluster_keeps_its_xinfo_fields_until_the_version_is_set() -
     for version, added in ("auto", []), ("8.6.0", [b"inactive"]), ("7.0.15", []):
         _, [consumer] = say(fleet, client, f"CONFIG SET redis-version {version}", "XINFO CONSUMERS s g")
         assert consumer[::2] == [b"name", b"pending", b"idle", *added]
+        for node in 2, 3:  # the leader runs the script
+            say(fleet, fleet[node].connect(), f"CONFIG SET redis-version {version}")
+        stream, popped = say(fleet, client, "XINFO STREAM s", "EVAL return(redis.call(unpack(ARGV))) 0 BLPOP l 0")
+        assert (b"idmp-duration" in stream) == (popped is None) == bool(added)

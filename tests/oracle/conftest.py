@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from support.doubles import print_like_redis_7_0
 from support.processes import Connection, RedisServer, Server
 from support.releases import server_program
 
@@ -48,6 +49,18 @@ def each_server(request: pytest.FixtureRequest) -> Server:
     """Runs a test on one shard and on eight."""
     one: Server = request.getfixturevalue(request.param)
     return one
+
+
+@pytest.fixture(autouse=True)
+def version_of_the_oracle(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make a test's shared servers report Redis 7.0 if that is its oracle, and otherwise their default."""
+    version = "7.0.15" if "redis_server" in request.fixturenames else "auto"
+    if version != "auto":
+        print_like_redis_7_0(monkeypatch)
+    for name in "server", "shared_server", "sharded_server", "each_server", "unflushed", "cold_server":
+        if name in request.fixturenames:
+            with request.getfixturevalue(name).client() as client:
+                client.config_set("redis-version", version)
 
 
 def _serve(release: str, directories: pytest.TempPathFactory) -> Iterator[RedisServer]:

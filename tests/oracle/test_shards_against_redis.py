@@ -43,7 +43,8 @@ def port(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactor
     """The port of a server with eight shards. With two processes, each holds only half of them."""
     port = free_port(3)
     layout = ("--processes", "2", "--replicas", "1") if request.param == 2 else ()
-    server = Server(tmp_path_factory.mktemp("redraft"), "--port", str(port), "--initial-shards", "8", *layout)
+    options = ("--initial-shards", "8", "--redis-version", "7.0.15", *layout)
+    server = Server(tmp_path_factory.mktemp("redraft"), "--port", str(port), *options)
     try:
         server.wait_printed("ready; try") if layout else server.wait_ready()
         for own in (port + 1, port + 2) if layout else (port,):

@@ -7,7 +7,8 @@ from typing import Any
 import pytest
 
 from redraft.errors import CommandError
-from redraft.resp.encoder import MANY_STRINGS, encode, encode_all, encode_each, format_double
+from redraft.resp.doubles import format_double
+from redraft.resp.encoder import MANY_STRINGS, encode, encode_all, encode_each
 from redraft.resp.reply import (
     NIL_ARRAY,
     OK,
@@ -22,6 +23,7 @@ from redraft.resp.reply import (
     Status,
     Verbatim,
 )
+from support.doubles import print_like_redis_7_0
 
 BOTH = [
     pytest.param(OK, b"+OK\r\n", id="OK"),
@@ -131,7 +133,8 @@ def test_encoded_replies_keep_their_place_among_others() -> None:
         (float("nan"), b"nan"),
     ],
 )
-def test_a_double_is_formatted_like_printf_with_17_digits(number: float, text: bytes) -> None:
+def test_a_double_of_redis_7_0_has_17_digits(number: float, text: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
+    print_like_redis_7_0(monkeypatch)
     assert format_double(number) == text
     assert encode(number, 3) == b"," + text + b"\r\n"
 

@@ -12,6 +12,7 @@ from redraft.resp.encoder import encode
 from redraft.resp.reply import Map, SetReply, Status
 from redraft.scripting.interpreter import Interpreter
 from redraft.scripting.script import sha1
+from support.doubles import print_like_redis_7_0
 from support.script_host import DictHost, evaluate
 
 
@@ -65,11 +66,11 @@ def test_the_host_receives_command_arguments_as_bytes(lua: Interpreter) -> None:
     assert host.called == [[b"SET", b"k", b"\xff\0"], [b"GET", b"k"]]
 
 
-def test_numbers_have_seventeen_digits_in_commands(lua: Interpreter) -> None:
+def test_numbers_have_their_shortest_form_in_commands(lua: Interpreter) -> None:
     host = DictHost()
     host.commands[b"ALL"] = lambda *words: list(words)
     assert evaluate(lua, "return redis.call('ALL', 1, 1/3, 1e17, -0.0, math.huge)", host=host) == [
-        b"1", b"0.33333333333333331", b"1e+17", b"-0", b"inf",
+        b"1", b"0.3333333333333333", b"100000000000000000", b"0", b"inf",
     ]  # fmt: skip
 
 
@@ -248,7 +249,10 @@ def test_converting_a_reply_runs_no_metamethods(lua: Interpreter) -> None:
 
 
 @pytest.mark.parametrize("number", [0.0, -0.0, 7, -7, 0.1, 2**31, 2**53 - 1, 2**53, 1e17, 1e300])
-def test_a_numeric_argument_has_17_significant_digits(lua: Interpreter, number: float) -> None:
+def test_a_numeric_argument_of_redis_7_0_has_17_digits(
+    lua: Interpreter, number: float, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    print_like_redis_7_0(monkeypatch)
     host = DictHost()
     evaluate(lua, "redis.call('SET', 'k', tonumber(ARGV[1]))", repr(number).encode(), host=host)
     assert host.data == {b"k": b"%.17g" % number}

@@ -120,8 +120,8 @@ class NodeState(Generic[S_co]):
         return reported_version(self.settings.redis_version, level)
 
     def extends_replies(self) -> bool:
-        """Whether XINFO and ACL LOG have the fields of Redis 7.2. Some older clients reject them, so an upgraded
-        cluster adds them only if `redis-version` is set."""
+        """Whether replies follow Redis 7.2 and later: more fields, shortest doubles, blocking pops in scripts. Some
+        older clients reject them, so an upgraded cluster changes only if `redis-version` is set."""
         if self.config.table.predates_redis_8 and self.settings.redis_version == AUTO:
             return False
         return self.redis_version() >= (7, 2)

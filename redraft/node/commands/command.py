@@ -25,6 +25,10 @@ _UNORDERED = ("nondeterministic_output_order",)
 _sub = partial(command, flags="loading stale", group="server", acl="connection")
 
 
+def _entry(context: SessionContext, declared: Command) -> list[Any]:
+    return described.entry(declared, is_extended=context.node.extends_replies())
+
+
 def _all(context: SessionContext) -> Iterator[Command]:
     """Yield the top-level commands. REDRAFT lists only subcommands that take keys (ONCE), which cluster clients need
     for routing; the others are for operators and peers."""
@@ -44,7 +48,7 @@ def public_commands(context: SessionContext) -> Iterator[Command]:
 
 def command_(context: SessionContext, argv: list[bytes]) -> Any:
     """COMMAND without a sub-command."""
-    return [described.entry(declared) for declared in _all(context)]
+    return [_entry(context, declared) for declared in _all(context)]
 
 
 container(
@@ -66,7 +70,7 @@ def info(context: SessionContext, argv: list[bytes]) -> Any:
     if len(argv) == 2:
         return command_(context, argv)
     found = [context.node.table.find(name) for name in argv[2:]]
-    entries = {declared: described.entry(declared) for declared in set(found) if declared is not None}
+    entries = {declared: _entry(context, declared) for declared in set(found) if declared is not None}
     return collect(context.node.limits.replies, (declared and entries[declared] for declared in found))
 
 

@@ -24,7 +24,7 @@ from typing import Any
 
 from redraft.acl.messages import script_denial_text
 from redraft.acl.permissions import Permissions
-from redraft.commands import errors, parse
+from redraft.commands import described, errors, parse
 from redraft.commands.command import Command
 from redraft.commands.context import Context
 from redraft.commands.traits import BLOCKS_BY_OPTION, CARRIES_SCRIPT, MAY_WAIT, NAMES_SCRIPT, PICKS
@@ -197,6 +197,7 @@ class Scripts:
         return self._shard.speculator.take_seed()
 
     def _follow_version(self) -> None:
+        self._callable.clear()
         if self._interpreter.version != self._node.redis_version():
             self._replace_interpreter()
 
@@ -500,7 +501,7 @@ class Scripts:
         if not command.accepts(len(argv)):
             raise CommandError(WRONG_ARITY)
         is_exempt = MAY_WAIT in command.traits or (self.allows_admin and command.flags >= ADMIN)
-        if "noscript" in command.flags and not is_exempt:
+        if "noscript" in described.flags(command, is_extended=self._node.extends_replies()) and not is_exempt:
             raise CommandError(NOT_ALLOWED)
         if BLOCKS_BY_OPTION in command.traits and self._node.table.level < REDIS_8:
             if _has_block_option(argv):
