@@ -34,7 +34,7 @@ def with_17_digits(number: float) -> bytes:
 def _shortest(number: float) -> bytes:
     """Format a very large or small positive number. Redis uses an exponent beyond 6 decimals or 7 trailing zeros."""
     text = b"%r" % number
-    if b"." in text[-7:] and b"e" not in text:
+    if 1 < number < _MAX_INTEGER and text.find(b".", -7) > 0:
         return text
     mantissa, _, exponent = text.partition(b"e")
     whole, _, fraction = mantissa.partition(b".")
