@@ -31,12 +31,11 @@ EXEMPT = frozenset(
 )
 """The commands that work on keys which clients cannot see: expired ones, and those in other shards' slots."""
 
-_READ_KEY = "__contains__ get peek stored type_name record exists deadline usage_bytes content_bytes delete_if_expired"
+_READ_KEY = "__contains__ get peek stored type_name record exists deadline delete_if_expired"
 _READ_KEYS = "get_all get_resident stored_all maybe_stored_all existing"
 _READ_DATABASE = "keys_from keys_by_position keys_in_slot keys_between random_key"
 _WRITE_KEY = "put put_silently signal_change touch delete take set_deadline mutable begin_change"
-_WRITE_KEYS = "replace_all import_strings"
-_WRITE_DATABASE = "delete_first take_strings"
+_WRITE_KEYS = "replace_all"
 
 
 class _Execution:
@@ -85,7 +84,7 @@ def _checking_classes() -> tuple[type, type]:
         **_methods(
             Database, _READ_KEYS, _WRITE_KEYS, lambda space, db, args: [(space.number_of(db), key) for key in args[0]]
         ),
-        **_methods(Database, _READ_DATABASE, _WRITE_DATABASE, lambda space, db, args: [(space.number_of(db), None)]),
+        **_methods(Database, _READ_DATABASE, "", lambda space, db, args: [(space.number_of(db), None)]),
     })  # fmt: skip
     whole = _methods(Keyspace, "", "flush_database swap", lambda space, _, args: [(number, None) for number in args])
     return type("CheckedKeyspace", (Keyspace,), {"__slots__": (), "database": database, **whole}), database_class
