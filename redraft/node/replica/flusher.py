@@ -58,6 +58,8 @@ SLICE_UNITS = 64
 """Units of work between clock checks."""
 RETRY_MS, RETRY_FACTOR = 500, 4
 """A failed flush is retried after this time, plus this multiple of its duration once it is blocked."""
+MAX_RECLAIM_MS = 120_000
+"""The longest that a retry, and with it a write stall, waits for garbage to be reclaimed."""
 MAX_FAILURES = 3
 NAMED_KEYS = 5
 NO_ROOM = "no disk space to flush shard {}: free disk space, or delete the large keys that were changed last"
@@ -178,7 +180,10 @@ class Flusher:
 
     def retry_if_due(self) -> None:
         """Start the next attempt of a flush that ran out of space, once garbage has been reclaimed."""
-        if 0 < self._retry_ms <= self._node.steady_ms and self._node.disk.has_reclaimed_since(self._failed_round):
+        if not self._retry_ms:
+            return
+        delay_ms = 0 if self._node.disk.has_reclaimed_since(self._failed_round) else MAX_RECLAIM_MS
+        if self._retry_ms + delay_ms <= self._node.steady_ms:
             self._retry_ms = 0
             self._flush_early()
 

@@ -119,7 +119,7 @@ class Attempt:
             return self._report(execution, partition)
         except _AbortedError:
             if self._refusals:
-                self._refuse(self._refusals, lambda command: command.kind is Kind.DATA_WRITE)
+                self._on_entry_refused()
             return self.operations
         finally:
             self.locks.release(self.locks.claims)
@@ -172,6 +172,20 @@ class Attempt:
     def _refuse(self, errors: dict[int, str], only: Callable[[Command], bool]) -> None:
         for operation in self.operations:
             operation.refuse(errors, only)
+            operation.plan(self._env.slot_map)
+
+    def _on_entry_refused(self) -> None:
+        """Give up the writes that add data. If the retries are refused too, give up the other writes, and last whole
+        operations, whose scripts or waits may have reached the shard."""
+        errors = self._refusals
+        for operation in self.operations:
+            operation.refused_attempts += 1
+            if operation.refused_attempts == 1:
+                operation.refuse(errors, lambda command: command.denies_oom)
+            elif operation.refused_attempts == 2 or operation.is_read_only or not operation.is_speculative:
+                operation.refuse(errors, lambda command: command.kind is Kind.DATA_WRITE)
+            else:
+                operation.refuse(dict.fromkeys(operation.shards, errors[min(errors)]))
             operation.plan(self._env.slot_map)
 
     # Speculative execution.

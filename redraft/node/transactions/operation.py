@@ -41,6 +41,8 @@ class Operation(ABC):
         self.map_version = 0
         """The slot map version at the last `plan`."""
         self.retries = 0
+        self.refused_attempts = 0
+        """How many of its attempts had an entry that a shard refused."""
 
     @abstractmethod
     def plan(self, slot_map: SlotMap) -> None:

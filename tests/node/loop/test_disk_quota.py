@@ -9,9 +9,12 @@ import pytest
 from redraft.errors import DiskFullError
 from redraft.node.base.process_info import NoProcess, StoreNeeds
 from redraft.node.loop.disk_quota import MAX_STALL_MS
+from redraft.node.replica.flusher import MAX_RECLAIM_MS
 from redraft.raft.messages import SnapshotMeta
+from redraft.shard.entry import pack
 from support.fleet import RAFT_TICK_MS, Fleet, say
 from support.processes import ReplyError
+from support.shards import FourShardWorld
 from support.world import DictWriter, World
 
 
@@ -166,19 +169,42 @@ def test_an_entry_may_take_only_its_process_s_share_of_the_free_space() -> None:
     assert refused([client("SET", "a", bytes(size)) for size in (2 << 20, 1 << 19)]) == [True, False]
 
 
-def test_a_cross_shard_write_that_exceeds_the_free_space_is_refused() -> None:
-    world = World(disk_reserve="1mb", initial_shards=2)
+def settled(world: World, client, *words: object) -> object:
+    """The reply to a command that may take a few attempts."""
+    client.send(pack(words))
+    pass_time(world, 2000)
+    (reply,) = client.replies()
+    return reply
+
+
+@pytest.mark.parametrize("is_script", [False, True])
+def test_a_cross_shard_write_that_exceeds_the_free_space_is_refused(is_script: bool) -> None:
+    world = FourShardWorld(disk_reserve="1mb")
     world.node.process = disk = Disk()
     disk.is_full, disk.left_bytes = True, 2 << 20
     client = world.connect()
     pass_time(world, 100)
-    assert refused([client("MSET", "a", bytes(2 << 20), "b", "1")]) == [True]
+    script = "redis.call('get', 'c'); return redis.call('set', 'a', string.rep('x', 600000))"
+    words = ("EVAL", script, 1, "b") if is_script else ("MSET", "a", bytes(2 << 20), "b", 1)
+    assert refused([settled(world, client, *words)]) == [True]
     assert client.pipeline("DBSIZE", "MSET a 1 b 1") == [0, b"OK"]
 
 
-@pytest.mark.parametrize("shards", [1, 2])
-def test_deletions_do_not_take_the_last_bytes(shards: int, caplog: pytest.LogCaptureFixture) -> None:
-    world = World(initial_shards=shards)
+def test_a_deletion_is_not_refused_with_the_large_write_in_its_transaction() -> None:
+    world = FourShardWorld(disk_reserve="100kb")
+    world.node.process = disk = Disk()
+    writer, deleter = world.connect(), world.connect()
+    assert writer("MSET a 1 b 1") == b"OK"
+    disk.is_full, disk.left_bytes = True, 300_000
+    pass_time(world, 100)
+    writer.send(pack((b"MSET", b"a", bytes(100_000), b"b", b"1")))
+    assert settled(world, deleter, "DEL", "a", "b") == 2
+    assert refused(writer.replies()) == [True]
+
+
+@pytest.mark.parametrize("kind", [World, FourShardWorld])
+def test_deletions_do_not_take_the_last_bytes(kind: type[World], caplog: pytest.LogCaptureFixture) -> None:
+    world = kind()
     world.node.process = disk = Disk()
     client = world.connect()
     assert client.pipeline("MSET a 1 b 1", "SET c 1 PX 300") == [b"OK"] * 2
@@ -221,7 +247,8 @@ def test_a_flush_that_runs_out_of_space_is_repeated(
     assert world.connect().pipeline("MGET a b c d", "LLEN list") == [[None, b"2", None, b"1"], 1]
 
 
-def test_writes_wait_for_a_flush_that_fits_after_reclaiming(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("ends", [True, False])
+def test_writes_wait_for_a_flush_that_fits_after_reclaiming(ends: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     def fail(*_: object) -> None:
         raise DiskFullError("the disk is full")
 
@@ -239,8 +266,9 @@ def test_writes_wait_for_a_flush_that_fits_after_reclaiming(monkeypatch: pytest.
     pass_time(world, MAX_STALL_MS + 2000)
     assert saver.replies() == writer.replies() == []
     monkeypatch.undo()
-    disk.store_needs = StoreNeeds
-    pass_time(world, 1000)
+    if ends:
+        disk.store_needs = StoreNeeds
+    pass_time(world, 1000 if ends else MAX_RECLAIM_MS)
     assert saver.replies() == writer.replies() == [b"OK"]
 
 
