@@ -1,8 +1,8 @@
 """XINFO: introspection of streams, consumer groups and consumers (Redis: t_stream.c).
 
 Fields newer than Redis 7.0 follow the older ones, which some clients read by position, and are omitted while the node
-reports version 7.0. go-redis rejects fields that it does not know, so below version 8.6, and in a cluster that kept its
-old replies, those of Redis 8.6 and 8.8 appear only once their feature is used.
+reports version 7.0. go-redis rejects fields that it does not know, so those of Redis 8.6 and 8.8 appear only once their
+feature is used, unless the node is configured to report 8.8.
 """
 
 from __future__ import annotations
@@ -34,9 +34,7 @@ _xinfo = partial(
 
 
 def _reports_feature(context: Context, *, is_used: bool) -> bool:
-    if is_used:
-        return context.redis_version() >= (7, 2)
-    return context.extends_replies() and context.redis_version() >= (8, 6)
+    return context.redis_version() >= ((7, 2) if is_used else (8, 8))
 
 
 def _saturated(count: int | None) -> int | None:

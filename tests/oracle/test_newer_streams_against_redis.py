@@ -15,6 +15,11 @@ from support.tries import tries
 
 ORACLE = "redis8"
 IGNORED = (b"idle", b"seen-time", b"radix-tree-keys", b"radix-tree-nodes")
+UNUSED = {
+    b"idmp-duration": 100, b"idmp-maxsize": 100, b"pids-tracked": 0, b"iids-tracked": 0, b"iids-added": 0,
+    b"iids-duplicates": 0, b"nacked-count": 0,
+}  # fmt: skip
+"""The fields that redraft omits until their feature is used."""
 
 
 def comparable(reply: Typed) -> Typed:
@@ -25,7 +30,7 @@ def comparable(reply: Typed) -> Typed:
     if elements[:1] in ([b"length"], [b"name"]):
         fields = {name: value for name, value in zip(elements[::2], elements[1::2], strict=True) if name not in IGNORED}
         times = {name: min(fields[name], 0) for name in fields.keys() & {b"inactive", b"active-time"}}
-        return reply[0], fields | times
+        return reply[0], UNUSED | fields | times
     if len(elements) in (3, 4) and isinstance(elements[-1], int):
         elements[-2] = elements[-2] < 0, elements[-2] > 1_000_000
     return reply[0], elements

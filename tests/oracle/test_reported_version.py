@@ -79,17 +79,6 @@ def test_every_node_of_a_cluster_matches(tmp_path: Path, redis8: RedisServer) ->
         cluster.stop()
 
 
-def test_an_ordinary_stream_has_the_same_fields(ports: tuple[int, int]) -> None:
-    def names(port: int) -> list[set[bytes]]:
-        with closing(connect(port, 2)) as client:
-            client("XGROUP", "CREATE", "s", "g", "$", "MKSTREAM")
-            brief, full = client("XINFO", "STREAM", "s")[1], client("XINFO", "STREAM", "s", "FULL")[1]
-        [(_, group)] = full[full.index(b"groups") + 1][1]
-        return [set(fields[::2]) for fields in (brief, full, group)]
-
-    assert names(ports[0]) == names(ports[1])
-
-
 def test_doubles_differ_only_where_redis_misses_the_shortest_digits(redis8: RedisServer) -> None:
     random = Random(0)
     numbers = [*filter(isfinite, struct.unpack("2000d", random.randbytes(16_000)))]
