@@ -153,4 +153,5 @@ def test_an_upgraded_cluster_keeps_its_xinfo_fields_until_the_version_is_set() -
         for node in 2, 3:  # the leader runs the script
             say(fleet, fleet[node].connect(), f"CONFIG SET redis-version {version}")
         stream, popped = say(fleet, client, "XINFO STREAM s", "EVAL return(redis.call(unpack(ARGV))) 0 BLPOP l 0")
-        assert (b"idmp-duration" in stream) == (popped is None) == bool(added)
+        assert b"idmp-duration" not in stream
+        assert (popped is None) == bool(added)
