@@ -23,6 +23,8 @@ same_examples = settings(
     print_blob=True,
     suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow, HealthCheck.data_too_large],
 )
+divided_examples = settings(same_examples, max_examples=tries(13))
+"""For a test with the `oracle` fixture, which runs twice."""
 
 Typed = Any
 """A reply: `bytes` for a bulk string, `int`, None for null, ReplyError, or else (type marker, text or elements). Maps

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import closing
 
 import pytest
 
@@ -51,16 +52,34 @@ def each_server(request: pytest.FixtureRequest) -> Server:
     return one
 
 
+@pytest.fixture(params=["redis_server", "redis8"], ids=["7.0", "8.8"])
+def oracle_name(request: pytest.FixtureRequest) -> str:
+    return request.param
+
+
+@pytest.fixture
+def oracle(request: pytest.FixtureRequest, oracle_name: str) -> RedisServer:
+    """Runs a test against Redis 7.0 and against Redis 8.8. Hypothesis draws different examples for each, so use
+    `comparing.divided_examples`."""
+    real: RedisServer = request.getfixturevalue(oracle_name)
+    with closing(Connection(real.port)) as connection:
+        connection("FUNCTION", "FLUSH")
+    return real
+
+
 @pytest.fixture(autouse=True)
-def version_of_the_oracle(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Make a test's shared servers report Redis 7.0 if that is its oracle, and otherwise their default."""
-    version = "7.0.15" if "redis_server" in request.fixturenames else "auto"
+def redis_version(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> str:
+    """The `redis-version` that suits the test's oracle: 7.0.15 for Redis 7.0, and otherwise `auto`. It is set on the
+    shared servers; a test passes it to those that it starts."""
+    used = [request.getfixturevalue("oracle_name")] if "oracle" in request.fixturenames else request.fixturenames
+    version = "7.0.15" if "redis_server" in used else "auto"
     if version != "auto":
         print_like_redis_7_0(monkeypatch)
     for name in "server", "shared_server", "sharded_server", "each_server", "unflushed", "cold_server":
         if name in request.fixturenames:
             with request.getfixturevalue(name).client() as client:
                 client.config_set("redis-version", version)
+    return version
 
 
 def _serve(release: str, directories: pytest.TempPathFactory) -> Iterator[RedisServer]:

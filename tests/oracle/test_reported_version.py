@@ -34,12 +34,9 @@ POPS = [
 CALL = b"return redis.pcall(unpack(ARGV))"
 
 
-@pytest.fixture(params=[("redis8", "auto"), ("redis_server", "7.0.15")], ids=["8.8", "7.0"])
-def ports(request: pytest.FixtureRequest, each_server: Server) -> tuple[int, int]:
-    oracle, version = request.param
-    with each_server.client() as client:
-        client.config_set("redis-version", version)
-    return each_server.port, request.getfixturevalue(oracle).port
+@pytest.fixture
+def ports(each_server: Server, oracle: RedisServer) -> tuple[int, int]:
+    return each_server.port, oracle.port
 
 
 def on_each_route(ports: tuple[int, int], commands: list[Command]) -> None:
