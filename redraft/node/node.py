@@ -270,7 +270,7 @@ class Node(NodeServices[ShardContext]):
         self.transactions.add_shard(shard_ctx)
         shard_ctx.watches.sub_watches_ended.subscribe(partial(close_sub_watchers, self.registry))
         shard_ctx.woken.subscribe(partial(self.quiescence.wake, shard_ctx))
-        shard_ctx.scripts.allows_admin = self.shards[0].scripts.allows_admin
+        shard_ctx.scripts.policy.allows_admin = self.shards[0].scripts.policy.allows_admin
         self._confine_scripts(shard_ctx)
         shard_ctx.activate()
         self.shard_added.emit(shard_ctx)
@@ -323,7 +323,7 @@ class Node(NodeServices[ShardContext]):
 
     def _confine_scripts(self, shard_ctx: ShardContext) -> None:
         if self.shard_router is not None:
-            shard_ctx.scripts.check_keys = partial(self.shard_router.check_keys, shard_ctx.shard_index)
+            shard_ctx.scripts.policy.check_keys = partial(self.shard_router.check_keys, shard_ctx.shard_index)
             shard_ctx.handover.submit = partial(submit_handed_over, self, self.transactions)
 
     def _scans_in_key_order(self) -> bool:

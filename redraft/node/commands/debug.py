@@ -320,7 +320,7 @@ def set_disable_deny_scripts(context: SessionContext, argv: list[bytes]) -> Any:
     if not context.node.settings.enable_debug_command:  # it weakens the script sandbox, so it is opt-in
         raise CommandError(errors.NOT_ENABLED.format(name="DEBUG", option="enable-debug-command"))
     for shard_ctx in context.node.shards:
-        shard_ctx.scripts.allow_admin(yes=argv[2] != b"0")
+        shard_ctx.scripts.policy.allow_admin(yes=argv[2] != b"0")
     return OK
 
 

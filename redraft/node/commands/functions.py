@@ -53,7 +53,7 @@ def fcall(speculation: ScriptContext, argv: list[bytes]) -> Any:
     access=f"RO access:{KEYS}RO and ACCESS", traits="walks_keys",
 )  # fmt: skip
 def fcall_ro(context: Context, argv: list[bytes]) -> Any:
-    return context.scripts.call_reading(context, argv)
+    return context.scripts.read(context, argv, by_sha=None)
 
 
 container(
@@ -71,7 +71,7 @@ def function_load(speculation: ScriptContext, argv: list[bytes]) -> Any:
     for word in argv[2:-1]:
         if word.lower() != b"replace":
             raise CommandError(f"ERR Unknown option given: {errors.printable(word)}")
-    return scripts_of(speculation).functions.load(speculation, argv[-1], replaces=len(argv) > 3).encode()
+    return scripts_of(speculation).sources.functions.load(speculation, argv[-1], replaces=len(argv) > 3).encode()
 
 
 @_function(
@@ -89,7 +89,7 @@ def function_restore(speculation: ScriptContext, argv: list[bytes]) -> Any:
         codes = payloads.load(argv[2])
     except PayloadError as error:
         raise CommandError("ERR DUMP payload version or checksum are wrong") from error
-    scripts_of(speculation).functions.restore(
+    scripts_of(speculation).sources.functions.restore(
         speculation, codes, flushes=policy == b"flush", replaces=policy == b"replace"
     )
     return OK
@@ -139,7 +139,7 @@ def function_list(context: SessionContext, argv: list[bytes]) -> Any:
         else:
             raise CommandError(f"ERR Unknown argument {errors.printable(word)}")
     scripts, found = runner_of(context), []
-    for library in scripts.functions.loaded(scripts.function_sources()):
+    for library in scripts.sources.functions.loaded(scripts.policy.site.function_sources()):
         name = library.name.encode("latin-1")
         if matches is not None and not matches(name.lower()):
             continue
@@ -161,7 +161,7 @@ def function_list(context: SessionContext, argv: list[bytes]) -> Any:
     complexity="O(N) where N is the number of functions",
 )  # fmt: skip
 def function_dump(context: SessionContext, argv: list[bytes]) -> Any:
-    return payloads.dump(list(runner_of(context).function_sources().values()))
+    return payloads.dump(list(runner_of(context).policy.site.function_sources().values()))
 
 
 @_function(

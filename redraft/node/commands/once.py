@@ -50,20 +50,20 @@ def once(speculation: ScriptContext, argv: list[bytes]) -> Any:
     positions = called.key_positions(call)
     scripts = scripts_of(speculation)
     slot = key_slot(call[positions[0]] if positions else name)
-    record_key = _user_prefix(scripts.caller()) + idempotency.record_key(slot, name)
+    record_key = _user_prefix(scripts.policy.site.caller()) + idempotency.record_key(slot, name)
     if not positions:
-        scripts.confine_record(record_key)
+        scripts.policy.confine_record(record_key)
     if not positions or called.may_cross_slots is not None:
-        scripts.confine(called, call)
+        scripts.policy.confine(called, call)
     record, count = speculation.find_receipt(record_key)
     if record is not None:
         return idempotency.unpack(record)
     if count >= scripts.settings.once_limit:
         raise CommandError(TOO_MANY.format(limit=scripts.settings.once_limit))
-    if called.denies_oom and scripts.is_full():
-        raise CommandError(scripts.refusal)
+    if called.denies_oom and scripts.policy.site.is_full():
+        raise CommandError(scripts.policy.site.refusal)
     if needs_replicas(called):
-        scripts.check_replicas()
+        scripts.policy.site.check_replicas()
     reply = speculation.attempt(called, call) if called.is_speculative else speculation.write(called, call)
     reply = speculation.storable(called, reply)
     if isinstance(reply, CommandError) and not speculation.has_written():

@@ -93,7 +93,7 @@ container(
     tips=("request_policy:all_nodes", "response_policy:all_succeeded"),
 )  # fmt: skip
 def script_load(speculation: ScriptContext, argv: list[bytes]) -> Any:
-    script = scripts_of(speculation).compile(argv[2])
+    script = scripts_of(speculation).sources.compile(argv[2])
     speculation.record([b"REDRAFT", b"PIN-SCRIPT" if speculation.table.level >= TRANSACTIONS else b"SCRIPT", argv[2]])
     return script.sha.encode()
 
@@ -117,7 +117,7 @@ def script_flush(speculation: ScriptContext, argv: list[bytes]) -> Any:
     tips=("request_policy:all_shards", "response_policy:agg_logical_and"), syntax="sha1...",
 )  # fmt: skip
 def script_exists(context: SessionContext, argv: list[bytes]) -> Any:
-    return [int(runner_of(context).source_of(name) is not None) for name in argv[2:]]
+    return [int(runner_of(context).policy.site.source_of(name) is not None) for name in argv[2:]]
 
 
 @_script(
@@ -125,7 +125,7 @@ def script_exists(context: SessionContext, argv: list[bytes]) -> Any:
     traits="for_leader reads_library in_any_shard", level=REDIS_8,
 )  # fmt: skip
 def script_show(context: SessionContext, argv: list[bytes]) -> Any:
-    source = runner_of(context).source_of(argv[2])
+    source = runner_of(context).policy.site.source_of(argv[2])
     if source is None:
         raise CommandError("NOSCRIPT No matching script.")
     return source

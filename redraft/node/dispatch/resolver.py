@@ -140,7 +140,9 @@ class Resolver:
             return Resolved(Destination.REFUSED, command, errors.wrong_arity(command.name))
         if self._min_replicas.refusing and in_shard and self._lacks_replicas([(command, argv)]):
             return Resolved(Destination.REFUSED, command, CommandError(TOO_FEW_REPLICAS))
-        if self._pause.defers_writes and self._pause.defers(session, command, argv, self._scripts.declares_no_writes):
+        if self._pause.defers_writes and self._pause.defers(
+            session, command, argv, self._scripts.sources.declares_no_writes
+        ):
             return Resolved(Destination.PAUSED, command)
         if session.segments and _waits_for_replies(session, command, argv):
             return LATER
@@ -153,7 +155,7 @@ class Resolver:
     def _lacks_replicas(self, calls: Queued) -> bool:
         """Whether `min-replicas-to-write` refuses any of these calls before it runs."""
         return self._min_replicas.refuses(self._shard) and any(
-            needs_replicas(command) or self._scripts.declares_writes(command, argv) for command, argv in calls
+            needs_replicas(command) or self._scripts.sources.declares_writes(command, argv) for command, argv in calls
         )
 
     def _resolve_without_permit(self, session: Session, command: Command, argv: list[bytes]) -> Resolved:

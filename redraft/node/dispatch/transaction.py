@@ -107,7 +107,7 @@ class Transactions:
         self._dispatcher.feed_forwarded(session, queued)
         split = TransactionPlan(queued, session.database, self._state.databases(), session.protocol, self._node.users)
         if any(command.group == "scripting" for command, _ in queued):
-            split.commands = [*map(self._scripts.for_forwarding, split.commands)]
+            split.commands = [*map(self._scripts.sources.for_forwarding, split.commands)]
         request = ForwardedRequest(session, split.commands)
         request.split, request.watches = split, session.watches_remotely
         request.writes = any(command.kind is Kind.DATA_WRITE for command, _ in queued)

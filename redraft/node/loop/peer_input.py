@@ -66,7 +66,7 @@ class PeerInput:
         self._eviction = eviction
         self._transactions = transactions
         self._node = node
-        self._abridging = payload_elision
+        self._payload_elision = payload_elision
         self._proposals = proposals
         self._channels = channels
         self._fencing = fencing
@@ -112,7 +112,7 @@ class PeerInput:
         elif self._peers.busy:
             self._peers.busy.pop(sender, None)
         if frame.is_elided:
-            frame = self._abridging.restore(frame)
+            frame = self._payload_elision.restore(frame)
         words = None
         if frame.clocks is not None:
             words = ReportsByShard(frame.clocks)

@@ -60,7 +60,7 @@ class MigrationManager:
         slot_map: SlotMap,
     ) -> None:
         self._node = node
-        self._abridging = payload_elision
+        self._payload_elision = payload_elision
         self._proposals = proposals
         self._registry = registry
         self._peers = peers
@@ -133,7 +133,7 @@ class MigrationManager:
         """Start ready migrations, and abandon those whose source has a new leader. Called on each Raft tick."""
         node = self._node
         table = node.config.table
-        self._peers.set_elision(self._abridging.elide if table.moves else None)
+        self._peers.set_elision(self._payload_elision.elide if table.moves else None)
         if table.recovery:
             return  # slot ownership is being recovered
         for number, operation in list(self._operations.items()):
@@ -176,7 +176,14 @@ class MigrationManager:
                 progress = self.progress[number] = Progress(node.clock.monotonic_ns(), shard_ctx.clocks.now_ms())
             progress.pause_us = max(progress.pause_us, pause_us)
             task = MigrationTask(
-                self._node, self._abridging, self._proposals, self._slot_map, number, move, progress, self._throttle
+                self._node,
+                self._payload_elision,
+                self._proposals,
+                self._slot_map,
+                number,
+                move,
+                progress,
+                self._throttle,
             )
             self._operations[number] = Operation(self._node, self._registry, task.steps(), task.term)
         self._clear()

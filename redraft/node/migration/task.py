@@ -149,7 +149,7 @@ class MigrationTask:
     ) -> None:
         self._throttle = throttle
         self._node = node
-        self._abridging = payload_elision
+        self._payload_elision = payload_elision
         self._proposals = proposals
         self._slot_map = slot_map
         self._number, self._move, self.progress = number, move, progress
@@ -447,7 +447,9 @@ class MigrationTask:
     def _bulk(self, recipe: Recipe, found: Bulk) -> InternalCommand:
         """Build the BULK command for a recipe's keys. It is pipelined: later commands do not wait for its reply."""
         sent_ms, keys, data = self._shard_ctx.clocks.now_ms(), found.all_keys(), bulk.encode(found)
-        origin = self._abridging.encode_origin(self._move, recipe, found, data) if self._may_elide(recipe) else b""
+        origin = (
+            self._payload_elision.encode_origin(self._move, recipe, found, data) if self._may_elide(recipe) else b""
+        )
 
         def handle_reply(answer: bytes) -> None:
             self._last_key = keys[-1]

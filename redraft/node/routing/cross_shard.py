@@ -213,7 +213,7 @@ class CrossShardRequests:
         self, session: Session, respond: Respond, units: list[Unit], watchers: Sequence[Session] = ()
     ) -> None:
         operation = Pipeline(session, respond, self._node.recorder, self._predict_shards(units), watchers)
-        operation.check_script_flags(self._node.shards[self._node.default_index].scripts.declares_no_writes)
+        operation.check_script_flags(self._node.shards[self._node.default_index].scripts.sources.declares_no_writes)
         self._submit(operation)
 
     def _step(self, session: Session, command: Command, argv: list[bytes], database: int) -> Step:

@@ -7,81 +7,34 @@ script runs like any read, and a script running without a leader has no access t
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any
 
 from redraft.commands import parse
 from redraft.commands.command import Command, Kind
 from redraft.commands.traits import PUBLISHES, REPORTS_DATA, RETURNS_TIME, SELECTS
 from redraft.errors import CommandError
 from redraft.node.replica.min_replicas import needs_replicas
+from redraft.node.scripts.policy import NOT_ALLOWED, CallPolicy
 from redraft.resp.reply import OK, Status
 
 if TYPE_CHECKING:
     from redraft.commands.context import Context
-    from redraft.node.scripts.busy_script import BusyScript
-    from redraft.shard.lookups import Lookups
     from redraft.shard.script_context import ScriptContext
     from redraft.shard.speculation import Speculator
 
 READ, WRITE = Kind.DATA_READ, Kind.DATA_WRITE  # an enum member lookup costs as much as a call
 
-NOT_ALLOWED = "ERR This Redis command is not allowed from script"
 READ_ONLY = "ERR Write commands are not allowed from read-only scripts."
 STALE = "ERR Can not execute the command on a stale replica"
-
-
-class ScriptEnvironment(Protocol):
-    """The checks and services that the script runner provides to each invocation."""
-
-    blind: Command | None
-    busy: BusyScript
-    lookups: Lookups
-
-    def find(self, argv: list[bytes]) -> Command:
-        """Look up a command and check that a script may call it. Raises CommandError."""
-
-    def may_call(self, argv: list[bytes]) -> bool:
-        """Whether the script's user may make a call. Raises CommandError for an invalid one."""
-
-    def answer(self, command: Command, argv: list[bytes]) -> Any:
-        """Execute a command of the session or the node. Returns its reply."""
-
-    def predict_receivers(self, command: Command, argv: list[bytes]) -> int:
-        """Predict the receiver count of a script's PUBLISH."""
-
-    def can_skip_quota_check(self) -> bool:
-        """Whether `is_full` and `check_replicas` can be skipped during this speculative execution."""
-
-    def check_replicas(self) -> None:
-        """Raise CommandError if `min-replicas-to-write` refuses the shard's writes."""
-
-    def is_full(self) -> bool:
-        """Whether the memory or disk quota is exceeded."""
-
-    @property
-    def refusal(self) -> str:
-        """The error for a write rejected by the quota."""
-
-    def next_us(self, state_ms: int) -> int:
-        """Return a unique timestamp for a script, no earlier than the replicated clock."""
-
-    def feed_monitors(self, database: int, argv: list[bytes]) -> None:
-        """Feed a command called by a script to MONITOR clients."""
-
-    def log(self, level: int, text: bytes) -> None:
-        """`redis.log`."""
-
-    def step(self) -> None:
-        """Periodic hook of the running script. Raises to abort it."""
 
 
 class Call:
     """One script invocation; implements the interpreter's `Host`."""
 
-    __slots__ = ("_scripts", "_time_us")
+    __slots__ = ("_policy", "_time_us")
 
-    def __init__(self, scripts: ScriptEnvironment) -> None:
-        self._scripts = scripts
+    def __init__(self, policy: CallPolicy) -> None:
+        self._policy = policy
         self._time_us = 0
 
     def begin(self, position: int) -> None:
@@ -105,24 +58,24 @@ class Call:
     def _call_local(self, command: Command, argv: list[bytes]) -> Any:
         """Execute a session or node command."""
         if RETURNS_TIME in command.traits:
-            self._time_us = self._time_us or self._scripts.next_us(self.state_ms())
+            self._time_us = self._time_us or self._policy.site.next_us(self.state_ms())
             return [b"%d" % (self._time_us // 1_000_000), b"%d" % (self._time_us % 1_000_000)]
-        return self._scripts.answer(command, argv)
+        return self._policy.answer(command, argv)
 
     def may_call(self, argv: list[bytes]) -> bool:
         """`redis.acl_check_cmd`."""
-        return self._scripts.may_call(argv)
+        return self._policy.may_call(argv)
 
     def set_repl(self, flags: int) -> None:
         """Everything that a script writes is replicated; otherwise the replicas would diverge."""
 
     def log(self, level: int, text: bytes) -> None:
         """`redis.log`."""
-        self._scripts.log(level, text)
+        self._policy.site.log(level, text)
 
     def step(self) -> None:
         """Periodic hook of the running script."""
-        self._scripts.step()
+        self._policy.site.step()
 
 
 class WritingCall(Call):
@@ -131,22 +84,22 @@ class WritingCall(Call):
     __slots__ = ("_argvs", "_flags", "_position", "_skips_quota", "_speculation", "_stepped")
 
     def __init__(
-        self, scripts: ScriptEnvironment, speculation: ScriptContext, flags: frozenset[str], argvs: list[list[bytes]]
+        self, policy: CallPolicy, speculation: ScriptContext, flags: frozenset[str], argvs: list[list[bytes]]
     ) -> None:
         """Start the first invocation in `argvs`."""
-        self._scripts = scripts  # calling `super` would double the constructor's cost
+        self._policy = policy  # calling `super` would double the constructor's cost
         self._time_us = 0
         self._speculation = speculation
         self._flags = flags
         self._argvs = argvs
-        self._skips_quota = scripts.can_skip_quota_check()
+        self._skips_quota = policy.site.can_skip_quota_check()
         self._position = self._stepped = 0
         """The position of the running call, and of the last one that was reported to `busy`."""
-        scripts.busy.begin(argvs[0], speculation.has_written)
+        policy.busy.begin(argvs[0], speculation.has_written)
 
     def call(self, argv: list[bytes]) -> Any:
         """`redis.call`."""
-        command = self._scripts.find(argv)
+        command = self._policy.find(argv)
         if command.in_script is not None:
             argv = command.in_script(argv, self._type_of)
         kind = command.kind
@@ -158,10 +111,10 @@ class WritingCall(Call):
             if self._skips_quota:
                 if len(argv) == command.blind_argc:
                     return self._speculation.apply_blind_writes(command, argv)
-            elif command.denies_oom and self._scripts.is_full() and self._quota_applies():
-                raise CommandError(self._scripts.refusal)
+            elif command.denies_oom and self._policy.site.is_full() and self._quota_applies():
+                raise CommandError(self._policy.site.refusal)
             elif needs_replicas(command):
-                self._scripts.check_replicas()
+                self._policy.site.check_replicas()
             return self._speculation.write(command, argv)
         if SELECTS in command.traits:
             self._speculation.select(argv[1])
@@ -170,7 +123,7 @@ class WritingCall(Call):
             if "no-writes" in self._flags:
                 raise CommandError(READ_ONLY)
             self._speculation.defer(command, argv)
-            return self._scripts.predict_receivers(command, argv)
+            return self._policy.predict_receivers(command, argv)
         self._speculation.flush_blind_writes()
         return self._call_local(command, argv)
 
@@ -205,7 +158,7 @@ class SeriesCall(WritingCall):
 
     def apply_blind_writes(self, position: int, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
         """Execute the plain SETs with which later invocations of the series began (blind writes, `blind.lua`)."""
-        command = self._scripts.blind
+        command = self._policy.blind
         assert command is not None
         name = command.name.upper().encode()
         self.begin(position)
@@ -217,8 +170,8 @@ class SeriesCall(WritingCall):
         """Periodic hook of the running script."""
         if self._stepped != self._position:
             self._stepped = self._position
-            self._scripts.busy.begin(self._argvs[self._position], self._speculation.has_written)
-        self._scripts.step()
+            self._policy.busy.begin(self._argvs[self._position], self._speculation.has_written)
+        self._policy.site.step()
 
 
 class ReadingCall(Call):
@@ -226,13 +179,13 @@ class ReadingCall(Call):
 
     __slots__ = ("_context",)
 
-    def __init__(self, scripts: ScriptEnvironment, context: Context) -> None:
-        super().__init__(scripts)
+    def __init__(self, policy: CallPolicy, context: Context) -> None:
+        super().__init__(policy)
         self._context = context
 
     def call(self, argv: list[bytes]) -> Any:
         """`redis.call`."""
-        command = self._scripts.find(argv)
+        command = self._policy.find(argv)
         if command.kind is Kind.DATA_WRITE or PUBLISHES in command.traits:
             raise CommandError(READ_ONLY)
         if command.kind is Kind.DATA_READ:
@@ -248,7 +201,7 @@ class ReadingCall(Call):
                 command.failed_calls += 1
                 raise
             self._context.accesses.note_script_call(self._context, command, argv)
-            self._scripts.lookups.count_script_read(self._context, command, argv, reply)
+            self._policy.lookups.count_script_read(self._context, command, argv, reply)
             return reply
         if SELECTS in command.traits:
             self._context.select(parse.database_number(argv[1], self._context.keyspace.limit))
@@ -272,13 +225,13 @@ class StaleCall(Call):
 
     __slots__ = ("_database", "_databases")
 
-    def __init__(self, scripts: ScriptEnvironment, database: int, databases: int) -> None:
-        super().__init__(scripts)
+    def __init__(self, policy: CallPolicy, database: int, databases: int) -> None:
+        super().__init__(policy)
         self._database, self._databases = database, databases
 
     def call(self, argv: list[bytes]) -> Any:
         """`redis.call`, limited to commands flagged `stale` that expose no keys."""
-        command = self._scripts.find(argv)
+        command = self._policy.find(argv)
         shows_keys = command.needs_leader or (command.group == "cluster" and REPORTS_DATA in command.traits)
         if "stale" not in command.flags or shows_keys:
             raise CommandError(STALE)
@@ -301,11 +254,11 @@ class MonitoredCall(Call):
 
     def call(self, argv: list[bytes]) -> Any:
         """`redis.call`."""
-        self._scripts.find(argv)
+        self._policy.find(argv)
         try:
             return super().call(argv)
         finally:
-            self._scripts.feed_monitors(self.database(), argv)
+            self._policy.feed_monitors(self.database(), argv)
 
 
 class MonitoredWritingCall(MonitoredCall, WritingCall):

@@ -12,7 +12,8 @@ from __future__ import annotations
 from typing import Any
 
 from redraft.errors import CommandError
-from redraft.node.scripts.calls import Call, ScriptEnvironment
+from redraft.node.scripts.calls import Call
+from redraft.node.scripts.policy import CallPolicy
 from redraft.slots import key_slot
 
 ANOTHER_SLOT = "ERR Script attempted to access keys that do not hash to the same slot"
@@ -23,8 +24,8 @@ class SingleSlotCall(Call):
 
     __slots__ = ("_argvs", "_inner", "_slot")
 
-    def __init__(self, scripts: ScriptEnvironment, inner: Call, argvs: list[list[bytes]]) -> None:
-        super().__init__(scripts)
+    def __init__(self, policy: CallPolicy, inner: Call, argvs: list[list[bytes]]) -> None:
+        super().__init__(policy)
         self._inner = inner
         self._argvs = argvs
         self._slot = _declared_slot(argvs[0])
@@ -40,7 +41,7 @@ class SingleSlotCall(Call):
 
     def call(self, argv: list[bytes]) -> Any:
         """`redis.call`."""
-        command = self._scripts.find(argv)
+        command = self._policy.find(argv)
         try:
             slots = [key_slot(argv[position]) for position in command.key_positions(argv)]
         except CommandError:

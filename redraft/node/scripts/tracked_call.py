@@ -7,7 +7,8 @@ from typing import Any
 
 from redraft.commands.footprint import footprint
 from redraft.commands.scopes import key_names
-from redraft.node.scripts.calls import READ, Call, ScriptEnvironment
+from redraft.node.scripts.calls import READ, Call
+from redraft.node.scripts.policy import CallPolicy
 
 
 class TrackedCall(Call):
@@ -16,16 +17,16 @@ class TrackedCall(Call):
     __slots__ = ("_inner", "_known", "_report")
 
     def __init__(
-        self, scripts: ScriptEnvironment, inner: Call, argv: list[bytes], report: Callable[[list[bytes]], None]
+        self, policy: CallPolicy, inner: Call, argv: list[bytes], report: Callable[[list[bytes]], None]
     ) -> None:
-        super().__init__(scripts)
+        super().__init__(policy)
         self._inner = inner
         self._report = report
         self._known = set(argv[3 : 3 + int(argv[2])])
 
     def call(self, argv: list[bytes]) -> Any:
         """`redis.call`."""
-        command = self._scripts.find(argv)
+        command = self._policy.find(argv)
         if command.kind is READ:
             reads = key_names(footprint(command, argv, 0).reads)
             if keys := [key for key in reads if key not in self._known]:

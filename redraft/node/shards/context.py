@@ -49,7 +49,10 @@ from redraft.node.replica.storage import ShardStorage
 from redraft.node.replica.watches import Watches
 from redraft.node.replica.write_quota import WriteQuota
 from redraft.node.scripts.handover import Handover
+from redraft.node.scripts.policy import CallPolicy
 from redraft.node.scripts.runner import Scripts
+from redraft.node.scripts.site import ScriptSite, ShardSite
+from redraft.node.scripts.sources import ScriptSources
 from redraft.node.shards.ready_loop import ReadyLoop
 from redraft.node.shards.services import Factories, NodeServices
 from redraft.raft.messages import SnapshotMeta
@@ -115,25 +118,10 @@ class ShardContext(ShardState):
             node, node.recorder, node.incremental, node.statistics, new_context(self)
         )
         self.handover = Handover(self.shard, node.level_wait, node.registry, self.redirect, self.access)
-        self.scripts = Scripts(
-            node,
-            self,
-            node.registry,
-            node.channels,
-            self.clocks,
-            node.recorder,
-            self.redirect,
-            self.memory_quota,
-            node.script_cache,
-            self.session_commands,
-            node.scheduler,
-            self.watches,
-            node.busy,
-            self.handover,
-            node.access,
-            node.script_reads,
-            node.min_replicas,
+        site = ShardSite(
+            shard, self.clocks, self.memory_quota, node.min_replicas, node.script_cache, node.busy, self.handover
         )
+        self.scripts = self.new_scripts(node, site)
         self.resolver = Resolver(
             node,
             self,
@@ -309,6 +297,17 @@ class ShardContext(ShardState):
         self.shard.raft.on_wake_needed = self.activate
         self.shard.speculator.quota = self.quota
         self.scripts.follow(self.shard)
+
+    def new_scripts(self, node: NodeServices[ShardContext], site: ScriptSite) -> Scripts:
+        """Assemble a script runner with a Lua state of its own."""
+        policy = CallPolicy(
+            site, node.busy, self.handover, node, node.access, self.redirect, node.min_replicas, node.registry,
+            self.session_commands, node.channels, node.recorder,
+        )  # fmt: skip
+        return Scripts(
+            ScriptSources(node, self.shard, node.script_cache, policy), policy, node, self.shard, node.access,
+            node.recorder, node.script_reads, node.scheduler, self.watches,
+        )  # fmt: skip
 
     def _register(self, node: NodeServices[ShardContext]) -> None:
         """Connect this shard to the node's shared components and settings."""

@@ -54,5 +54,5 @@ def function_libraries(node: Node) -> list[Library]:
     """Return the function libraries. Every shard stores all of them, except a new one that has not received slots."""
     for shard_ctx in node.listed_shards():
         if (library := shard_ctx.shard.keyspace.library).functions:
-            return shard_ctx.scripts.functions.libraries(library)
+            return shard_ctx.scripts.sources.functions.libraries(library)
     return []

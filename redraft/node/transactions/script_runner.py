@@ -1,4 +1,4 @@
-"""The coordinator's script runner: a shard's runner, adapted to calls that are run repeatedly.
+"""The coordinator's script runner, whose calls are run repeatedly.
 
 Each run of a call gets the same TIME and random seed, and side effects wait for the commit. A predicted reply may send
 a script into a loop that the real one would not, so a predicting script has a step limit.
@@ -8,14 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any
 
 from redraft.commands.command import Command, Reply
-from redraft.commands.context import Context
 from redraft.errors import CommandError
 from redraft.node.clients.session import Session
-from redraft.node.scripts.calls import Call
-from redraft.node.scripts.runner import Scripts
+from redraft.node.scripts.site import ShardSite
 from redraft.node.shards.context import ShardContext
 from redraft.node.shards.services import NodeServices
 from redraft.node.transactions.calls import RunAborted
@@ -25,23 +22,18 @@ from redraft.shard.script_context import ScriptContext
 
 PREDICTED_STEPS = 50
 """A script may take this many steps (about 5 ms) after its first predicted reply, plus as many as it took before."""
-NO_WRITES = frozenset({"no-writes"})
 
 
-class CoordinatorRunner(Scripts):
-    """Runs one call at a time, in a Lua state of its own."""
+class CoordinatorRunner:
+    """Runs one call at a time, in a Lua state of its own. It is the `ScriptSite` of these calls."""
 
     def __init__(self, node: NodeServices[ShardContext], available_shards: Callable[[], Sequence[int]]) -> None:
-        first = node.shards[0]
-        super().__init__(
-            node, first, node.registry, node.channels, first.clocks, node.recorder, first.redirect, first.memory_quota,
-            node.script_cache, first.session_commands, node.scheduler, first.watches, node.busy, first.handover,
-            node.access, node.script_reads, node.min_replicas,
-        )  # fmt: skip
+        self._received, self._busy = node.script_cache, node.busy
         self._available_shards = available_shards
         self._context: CrossShardContext
         self._seed: int | None = None
         self._time_us = self._steps_left = 0
+        self.scripts = node.shards[0].new_scripts(node, self)
 
     def run(self, context: CrossShardContext, command: Command, argv: list[bytes], time_us: int, seed: int) -> Reply:
         """Execute a call and return its reply or error. Raises RunAborted."""
@@ -51,13 +43,11 @@ class CoordinatorRunner(Scripts):
         finally:
             del self._context
 
-    # Sources.
-
     def function_sources(self) -> dict[str, bytes]:
         return self._context.function_sources()
 
     def source_of(self, sha: bytes) -> bytes | None:
-        context, cache, sha = self._context, self._seen_scripts, sha.lower()
+        context, cache, sha = self._context, self._received, sha.lower()
         source = cache.maybe_get(sha.decode("latin-1"))
         if source is not None and (
             context.has_script(sha) or (cache.sees_flushes() and not context.calls.has_flushed_scripts)
@@ -70,22 +60,10 @@ class CoordinatorRunner(Scripts):
             cache.put(sha.decode(), source)
         return source
 
-    def _look_up_script(self, speculation: ScriptContext, word: bytes, *, by_sha: bool) -> Script:
-        script = self.compile(self._source(word) if by_sha else word)
+    def store(self, speculation: ScriptContext, script: Script, *, is_reused: bool) -> None:
         if not self._context.has_script(script.sha.encode()):
             self._context.add_script(script.source)
-        self._seen_scripts.put(script.sha, script.source)
-        return script
-
-    # Execution.
-
-    def _run_read_only(
-        self, context: Context, argv: list[bytes], flags: frozenset[str] | None, run: Callable[[Call], Any]
-    ) -> Any:
-        try:
-            return run(self._begin_writing(self._context, argv, NO_WRITES))
-        finally:
-            self.busy.end()
+        self._received.put(script.sha, script.source)
 
     def step(self) -> None:
         calls = self._context.calls
@@ -93,11 +71,11 @@ class CoordinatorRunner(Scripts):
         if self._steps_left < 0:
             raise RunAborted
         try:
-            super().step()
+            self._busy.step()
         except CommandError as error:  # killed, or the node is shutting down
             calls.cancel_unit(error.text)
 
-    def _take_seed(self) -> int | None:
+    def take_seed(self) -> int | None:
         seed, self._seed = self._seed, None
         return seed
 
@@ -107,11 +85,11 @@ class CoordinatorRunner(Scripts):
     def caller(self) -> Session | None:
         return self._context.calls.session
 
-    def _report(self, action: Callable[[], None]) -> None:
+    def report(self, action: Callable[[], None]) -> None:
         self._context.calls.defer(action)
 
     def log(self, level: int, text: bytes) -> None:
-        self._context.calls.defer(partial(super().log, level, text))
+        self._context.calls.defer(partial(ShardSite.log, level, text))
 
     def can_skip_quota_check(self) -> bool:
         return not self.refusal

@@ -30,7 +30,7 @@ class CrossShardScripts:
 
     def memory_bytes(self) -> int:
         """Return the bytes allocated by Lua."""
-        return 0 if self._runner is None else self._runner.memory_bytes()
+        return 0 if self._runner is None else self._runner.scripts.memory_bytes()
 
     def expected_shards(self, command: Command, argv: list[bytes]) -> Sequence[int]:
         """The undeclared shards to lock for a call."""
@@ -47,10 +47,10 @@ class CrossShardScripts:
         runner = self._runner = self._runner or CoordinatorRunner(node, self._available_shards)
         declared = shards_of(slot_map, command, argv) or calls.all_shards()[:1]
         home = node.shards[min(declared)]
-        if runner.allows_admin != home.scripts.allows_admin:
-            runner.allow_admin(yes=home.scripts.allows_admin)
+        if runner.scripts.policy.allows_admin != home.scripts.policy.allows_admin:
+            runner.scripts.policy.allow_admin(yes=home.scripts.policy.allows_admin)
         context = CrossShardContext(
-            calls, runner, slot_map, self._functions, home.shard_index, database, home.databases()
+            calls, runner.scripts, slot_map, self._functions, home.shard_index, database, home.databases()
         )
         seed = calls.next_seed()
         reply = runner.run(context, command, argv, self._time_us(calls, home, seed), crc32(b"%d" % seed))
@@ -61,5 +61,5 @@ class CrossShardScripts:
         if calls.time_ms != self._time_ms:
             self._time_ms, self._times_us = calls.time_ms, {}
         if seed not in self._times_us:
-            self._times_us[seed] = home.scripts.next_us(calls.time_ms)
+            self._times_us[seed] = home.scripts.policy.site.next_us(calls.time_ms)
         return self._times_us[seed]

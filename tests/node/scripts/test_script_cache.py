@@ -44,7 +44,7 @@ def test_an_overlay_leaves_its_library_unchanged() -> None:
 
 
 def test_one_off_scripts_are_bounded_and_reused_ones_survive_a_restart(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("redraft.node.scripts.runner.MANY_SCRIPTS", 3)
+    monkeypatch.setattr("redraft.node.scripts.site.MANY_SCRIPTS", 3)
     monkeypatch.setattr("redraft.node.scripts.script_cache.MAX_SEEN_SCRIPTS", 4)
     world, sources = World(), [b"return %d" % number for number in range(10)]
     client, names = world.connect(), [sha1(source) for source in sources]
@@ -57,7 +57,7 @@ def test_one_off_scripts_are_bounded_and_reused_ones_survive_a_restart(monkeypat
 
 
 def test_compiled_scripts_are_bounded_in_bytes(world: World, client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("redraft.node.scripts.runner.MAX_SCRIPT_BYTES", 500_000)
+    monkeypatch.setattr("redraft.node.scripts.sources.MAX_SCRIPT_BYTES", 500_000)
     for number in range(40):
         assert client("EVAL_RO", f"return #'{number:0100000}'", 0) == 100_000
     assert world.node.shards[0].scripts.memory_bytes() < 3_000_000

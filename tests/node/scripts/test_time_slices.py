@@ -21,7 +21,7 @@ COUNT = "for _ = 1, ARGV[1] do redis.log(0, '') end return redis.call('INCR', KE
 @pytest.fixture(autouse=True)
 def each_line_takes_a_millisecond(monkeypatch: pytest.MonkeyPatch) -> None:
     def log(call: Any, *_: object) -> None:
-        call._scripts._node.clock.ns += 1_000_000
+        call._policy._node.clock.ns += 1_000_000
 
     monkeypatch.setattr(WritingCall, "log", log)
 

@@ -1,0 +1,181 @@
+"""Decides which scripts may start and which commands they may call (Redis: script.c, scriptCall)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any
+
+from redraft.acl.messages import script_denial_text
+from redraft.acl.permissions import Permissions
+from redraft.commands import described
+from redraft.commands.command import Command
+from redraft.commands.traits import BLOCKS_BY_OPTION, MAY_WAIT, PICKS
+from redraft.errors import CommandError
+from redraft.levels import REDIS_8
+from redraft.node.admission.access_control import AccessControl
+from redraft.node.admission.redirect import Redirect
+from redraft.node.admission.session_commands import SessionCommands
+from redraft.node.base.state import NodeState, ShardState
+from redraft.node.clients.internal_sessions import new_internal_session
+from redraft.node.clients.pubsub import Channels, kind_of
+from redraft.node.clients.registry import SessionRegistry
+from redraft.node.clients.session import Origin, Session, SessionKind
+from redraft.node.replica.min_replicas import MinReplicas
+from redraft.node.scripts.busy_script import BusyScript
+from redraft.node.scripts.handover import Handover
+from redraft.node.scripts.site import ScriptSite
+from redraft.node.stats.recorder import StatsRecorder
+from redraft.shard.lookups import Lookups
+
+ADMIN = frozenset({"admin", "loading"})
+"""Flags of the admin commands that the node answers locally and immediately."""
+UNKNOWN_COMMAND = "ERR Unknown Redis command called from script"
+WRONG_ARITY = "ERR Wrong number of args calling Redis command from script"
+NO_CLUSTER = "ERR Can not run script on cluster, 'no-cluster' flag is set."
+QUOTA_EXEMPT_FLAGS = ("no-writes", "allow-oom")
+NOT_ALLOWED = "ERR This Redis command is not allowed from script"
+MAX_VALIDATED = 1000
+
+
+@dataclass(eq=False)
+class CallPolicy:
+    """Checks the calls of the running script, and answers those that need no data."""
+
+    site: ScriptSite
+    busy: BusyScript
+    handover: Handover
+    _node: NodeState[ShardState]
+    _access: AccessControl
+    _redirect: Redirect
+    _min_replicas: MinReplicas
+    _registry: SessionRegistry
+    _session_commands: SessionCommands
+    _channels: Channels
+    _recorder: StatsRecorder
+    lookups: Lookups = field(init=False)
+
+    def __post_init__(self) -> None:
+        node = self._node
+        self.permissions: Permissions | None = None
+        """The permissions of the running script; None if it is unrestricted."""
+        self.stale_caller: Session | None = None
+        self.blind = next((each for each in node.table.by_name.values() if each.blind_argc == 3), None)
+        """The command for blind key-value writes (SET); None if it was renamed."""
+        self.check_keys: Callable[[Command, list[bytes]], None] | None = None
+        """Rejects keys of other shards. None with a single shard."""
+        self.allows_admin = False
+        """Whether scripts may call admin commands (DEBUG SET-DISABLE-DENY-SCRIPTS)."""
+        self._callable: dict[tuple[bytes, int], Command] = {}
+        """Cache of validated calls, by command name as sent and argument count."""
+        node.settings.on_change("redis-version", self._callable.clear)
+        node.slots_changed.subscribe(self._callable.clear)  # also emitted for a new feature level
+
+    def allow_admin(self, *, yes: bool) -> None:
+        """Allow or deny admin commands in scripts."""
+        self.allows_admin = yes
+        self._callable.clear()
+
+    def admit(self, flags: frozenset[str]) -> None:
+        """Check a script's flags before it starts. Raises CommandError for `no-cluster` in cluster mode, or for a
+        script that may write while the quota is exceeded or replicas are lacking."""
+        if "no-cluster" in flags and self._redirect.mode == "cluster":
+            raise CommandError(NO_CLUSTER)
+        if self._min_replicas.refusing and "no-writes" not in flags:
+            self.site.check_replicas()
+        if flags.isdisjoint(QUOTA_EXEMPT_FLAGS) and self.site.is_full():
+            raise CommandError(self.site.refusal)
+
+    def find(self, argv: list[bytes]) -> Command:
+        """Look up a command and check that a script may call it. Raises CommandError."""
+        command = self._callable.get((argv[0], len(argv))) or self._validate(argv)
+        if self.permissions is not None and (violation := self.permissions.check(command, argv)):
+            if caller := self.stale_caller or self.site.caller():
+                self.site.report(partial(self._access.denials.record, caller, violation, "lua"))
+            raise CommandError(script_denial_text(violation))
+        if self.check_keys is not None:
+            self.confine(command, argv)
+        return command
+
+    def may_call(self, argv: list[bytes]) -> bool:
+        """Whether the script's user may make a call. Raises CommandError for an invalid one."""
+        try:
+            command = self.look_up(argv)
+        except CommandError as error:
+            raise CommandError("ERR Invalid command passed to redis.acl_check_cmd()") from error
+        if self.permissions is None:
+            return True
+        if not command.accepts(len(argv)):
+            return self.permissions.allows_command(command)
+        return self.permissions.check(command, argv, self._node.table) is None
+
+    def _validate(self, argv: list[bytes]) -> Command:
+        command = self.look_up(argv)
+        if not command.accepts(len(argv)):
+            raise CommandError(WRONG_ARITY)
+        is_exempt = MAY_WAIT in command.traits or (self.allows_admin and command.flags >= ADMIN)
+        if "noscript" in described.flags(command, is_extended=self._node.extends_replies()) and not is_exempt:
+            raise CommandError(NOT_ALLOWED)
+        if BLOCKS_BY_OPTION in command.traits and self._node.table.level < REDIS_8:
+            if _has_block_option(argv):
+                name = argv[0].decode("latin-1")
+                raise CommandError(f"ERR {name} command is not allowed with BLOCK option from scripts")
+        elif "|" not in command.name:
+            if len(self._callable) >= MAX_VALIDATED:
+                self._callable.clear()
+            self._callable[argv[0], len(argv)] = command
+        return command
+
+    def confine(self, command: Command, argv: list[bytes]) -> None:
+        """Check that a call needs no other shard. Raises LeftShard, or CommandError if the script may not leave."""
+        if self.check_keys is not None:
+            try:
+                self.check_keys(command, argv)
+            except CommandError:
+                if MAY_WAIT in command.traits:
+                    return  # in a script, WAIT asks no other shard
+                self.handover.leave()
+                raise
+            if PICKS in command.traits:
+                self.handover.leave()
+
+    def confine_record(self, key: bytes) -> None:
+        """Raise LeftShard if an idempotency record belongs to another shard and the call may leave."""
+        call = [b"REDRAFT", b"GET-RECEIPT", key]
+        with suppress(CommandError):
+            self.confine(self._node.table.lookup_logged(call), call)
+
+    def look_up(self, argv: list[bytes]) -> Command:
+        """Look up a command without checking whether a script may call it. Raises CommandError."""
+        command = self._node.table.maybe_get(argv[0])
+        if command is not None and command.subcommands and len(argv) > 1:
+            command = command.subcommands.get(argv[1].lower())
+        if command is None or command.internal:
+            raise CommandError(UNKNOWN_COMMAND)
+        return command
+
+    def feed_monitors(self, database: int, argv: list[bytes]) -> None:
+        """Feed a command called by a script to MONITOR clients."""
+        self.site.report(partial(self._recorder.feed_monitors_of_script, database, self.look_up(argv).redacted(argv)))
+
+    def answer(self, command: Command, argv: list[bytes]) -> Any:
+        """Execute a command of the session or the node; it runs for a dummy client, as in Redis."""
+        client = new_internal_session(self._registry, SessionKind.SCRIPT, Origin(self._node.id), 0)
+        return self._session_commands.execute(client, command, argv, None, in_transaction=True)
+
+    def predict_receivers(self, command: Command, argv: list[bytes]) -> int:
+        """Predict the receiver count of a script's PUBLISH, which is deferred until its writes are visible."""
+        return self._channels.count_receivers(kind_of(command), argv[1])
+
+
+def _has_block_option(argv: list[bytes]) -> bool:
+    """Whether an XREAD or an XREADGROUP has the option BLOCK."""
+    at = 1
+    while at < len(argv):
+        word = argv[at].lower()
+        if word in (b"block", b"streams"):
+            return word == b"block"
+        at += 3 if word == b"group" else 1 if word == b"noack" else 2
+    return False
