@@ -315,7 +315,7 @@ class Node(NodeServices[ShardContext]):
             self.slot_map,
             self.scatter_gather,
             self.scheduler,
-            CrossShardRequests(self, self.shards[0].admission, self.transactions),
+            CrossShardRequests(self, self.transactions),
         )
         self.input.route = self.shard_router.route
         for shard_ctx in self.shards:

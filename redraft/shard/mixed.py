@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import msgspec
 
-from redraft.commands.command import Command, Reply, Role
+from redraft.commands.command import Command, Kind, Reply, Role
 from redraft.commands.table import CommandTable
 from redraft.errors import CommandError
 from redraft.resp.reply import OK, QUEUED
@@ -56,10 +56,16 @@ class Mixed(msgspec.Struct, eq=False, gc=False):
 
 
 def classify(
-    table: CommandTable, argvs: list[list[bytes]], max_apply_ns: int = UNLIMITED_NS, *, transactions: bool = True
+    table: CommandTable,
+    argvs: list[list[bytes]],
+    max_apply_ns: int = UNLIMITED_NS,
+    *,
+    transactions: bool = True,
+    unbatched: bool = False,
 ) -> Mixed:
     """Classify the longest prefix of `argvs` that qualifies, which may be empty. It takes no further write or
-    transaction once `apply_ns` reaches `max_apply_ns`."""
+    transaction once `apply_ns` reaches `max_apply_ns`. `unbatched` also takes scripts and other slow calls with keys,
+    for a caller that only routes them: they appear in `commands` alone."""
     known = table.calls
     commands: list[Command] = []
     logged: list[list[bytes]] = []
@@ -94,9 +100,9 @@ def classify(
                     logged.pop()
                 else:
                     logged.append(EXEC)
-            else:
+            elif not (unbatched and command.kind is not Kind.SESSION and command.has_keys) or command.blocks(argv):
                 break
         commands.append(command)
     if multi_at is not None:
-        return classify(table, argvs[:multi_at])
+        return classify(table, argvs[:multi_at], unbatched=unbatched)
     return Mixed(commands, logged, writes, leading_reads if writes else len(commands), apply_ns, grows)

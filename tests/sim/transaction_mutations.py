@@ -76,7 +76,7 @@ TRANSACTION_MUTATIONS = (
           "if prepared is None or not self._shard.raft.leader or"),
          aim="point-reads late-decisions"),
     _bug("locked-read-unconfirmed", "a leader reads for a lock holder without confirming its leadership",
-         (PARTICIPANT, "permit = shard_ctx.leadership.sole_voter_permit or", "permit = True or"),
+         (PARTICIPANT, "permit = shard_ctx.leadership.permit()", "permit = True"),
          aim="snapshot-reads deposed-holders"),
     _bug("locked-read-by-shard-time", "the shards of a read-only batch expire keys at different times",
          (PARTICIPANT, "if self._sees_expiry(batch, submit):", "if False:"), aim="expiry"),

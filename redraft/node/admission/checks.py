@@ -28,7 +28,7 @@ from redraft.node.admission.access_control import AccessControl
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.session import Session
 from redraft.node.replica.memory_quota import MemoryQuota
-from redraft.shard.mixed import Mixed, classify
+from redraft.shard.mixed import UNLIMITED_NS, Mixed, classify
 
 RequestCheck = Callable[[Session, Command, list[bytes]], None]
 """Raises CommandError to reject a call. It must be idempotent: a call that waits or is rerouted is checked again."""
@@ -66,30 +66,31 @@ class Admission:
             command is None or session.is_internal or session.permissions.allows_run(command, commands)
         ):
             return None
-        if self._checks and command is not None:
-            try:
-                for argv in commands:
-                    self._check_request(session, command, argv)
-            except CommandError:
-                return None
+        if self._checks and command is not None and not all(self._passes(session, command, argv) for argv in commands):
+            return None
         return command
 
-    def admit_prefix(self, session: Session, commands: list[list[bytes]], max_apply_ns: int) -> Mixed | None:
-        """Like `admit_run`, for the leading calls that can be executed as one unit (`shard.mixed.classify`)."""
+    def admit_prefix(
+        self,
+        session: Session,
+        commands: list[list[bytes]],
+        max_apply_ns: int = UNLIMITED_NS,
+        *,
+        transactions: bool = True,
+        unbatched: bool = False,
+    ) -> Mixed | None:
+        """Like `admit_run`, for the leading calls that `shard.mixed.classify` takes, up to the first rejected one."""
         if not (session.fast_path and self._node.fast_path):
             return None
-        is_watching = session.watched or session.watch_dirty or session.watches_remotely or session.sub_watchers
-        mixed = classify(self._node.table, commands, max_apply_ns, transactions=not is_watching)
-        if session.permissions is not None and not (
-            session.is_internal or session.permissions.allows_calls(mixed.commands, commands)
-        ):
-            return None
-        if self._checks:
-            try:
-                for command, argv in zip(mixed.commands, commands, strict=False):
-                    self._check_request(session, command, argv)
-            except CommandError:
-                return None
+        if session.is_watching() or session.sub_watchers:
+            transactions = False
+        mixed = classify(self._node.table, commands, max_apply_ns, transactions=transactions, unbatched=unbatched)
+        permissions = session.permissions
+        if self._checks or not (permissions is None or permissions.allows_calls(mixed.commands, commands)):
+            for position, command in enumerate(mixed.commands):
+                if not self._passes(session, command, commands[position]):
+                    mixed = classify(self._node.table, commands[:position], unbatched=unbatched)
+                    break
         return mixed if mixed.commands else None
 
     def admit_in_multi(self, session: Session, argv: list[bytes]) -> Command | None:
@@ -101,16 +102,15 @@ class Admission:
             return None
         return command if session.permissions is None or session.permissions.check(command, argv) is None else None
 
-    def admit_mixed(self, session: Session, commands: list[list[bytes]]) -> bool:
-        """Like `admit_run`, for calls of different data commands. Returns whether they may be batched."""
-        if self._checks or session.permissions is not None:
-            return all(self.admit_run(session, [argv]) for argv in commands)
-        return session.fast_path and self._node.fast_path
-
-    def _check_request(self, session: Session, command: Command, argv: list[bytes]) -> None:
-        if not session.is_internal:
+    def _passes(self, session: Session, command: Command, argv: list[bytes]) -> bool:
+        if session.is_internal:
+            return True
+        try:
             for check in self._checks:
                 check(session, command, argv)
+        except CommandError:
+            return False
+        return session.permissions is None or session.permissions.check(command, argv) is None
 
     def admit(self, session: Session, command: Command, argv: list[bytes]) -> None:
         """Raise CommandError if a command may not run now, checking in the order of Redis's processCommand."""
@@ -127,8 +127,9 @@ class Admission:
             raise CommandError(errors.NOT_IN_MULTI)
         if session.permissions is not None and not session.is_internal:
             self.access.check(session, command, argv)
-        if self._checks:
-            self._check_request(session, command, argv)
+        if self._checks and not session.is_internal:
+            for check in self._checks:
+                check(session, command, argv)
         queued = [each for each, _ in session.multi or ()] if EXECUTES_QUEUE in command.traits else []
         if session.multi is not None and NOT_QUEUED not in command.traits and self._memory_quota.is_memory_full():
             raise CommandError(errors.OUT_OF_MEMORY)  # queuing any command takes memory

@@ -10,8 +10,8 @@ from collections.abc import Sequence, Sized
 from itertools import accumulate
 
 from redraft.commands.command import Command
-from redraft.node.clients.registry import HELD, SessionRegistry
-from redraft.node.clients.session import NO_REPLY, Session
+from redraft.node.clients.registry import HELD
+from redraft.node.clients.session import Session
 
 BatchKey = tuple[Command, int, int]
 """What calls must have in common to share a batch: command, database and protocol."""
@@ -23,13 +23,6 @@ def replies_by_client(replies: list[bytes], runs: Sequence[Sized]) -> list[bytes
         return replies
     ends = list(accumulate(map(len, runs)))
     return list(map(b"".join, map(replies.__getitem__, map(slice, [0, *ends], ends))))
-
-
-def return_to_backlog(registry: SessionRegistry, session: Session, commands: list[list[bytes]]) -> None:
-    """Have a client's batched calls admitted and routed again. None of them may have had an effect."""
-    if not session.closed:
-        session.backlog.extendleft(reversed(commands))
-        registry.unblock(session, NO_REPLY)
 
 
 def check_batched(sessions: Sequence[Session]) -> None:

@@ -23,7 +23,12 @@ from redraft.node.base.events import Event
 from redraft.node.base.timers import Timers
 from redraft.node.clients.client_ids import ID_LIMIT, client_ids
 from redraft.node.clients.session import NO_REPLY, Blocked, ReplyMode, Session
-from redraft.node.clients.unknown_outcome import ends_with_lost_leader, is_lost_leader_error, without_lost_leader
+from redraft.node.clients.unknown_outcome import (
+    ends_with_lost_leader,
+    is_lost_leader_error,
+    may_contain_lost_leader,
+    without_lost_leader,
+)
 from redraft.resp.encoder import encode
 from redraft.resp.parser import Limits, RequestParser
 from redraft.resp.reply import NIL_ARRAY
@@ -46,7 +51,7 @@ class SessionRegistry:
         self.clients: dict[int, Session] = {}
         """Client sessions by id, in connection order. Excludes proxy sessions."""
         self.sub_sessions: dict[int, Session] = {}
-        """Internal sessions that execute a sub-request on one shard (`scatter_gather`) or the node's own commands
+        """Internal sessions that execute a sub-request on one shard (`sub_sessions`) or the node's own commands
         (`node.migration`)."""
         self.proxies: dict[Session, Callable[[Session], None]] = {}
         """Proxy sessions for clients of other nodes, each with its response callback (see `request_handler`)."""
@@ -111,9 +116,7 @@ class SessionRegistry:
 
     def clean_up(self, session: Session) -> None:
         """Release all that a closed session holds. Repeated whenever its in-flight EXEC runs a session command."""
-        self.outgoing.pop(session, None)
-        self.fanout.pop(session, None)
-        self.woken.pop(session, None)
+        self.unlist(session)
         self.session_closed.emit(session)
         if (blocked := session.blocked) is not None:
             session.blocked = None  # break the reference cycle: old objects are not garbage collected
@@ -124,6 +127,14 @@ class SessionRegistry:
         session.segments.clear()
         session.backlog.clear()
         session.unread.clear()
+
+    def unlist(self, session: Session) -> None:
+        """Stop serving a closed session or an idle sub-session."""
+        self.outgoing.pop(session, None)
+        self.fanout.pop(session, None)
+        self.woken.pop(session, None)
+        self.sub_sessions.pop(session.id, None)
+        self.batched_calls.pop(session.id, None)
 
     def should_disconnect(self, session: Session) -> bool:
         """Whether to disconnect a session instead of sending it a lost-leader error. Never true for a proxy session,
@@ -247,6 +258,20 @@ class SessionRegistry:
             session.release_messages()
         self.outgoing[session] = None
         self.woken[session] = None
+
+    def reroute(self, session: Session, commands: list[list[bytes]]) -> None:
+        """End a session's wait, and have these commands admitted and routed next. None may have had an effect."""
+        if not session.closed:
+            session.backlog.extendleft(reversed(commands))
+            self.unblock(session, NO_REPLY)
+
+    def finish_pipeline(self, session: Session, replies: list[bytes]) -> None:
+        """Like `finish`, for replies from several shards, where a lost-leader error need not come last."""
+        data = b"".join(replies)
+        if self.should_disconnect(session) and may_contain_lost_leader(data):
+            lost = next((number for number, each in enumerate(replies, 1) if ends_with_lost_leader(each)), None)
+            data = b"".join(replies[:lost])
+        self.finish(session, data)
 
     def finish(self, session: Session, data: bytes) -> None:
         """Give a blocked session its encoded replies and schedule it to resume."""

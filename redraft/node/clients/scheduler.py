@@ -23,7 +23,7 @@ blocked, or waiting for earlier replies.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 from redraft.commands.command import Command
 from redraft.commands.traits import WALKS_VALUES
@@ -136,8 +136,9 @@ class Scheduler:
             1, min(MAX_READS_PER_CHECK, CHECK_INTERVAL_NS * reads // (self._clock.monotonic_ns() - began_ns + 1))
         )
 
-    def preempt(self, session: Session) -> None:
-        """Preempt a session until the next tick."""
+    def preempt(self, session: Session, remaining: Iterable[list[bytes]] = ()) -> None:
+        """Preempt a session until the next tick, when it continues with the `remaining` commands."""
+        session.backlog.extend(remaining)
         self.preempted[session] = None
 
     def requeue(self, segment: Segment, take_out: Callable[[], list[list[bytes]]]) -> None:

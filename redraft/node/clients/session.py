@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from redraft.acl.permissions import Permissions
 from redraft.acl.user import DEFAULT_USER
 from redraft.commands.command import Command
+from redraft.config.settings import Settings
 from redraft.errors import CommandError
 from redraft.ids import NodeId
 from redraft.resp.encoder import encode
@@ -273,7 +274,7 @@ class Session:
         self.is_internal = False
         """Whether `kind` is not CLIENT; a field because the request path reads it."""
         self.parent: Session | None = None
-        """The parent session, if this one executes a sub-request on one shard (see `scatter_gather`)."""
+        """The parent session, if this one executes a sub-request on one shard (`node.routing.sub_sessions`)."""
         self.origin: Origin | None = None
         """On whose behalf an internal session acts; None for a client."""
         self.is_over_limit = False
@@ -385,13 +386,13 @@ class Session:
         """The origin of this session's commands, given the id of the local node."""
         return self.origin or Origin(node, self.id, self.user)
 
-    def inherit_from(self, session: Session, shard_index: int, map_version: int) -> None:
-        """Become a sub-session of `session` for one shard, inheriting its state (see `scatter_gather`)."""
-        self.shard_index, self.map_version, self.parent = shard_index, map_version, session.parent or session
-        self.address, self.arrival, self.database = session.address, session.arrival, session.database
-        self.flags, self.reads_stale, self.written = session.flags, session.reads_stale, session.written
-        if self.protocol != session.protocol:
-            self.set_protocol(session.protocol)
+    def accepts_stale(self, settings: Settings) -> bool:
+        """Whether its reads may use a local replica without asking the leader."""
+        return self.reads_stale or settings.read_consistency == "stale"
+
+    def is_watching(self) -> bool:
+        """Whether its EXEC depends on watches in the shard `shard_index`."""
+        return bool(self.watched) or self.watches_remotely or self.watch_dirty
 
     # Commands and replies.
 
@@ -436,6 +437,10 @@ class Session:
     def is_blocked(self) -> bool:
         """Whether new commands must wait: the session is blocked, or has a backlog because it was preempted."""
         return self.blocked is not None or bool(self.backlog)
+
+    def is_done(self) -> bool:
+        """Whether an internal session has the replies to all its commands."""
+        return self.blocked is None and not self.segments and not self.backlog
 
     def is_waiting(self) -> bool:
         """Whether the session is blocked on something other than a peer's response or a disk read."""

@@ -36,7 +36,7 @@ from redraft.node.clients.gather import (
 from redraft.node.clients.session import NO_REPLY, Blocked, Session
 from redraft.node.commands.client import pause_clients
 from redraft.node.node import Node, SessionContext
-from redraft.node.routing.bulk_writer import BulkWriter
+from redraft.node.routing.bulk_writer import write_all
 from redraft.node.shards.context import ShardContext
 from redraft.resp.reply import (
     NIL_ARRAY,
@@ -211,8 +211,7 @@ def populate(context: SessionContext, argv: list[bytes]) -> Any:
         value = b"value:%d" % number
         return [name, b"%b:%d" % (prefix, number), value[:size].ljust(size, b"\0") if size else value]
 
-    BulkWriter(context.node, context.session, map(call, range(count))).start()
-    return NO_REPLY
+    return write_all(context.node.scatter_gather, context.node.slot_map, context.session, map(call, range(count)))
 
 
 @_blocking("DEBUG RELOAD", -2, summary="Write the memtable to disk and read it back")

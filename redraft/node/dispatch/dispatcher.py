@@ -193,7 +193,7 @@ class Dispatcher:
             self._route_each(session, command, commands, permit)
             return
         if len(commands) > 1 and len(commands) > (limit := self._scheduler.max_calls(command)):
-            self._preempt(session, commands[limit:])
+            self._scheduler.preempt(session, commands[limit:])
             commands = commands[:limit]
             packed = pack_all(commands)
         self._access.write(session, command, commands, packed)
@@ -211,7 +211,7 @@ class Dispatcher:
         if session.is_blocked():
             session.backlog.extend(commands[count:])
         elif not (session.closed or session.close_after_reply):
-            self._preempt(session, commands[count:])
+            self._scheduler.preempt(session, commands[count:])
         return True
 
     def may_defer(self) -> bool:
@@ -230,7 +230,7 @@ class Dispatcher:
         for position, argv in (rest := enumerate(commands[start:], start)):
             if position:
                 if scheduler.is_exhausted():
-                    self._preempt(session, commands[position:])
+                    self._scheduler.preempt(session, commands[position:])
                     return
                 if position >= check_at:
                     if self.enforce_output_limit(session):
@@ -292,11 +292,6 @@ class Dispatcher:
             session.reply(self._session_commands.execute(session, command, argv, permit))
         return True
 
-    def _preempt(self, session: Session, remaining: list[list[bytes]]) -> None:
-        """Defer commands to the session's next time slice."""
-        session.backlog.extend(remaining)
-        self._scheduler.preempt(session)
-
     def _answer_noops(self, session: Session, command: Command, commands: list[list[bytes]]) -> bool:
         """Execute a run of writes as reads if they would change nothing. Returns whether it did."""
         if session.segments or not self._shard.needs_no_entry(command, commands, session.database):
@@ -316,7 +311,7 @@ class Dispatcher:
             session.backlog.extend(commands)  # batching these would prevent deferring earlier scripts (`scheduler`)
             return
         if len(commands) > 1 and len(commands) > (limit := self._scheduler.max_calls(command)):
-            self._preempt(session, commands[limit:])
+            self._scheduler.preempt(session, commands[limit:])
             commands = commands[:limit]
         if not self._state.is_activated:
             self._state.activate()
@@ -333,7 +328,7 @@ class Dispatcher:
                 if self.enforce_output_limit(session):
                     return
                 if self._scheduler.is_exhausted():
-                    self._preempt(session, commands[position:])
+                    self._scheduler.preempt(session, commands[position:])
                     return
             part, began_ns = commands[position : position + count], self._node.clock.monotonic_ns()
             replies = self._access.read([(session, len(part))], command, part, session.database)

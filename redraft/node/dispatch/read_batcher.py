@@ -67,7 +67,7 @@ class ReadBatcher:
         """Execute the queued reads."""
         queued, self.queued = self.queued, {}
         self._registry.should_batch_reads = False
-        permit = self._leadership.sole_voter_permit or self._leadership.permit()
+        permit = self._leadership.permit()
         for batch_key, batch in queued.items():
             left = (
                 self._execute_batch(batch_key, batch, permit) if permit is not None and self._node.fast_path else batch

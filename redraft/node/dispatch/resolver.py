@@ -219,13 +219,10 @@ class Resolver:
             session.redirected_ms = self._node.steady_ms
         return error
 
-    def _accepts_stale(self, session: Session) -> bool:
-        return session.reads_stale or self._node.settings.read_consistency == "stale"
-
     def _may_read_stale(self, session: Session, command: Command, argv: list[bytes]) -> bool:
         """Whether a command may be served as a stale read. Never during bootstrap, since the node may have lost its
         data."""
-        if not self._accepts_stale(session) or self._bootstrap.in_progress or not self._shard.is_held:
+        if not session.accepts_stale(self._node.settings) or self._bootstrap.in_progress or not self._shard.is_held:
             return False
         return command.kind is Kind.DATA_READ and not command.blocks(argv) and self._has_slots(command, argv)
 

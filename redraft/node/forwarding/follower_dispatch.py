@@ -8,8 +8,6 @@ it survives a leader change.
 
 from __future__ import annotations
 
-from operator import attrgetter
-
 from redraft.commands.command import Command, Kind
 from redraft.commands.traits import STATELESS, UNWATCHES, WATCHES
 from redraft.node.admission.checks import Admission
@@ -40,7 +38,6 @@ MAX_MIXED_CALLS = 256
 
 _MAY_WAIT = (Destination.INDEX, Destination.LEADER)
 _WRITE = Kind.DATA_WRITE
-_KIND = attrgetter("kind")
 
 
 class FollowerDispatch:
@@ -93,13 +90,12 @@ class FollowerDispatch:
             if run.is_unbatched:
                 return False
             called, writes = [run] * len(commands), run.kind is _WRITE
-        elif called := self._admit_mixed(session, commands):
-            writes = _WRITE in map(_KIND, called)
         else:
-            return False
-        if (run is None or not writes) and (
-            session.reads_stale or session.segments or self._node.settings.read_consistency == "stale"
-        ):
+            mixed = self._admission.admit_prefix(session, commands[:MAX_MIXED_CALLS], transactions=False)
+            if mixed is None or len(mixed.commands) < len(commands):
+                return False
+            called, writes = mixed.commands, mixed.writes > 0
+        if (run is None or not writes) and (session.segments or session.accepts_stale(self._node.settings)):
             return False
         if not writes and self._shard.is_held:
             if not self._peers.linked(self._shard.raft.leader_id):
@@ -112,26 +108,13 @@ class FollowerDispatch:
         session.last_command = called[-1]
         return True
 
-    def _admit_mixed(self, session: Session, commands: list[list[bytes]]) -> list[Command]:
-        """Return the command of each call if all are ordinary data commands and admitted, or else an empty list."""
-        if len(commands) > MAX_MIXED_CALLS:
-            return []
-        called = []
-        for argv in commands:
-            command = self._admission.admit_run(session, [argv])
-            if command is None or command.is_unbatched:
-                return []
-            called.append(command)
-        return called
-
     def _route_each(self, session: Session, commands: list[list[bytes]]) -> None:
         scheduler = self._scheduler
         where, gathered = Destination.HERE, ForwardedRequest(session, [])
         for position, argv in (rest := enumerate(commands)):
             if position and scheduler.is_exhausted():
                 self._send(where, gathered)
-                session.backlog.extend(commands[position:])
-                scheduler.preempt(session)
+                scheduler.preempt(session, commands[position:])
                 return
             if position and not position % REPLIES_PER_CHECK and self._dispatcher.enforce_output_limit(session):
                 return

@@ -238,8 +238,7 @@ class Forwarder:
             self._fail(request, NO_LEADER)
             return
         self._end(request)
-        session.backlog.extendleft(reversed(commands))
-        self._registry.unblock(session, NO_REPLY)
+        self._registry.reroute(session, commands)
 
     def step(self) -> None:
         """Send held requests to the current leader, or execute them locally."""
@@ -298,8 +297,7 @@ class Forwarder:
                 commands = [with_remaining_timeout(commands[0], passed_ms)]
             self._end(request)
             session.wait_began_ms = request.began_ms
-            session.backlog.extendleft(reversed(commands))
-            self._registry.unblock(session, NO_REPLY)
+            self._registry.reroute(session, commands)
 
     def _is_reachable(self, leader: NodeId) -> bool:
         return leader not in (NO_NODE, self._node.id) and self._peers.can_answer(leader)

@@ -29,7 +29,6 @@ from redraft.node.base.events import Event
 from redraft.node.base.read_permit import ALWAYS, PermitKind, ReadPermit
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.base.state import NodeState, ShardState
-from redraft.node.clients.batching import return_to_backlog
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.scheduler import Scheduler
 from redraft.node.clients.session import Blocked, Session
@@ -255,7 +254,7 @@ class ReadIndexReads:
         self._rounds.clear()
         self.queued, self._pending_request = [], 0
         for session, commands, _ in waiting:
-            return_to_backlog(self._registry, session, commands)
+            self._registry.reroute(session, commands)
 
     def _forward_all(self, reads: list[PendingReads], refused_by: tuple[NodeId, Term, int] = NO_TARGET) -> None:
         for session, commands, _ in reads:

@@ -225,9 +225,7 @@ class RequestHandler:
         for sender, number in list(self._proxies.sessions):
             proxy = self._proxies.sessions[sender, number]
             asked = self._proxies.unanswered.get(proxy)
-            if asked is not None and (
-                self._proxies.is_done(proxy) or proxy.segments or self._blocking.follows(asked[1].token)
-            ):
+            if asked is not None and (proxy.is_done() or proxy.segments or self._blocking.follows(asked[1].token)):
                 continue
             # A proxy that still has its MULTI queue has not started EXEC.
             is_held = _is_paused(proxy) or proxy.multi is not None or self._forwarding.is_held(proxy)

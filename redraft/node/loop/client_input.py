@@ -89,7 +89,7 @@ class ClientInput:
 
     def parse(self, session: Session, data: bytes) -> None:
         """Parse and route a chunk of input, which may end mid-command."""
-        permit = self._first.leadership.sole_voter_permit or self._first.leadership.permit()
+        permit = self._first.leadership.permit()
         parser = session.parser
         commands = parser.feed(data)
         packed, parser.packed = parser.packed, None

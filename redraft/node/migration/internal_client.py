@@ -101,7 +101,6 @@ class InternalClient:
     def close(self) -> None:
         """Close the internal sessions."""
         self._registry.close(self._session)
-        del self._registry.sub_sessions[self._session.id]
 
 
 class Operation:

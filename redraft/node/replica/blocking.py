@@ -296,8 +296,9 @@ class Blocking:
             return
         passed_ms = (self._node.clock.monotonic_ns() - call.since_ns) // 1_000_000
         session.wait_began_ms = 0 if is_local_read else began_ms
-        session.backlog.appendleft(with_remaining_timeout(call.argv if waiter is None else waiter.argv, passed_ms))
-        self._registry.unblock(session, NO_REPLY)
+        self._registry.reroute(
+            session, [with_remaining_timeout(call.argv if waiter is None else waiter.argv, passed_ms)]
+        )
 
     def track_forwarded(self, token: int) -> None:
         """Start tracking the token of a forwarded blocking command."""

@@ -158,8 +158,8 @@ class Leadership:
 
     def permit(self) -> ReadPermit | None:
         """Issue a read permit for the commands received so far; None unless this node holds the lease."""
-        if not self._state.holds_lease:
-            return None
+        if self.sole_voter_permit or not self._state.holds_lease:
+            return self.sole_voter_permit
         sequence_number = next(self._registry.sequence)
         now_ns = self._node.clock.monotonic_ns()
         if now_ns >= self.lease_until_ns:

@@ -83,13 +83,9 @@ class ProxySessions:
             self._spanning.pop(proxy, None)
             self._registry.close(proxy)
 
-    @staticmethod
-    def is_done(proxy: Session) -> bool:
-        return proxy.blocked is None and not proxy.segments and not proxy.backlog
-
     def _send_answer(self, proxy: Session) -> None:
         """Send a proxy session's replies if its request is complete."""
-        if proxy in self.unanswered and self.is_done(proxy):
+        if proxy in self.unanswered and proxy.is_done():
             sender, request = self.unanswered.pop(proxy)
             size = sum(map(len, proxy.out))
             data = b"".join(proxy.out) if size <= MAX_ANSWER_BYTES else _too_large(request)

@@ -9,17 +9,14 @@ from bisect import bisect_left
 from collections.abc import Sequence
 from functools import partial
 from itertools import accumulate, chain
-from typing import NamedTuple
 
 from redraft.commands import errors
-from redraft.commands.command import Command, Kind
-from redraft.commands.traits import BEGINS_QUEUE, EXECUTES_QUEUE, READS_LIBRARY, SELECTS
+from redraft.commands.command import Command, Kind, Role
+from redraft.commands.traits import EXECUTES_QUEUE, READS_LIBRARY, SELECTS
 from redraft.errors import CommandError
-from redraft.node.admission.checks import Admission
 from redraft.node.clients.scheduler import TIME_SLICE_NS
 from redraft.node.clients.session import Session
 from redraft.node.dispatch.transaction_plan import database_after
-from redraft.node.routing.scatter_gather import join_replies
 from redraft.node.routing.spanning_watches import watchers_of
 from redraft.node.shards.context import ShardContext
 from redraft.node.shards.services import NodeServices
@@ -35,19 +32,12 @@ from redraft.node.transactions.footprint import is_script, shards_of
 from redraft.node.transactions.merged_reads import MAX_OPERATION_KEYS, MergeableReads, is_mergeable
 from redraft.node.transactions.operation import Operation
 from redraft.node.transactions.service import TransactionService
+from redraft.shard.mixed import EXEC
 
 MAX_PIPELINE_NS = 5 * TIME_SLICE_NS
 """The expected duration of one operation. A commit on many shards costs more than one time slice by itself."""
 MAX_PIPELINE_BYTES = 1 << 20
 """The commands of one operation exceed this size only if they are a single unit."""
-
-
-class Prefix(NamedTuple):
-    """The leading commands of a pipeline that could form one operation."""
-
-    length: int
-    units: list[Unit]
-    spans_shards: bool
 
 
 def _mean_ns(command: Command) -> int:
@@ -57,12 +47,12 @@ def _mean_ns(command: Command) -> int:
 class CrossShardRequests:
     """Submits operations, and blocks each session until its operation ends. The session must have no pending write."""
 
-    def __init__(self, node: NodeServices[ShardContext], admission: Admission, service: TransactionService) -> None:
+    def __init__(self, node: NodeServices[ShardContext], service: TransactionService) -> None:
         self._node = node
         self._registry = node.registry
         self._slot_map = node.slot_map
-        self._admission = admission
         self._service = service
+        self._exec = node.table.lookup_logged(EXEC)
         self._direct = {each for each in node.table if not (each.is_unbatched or needs_speculation(each))}
         self._direct_reads = {each for each in self._direct if each.kind is Kind.DATA_READ}
         self._mergeable = {*filter(is_mergeable, self._direct)}
@@ -76,10 +66,6 @@ class CrossShardRequests:
     def keeps_order(self, session: Session) -> bool:
         """Whether a session's pipelined commands take effect in order across shards."""
         return self._node.settings.pipeline_order == "strict" and self.serves(session)
-
-    def reads_stale(self, session: Session) -> bool:
-        """Whether a session's reads may use local replicas without coordination."""
-        return session.reads_stale or self._node.settings.read_consistency == "stale"
 
     def expects_other_shards(self, session: Session, command: Command, argv: list[bytes]) -> bool:
         """Whether a client's script, or EXEC with scripts, should go to the coordinator whatever keys it declares: it
@@ -103,24 +89,60 @@ class CrossShardRequests:
 
     # Pipelines.
 
-    def submit_calls(
+    def submit_pipeline(
         self, session: Session, called: list[Command], argvs: list[list[bytes]], shards: list[int], size: int
-    ) -> int:
-        """Submit a few time slices of admitted single-key calls, given their commands and shards. Returns how many it
-        took; 0 if they need `scan`. `size` is at least their bytes, or 0 if unknown."""
-        distinct = {*called}
-        if not distinct <= self._direct or (self.reads_stale(session) and distinct & self._direct_reads):
-            return 0
-        count, size = len(argvs), size or sum(map(len, chain.from_iterable(argvs)))
-        if size > MAX_PIPELINE_BYTES:
+    ) -> int | None:
+        """Submit a few time slices of admitted calls, given their commands and the shards of the leading single-key
+        ones. Returns their number; 0 if they must wait for the session's writes, or None if they use only one shard.
+        `size` is at least their bytes, or 0 if unknown."""
+        count, distinct = len(called), {*called}
+        if (
+            len(shards) < count
+            or not distinct <= self._direct
+            or (session.accepts_stale(self._node.settings) and distinct & self._direct_reads)
+            or (size := size or sum(map(len, chain.from_iterable(argvs)))) > MAX_PIPELINE_BYTES
+        ):
+            return self._submit_as_units(session, called, argvs)
+        if len({*shards}) < 2:
+            return None
+        if session.segments:
             return 0
         if count * max(map(_mean_ns, distinct)) > MAX_PIPELINE_NS:
             count = min(count, bisect_left([*accumulate(map(_mean_ns, called))], MAX_PIPELINE_NS) + 1)
-            called, argvs, shards = called[:count], argvs[:count], shards[:count]
-        operation = CommandPipeline(session, self._respond, self._node.recorder, called, argvs)
-        operation.route(shards, self._slot_map.version, size, is_read_only=distinct <= self._direct_reads)
-        session.last_command = called[-1]
+        operation = CommandPipeline(session, self._respond, self._node.recorder, called[:count], argvs[:count])
+        operation.route(shards[:count], self._slot_map.version, size, is_read_only=distinct <= self._direct_reads)
+        session.last_command = called[count - 1]
         self._submit(operation)
+        return count
+
+    def _submit_as_units(self, session: Session, called: list[Command], argvs: list[list[bytes]]) -> int | None:
+        """Continue `submit_pipeline` for calls that the coordinator has to plan."""
+        units: list[Unit] = []
+        shards: set[int] = set()
+        count = size = cost_ns = 0
+        while count < len(called) and cost_ns < MAX_PIPELINE_NS:
+            is_transaction = called[count].role is Role.BEGIN
+            start = count + is_transaction
+            end = called.index(self._exec, start) if is_transaction else start + 1
+            steps = [Step(called[at], argvs[at], session.database) for at in range(start, end)]
+            size += (unit_size := sum(map(len, chain.from_iterable(argvs[start:end]))))
+            is_stale = called[count].kind is Kind.DATA_READ and session.accepts_stale(self._node.settings)
+            if is_stale or not steps or size > MAX_PIPELINE_BYTES:
+                break
+            for command, argv, _, _ in steps:
+                shards.update(shards_of(self._slot_map, command, argv) or (self._node.default_index,))
+                if command.is_unbatched:
+                    shards.update(self._node.spanning_scripts.expected_shards(command, argv))
+                cost_ns += _mean_ns(command)
+            acknowledgements = b"+OK\r\n" + b"+QUEUED\r\n" * len(steps) if is_transaction else b""
+            units.append(Unit(steps, unit_size, is_transaction, acknowledgements))
+            count = end + is_transaction
+        if len(shards) < 2:
+            return None
+        if session.segments:
+            return 0
+        session.last_command = called[count - 1]
+        self._submit_units(session, self._respond, units)
         return count
 
     def submit_mergeable(self, session: Session, command: Command, argvs: list[list[bytes]]) -> bool:
@@ -131,55 +153,16 @@ class CrossShardRequests:
             or self._slot_map.is_any_frozen()
         ):
             return False
-        if session.segments or session.is_internal or self.reads_stale(session) or not self.serves(session):
+        if (
+            session.segments
+            or session.is_internal
+            or session.accepts_stale(self._node.settings)
+            or not self.serves(session)
+        ):
             return False
         session.last_command = command
         self._submit(MergeableReads(session, self._respond, self._node.recorder, [command] * len(argvs), argvs))
         return True
-
-    def scan(self, session: Session, commands: list[list[bytes]]) -> Prefix:
-        """Admit a few time slices of leading commands with keys, and of complete transactions of such commands."""
-        admit, slot_map, database = self._admission.admit_run, self._slot_map, session.database
-        units: list[Unit] = []
-        steps: list[Step] | None = None
-        shards: set[int] = set()
-        length = size = units_size = cost_ns = 0
-        spans_shards = False
-        for position, argv in enumerate(commands, 1):
-            command = admit(session, [argv])
-            size += sum(map(len, argv))
-            if command is None or size > MAX_PIPELINE_BYTES:
-                break
-            if command.kind is Kind.SESSION:
-                if steps is None and BEGINS_QUEUE in command.traits and not watchers_of(session):
-                    steps = []
-                    continue
-                if not steps or EXECUTES_QUEUE not in command.traits:
-                    break
-                units.append(Unit(steps, size - units_size, True, b"+OK\r\n" + b"+QUEUED\r\n" * len(steps)))
-                steps = None
-            else:
-                if not command.has_keys or command.blocks(argv):
-                    break
-                shards.update(shards_of(slot_map, command, argv) or (self._node.default_index,))
-                if command.is_unbatched:
-                    shards.update(self._node.spanning_scripts.expected_shards(command, argv))
-                cost_ns += _mean_ns(command)
-                if steps is not None:
-                    steps.append(Step(command, argv, database))
-                    continue
-                if command.kind is Kind.DATA_READ and self.reads_stale(session):
-                    break
-                units.append(Unit([Step(command, argv, database)], size - units_size))
-            length, units_size, spans_shards = position, size, len(shards) > 1
-            if cost_ns >= MAX_PIPELINE_NS:
-                break
-        return Prefix(length, units, spans_shards)
-
-    def submit_prefix(self, session: Session, prefix: Prefix) -> None:
-        """Submit the commands that `scan` found."""
-        session.last_command = prefix.units[-1].steps[-1].command
-        self._submit_units(session, self._respond, prefix.units)
 
     # Commands that the resolver has admitted.
 
@@ -233,7 +216,7 @@ class CrossShardRequests:
         if session.fast_path and not self._registry.should_disconnect(session):
             self._registry.answer(session, b"".join(replies))
         else:
-            self._registry.finish(session, join_replies(self._registry, session, replies))
+            self._registry.finish_pipeline(session, replies)
 
     def _respond_to_exec(self, session: Session, replies: list[bytes]) -> None:
         self._registry.unwatching.emit(session)

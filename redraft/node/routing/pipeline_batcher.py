@@ -32,15 +32,13 @@ from redraft.commands.command import Command, Kind
 from redraft.error_codes import TOO_LARGE_TO_FORWARD
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.base.state import NodeState
-from redraft.node.clients.batching import BatchKey, check_batched, return_to_backlog
-from redraft.node.clients.internal_sessions import new_internal_session
+from redraft.node.clients.batching import BatchKey, check_batched
 from redraft.node.clients.memory_limits import MemoryLimits
 from redraft.node.clients.no_touch import NO_TOUCH_FLAG
 from redraft.node.clients.registry import HELD, SessionRegistry
 from redraft.node.clients.scheduler import Scheduler
-from redraft.node.clients.session import Origin, Session, SessionKind
-from redraft.node.replica.access import ShardAccess
-from redraft.node.routing.scatter_gather import is_done, join_replies
+from redraft.node.clients.session import Origin, Session
+from redraft.node.routing.sub_sessions import SubSessions
 from redraft.node.shards.context import ShardContext
 from redraft.node.stats.recorder import StatsRecorder
 from redraft.resp import budget
@@ -135,6 +133,7 @@ class PipelineBatcher:
         self._open: dict[BatchKey, _PipelineBatch] = {}
         """Undispatched batches that more clients may join, by command, database and protocol."""
         self._free: defaultdict[int, list[Session]] = defaultdict(list)
+        self._sub_sessions = SubSessions(node, registry, slot_map)
         self._shared_origin = Origin(node.id)
         self._unshared_until_ms = 0
 
@@ -147,7 +146,7 @@ class PipelineBatcher:
             return command.is_run_batchable(commands)
         if NO_TOUCH_FLAG in session.flags:
             return False
-        is_stale = session.reads_stale or node.settings.read_consistency == "stale"
+        is_stale = session.accepts_stale(node.settings)
         return "fast" in command.flags and not is_stale and node.steady_ms >= self._unshared_until_ms
 
     def enqueue(
@@ -198,7 +197,7 @@ class PipelineBatcher:
     def _requeue(self, batch: _PipelineBatch) -> None:
         """Return a batch's calls to their clients' backlogs for rerouting. None of them may have had an effect."""
         for session, start, end in batch.clients:
-            return_to_backlog(self._registry, session, batch.commands[start:end])
+            self._registry.reroute(session, batch.commands[start:end])
         batch.clients = []
 
     def _dispatch(self, batch: _PipelineBatch) -> None:
@@ -217,44 +216,25 @@ class PipelineBatcher:
             end = bisect_right(order, shard_index, start, key=shard_indexes.__getitem__)
             positions, start = order[start:end], end
             shard_ctx, commands = self._node.shards[shard_index], list(map(batch.commands.__getitem__, positions))
-            if not shard_ctx.is_visited:
-                shard_ctx.refresh_clock()
-            permit = shard_ctx.leadership.sole_voter_permit or shard_ctx.leadership.permit()
-            if permit is None or len(commands) > max_read or not _read(batch, shard_ctx.access, commands, positions):
-                sub_session = self._sub_session(batch, shard_index)
-                sub_session.arrival = arrival
-                if batch.is_shared:
-                    self._registry.batched_calls[sub_session.id] = partial(batch.calls_at, positions)
-                batch.sub_requests.append(_SubRequest(shard_index, sub_session, positions))
-                shard_ctx.dispatcher.route(sub_session, commands, None if batch.reads else pack_all(commands), permit)
+            if len(commands) <= max_read and _read(batch, shard_ctx, commands, positions):
+                continue
+            free = self._free[shard_index]
+            part = self._sub_sessions.open(batch.clients[0][0], shard_index, free.pop() if free else None)
+            part.arrival = arrival
+            if batch.is_shared:
+                part.origin, part.written = self._shared_origin, {}
+                self._registry.batched_calls[part.id] = partial(batch.calls_at, positions)
+            batch.sub_requests.append(_SubRequest(shard_index, part, positions))
+            self._sub_sessions.dispatch(part, commands, None if batch.reads else pack_all(commands))
         if not batch.sub_requests:
             self.in_flight.remove(batch)
         if max_read:
             self._answer(batch)
 
-    def _sub_session(self, batch: _PipelineBatch, shard_index: int) -> Session:
-        first = batch.clients[0][0]
-        free = self._free[shard_index]
-        origin = self._shared_origin if batch.is_shared else first.origin_at(self._node.id)
-        if free:
-            sub_session = free.pop()
-            sub_session.origin = origin
-        else:
-            sub_session = new_internal_session(self._registry, SessionKind.SUB_REQUEST, origin, self._node.steady_ms)
-        sub_session.inherit_from(first, shard_index, batch.map_version)
-        if batch.is_shared:
-            sub_session.written = {}
-        self._registry.sub_sessions[sub_session.id] = sub_session
-        return sub_session
-
     def answer_finished(self) -> None:
         """Answer the clients whose shards are all done."""
         for batch in list(self.in_flight):
-            done = [
-                sub_request
-                for sub_request in batch.sub_requests
-                if is_done(sub_request.sub_session) or sub_request.sub_session.killed
-            ]
+            done = [each for each in batch.sub_requests if each.sub_session.is_done() or each.sub_session.killed]
             if not done:
                 continue
             batch.sub_requests = (
@@ -313,17 +293,12 @@ class PipelineBatcher:
                     batch.reply_bytes -= size
 
     def _release(self, sub_request: _SubRequest) -> None:
-        registry, sub_session, free = self._registry, sub_request.sub_session, self._free[sub_request.shard_index]
-        del registry.sub_sessions[sub_session.id]
-        registry.batched_calls.pop(sub_session.id, None)
-        if sub_session.killed or len(free) >= MAX_FREE:
-            registry.close(sub_session)
-            return
-        registry.outgoing.pop(sub_session, None)
-        registry.woken.pop(sub_session, None)
-        sub_session.out.clear()
-        sub_session.parent = sub_session  # an idle sub-session must not keep its last client alive
-        free.append(sub_session)
+        part, free = sub_request.sub_session, self._free[sub_request.shard_index]
+        if part.killed or len(free) >= MAX_FREE:
+            self._registry.close(part)
+        else:
+            self._sub_sessions.release(part)
+            free.append(part)
 
     def _answer(self, batch: _PipelineBatch) -> None:
         registry, waiting = self._registry, []
@@ -335,7 +310,7 @@ class PipelineBatcher:
             if undone and not undone.isdisjoint(batch.shard_indexes[start:end]):
                 waiting.append(client)
             elif batch.may_fail:
-                registry.finish(session, join_replies(registry, session, batch.replies[start:end]))
+                registry.finish_pipeline(session, batch.replies[start:end])
             else:
                 registry.answer(session, b"".join(batch.replies[start:end]))
         batch.clients = waiting
@@ -344,14 +319,12 @@ class PipelineBatcher:
         """After a session closes, cancel the unstarted work of sub-requests that no client is waiting for."""
         if session.blocked is not HELD or session.is_internal:
             return
-        registry = self._registry
         for batch in self.in_flight:
             for sub_request in [
                 each for each in batch.sub_requests if all(batch.senders[at].closed for at in each.positions)
             ]:
                 batch.sub_requests.remove(sub_request)
-                registry.batched_calls.pop(sub_request.sub_session.id, None)
-                registry.close(registry.sub_sessions.pop(sub_request.sub_session.id))
+                self._registry.close(sub_request.sub_session)
         self.in_flight = [batch for batch in self.in_flight if batch.sub_requests]
 
     def check(self) -> None:
@@ -368,9 +341,13 @@ class PipelineBatcher:
         )
 
 
-def _read(batch: _PipelineBatch, access: ShardAccess, commands: list[list[bytes]], positions: list[int]) -> bool:
+def _read(batch: _PipelineBatch, shard_ctx: ShardContext, commands: list[list[bytes]], positions: list[int]) -> bool:
     """Execute reads directly, as `read_batcher` does, unless a key is expired or cold. Returns whether it did."""
-    command, first = batch.command, batch.clients[0][0]
+    if not shard_ctx.is_visited:
+        shard_ctx.refresh_clock()
+    if shard_ctx.leadership.permit() is None:
+        return False
+    access, command, first = shard_ctx.access, batch.command, batch.clients[0][0]
     recipients = list(zip(map(batch.senders.__getitem__, positions), repeat(1)))
     if command is None or access.prefetch.must_wait(command, commands, first.database):
         return False

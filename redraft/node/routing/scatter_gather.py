@@ -20,21 +20,22 @@ Invariant: a session has at most one command here and is blocked meanwhile.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import NamedTuple
 
 from redraft.commands.command import Command, Kind
+from redraft.commands.traits import WATCHES
 from redraft.error_codes import UNKNOWN_OUTCOME
 from redraft.errors import CommandError
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.base.state import NodeState
-from redraft.node.clients.internal_sessions import new_internal_session
 from redraft.node.clients.memory_limits import MemoryLimits
 from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.session import NO_REPLY, Blocked, Session, SessionKind
-from redraft.node.clients.unknown_outcome import ends_with_lost_leader, may_contain_lost_leader
+from redraft.node.clients.session import Blocked, Session
+from redraft.node.clients.unknown_outcome import ends_with_lost_leader
 from redraft.node.routing.scan import Scan
+from redraft.node.routing.sub_sessions import SubSessions
 from redraft.node.shards.context import ShardContext
 from redraft.node.transactions.splitting import ERRORS, ReplyMerger, SubRequest, policy_of
 from redraft.resp.budget import TOO_LARGE
@@ -76,7 +77,7 @@ class ScatterGather:
     def __init__(
         self, node: NodeState[ShardContext], registry: SessionRegistry, limits: MemoryLimits, slot_map: SlotMap
     ) -> None:
-        self._node = node
+        self._sub_sessions = SubSessions(node, registry, slot_map)
         self._registry = registry
         self._limits = limits
         self._slot_map = slot_map
@@ -111,7 +112,7 @@ class ScatterGather:
                 return encode(CommandError(UNKNOWN_OUTCOME), 2)
             return error
 
-        self._begin(session, dict(sub_requests), reply, again)
+        self._begin(session, dict(sub_requests), reply, again, watches=WATCHES in command.traits)
 
     def begin_scan(self, session: Session, command: Command, scan: Scan, again: Repeat) -> None:
         """Run a SCAN call's sub-requests one after another, and block the session meanwhile."""
@@ -133,50 +134,51 @@ class ScatterGather:
         if not scan.add_page(replies[0], self._limits.replies.exceeds_limit) or self._slot_map.is_any_frozen():
             return scan.reply()
         shard_index, argv = scan.sub_request()
-        sub_session = self._sub_session_in(session, shard_index)
-        on_page = partial(self._on_page, session, command, scan, again)
-        self._track(_ScatteredCommand(session, [sub_session], on_page, again, self._slot_map.version))
-        sub_session.backlog.append(argv)  # for the next tick: this one may have sent its frames already
-        self._registry.unblock(sub_session, NO_REPLY)
+        self.schedule(session, {shard_index: [argv]}, partial(self._on_page, session, command, scan, again), again)
         return None
 
-    def _begin(
-        self, session: Session, commands: dict[int, list[bytes]], merge_replies: OnReplies, again: Repeat | None
-    ) -> None:
-        calls = {self._sub_session_in(session, shard_index): argv for shard_index, argv in commands.items()}
-        self.dispatch(session, calls, merge_replies, again)
-
-    def _sub_session_in(self, session: Session, shard_index: int) -> Session:
-        sub_session = self.new_sub_session(session)
-        sub_session.inherit_from(session, shard_index, self._slot_map.version)
-        return sub_session
-
-    def new_sub_session(self, session: Session) -> Session:
-        """Create a sub-session that acts for `session`."""
-        origin = session.origin_at(self._node.id)
-        return new_internal_session(self._registry, SessionKind.SUB_REQUEST, origin, self._node.steady_ms)
-
-    def dispatch(
+    def schedule(
         self,
         session: Session,
-        calls: dict[Session, list[bytes]],
-        merge_replies: OnReplies,
+        commands: dict[int, list[list[bytes]]],
+        on_replies: OnReplies,
         again: Repeat | None = None,
     ) -> None:
-        """Execute a command in each sub-session, and block `session` until all have finished. They are then closed,
-        except for its `sub_watchers`."""
-        self._track(_ScatteredCommand(session, list(calls), merge_replies, again, self._slot_map.version))
-        for sub_session, argv in calls.items():
-            shard_ctx = self._node.shards[sub_session.shard_index]
-            shard_ctx.activate()
-            permit = shard_ctx.leadership.sole_voter_permit or shard_ctx.leadership.permit()
-            packed = pack_all([argv])  # lets writes be batched with other clients'
-            shard_ctx.dispatcher.route(sub_session, [argv], packed, permit)
+        """Run commands, given by shard index, from the next tick: this one may have sent its frames already."""
+        for part in self._open(session, commands, on_replies, again):
+            self._registry.reroute(part, commands[part.shard_index])
 
-    def _track(self, scattered: _ScatteredCommand) -> None:
-        self._registry.block(scattered.session, Blocked("leader", on_cancel=lambda: self._end(scattered)))
-        self._registry.sub_sessions.update({sub_session.id: sub_session for sub_session in scattered.parts})
+    def _begin(
+        self,
+        session: Session,
+        commands: dict[int, list[bytes]],
+        on_replies: OnReplies,
+        again: Repeat | None,
+        *,
+        watches: bool = False,
+    ) -> None:
+        for part in self._open(session, commands, on_replies, again, watches=watches):
+            argvs = [commands[part.shard_index]]
+            self._sub_sessions.dispatch(part, argvs, pack_all(argvs))
+
+    def _open(
+        self,
+        session: Session,
+        shard_indexes: Iterable[int],
+        on_replies: OnReplies,
+        again: Repeat | None,
+        *,
+        watches: bool = False,
+    ) -> list[Session]:
+        """Open sub-sessions, and block `session` until they are done. Those of a WATCH last until its EXEC."""
+        watchers = {each.shard_index: each for each in session.sub_watchers} if watches else {}
+        parts = [self._sub_sessions.open(session, index, watchers.pop(index, None)) for index in shard_indexes]
+        if watches:
+            session.sub_watchers = (*watchers.values(), *parts)
+        scattered = _ScatteredCommand(session, parts, on_replies, again, self._slot_map.version)
+        self._registry.block(session, Blocked("leader", on_cancel=lambda: self._end(scattered)))
         self.in_flight.append(scattered)
+        return parts
 
     def answer_finished(self) -> None:
         """Reply to the sessions whose sub-requests have all finished."""
@@ -187,7 +189,7 @@ class ScatterGather:
             elif self._is_too_large(scattered):
                 self._end(scattered)
                 registry.finish(scattered.session, encode(CommandError(TOO_LARGE), 2))
-            elif not all(map(is_done, scattered.parts)):
+            elif not all(map(Session.is_done, scattered.parts)):
                 continue
             elif scattered.again is not None and scattered.map_version != self._slot_map.version:
                 if scattered.again.shard_indexes is None or not self._slot_map.is_any_frozen():
@@ -207,8 +209,7 @@ class ScatterGather:
         replies = [b"".join(sub_session.out) for sub_session in scattered.parts]
         self._end(scattered)
         if again.shard_indexes is None:
-            scattered.session.backlog.appendleft(again.argv)
-            self._registry.unblock(scattered.session, NO_REPLY)
+            self._registry.reroute(scattered.session, [again.argv])
             return
         done = [each for each in replies if not each.startswith(ERRORS)]
         # A shard that received the library through a migration refuses to load it again.
@@ -224,12 +225,9 @@ class ScatterGather:
         self.in_flight.remove(scattered)
         for sub_session in scattered.parts:
             if sub_session in scattered.session.sub_watchers:
-                sub_session.out.clear()
-                self._registry.outgoing.pop(sub_session, None)
-                self._registry.woken.pop(sub_session, None)
+                self._sub_sessions.release(sub_session)
             else:
                 self._registry.close(sub_session)
-            del self._registry.sub_sessions[sub_session.id]
 
     def check(self) -> None:
         """Assert the invariant."""
@@ -239,20 +237,3 @@ class ScatterGather:
         assert {
             sub_session.id for scattered in self.in_flight for sub_session in scattered.parts
         } <= self._registry.sub_sessions.keys()
-
-
-def is_done(sub_session: Session) -> bool:
-    """Whether a sub-session has all its replies."""
-    return (
-        bool(sub_session.out) and sub_session.blocked is None and not sub_session.segments and not sub_session.backlog
-    )
-
-
-def join_replies(registry: SessionRegistry, session: Session, replies: list[bytes]) -> bytes:
-    """Concatenate a pipeline's replies. For a client that is disconnected on leader loss, stop after the first reply
-    that reports one."""
-    data = b"".join(replies)
-    if not registry.should_disconnect(session) or not may_contain_lost_leader(data):
-        return data
-    lost = next((number for number, each in enumerate(replies, 1) if ends_with_lost_leader(each)), None)
-    return b"".join(replies[:lost])

@@ -67,7 +67,6 @@ from redraft.node.transactions.splitting import (
     split_by_keys,
 )
 from redraft.resp.encoder import encode
-from redraft.shard.mixed import UNLIMITED_NS
 from redraft.slots import key_slot
 
 NOT_LOCAL = "ERR Script attempted to access a non local key in a cluster node"
@@ -165,13 +164,47 @@ class ShardRouter:
         run = self._admission.admit_run(session, leading)
         if run is not None and self._cross_shard.submit_mergeable(session, run, commands):
             return
-        known = self._locator.leading_shards(leading) if len(commands) > 1 else []
-        if len(commands) > 1 and self._needs_order(session, run):
-            if self._route_in_order(session, run, commands, known, size):
-                return
-        elif known and self._batch_pipeline(session, run, commands, known, size):
+        if len(commands) < 2:
+            self._route_each(session, commands, [], packed, permit)
             return
-        self._route_each(session, commands, known, packed, permit)
+        known = self._locator.leading_shards(leading)
+        if (count := self._submit_pipeline(session, run, leading, known, size)) is None:
+            self._route_each(session, commands, known, packed, permit)
+        else:
+            session.backlog.extend(commands[count:])
+
+    def _submit_pipeline(
+        self, session: Session, run: Command | None, commands: list[list[bytes]], known: list[int], size: int
+    ) -> int | None:
+        """Pass the leading calls to the coordinator or, if their order is relaxed, to the pipeline batcher. Returns
+        their number, which is 0 while the session has pending writes, or None if they must be routed one by one.
+        `known` has the shards of the leading single-key calls; `size` is at least all calls' bytes, or 0."""
+        is_stale = run is not None and run.kind is Kind.DATA_READ and session.accepts_stale(self._node.settings)
+        is_ordered, shard_indexes = not is_stale and self._cross_shard.keeps_order(session), {*known}
+        if run is not None and len(shard_indexes) == 1:
+            return None
+        if run is not None and (run.is_unbatched or not known):
+            run = None
+        if not (is_ordered or self._should_batch(session, run, shard_indexes)):
+            return None
+        if run is not None:
+            called = [run] * min(len(known), self._scheduler.max_calls(run))
+        elif mixed := self._admission.admit_prefix(session, commands, transactions=is_ordered, unbatched=True):
+            called = mixed.commands
+        else:
+            return None
+        if is_ordered:
+            return self._cross_shard.submit_pipeline(session, called, commands[: len(called)], known, size)
+        if count := 0 if session.segments else min(len(called), len(known)):
+            self._pipeline_batcher.enqueue(session, run, commands[:count], known[:count], size)
+        return count
+
+    def _should_batch(self, session: Session, run: Command | None, shard_indexes: set[int]) -> bool:
+        """Whether calls for these shards gain from the pipeline batcher: they form a run, or must be forwarded."""
+        if len(shard_indexes) < 2 or session.is_internal:
+            return False
+        is_here = all(map(_HOLDS_LEASE, map(self._node.shards.__getitem__, shard_indexes)))
+        return run is not None if is_here else not self._is_cluster_aware(session)
 
     def _route_each(
         self,
@@ -210,8 +243,7 @@ class ShardRouter:
                 if session.is_blocked():
                     break
                 if not session.is_internal and self._scheduler.is_exhausted():  # a dispatcher always takes one command
-                    session.backlog.extend(commands[position:])
-                    self._scheduler.preempt(session)
+                    self._scheduler.preempt(session, commands[position:])
                     return
             if found == FROZEN:
                 session.backlog.extend(commands[position:])
@@ -241,71 +273,6 @@ class ShardRouter:
             return shard_ctx.proxies.refuse(proxy)
         proxy.reply(shard_ctx.dispatcher.refuse(proxy, argv, CommandError(IS_MOVING)))
         return False
-
-    def _needs_order(self, session: Session, run: Command | None) -> bool:
-        is_stale = run is not None and run.kind is Kind.DATA_READ and self._cross_shard.reads_stale(session)
-        return not is_stale and self._cross_shard.keeps_order(session)
-
-    def _route_in_order(
-        self, session: Session, run: Command | None, commands: list[list[bytes]], shard_indexes: list[int], size: int
-    ) -> bool:
-        """Pass the leading commands to the coordinator if they span shards, and the rest to the backlog. Returns False
-        if they must be routed one by one. `shard_indexes` are those of the leading single-key commands."""
-        cross_shard, count = self._cross_shard, len(shard_indexes)
-        spans_shards = len({*shard_indexes}) > 1
-        if run is not None and count and not spans_shards:
-            return False
-        if spans_shards and (called := self._admit_single_key(session, run, commands, count)):
-            count = len(called)
-            if session.segments:
-                session.backlog.extend(commands)
-                return True
-            if count := cross_shard.submit_calls(session, called, commands[:count], shard_indexes[:count], size):
-                session.backlog.extend(commands[count:])
-                return True
-        prefix = cross_shard.scan(session, commands[:MAX_AT_ONCE])
-        if prefix.spans_shards:
-            if not session.segments:
-                cross_shard.submit_prefix(session, prefix)
-            session.backlog.extend(commands if session.segments else commands[prefix.length :])
-        return prefix.spans_shards
-
-    def _admit_single_key(
-        self, session: Session, run: Command | None, commands: list[list[bytes]], count: int
-    ) -> list[Command]:
-        """Admit up to `count` leading single-key calls and return their commands. Returns none if `scan` may find a
-        longer operation."""
-        if run is not None:
-            return [run] * min(count, self._scheduler.max_calls(run))
-        if count < min(len(commands), MAX_AT_ONCE):
-            return []
-        mixed = self._admission.admit_prefix(session, commands[:count], UNLIMITED_NS)
-        return mixed.commands if mixed is not None and len(mixed.commands) == count else []
-
-    def _batch_pipeline(
-        self, session: Session, run: Command | None, commands: list[list[bytes]], shard_indexes: list[int], size: int
-    ) -> bool:
-        """Pass the commands whose shards are known to the pipeline batcher, if they form a `run` or some shard is led
-        remotely. Returns whether it did; the remaining commands go to the backlog. See `PipelineBatcher.enqueue` for
-        `size`."""
-        node, wanted = self._node, {*shard_indexes}
-        if len(wanted) < 2 or session.is_internal:
-            return False
-        if run is not None and run.is_unbatched:
-            run = None
-        is_here = all(map(_HOLDS_LEASE, map(node.shards.__getitem__, wanted)))
-        if run is None if is_here else self._is_cluster_aware(session):
-            return False
-        if run is None and not self._admission.admit_mixed(session, commands[: len(shard_indexes)]):
-            return False
-        count = len(shard_indexes) if run is None else min(len(shard_indexes), self._scheduler.max_calls(run))
-        if session.segments:
-            count = 0  # the shards must see the session's pending writes first
-        else:
-            self._pipeline_batcher.enqueue(session, run, commands[:count], shard_indexes[:count], size)
-        if count < len(commands):
-            session.backlog.extend(commands[count:])
-        return True
 
     def _batch_reads(self, session: Session, commands: list[list[bytes]], shard_index: int) -> bool:
         """Batch a run of reads with other clients' if the shard has no local replica. Returns whether it did."""
@@ -398,7 +365,7 @@ class ShardRouter:
             if session.sub_watchers:
                 return FROZEN if FROZEN in shard_indexes else MULTI_SHARD
             is_bound = session.is_internal and WATCHES in command.traits  # a proxy watches only in its own shard
-            if is_bound or session.watched or session.watches_remotely or session.watch_dirty:
+            if is_bound or session.is_watching():
                 if session.map_version != self._slot_map.version:
                     session.watch_dirty = True  # its watched keys may have moved to another shard
                     return self._watching_shard(session)
@@ -418,7 +385,7 @@ class ShardRouter:
     def _watching_shard(self, session: Session) -> int:
         """Return the shard that keeps a session's watches. Those in a retired shard are ended, and count as broken."""
         if session.shard_index in self._node.retired and not session.is_internal:
-            is_broken = bool(session.watched or session.watches_remotely or session.watch_dirty or session.sub_watchers)
+            is_broken = bool(spanning_watches.watchers_of(session))
             self._registry.unwatching.emit(session)
             session.shard_index, session.watch_dirty = self._node.default_index, is_broken
         return session.shard_index
@@ -518,7 +485,7 @@ class ShardRouter:
             return False
         if session.multi is not None or not STATE_DEPENDENT.isdisjoint(command.traits):
             return True
-        if command.kind is Kind.DATA_READ and self._cross_shard.reads_stale(session) and is_splittable(command):
+        if command.kind is Kind.DATA_READ and session.accepts_stale(self._node.settings) and is_splittable(command):
             return False
         return command.kind is not Kind.SESSION and SCANS not in command.traits
 

@@ -192,7 +192,7 @@ class Gate:
 
     def _check_stale_reads(self, client: CachingClient, group: CommandGroup) -> None:
         """A new replica may be behind the feed, so a stale read can miss a change that was already reported."""
-        accepts_stale = client.session.reads_stale or self._node.settings.read_consistency == "stale"
+        accepts_stale = client.session.accepts_stale(self._node.settings)
         if accepts_stale and (group.reads or group.has_scripts):
             for each in self._node.shards:
                 if each.shard.is_held and self._freshness.has_delivered(each.shard_index, each.shard.applied.index + 1):

@@ -284,7 +284,7 @@ class Participant:
         batch, shard_ctx = holder.batch, self._shard_ctx
         assert batch is not None
         if batch.index is None:
-            permit = shard_ctx.leadership.sole_voter_permit or shard_ctx.leadership.permit()
+            permit = shard_ctx.leadership.permit()
             if holder not in self.lock.holders:
                 return  # the lease check found leadership lost
             if permit is None and not holder.arrival:
