@@ -14,6 +14,7 @@ import pytest
 import redraft
 from redraft.node.commands.all import TABLE
 from support.fleet import Fleet, say
+from support.shards import fleet_of_four
 
 DOCUMENT = Path(__file__).parents[2] / "docs" / "architecture.md"
 REQUEST_PATHS = {
@@ -22,6 +23,7 @@ REQUEST_PATHS = {
     "A mixed pipeline at the leader": (1, "GET k; SET k w; GET k", b"v OK w"),
     "A SET at a follower": (2, "SET k v", b"OK"),
     "A GET at a follower": (2, "GET k", b"v"),
+    "A cross-shard transaction": (2, "MULTI; SET a 1; SET b 2; EXEC", b"OK QUEUED QUEUED OK OK"),
 }
 
 PACKAGE = Path(redraft.__file__).parent
@@ -42,6 +44,8 @@ def described(title: str) -> list[tuple[str, str]]:
 @pytest.mark.parametrize("title", REQUEST_PATHS)
 def test_a_command_follows_its_documented_request_path(fleet: Fleet, title: str) -> None:
     node, command, reply = REQUEST_PATHS[title]
+    if "cross-shard" in title:
+        fleet = fleet_of_four()
     assert say(fleet, fleet[1].connect(), "SET k v") == [b"OK"]
     client = fleet[node].connect()
     called: list[tuple[str, str]] = []
@@ -55,7 +59,8 @@ def test_a_command_follows_its_documented_request_path(fleet: Fleet, title: str)
     sys.setprofile(record)
     fleet.settle()
     sys.setprofile(None)
-    assert client.replies() == reply.split()
+    replies = [each if isinstance(each, list) else [each] for each in client.replies()]
+    assert [word for each in replies for word in each] == reply.split()
     steps = described(title)
     assert steps
     position = 0

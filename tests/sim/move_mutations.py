@@ -55,7 +55,7 @@ MIGRATION_MUTATIONS = (
         ("node/migration/task.py", "        self._shard_ctx.blocking.end_straddling(self._slots)\n", ""),
     ), shards=2, only="move", profiles="light migrations idle"),
     Mutation("watch-renews-guests-map", "forwarded writes after a delayed WATCH ignore a migration", (
-        ("node/routing/shard_router.py", "if is_bound or session.", "if session.watched"),
+        ("node/routing/shard_router.py", "if is_bound or session.", "if session."),
     ), shards=2, only="move", profiles="light migrations idle"),
     Mutation("guests-pop-follows-key", "a forwarded pop blocks in a shard other than the one its origin tracks", (
         ("node/routing/shard_router.py", "if session.wait_token and self._node", "if False and self._node"),
