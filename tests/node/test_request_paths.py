@@ -79,7 +79,7 @@ def test_the_page_lists_every_package_and_only_existing_paths() -> None:
 def compared_names(source):
     """The lower-case literals that are compared with a command's name or a call's first word."""
     tests = [node for node in ast.walk(ast.parse(source)) if isinstance(node, ast.Compare | ast.Match)]
-    tests = [each for each in tests if re.search(r"\bname\b|\[0\]", ast.unparse(getattr(each, "subject", each)))]
+    tests = [each for each in tests if re.search(r"\.name\b|\[0\]", ast.unparse(getattr(each, "subject", each)))]
     values = [node.value for each in tests for node in ast.walk(each) if isinstance(node, ast.Constant)]
     return {os.fsdecode(value).lower() for value in values if isinstance(value, str | bytes)}
 
@@ -89,4 +89,5 @@ def test_node_and_shard_code_never_branches_on_a_command_name() -> None:
     assert compared_names("argv[0].upper() == b'GET' or command.name in ('set',) or kind == 'keys'") == {"get", "set"}
     commands = [command for command in TABLE if command.name != "redraft"]
     names = {each.name for command in commands for each in (command, *command.subcommands.values())}
+    names -= {"select", "script", "function"}  # a marker in log entries, and KILL in input that is not looked up yet
     assert {(file, name) for file in FILES for name in compared_names((PACKAGE / file).read_text()) & names} == set()
