@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from fractions import Fraction
+from functools import partial
 from typing import Any, NamedTuple
 
-from redraft.commands import errors, expiry, parse
+from redraft.commands import expiry, parse
 from redraft.commands.context import Context
+from redraft.commands.grammar import Found, Grammar, Option
 from redraft.commands.table import command
 from redraft.common.integers import INT64_MAX, INT64_MIN
 from redraft.errors import CommandError
@@ -17,21 +19,11 @@ from redraft.values import long_double
 Number = int | long_double.LongDouble
 
 _MAX_FLOAT = long_double.LARGEST * (1 - Fraction(1, 2**long_double.MANTISSA_BITS))
-_INCREMENTS = (b"byint", b"byfloat")
 _TIMES = (b"ex", b"px", b"exat", b"pxat")
-_FLAGS = (b"saturate", b"persist", b"enx")
-_CONFLICTS: dict[bytes, tuple[bytes, ...]] = {
-    **dict.fromkeys(_INCREMENTS, _INCREMENTS),
-    **dict.fromkeys(_TIMES, (*_TIMES, b"persist")),
-    **dict.fromkeys((b"lbound", b"ubound", b"saturate"), ()),
-    b"persist": (*_TIMES, b"enx"),
-    b"enx": (b"persist",),
-}
-"""Each option, with those that it excludes."""
 
 
 class _Request(NamedTuple):
-    options: dict[bytes, bytes]
+    options: Found
     increment: Number
     lower: Number
     upper: Number
@@ -47,19 +39,27 @@ def _number(word: bytes, name: str, is_float: bool) -> Number:
     return number
 
 
+def _float_increment(word: bytes) -> Number:
+    increment = _number(word, "Increment", True)
+    if isinstance(increment, float):
+        raise CommandError("ERR BYFLOAT increment cannot be Infinity")
+    return increment
+
+
+_OPTIONS = Grammar(
+    Option(b"byint", partial(_number, name="Increment", is_float=False), once=True, excludes=b"byfloat"),
+    Option(b"byfloat", _float_increment, once=True, excludes=b"byint"),
+    Option(b"lbound ubound", bytes, once=True),
+    Option(b"saturate", once=True),
+    Option(b"ex px exat pxat", bytes, excludes=b"ex px exat pxat persist"),
+    Option(b"persist", once=True, excludes=b"ex px exat pxat enx"),
+    Option(b"enx", once=True, excludes=b"persist"),
+)
+
+
 def _parse(context: Context, argv: list[bytes]) -> _Request:
-    options: dict[bytes, bytes] = {}
-    increment: Number = 1
-    words = iter(argv[2:])
-    for name in map(bytes.lower, words):
-        word = b"" if name in _FLAGS else next(words, None)
-        if word is None or name not in _CONFLICTS or name in options or options.keys() & _CONFLICTS[name]:
-            raise CommandError(errors.SYNTAX)
-        options[name] = word
-        if name in _INCREMENTS:
-            increment = _number(word, "Increment", name == b"byfloat")
-            if isinstance(increment, float):
-                raise CommandError("ERR BYFLOAT increment cannot be Infinity")
+    options = _OPTIONS.parse(argv, 2)
+    increment = options.get(b"byfloat" if b"byfloat" in options else b"byint", 1)
     is_float = b"byfloat" in options
     lower: Number = -_MAX_FLOAT if is_float else INT64_MIN
     upper: Number = _MAX_FLOAT if is_float else INT64_MAX

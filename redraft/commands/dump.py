@@ -13,6 +13,7 @@ from typing import Any
 from redraft.commands import errors, parse
 from redraft.commands.context import Context
 from redraft.commands.dump_contents import content_of, value_of
+from redraft.commands.grammar import Grammar, Option, bounded
 from redraft.commands.table import command
 from redraft.common.integers import INT64_MAX
 from redraft.errors import CommandError
@@ -59,6 +60,13 @@ _restores = partial(
 )  # fmt: skip
 
 
+_OPTIONS = Grammar(
+    Option(b"replace absttl"),
+    Option(b"idletime", bounded(0, _INVALID_IDLETIME, invalid=errors.NOT_AN_INTEGER), excludes=b"freq"),
+    Option(b"freq", bounded(0, _INVALID_FREQ, high=FREQ_MAX, invalid=errors.NOT_AN_INTEGER), excludes=b"idletime"),
+)
+
+
 @_restores(
     "RESTORE", flags="write denyoom", group="generic", since="2.6.0",
     summary="Create a key from a DUMP payload",
@@ -69,8 +77,8 @@ _restores = partial(
 )  # fmt: skip
 def restore(context: Context, argv: list[bytes]) -> Any:
     key = argv[1]
-    replace, absolute, idle_s, frequency = _options(argv)
-    if not replace and context.exists(key):
+    options = _OPTIONS.parse(argv, 4)
+    if b"replace" not in options and context.exists(key):
         raise CommandError(errors.BUSY_KEY)
     deadline_ms = parse.integer(argv[2])
     if deadline_ms < 0:
@@ -84,37 +92,14 @@ def restore(context: Context, argv: list[bytes]) -> Any:
         raise CommandError(f"{_BAD_DATA}: the type {error} is not supported") from None
     except PayloadError:
         raise CommandError(_BAD_DATA) from None
-    if deadline_ms and not absolute:
+    if deadline_ms and b"absttl" not in options:
         deadline_ms += context.now_ms
     context.delete(key)
     # A deadline that overflows 64 bits counts as past, because it wraps round in Redis.
     if deadline_ms and not context.now_ms < deadline_ms <= INT64_MAX:
         return OK
     context.db.put(key, value, keeps_deadline=False)
-    context.accesses.note_restored(context, key, idle_s, frequency)
+    context.accesses.note_restored(context, key, options.get(b"idletime"), options.get(b"freq"))
     if deadline_ms:
         context.db.set_deadline(key, deadline_ms)
     return OK
-
-
-def _options(argv: list[bytes]) -> tuple[bool, bool, int | None, int | None]:
-    """Whether REPLACE and ABSTTL are given, and the values of IDLETIME and FREQ. Raises CommandError."""
-    idle_s = frequency = None
-    words: set[bytes] = set()
-    position = 4
-    while position < len(argv):
-        word = argv[position].lower()
-        has_value = position + 1 < len(argv)
-        if word == b"idletime" and has_value and b"freq" not in words:
-            if (idle_s := parse.integer(argv[position + 1])) < 0:
-                raise CommandError(_INVALID_IDLETIME)
-            position += 1
-        elif word == b"freq" and has_value and b"idletime" not in words:
-            if not 0 <= (frequency := parse.integer(argv[position + 1])) <= FREQ_MAX:
-                raise CommandError(_INVALID_FREQ)
-            position += 1
-        elif word not in (b"replace", b"absttl"):
-            raise CommandError(errors.SYNTAX)
-        words.add(word)
-        position += 1
-    return b"replace" in words, b"absttl" in words, idle_s, frequency

@@ -7,6 +7,7 @@ from typing import Any
 
 from redraft.commands import errors, parse, sorted_sets
 from redraft.commands.context import Context
+from redraft.commands.grammar import Grammar, Option
 from redraft.commands.table import command
 from redraft.errors import CommandError
 from redraft.resp import doubles
@@ -73,18 +74,17 @@ def _trimmed(text: bytes) -> bytes:
     return b"0" if shown == b"-0" else shown
 
 
+_ADD_OPTIONS = Grammar(Option(b"nx xx ch"))
+
+
 @_geo(
     "GEOADD", -5, "write denyoom", since="3.2.0", keys=(1, 1, 1), access="RW update", complexity=_ADD,
     summary="Add members with coordinates to a sorted set",
     syntax="key condition=[NX|XX]^6.2.0 change=[CH]^6.2.0 {longitude latitude member}...", events="z zadd",
 )  # fmt: skip
 def geoadd(context: Context, argv: list[bytes]) -> Any:
-    at = 2
-    words = set()
-    while at < len(argv) and (word := argv[at].lower()) in (b"nx", b"xx", b"ch"):
-        words.add(word)
-        at += 1
-    if (len(argv) - at) % 3 or {b"nx", b"xx"} <= words:
+    options, at = _ADD_OPTIONS.parse_prefix(argv, 2)
+    if (len(argv) - at) % 3 or {b"nx", b"xx"} <= options.keys():
         raise CommandError(errors.SYNTAX)
     scored = [b"ZADD", argv[1], *argv[2:at]]
     for index in range(at, len(argv), 3):

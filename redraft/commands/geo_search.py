@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 from redraft.commands import errors, parse
 from redraft.commands.context import Context
 from redraft.commands.geo import format_position, length_of, member_position, position_of, unit_in_m
+from redraft.commands.grammar import Found, Grammar, Option, bounded
 from redraft.commands.key_finders import KeywordFinder
 from redraft.commands.sorted_set_ranges import store
 from redraft.commands.table import command
@@ -62,30 +63,12 @@ class _Search:
     target: bytes | None = None
     store_distances: bool = False
 
-    def parse_common_option(self, argv: list[bytes], at: int) -> int:
-        """Parse a common search option at `argv[at]`. Returns the number of arguments consumed, or 0 if unknown."""
-        word = argv[at].lower()
-        if word == b"withdist":
-            self.with_distance = True
-        elif word == b"withhash":
-            self.with_hash = True
-        elif word == b"withcoord":
-            self.with_position = True
-        elif word == b"any":
-            self.has_any = True
-        elif word in (b"asc", b"desc"):
-            self.descending = word == b"desc"
-        elif word == b"count" and at + 1 < len(argv):
-            self.count = parse.integer(argv[at + 1])
-            if self.count <= 0:
-                raise CommandError("ERR COUNT must be > 0")
-            return 2
-        else:
-            return 0
-        return 1
-
-    def check(self) -> None:
-        """Reject incompatible options."""
+    def set_options(self, options: Found) -> None:
+        """Take the options that all searches have, and reject incompatible ones."""
+        self.with_distance, self.with_hash = b"withdist" in options, b"withhash" in options
+        self.with_position, self.has_any = b"withcoord" in options, b"any" in options
+        self.count = options.get(b"count", 0)
+        self.descending = options[b"order"] == b"desc" if b"order" in options else None
         if self.target is not None and (self.with_distance or self.with_hash or self.with_position):
             raise CommandError(f"ERR {self.name} is not compatible with WITHDIST, WITHHASH and WITHCOORD options")
 
@@ -182,61 +165,72 @@ class _Search:
         return shown if len(shown) > 1 else each.member
 
 
-def _vertices(argv: list[bytes], at: int) -> list[Position]:
-    """Parse the vertex count at `argv[at]` and the positions after it."""
+class _Source(NamedTuple):
+    context: Context
+    held: SortedSet | None
+
+
+def _polygon(argv: list[bytes], at: int, source: _Source) -> tuple[Polygon, int]:
+    """Read the vertex count at `argv[at]` and the positions after it."""
+    source.context.require_level(REDIS_8, "BYPOLYGON")
     count = parse.integer_in(argv[at], INT64_MIN, INT64_MAX, "ERR invalid number of vertices")
     if count < 3 or at + 2 * count >= len(argv):
         raise CommandError("ERR GEOSEARCH BYPOLYGON must have at least 3 vertices")
-    return [position_of(argv[each], argv[each + 1]) for each in range(at + 1, at + 2 * count, 2)]
+    end = at + 1 + 2 * count
+    return Polygon([position_of(argv[each], argv[each + 1]) for each in range(at + 1, end, 2)]), end
+
+
+def _member_centre(member: bytes, source: _Source) -> Position | None:
+    return None if source.held is None else member_position(source.held, member)
+
+
+def _circle(words: tuple[bytes, ...], source: _Source) -> tuple[float, float]:
+    radius = length_of(words[0], "radius")
+    return unit_in_m(words[1]), radius
+
+
+def _box(words: tuple[bytes, ...], source: _Source) -> tuple[float, None, float, float]:
+    width = parse.floating(words[0], "ERR need numeric width")
+    height = parse.floating(words[1], "ERR need numeric height")
+    if width < 0 or height < 0:
+        raise CommandError("ERR height or width cannot be negative")
+    return unit_in_m(words[2]), None, width, height
+
+
+_COMMON = (
+    Option(b"withdist withhash withcoord any"),
+    Option(b"asc desc", into=b"order"),
+    Option(b"count", bounded(1, "ERR COUNT must be > 0", invalid=errors.NOT_AN_INTEGER)),
+)
+_AREA = (
+    Option(b"frommember", bytes, finish=_member_centre, excludes=b"fromlonlat bypolygon"),
+    Option(b"fromlonlat", bytes, bytes, finish=lambda words, _: position_of(*words), excludes=b"frommember bypolygon"),
+    Option(b"byradius", bytes, bytes, finish=_circle, excludes=b"bybox bypolygon"),
+    Option(b"bybox", bytes, bytes, bytes, finish=_box, excludes=b"byradius bypolygon"),
+    Option(b"bypolygon", read=_polygon, needs=2, excludes=b"frommember fromlonlat byradius bybox"),
+)
+_GEOSEARCH = Grammar(*_COMMON, *_AREA)
+_GEOSEARCHSTORE = Grammar(*_COMMON, *_AREA, Option(b"storedist"))
+_GEORADIUS_RO = Grammar(*_COMMON)
+_GEORADIUS = Grammar(
+    *_COMMON,
+    Option(b"store", lambda key: (key, False)),
+    Option(b"storedist", lambda key: (key, True), into=b"store"),
+)
 
 
 def _geosearch(context: Context, argv: list[bytes], first: int, target: bytes | None) -> Any:
     """GEOSEARCH and GEOSEARCHSTORE; the source is `argv[first - 1]`."""
     held = context.collection(argv[first - 1], SortedSet)
-    search = _Search(held, "GEOSEARCHSTORE", target=target)
-    centre: Position | None = None
-    shape: tuple[float, float | None, float, float] | None = None
-    by_member = by_position = False
-    at = first
-    while at < len(argv):
-        word, left = argv[at].lower(), len(argv) - at - 1
-        if taken := search.parse_common_option(argv, at):
-            at += taken
-        elif word == b"storedist" and target is not None:
-            search.store_distances = True
-            at += 1
-        elif word == b"bypolygon" and left >= 2 and not (by_member or by_position or shape):
-            context.require_level(REDIS_8, "BYPOLYGON")
-            vertices = _vertices(argv, at + 1)
-            search.area = Polygon(vertices)
-            at += 2 + 2 * len(vertices)
-        elif search.area is not None:  # a polygon excludes the options below
-            raise CommandError(errors.SYNTAX)
-        elif word == b"frommember" and left >= 1 and not by_position:
-            by_member = True
-            if held is not None:
-                centre = member_position(held, argv[at + 1])
-            at += 2
-        elif word == b"fromlonlat" and left >= 2 and not by_member:
-            by_position = True
-            centre = position_of(argv[at + 1], argv[at + 2])
-            at += 3
-        elif word == b"byradius" and left >= 2 and (shape is None or shape[1] is not None):
-            radius = length_of(argv[at + 1], "radius")
-            shape = (unit_in_m(argv[at + 2]), radius, 0.0, 0.0)
-            at += 3
-        elif word == b"bybox" and left >= 3 and (shape is None or shape[1] is None):
-            width = parse.floating(argv[at + 1], "ERR need numeric width")
-            height = parse.floating(argv[at + 2], "ERR need numeric height")
-            if width < 0 or height < 0:
-                raise CommandError("ERR height or width cannot be negative")
-            shape = (unit_in_m(argv[at + 3]), None, width, height)
-            at += 4
-        else:
-            raise CommandError(errors.SYNTAX)
-    search.check()
+    options = (_GEOSEARCH if target is None else _GEOSEARCHSTORE).parse(argv, first, _Source(context, held))
+    search = _Search(
+        held, "GEOSEARCHSTORE", options.get(b"bypolygon"), target=target, store_distances=b"storedist" in options
+    )
+    search.set_options(options)
+    centre = options.get(b"frommember") or options.get(b"fromlonlat")
+    shape = options.get(b"byradius") or options.get(b"bybox")
     name = argv[0].decode("latin-1")
-    if not (by_member or by_position or search.area):
+    if not (centre or b"frommember" in options or search.area):
         raise CommandError(f"ERR exactly one of FROMMEMBER or FROMLONLAT can be specified for {name}")
     if not (shape or search.area):
         raise CommandError(f"ERR exactly one of BYRADIUS and BYBOX can be specified for {name}")
@@ -282,16 +276,9 @@ def _georadius(context: Context, argv: list[bytes], *, by_member: bool, may_stor
     if not by_member or held is not None:
         radius = length_of(argv[at - 2], "radius")
         search.area = Area(centre, unit_in_m(argv[at - 1]), radius)
-    while at < len(argv):
-        if taken := search.parse_common_option(argv, at):
-            at += taken
-        elif may_store and argv[at].lower() in (b"store", b"storedist") and at + 1 < len(argv):
-            search.target = argv[at + 1]
-            search.store_distances = argv[at].lower() == b"storedist"
-            at += 2
-        else:
-            raise CommandError(errors.SYNTAX)
-    search.check()
+    options = (_GEORADIUS if may_store else _GEORADIUS_RO).parse(argv, at)
+    search.target, search.store_distances = options.get(b"store", (None, False))
+    search.set_options(options)
     search.check_any()
     return search.run(context)
 

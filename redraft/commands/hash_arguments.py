@@ -5,10 +5,12 @@ Redis has three grammars for them, each with its own errors. Options may precede
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass
+from functools import partial
 
 from redraft.commands import errors, parse
 from redraft.commands.expiry import GETEX_OPTIONS, UNITS
+from redraft.commands.grammar import Found, Grammar, Option, bounded, counted
 from redraft.commands.postponed_deadlines import IMPORTED
 from redraft.common.integers import INT64_MAX
 from redraft.errors import CommandError
@@ -20,18 +22,19 @@ _UNITS = {name: UNITS[option] for name, (option, _) in GETEX_OPTIONS.items() if 
 """Option → (unit in ms, whether it counts from now)."""
 
 _REPEATED_FIELDS = "ERR FIELDS keyword specified multiple times"
-_MISSING_FIELDS = "ERR missing FIELDS argument"
+_ONLY_ONE = "ERR Only one of {} arguments can be specified"
+_UNKNOWN = "ERR unknown argument: {}"
 
 
 @dataclass(slots=True)
 class FieldRequest:
     """The parsed arguments of a command that changes field TTLs."""
 
-    items: list[bytes] = field(default_factory=list)
+    items: list[bytes]
     """The fields. For HSETEX, each is followed by its value."""
-    flags: set[bytes] = field(default_factory=set)
+    flags: set[bytes]
     """The options that take no value, in lower case."""
-    deadline_ms: int | None = None
+    deadline_ms: int | None
 
 
 def parse_fields(argv: list[bytes]) -> list[bytes]:
@@ -43,80 +46,21 @@ def parse_fields(argv: list[bytes]) -> list[bytes]:
     return argv[4:]
 
 
-def parse_expire(argv: list[bytes], unit: bytes, now_ms: int) -> FieldRequest:
-    """Parse HEXPIRE or a variant, whose time is that of the option `unit`, such as `pxat`. Raises CommandError."""
-    is_imported = unit == b"pxat" and argv[3].upper() == IMPORTED
-    deadline_ms = parse.positive(argv[2]) if is_imported else _deadline(argv[0], unit, argv[2], now_ms)
-    request = FieldRequest(deadline_ms=deadline_ms)
-    position = 3 + is_imported
-    while position < len(argv):
-        word = argv[position].lower()
-        if word == b"fields":
-            if request.items:
-                raise CommandError(_REPEATED_FIELDS)
-            if position + 2 >= len(argv):
-                raise CommandError("ERR FIELDS requires at least numfields and one field argument")
-            request.items = _items(argv, position, 1, "ERR Parameter `numFields` should be greater than 0")
-            position += 1 + len(request.items)
-        elif word in (b"nx", b"xx", b"gt", b"lt"):
-            request.flags.add(word)
-        else:
-            raise _unknown(argv[position])
-        position += 1
-    if not request.items:
-        raise CommandError(_MISSING_FIELDS)
-    if len(request.flags) > 1:
-        raise CommandError("ERR Multiple condition flags specified")
-    return request
+def _fields(count_error: str, missing: str, *, needs: int = 1, width: int = 1) -> Option:
+    read = counted(bounded(1, count_error, high=parse.INT_MAX), "ERR wrong number of arguments", width=width)
+    return Option(b"fields", read=read, needs=needs, missing=missing, once=True, conflict=_REPEATED_FIELDS)
 
 
-def parse_access(argv: list[bytes], now_ms: int, *, sets: bool) -> FieldRequest:
-    """Parse HSETEX (if `sets`) or HGETEX. Raises CommandError."""
-    request = FieldRequest()
-    untimed = b"keepttl" if sets else b"persist"
-    position = 2
-    while position < len(argv):
-        word = argv[position].lower()
-        if word == b"fields":
-            if request.items:
-                raise CommandError(_REPEATED_FIELDS)
-            if position + 1 == len(argv):
-                raise errors.wrong_arity(argv[0].lower().decode())
-            request.items = _items(argv, position, 2 if sets else 1, "ERR invalid number of fields")
-            position += 1 + len(request.items)
-        elif word in _UNITS or word == untimed:
-            if request.deadline_ms is not None or untimed in request.flags:
-                raise _only_one(f"EX, PX, EXAT, PXAT or {untimed.upper().decode()}")
-            if word == untimed:
-                request.flags.add(word)
-            elif (position := position + 1) == len(argv):
-                raise CommandError("ERR missing expire time")
-            else:
-                request.deadline_ms = _deadline(argv[0], word, argv[position], now_ms)
-        elif sets and word in (b"fnx", b"fxx", b"nx", b"xx"):
-            _add_condition(request.flags, word)
-        else:
-            raise _unknown(argv[position])
-        position += 1
-    if not request.items:
-        raise CommandError(_MISSING_FIELDS)
-    return request
-
-
-def _add_condition(flags: set[bytes], word: bytes) -> None:
-    if word in (b"fnx", b"fxx") and flags & {b"fnx", b"fxx"}:
-        raise _only_one("FXX or FNX")
-    flags.add(word)
-    if flags >= {b"nx", b"xx"}:  # Valkey's options, and its error
-        raise CommandError(errors.SYNTAX)
-
-
-def _items(argv: list[bytes], position: int, words_per_field: int, count_error: str) -> list[bytes]:
-    """The arguments that belong to the FIELDS token at `position`."""
-    end = position + 2 + words_per_field * parse.integer_in(argv[position + 1], 1, parse.INT_MAX, count_error)
-    if end > len(argv):
-        raise CommandError("ERR wrong number of arguments")
-    return argv[position + 2 : end]
+def _access_grammar(name: bytes, width: int, untimed: bytes, *conditions: Option) -> Grammar:
+    conflict = _ONLY_ONE.format(f"EX, PX, EXAT, PXAT or {untimed.upper().decode()}")
+    ttl = partial(Option, excludes=b"deadline " + untimed, conflict=conflict, missing="ERR missing expire time")
+    return Grammar(
+        _fields("ERR invalid number of fields", errors.wrong_arity(name.decode()).text, width=width),
+        *(ttl(unit, bytes, finish=partial(_deadline, name, unit), into=b"deadline") for unit in _UNITS),
+        ttl(untimed),
+        *conditions,
+        unknown=_UNKNOWN,
+    )
 
 
 def _deadline(name: bytes, unit: bytes, time: bytes, now_ms: int) -> int:
@@ -127,9 +71,41 @@ def _deadline(name: bytes, unit: bytes, time: bytes, now_ms: int) -> int:
     return deadline_ms
 
 
-def _unknown(word: bytes) -> CommandError:
-    return CommandError(f"ERR unknown argument: {errors.printable(word)}")
+_HEXPIRE = Grammar(
+    _fields(
+        "ERR Parameter `numFields` should be greater than 0",
+        "ERR FIELDS requires at least numfields and one field argument",
+        needs=2,
+    ),
+    Option(b"nx xx gt lt"),
+    unknown=_UNKNOWN,
+)
+_HGETEX = _access_grammar(b"hgetex", 1, b"persist")
+_HSETEX = _access_grammar(
+    b"hsetex", 2, b"keepttl",
+    Option(b"fnx fxx", excludes=b"fnx fxx", conflict=_ONLY_ONE.format("FXX or FNX")),
+    Option(b"nx", excludes=b"xx", conflict=errors.SYNTAX),  # Valkey's options, and its error
+    Option(b"xx", excludes=b"nx", conflict=errors.SYNTAX),
+)  # fmt: skip
 
 
-def _only_one(options: str) -> CommandError:
-    return CommandError(f"ERR Only one of {options} arguments can be specified")
+def parse_expire(argv: list[bytes], unit: bytes, now_ms: int) -> FieldRequest:
+    """Parse HEXPIRE or a variant, whose time is that of the option `unit`, such as `pxat`. Raises CommandError."""
+    is_imported = unit == b"pxat" and argv[3].upper() == IMPORTED
+    deadline_ms = parse.positive(argv[2]) if is_imported else _deadline(argv[0], unit, argv[2], now_ms)
+    request = _request(_HEXPIRE.parse(argv, 3 + is_imported), deadline_ms)
+    if len(request.flags) > 1:
+        raise CommandError("ERR Multiple condition flags specified")
+    return request
+
+
+def parse_access(argv: list[bytes], now_ms: int, *, sets: bool) -> FieldRequest:
+    """Parse HSETEX (if `sets`) or HGETEX. Raises CommandError."""
+    options = (_HSETEX if sets else _HGETEX).parse(argv, 2, now_ms)
+    return _request(options, options.pop(b"deadline", None))
+
+
+def _request(options: Found, deadline_ms: int | None) -> FieldRequest:
+    if b"fields" not in options:
+        raise CommandError("ERR missing FIELDS argument")
+    return FieldRequest(options.pop(b"fields"), set(options), deadline_ms)

@@ -8,7 +8,7 @@ from typing import Any
 from redraft.commands import errors, parse
 from redraft.commands.context import Context
 from redraft.commands.hash_access import find_hash, writable_hash
-from redraft.commands.members import draw, draw_count, scan_options_with_flag
+from redraft.commands.members import HSCAN, draw, draw_count, scan_options
 from redraft.commands.table import command
 from redraft.common.integers import INT64_MAX, INT64_MIN, parse_int64
 from redraft.errors import CommandError
@@ -259,7 +259,7 @@ def hscan(context: Context, argv: list[bytes]) -> Any:
     held = find_hash(context, argv[1])
     if held is None:
         return [b"0", []]
-    matches, count, no_values = scan_options_with_flag(argv, b"novalues")
+    matches, count, no_values = scan_options(argv, HSCAN)
     pairs, following = (zip(held.members, held.values), 0) if held.compact else held.scan_pairs(cursor, count)  # noqa: B905
     found: list[bytes] = []
     for pair in pairs:

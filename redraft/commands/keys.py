@@ -14,6 +14,8 @@ from typing import Any
 from redraft.commands import errors, parse
 from redraft.commands.context import Context
 from redraft.commands.events import Call
+from redraft.commands.grammar import Grammar, Option
+from redraft.commands.members import SCAN_OPTIONS
 from redraft.commands.options import options
 from redraft.commands.scopes import Footprint
 from redraft.commands.table import command
@@ -169,6 +171,9 @@ def _copy_events(call: Call) -> None:
         call.emit("g copy_to", key, database)
 
 
+_COPY_OPTIONS = Grammar(Option(b"replace"), Option(b"db", bytes, finish=parse.database_number))
+
+
 @command(
     "COPY", -3, "write denyoom", group="generic", since="6.2.0", summary="Copy a key's value to another key",
     complexity="O(N) where N is the number of members of a collection, O(1) for a string.",
@@ -178,27 +183,15 @@ def _copy_events(call: Call) -> None:
 )  # fmt: skip
 def copy(context: Context, argv: list[bytes]) -> Any:
     source, target = argv[1], argv[2]
-    number = context.database
-    overwrite = False
-    position = 3
-    while position < len(argv):
-        word = argv[position].lower()
-        if word == b"replace":
-            overwrite = True
-        elif word == b"db" and position + 1 < len(argv):
-            position += 1
-            count = context.keyspace.limit
-            number = parse.database_number(argv[position], count)
-        else:
-            raise CommandError(errors.SYNTAX)
-        position += 1
+    given = _COPY_OPTIONS.parse(argv, 3, context.keyspace.limit)
+    number = given.get(b"db", context.database)
     if number == context.database and source == target:
         raise CommandError(errors.SAME_OBJECT)
     value = context.get(source)
     if value is None:
         return 0
     db = context.keyspace.database(number)
-    if db.exists(target, context.now_ms) and not overwrite:
+    if db.exists(target, context.now_ms) and b"replace" not in given:
         return 0
     clone: AnyValue = value if isinstance(value, bytes) else value.copy()
     _set(db, target, clone, context.db.deadline(source))
@@ -311,6 +304,9 @@ def keys(context: Context, argv: list[bytes]) -> Any:
     return _visible(context, found)
 
 
+_SCAN_OPTIONS = Grammar(*SCAN_OPTIONS, Option(b"type", bytes.lower))
+
+
 @command(
     "SCAN", -2, "readonly", group="generic", since="2.8.0", acl="keyspace",
     summary="Iterate over the keys of the selected database with a cursor",
@@ -320,21 +316,8 @@ def keys(context: Context, argv: list[bytes]) -> Any:
 )  # fmt: skip
 def scan(context: Context, argv: list[bytes]) -> Any:
     cursor = parse.cursor(argv[1])
-    pattern, count, wanted_type = b"*", SCAN_DEFAULT_COUNT, None
-    for position in range(2, len(argv), 2):
-        word = argv[position].lower()
-        if position + 1 == len(argv):
-            raise CommandError(errors.SYNTAX)
-        if word == b"match":
-            pattern = argv[position + 1]
-        elif word == b"count":
-            count = parse.integer(argv[position + 1])
-            if count < 1:
-                raise CommandError(errors.SYNTAX)
-        elif word == b"type":
-            wanted_type = argv[position + 1].lower()
-        else:
-            raise CommandError(errors.SYNTAX)
+    given = _SCAN_OPTIONS.parse(argv, 2)
+    pattern, count, wanted_type = given.get(b"match", b"*"), given.get(b"count", SCAN_DEFAULT_COUNT), given.get(b"type")
     matches = glob.matcher(pattern)
     prefix = glob.prefix(pattern)
     if (cursors := context.key_cursors) is not None and cursors.handles(cursor):

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from redraft.commands import errors, parse
+from redraft.commands import parse
 from redraft.commands.context import Context
+from redraft.commands.grammar import Grammar, Option
 from redraft.commands.table import command
 from redraft.errors import CommandError, UncatchableError
 from redraft.resp.reply import Map
@@ -17,6 +18,9 @@ TABLE_BYTES_MAX = 512 * 1024 * 1024
 _NO_STRINGS = "ERR The specified keys must contain string values"
 _BOTH = "ERR If you want both the length and indexes, please just use IDX."
 _TOO_LARGE = "ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len"
+
+
+_OPTIONS = Grammar(Option(b"len idx withmatchlen"), Option(b"minmatchlen", parse.integer))
 
 
 @command(
@@ -32,30 +36,19 @@ def lcs(context: Context, argv: list[bytes]) -> Any:
         raise
     except CommandError:
         raise CommandError(_NO_STRINGS) from None
-    words = set()
-    least = 0
-    at = 3
-    while at < len(argv):
-        word = argv[at].lower()
-        if word == b"minmatchlen" and at + 1 < len(argv):
-            least = parse.integer(argv[at + 1])
-            at += 1
-        elif word in (b"len", b"idx", b"withmatchlen"):
-            words.add(word)
-        else:
-            raise CommandError(errors.SYNTAX)
-        at += 1
-    if {b"len", b"idx"} <= words:
+    options = _OPTIONS.parse(argv, 3)
+    least = options.get(b"minmatchlen", 0)
+    if {b"len", b"idx"} <= options.keys():
         raise CommandError(_BOTH)
     if (len(first) + 1) * (len(second) + 1) * 4 > TABLE_BYTES_MAX:
         raise CommandError(_TOO_LARGE)
     table = LcsTable(first, second)
-    if b"len" in words:
+    if b"len" in options:
         return table.length()
     common, matches = table.walk()
-    if b"idx" not in words:
+    if b"idx" not in options:
         return common
-    shown = [_format(match, with_size=b"withmatchlen" in words) for match in matches if match.size >= least]
+    shown = [_format(match, with_size=b"withmatchlen" in options) for match in matches if match.size >= least]
     return Map([(b"matches", shown), (b"len", len(common))])
 
 

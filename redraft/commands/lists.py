@@ -12,6 +12,7 @@ from typing import Any
 from redraft.commands import errors, parse
 from redraft.commands.context import Context
 from redraft.commands.events import Call
+from redraft.commands.grammar import Grammar, Option, bounded
 from redraft.commands.key_finders import numkeys_at
 from redraft.commands.table import command
 from redraft.common.integers import INT64_MAX
@@ -164,6 +165,9 @@ def is_left(word: bytes) -> bool:
     return direction == b"left"
 
 
+MPOP_OPTIONS = Grammar(Option(b"count", bounded(1, _COUNT_NOT_POSITIVE), once=True))
+
+
 def parse_mpop(argv: list[bytes], position: int) -> tuple[list[bytes], int, bool]:
     """Parse LMPOP's arguments from `numkeys` at `argv[position]` on. Returns the keys, COUNT, and whether LEFT."""
     numkeys = parse.integer_in(argv[position], 1, INT64_MAX, _NUMKEYS_NOT_POSITIVE)
@@ -171,12 +175,7 @@ def parse_mpop(argv: list[bytes], position: int) -> tuple[list[bytes], int, bool
     if end >= len(argv):
         raise CommandError(errors.SYNTAX)
     left = is_left(argv[end])
-    count = None
-    for at in range(end + 1, len(argv), 2):
-        if argv[at].lower() != b"count" or at + 1 == len(argv) or count is not None:
-            raise CommandError(errors.SYNTAX)
-        count = parse.integer_in(argv[at + 1], 1, INT64_MAX, _COUNT_NOT_POSITIVE)
-    return argv[position + 1 : end], count or 1, left
+    return argv[position + 1 : end], MPOP_OPTIONS.parse(argv, end + 1).get(b"count", 1), left
 
 
 def _pop(context: Context, argv: list[bytes], *, left: bool) -> Any:
@@ -363,27 +362,30 @@ def lrange(context: Context, argv: list[bytes]) -> Any:
     return [] if held is None else held.slice(*_clipped(held.size, first, last))
 
 
+def _rank(word: bytes) -> int:
+    rank = parse.integer(word)
+    if rank < -INT64_MAX:
+        raise CommandError(_RANK_OUT_OF_RANGE)
+    if rank == 0:
+        raise CommandError(_RANK_ZERO)
+    return rank
+
+
+_LPOS_OPTIONS = Grammar(
+    Option(b"rank", _rank),
+    Option(b"count", bounded(0, _COUNT_NEGATIVE)),
+    Option(b"maxlen", bounded(0, _MAXLEN_NEGATIVE)),
+)
+
+
 @_single_key(
     "LPOS", -3, "readonly", since="6.0.6", access="RO access", complexity=_WHOLE,
     summary="Find the indexes of a value in a list",
     syntax="key element [RANK rank] [COUNT num-matches] [MAXLEN len]",
 )  # fmt: skip
 def lpos(context: Context, argv: list[bytes]) -> Any:
-    rank, count, max_count = 1, None, 0
-    for at in range(3, len(argv), 2):
-        option = argv[at].lower()
-        if at + 1 == len(argv) or option not in (b"rank", b"count", b"maxlen"):
-            raise CommandError(errors.SYNTAX)
-        if option == b"rank":
-            rank = parse.integer(argv[at + 1])
-            if rank < -INT64_MAX:
-                raise CommandError(_RANK_OUT_OF_RANGE)
-            if rank == 0:
-                raise CommandError(_RANK_ZERO)
-        elif option == b"count":
-            count = parse.integer_in(argv[at + 1], 0, INT64_MAX, _COUNT_NEGATIVE)
-        else:
-            max_count = parse.integer_in(argv[at + 1], 0, INT64_MAX, _MAXLEN_NEGATIVE)
+    options = _LPOS_OPTIONS.parse(argv, 3)
+    rank, count, max_count = options.get(b"rank", 1), options.get(b"count"), options.get(b"maxlen")
     held = context.collection(argv[1], List)
     if held is None:
         return None if count is None else []

@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 from random import Random
 
 from redraft.commands import errors, parse
+from redraft.commands.grammar import Grammar, Option, bounded
 from redraft.common import glob
 from redraft.common.integers import INT64_MAX
 from redraft.errors import CommandError
@@ -21,25 +22,18 @@ _COUNT_OUT_OF_RANGE = f"ERR value is out of range, value must between {-INT64_MA
 Matcher = Callable[[bytes], object]
 
 
-def scan_options(argv: list[bytes]) -> tuple[Matcher | None, int]:
-    """Parse the MATCH and COUNT options of HSCAN, SSCAN or ZSCAN. A matcher of None matches everything."""
-    return scan_options_with_flag(argv, None)[:2]
+SCAN_OPTIONS = Option(b"match", bytes), Option(b"count", bounded(1, errors.SYNTAX, invalid=errors.NOT_AN_INTEGER))
+"""The options that all scans have."""
+SSCAN = Grammar(*SCAN_OPTIONS)
+HSCAN = Grammar(*SCAN_OPTIONS, Option(b"novalues", into=b"flag"))
+ZSCAN = Grammar(*SCAN_OPTIONS, Option(b"noscores", into=b"flag"))
 
 
-def scan_options_with_flag(argv: list[bytes], flag: bytes | None) -> tuple[Matcher | None, int, bool]:
-    """Like `scan_options`, and also whether the command's own flag (`novalues` or `noscores`) is present."""
-    pattern, count, has_flag = b"*", SCAN_DEFAULT_COUNT, False
-    words = iter(argv[3:])
-    for word in map(bytes.lower, words):
-        if word == flag:
-            has_flag = True
-        elif (value := next(words, None)) is None:
-            raise CommandError(errors.SYNTAX)
-        elif word == b"match":
-            pattern = value
-        elif word != b"count" or (count := parse.integer(value)) < 1:
-            raise CommandError(errors.SYNTAX)
-    return (None if pattern == b"*" else glob.matcher(pattern)), count, has_flag
+def scan_options(argv: list[bytes], grammar: Grammar) -> tuple[Matcher | None, int, bool]:
+    """Return a collection scan's MATCH, COUNT, and whether it returns only members. None matches everything."""
+    options = grammar.parse(argv, 3)
+    pattern, count = options.get(b"match", b"*"), options.get(b"count", SCAN_DEFAULT_COUNT)
+    return (None if pattern == b"*" else glob.matcher(pattern)), count, b"flag" in options
 
 
 def scanned(held: Members, cursor: int, count: int, *, whole: bool) -> tuple[bytes, Sequence[int]]:

@@ -5,8 +5,9 @@ from __future__ import annotations
 from functools import partial
 from typing import Any
 
-from redraft.commands import errors, parse
+from redraft.commands import errors
 from redraft.commands.context import Context
+from redraft.commands.grammar import Grammar, Option, bounded
 from redraft.commands.table import command, container
 from redraft.common.integers import parse_int64
 from redraft.errors import CommandError
@@ -99,6 +100,9 @@ def object_freq(context: Context, argv: list[bytes]) -> Any:
 container("MEMORY", -2, group="server", since="4.0.0", summary="Inspect memory usage", help_since="4.0.0")
 
 
+_USAGE_OPTIONS = Grammar(Option(b"samples", bounded(0, errors.SYNTAX, invalid=errors.NOT_AN_INTEGER)))
+
+
 @command(
     "MEMORY USAGE", -3, "readonly", group="server", since="4.0.0", keys=(2, 2, 1), access="RO", acl="read",
     summary="Estimate the memory of a key and its value",
@@ -106,9 +110,5 @@ container("MEMORY", -2, group="server", since="4.0.0", summary="Inspect memory u
     traits="no_keymiss no_touch opaque_reply no_lookup",
 )  # fmt: skip
 def memory_usage(context: Context, argv: list[bytes]) -> Any:
-    for position in range(3, len(argv), 2):
-        if argv[position].lower() != b"samples" or position + 1 == len(argv):
-            raise CommandError(errors.SYNTAX)
-        if parse.integer(argv[position + 1]) < 0:
-            raise CommandError(errors.SYNTAX)
+    _USAGE_OPTIONS.parse(argv, 3)
     return database_memory.usage_bytes(context.db, argv[2]) if context.exists(argv[2]) else None

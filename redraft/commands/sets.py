@@ -14,8 +14,9 @@ from typing import Any
 from redraft.commands import errors, parse
 from redraft.commands.context import Context
 from redraft.commands.events import Call
+from redraft.commands.grammar import Grammar, Option, bounded
 from redraft.commands.key_finders import numkeys_at
-from redraft.commands.members import draw, draw_count, scan_options, scanned
+from redraft.commands.members import SSCAN, draw, draw_count, scan_options, scanned
 from redraft.commands.table import command
 from redraft.common.integers import INT64_MAX
 from redraft.errors import CommandError
@@ -210,7 +211,7 @@ def sscan(context: Context, argv: list[bytes]) -> Any:
     held = context.collection(argv[1], Set)
     if held is None:
         return [b"0", []]
-    matches, count = scan_options(argv)
+    matches, count, _ = scan_options(argv, SSCAN)
     following, positions = scanned(held, cursor, count, whole=held.encoding() == b"intset")
     found = held.in_reply_order([held.members[position] for position in positions])
     return [following, found if matches is None else [member for member in found if matches(member)]]
@@ -302,6 +303,9 @@ def sinterstore(context: Context, argv: list[bytes]) -> Any:
     return _store(context, argv[1], Set(_intersection(_sets(context, argv[2:])), context.keyspace.thresholds))
 
 
+_CARD_OPTIONS = Grammar(Option(b"limit", bounded(0, _LIMIT_NEGATIVE)))
+
+
 @_set(
     "SINTERCARD", -3, "readonly movablekeys", since="7.0.0", summary="Get the size of the intersection of sets",
     complexity=_SMALLEST, find_keys=numkeys_at(1), access="RO access", syntax="numkeys key... [LIMIT limit]",
@@ -310,11 +314,7 @@ def sintercard(context: Context, argv: list[bytes]) -> Any:
     count = parse.integer_in(argv[1], 1, INT64_MAX, _NUMKEYS_NOT_POSITIVE)
     if count > len(argv) - 2:
         raise CommandError(_TOO_MANY_KEYS)
-    limit = 0
-    for position in range(2 + count, len(argv), 2):
-        if argv[position].lower() != b"limit" or position + 1 == len(argv):
-            raise CommandError(errors.SYNTAX)
-        limit = parse.integer_in(argv[position + 1], 0, INT64_MAX, _LIMIT_NEGATIVE)
+    limit = _CARD_OPTIONS.parse(argv, 2 + count).get(b"limit")
     sets = _sets(context, argv[2 : 2 + count])
     present = [held for held in sets if held is not None]
     if len(present) < count:

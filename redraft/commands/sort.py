@@ -14,6 +14,7 @@ from typing import Any
 
 from redraft.commands import errors, parse
 from redraft.commands.context import Context
+from redraft.commands.grammar import Grammar, Option
 from redraft.commands.key_finders import KeywordFinder
 from redraft.commands.scopes import Footprint
 from redraft.commands.table import command
@@ -61,32 +62,26 @@ class _SortOptions:
         return self.by is not None and b"*" not in self.by
 
 
+_READ_OPTIONS = (
+    Option(b"asc desc", into=b"order"),
+    Option(b"alpha"),
+    Option(b"limit", parse.integer, parse.integer),
+    Option(b"by", read=lambda argv, at, _: (at, at + 1), repeats=True),  # the position of each pattern
+    Option(b"get", bytes, repeats=True),
+)
+_SORT_RO = Grammar(*_READ_OPTIONS)
+_SORT = Grammar(*_READ_OPTIONS, Option(b"store", bytes))
+
+
 def _options(argv: list[bytes], level: int, *, may_store: bool) -> _SortOptions:
-    request = _SortOptions()
-    at = 2
-    while at < len(argv):
-        word, left = argv[at].lower(), len(argv) - at - 1
-        if word in (b"asc", b"desc"):
-            request.descending = word == b"desc"
-        elif word == b"alpha":
-            request.alpha = True
-        elif word == b"limit" and left >= 2:
-            request.start, request.count = parse.integer(argv[at + 1]), parse.integer(argv[at + 2])
-            at += 2
-        elif word == b"store" and left >= 1 and may_store:
-            request.target = argv[at + 1]
-            at += 1
-        elif word == b"by" and left >= 1:
-            if not request.is_unsorted or level < REDIS_8:  # a later pattern does not enable sorting again
-                request.by = argv[at + 1]
-            request.by_positions += at, at + 1
-            at += 1
-        elif word == b"get" and left >= 1:
-            request.patterns.append(argv[at + 1])
-            at += 1
-        else:
-            raise CommandError(errors.SYNTAX)
-        at += 1
+    given = (_SORT if may_store else _SORT_RO).parse(argv, 2)
+    request = _SortOptions(patterns=given.get(b"get", []), alpha=b"alpha" in given, target=given.get(b"store"))
+    request.descending = given.get(b"order") == b"desc"
+    request.start, request.count = given.get(b"limit", (0, -1))
+    for at in given.get(b"by", ()):
+        if not request.is_unsorted or level < REDIS_8:  # a later pattern does not enable sorting again
+            request.by = argv[at]
+        request.by_positions += at - 1, at
     return request
 
 

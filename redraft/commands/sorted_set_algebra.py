@@ -11,14 +11,14 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 from itertools import islice
-from typing import Any
+from typing import Any, NamedTuple
 
 from redraft.commands import errors, parse
 from redraft.commands.context import Context
+from redraft.commands.grammar import Grammar, Option, bounded, choice
 from redraft.commands.key_finders import numkeys_at
 from redraft.commands.sorted_set_ranges import store
 from redraft.commands.table import command
-from redraft.common.integers import INT64_MAX
 from redraft.errors import CommandError
 from redraft.levels import REDIS_8
 from redraft.resp.reply import Pairs
@@ -93,8 +93,33 @@ class _Inputs:
     limit: int = 0
 
 
-def _parsed(context: Context, argv: list[bytes], position: int, options: frozenset[bytes]) -> _Inputs:
-    """Parse numkeys at `argv[position]`, the keys, and any of the allowed `options`. Raises CommandError."""
+class _Call(NamedTuple):
+    context: Context
+    numkeys: int
+
+
+def _weights(argv: list[bytes], at: int, call: _Call) -> tuple[list[float], int]:
+    if (end := at + call.numkeys) > len(argv):
+        raise CommandError(errors.SYNTAX)
+    return [parse.floating(word, _WEIGHT_NOT_A_FLOAT) for word in argv[at:end]], end
+
+
+def _allowed_aggregate(name: bytes, call: _Call) -> bytes:
+    if name == b"count":
+        call.context.require_level(REDIS_8, "AGGREGATE COUNT")
+    return name
+
+
+_AGGREGATION = Option(b"weights", read=_weights), Option(b"aggregate", choice(*_AGGREGATES), finish=_allowed_aggregate)
+_AGGREGATED = Grammar(*_AGGREGATION)
+_AGGREGATED_WITH_SCORES = Grammar(*_AGGREGATION, Option(b"withscores"))
+_WITH_SCORES = Grammar(Option(b"withscores"))
+_LIMITED = Grammar(Option(b"limit", bounded(0, _LIMIT_NEGATIVE)))
+_NO_OPTIONS = Grammar()
+
+
+def _parsed(context: Context, argv: list[bytes], position: int, grammar: Grammar) -> _Inputs:
+    """Parse numkeys at `argv[position]`, the keys, and the options. Raises CommandError."""
     numkeys = parse.integer(argv[position])
     if numkeys < 1:
         name = argv[0].decode("latin-1").lower()
@@ -102,34 +127,15 @@ def _parsed(context: Context, argv: list[bytes], position: int, options: frozens
     at = position + 1 + numkeys
     if at > len(argv):
         raise CommandError(errors.SYNTAX)
-    request = _Inputs([_Input(_input(context, key)) for key in argv[position + 1 : at]])
-    is_counting = False
-    while at < len(argv):
-        word = argv[at].lower()
-        left = len(argv) - at - 1
-        if word not in options:
-            raise CommandError(errors.SYNTAX)
-        if word == b"weights" and left >= numkeys:
-            for number, each in enumerate(request.inputs):
-                each.weight = parse.floating(argv[at + 1 + number], _WEIGHT_NOT_A_FLOAT)
-            at += numkeys
-        elif word == b"aggregate" and left >= 1 and argv[at + 1].lower() in _AGGREGATES:
-            request.aggregate = _AGGREGATES[argv[at + 1].lower()]
-            if is_counting := argv[at + 1].lower() == b"count":
-                context.require_level(REDIS_8, "AGGREGATE COUNT")
-            at += 1
-        elif word == b"limit" and left >= 1:
-            request.limit = parse.integer_in(argv[at + 1], 0, INT64_MAX, _LIMIT_NEGATIVE)
-            at += 1
-        elif word == b"withscores":
-            request.with_scores = True
-        else:
-            raise CommandError(errors.SYNTAX)
-        at += 1
-    if is_counting:
-        for each in request.inputs:
+    inputs = [_Input(_input(context, key)) for key in argv[position + 1 : at]]
+    options = grammar.parse(argv, at, _Call(context, numkeys))
+    for each, weight in zip(inputs, options.get(b"weights", ()), strict=False):
+        each.weight = weight
+    aggregate = options.get(b"aggregate", b"sum")
+    if aggregate == b"count":
+        for each in inputs:
             each.scored = None
-    return request
+    return _Inputs(inputs, _AGGREGATES[aggregate], b"withscores" in options, options.get(b"limit", 0))
 
 
 def _input(context: Context, key: bytes) -> Set | SortedSet | None:
@@ -188,9 +194,6 @@ def _stored(context: Context, argv: list[bytes], result: dict[bytes, float]) -> 
     return store(context, argv[1], [(score + 0.0, member) for member, score in result.items()])
 
 
-_AGGREGATED = frozenset((b"weights", b"aggregate"))
-_WITH_SCORES = frozenset((b"withscores",))
-
 _zset = partial(command, group="sorted-set", acl="sortedset")
 _get = partial(_zset, flags="readonly movablekeys", find_keys=numkeys_at(1), access="RO access")
 _store = partial(
@@ -204,7 +207,7 @@ _store = partial(
     syntax="numkeys key... [WEIGHTS weight...] aggregate=[AGGREGATE (SUM|MIN|MAX|COUNT^8.8.0)] [WITHSCORES]",
 )  # fmt: skip
 def zunion(context: Context, argv: list[bytes]) -> Any:
-    request = _parsed(context, argv, 1, _AGGREGATED | _WITH_SCORES)
+    request = _parsed(context, argv, 1, _AGGREGATED_WITH_SCORES)
     return _answer(request, _union(request))
 
 
@@ -222,7 +225,7 @@ def zunionstore(context: Context, argv: list[bytes]) -> Any:
     syntax="numkeys key... [WEIGHTS weight...] aggregate=[AGGREGATE (SUM|MIN|MAX|COUNT^8.8.0)] [WITHSCORES]",
 )  # fmt: skip
 def zinter(context: Context, argv: list[bytes]) -> Any:
-    request = _parsed(context, argv, 1, _AGGREGATED | _WITH_SCORES)
+    request = _parsed(context, argv, 1, _AGGREGATED_WITH_SCORES)
     return _answer(request, _intersection(request))
 
 
@@ -240,7 +243,7 @@ def zinterstore(context: Context, argv: list[bytes]) -> Any:
     syntax="numkeys key... [LIMIT limit]",
 )  # fmt: skip
 def zintercard(context: Context, argv: list[bytes]) -> Any:
-    request = _parsed(context, argv, 1, frozenset((b"limit",)))
+    request = _parsed(context, argv, 1, _LIMITED)
     first, *others = sorted(request.inputs, key=len)
     common = (None for member in first.members() if all(member in each for each in others))
     return sum(1 for _ in islice(common, min(request.limit or len(first), len(first))))
@@ -261,4 +264,4 @@ def zdiff(context: Context, argv: list[bytes]) -> Any:
     events="z zdiffstore|del", traits="walks_values",
 )  # fmt: skip
 def zdiffstore(context: Context, argv: list[bytes]) -> Any:
-    return _stored(context, argv, _difference(_parsed(context, argv, 2, frozenset())))
+    return _stored(context, argv, _difference(_parsed(context, argv, 2, _NO_OPTIONS)))

@@ -9,6 +9,7 @@ from redraft.commands import errors, parse
 from redraft.commands.context import Context
 from redraft.commands.events import Call
 from redraft.commands.key_finders import numkeys_at
+from redraft.commands.lists import MPOP_OPTIONS
 from redraft.commands.table import command
 from redraft.common.integers import INT64_MAX
 from redraft.errors import CommandError
@@ -16,7 +17,6 @@ from redraft.resp.reply import NIL_ARRAY, Pairs
 from redraft.values.sorted_set import SortedSet
 
 _NUMKEYS_NOT_POSITIVE = "ERR numkeys should be greater than 0"
-_COUNT_NOT_POSITIVE = "ERR count should be greater than 0"
 
 _PER_MEMBER = "O(M*log(N)) where M is the number of members popped and N that of the sorted set."
 
@@ -67,12 +67,7 @@ def parse_mpop(argv: list[bytes], position: int) -> tuple[list[bytes], int, bool
     end = position + 1 + numkeys
     if end >= len(argv) or (where := argv[end].lower()) not in (b"min", b"max"):
         raise CommandError(errors.SYNTAX)
-    count = None
-    for at in range(end + 1, len(argv), 2):
-        if argv[at].lower() != b"count" or at + 1 == len(argv) or count is not None:
-            raise CommandError(errors.SYNTAX)
-        count = parse.integer_in(argv[at + 1], 1, INT64_MAX, _COUNT_NOT_POSITIVE)
-    return argv[position + 1 : end], count or 1, where == b"max"
+    return argv[position + 1 : end], MPOP_OPTIONS.parse(argv, end + 1).get(b"count", 1), where == b"max"
 
 
 _pop = partial(

@@ -14,7 +14,7 @@ from redraft.commands import errors, parse
 from redraft.commands.command import Handler
 from redraft.commands.context import Context
 from redraft.commands.events import Call
-from redraft.commands.members import draw, draw_count, scan_options_with_flag, scanned
+from redraft.commands.members import ZSCAN, draw, draw_count, scan_options, scanned
 from redraft.commands.table import command
 from redraft.common.integers import INT64_MAX
 from redraft.errors import CommandError
@@ -257,7 +257,7 @@ def zscan(context: Context, argv: list[bytes]) -> Any:
     held = context.collection(argv[1], SortedSet)
     if held is None:
         return [b"0", []]
-    matches, count, omits_scores = scan_options_with_flag(argv, b"noscores")
+    matches, count, omits_scores = scan_options(argv, ZSCAN)
     small = held.encoding() == b"listpack"
     if small:
         following, pairs = b"0", list(held.walk(range(len(held))))

@@ -8,6 +8,7 @@ from typing import Any
 
 from redraft.commands import errors, parse
 from redraft.commands.context import Context
+from redraft.commands.grammar import Converter, Grammar, Option, bounded, counted
 from redraft.commands.stream_access import mutable_group, next_delivery_count, next_order, record_poll, touch_consumer
 from redraft.commands.stream_arguments import (
     group_of,
@@ -83,6 +84,20 @@ def _min_idle_ms(word: bytes, name: str) -> int:
     return max(0, parse.integer(word, f"ERR Invalid min-idle-time argument for {name}"))
 
 
+def _claim_integer(name: str) -> Converter:
+    return partial(parse.integer, error=f"ERR Invalid {name} option argument for XCLAIM")
+
+
+_XCLAIM = Grammar(
+    Option(b"force justid"),
+    Option(b"idle", _claim_integer("IDLE"), finish=lambda idle_ms, now_ms: now_ms - idle_ms, into=b"time"),
+    Option(b"time", _claim_integer("TIME")),
+    Option(b"retrycount", _claim_integer("RETRYCOUNT")),
+    Option(b"lastid", strict_id),
+    unknown="ERR Unrecognized XCLAIM option '{}'",
+)
+
+
 @_single_key(
     "XCLAIM", -6, "write fast", access="RW update", tips=_RANDOM, complexity=_PER_ENTRY,
     summary="Transfer pending entries to another consumer",
@@ -99,32 +114,13 @@ def xclaim(context: Context, argv: list[bytes]) -> Any:
         except CommandError:
             break
     now_ms = context.now_ms
-    delivered_ms, deliveries, last_id = now_ms, -1, 0
-    words = set()
-    at = 5 + len(numbers)
-    while at < len(argv):
-        word, left = argv[at].lower(), len(argv) - at - 1
-        if word in (b"force", b"justid"):
-            words.add(word)
-            at += 1
-            continue
-        if word not in (b"idle", b"time", b"retrycount", b"lastid") or not left:
-            raise CommandError(f"ERR Unrecognized XCLAIM option '{errors.printable(argv[at])}'")
-        if word == b"lastid":
-            last_id = strict_id(argv[at + 1])
-        else:
-            name = word.decode().upper()
-            number = parse.integer(argv[at + 1], f"ERR Invalid {name} option argument for XCLAIM")
-            if word == b"retrycount":
-                deliveries = number
-            else:
-                delivered_ms = now_ms - number if word == b"idle" else number
-        at += 2
+    options = _XCLAIM.parse(argv, 5 + len(numbers), now_ms)
+    delivered_ms, deliveries = options.get(b"time", now_ms), options.get(b"retrycount", -1)
     if not 0 <= delivered_ms <= now_ms:
         delivered_ms = now_ms
     stream, group = mutable_group(context, argv[1], argv[2], changes=0)
     before = group.last_id, len(group.pending)
-    group.last_id = max(group.last_id, last_id)
+    group.last_id = max(group.last_id, options.get(b"lastid", 0))
     consumer = argv[3]
     claimed = ReplyBuilder(context.replies, is_measured=len(numbers) > 1)
     for number in numbers:
@@ -134,7 +130,7 @@ def xclaim(context: Context, argv: list[bytes]) -> Any:
             group.forget(number)
             continue
         if pending is None:
-            if b"force" not in words:
+            if b"force" not in options:
                 continue
             pending = Pending(consumer, now_ms, 1)
         elif min_idle_ms and pending.consumer is not None and now_ms - pending.delivered_ms < min_idle_ms:
@@ -142,13 +138,18 @@ def xclaim(context: Context, argv: list[bytes]) -> Any:
         if deliveries >= 0:
             count = deliveries
         else:
-            count = pending.deliveries if b"justid" in words else next_delivery_count(context, pending)
+            count = pending.deliveries if b"justid" in options else next_delivery_count(context, pending)
         touch_consumer(context, argv[1], group, consumer)
         group.assign(number, Pending(consumer, delivered_ms, count, next_order(context, group)))
-        claimed.append(format_id(number) if b"justid" in words else format_entry((number, fields)))
+        claimed.append(format_id(number) if b"justid" in options else format_entry((number, fields)))
     record_poll(context, argv[1], argv[2], group, consumer)
     context.db.changes += bool(claimed) or (group.last_id, len(group.pending)) != before
     return claimed.finish(TOO_LARGE_AFTER_WRITE)
+
+
+_XAUTOCLAIM = Grammar(
+    Option(b"count", bounded(1, "ERR COUNT must be > 0", high=INT64_MAX // CLAIM_ATTEMPTS)), Option(b"justid")
+)
 
 
 @_single_key(
@@ -161,18 +162,8 @@ def xclaim(context: Context, argv: list[bytes]) -> Any:
 def xautoclaim(context: Context, argv: list[bytes]) -> Any:
     min_idle_ms = _min_idle_ms(argv[4], "XAUTOCLAIM")
     start, _ = interval(argv[5], b"+")
-    count, just_ids = 100, False
-    at = 6
-    while at < len(argv):
-        word = argv[at].lower()
-        if word == b"count" and at + 1 < len(argv):
-            count = parse.integer_in(argv[at + 1], 1, INT64_MAX // CLAIM_ATTEMPTS, "ERR COUNT must be > 0")
-            at += 2
-        elif word == b"justid":
-            just_ids = True
-            at += 1
-        else:
-            raise CommandError(errors.SYNTAX)
+    options = _XAUTOCLAIM.parse(argv, 6)
+    count, just_ids = options.get(b"count", 100), b"justid" in options
     group_of(context, argv[1], argv[2])
     stream, group = mutable_group(context, argv[1], argv[2], changes=0)
     consumer, now_ms = argv[3], context.now_ms
@@ -203,31 +194,13 @@ def xautoclaim(context: Context, argv: list[bytes]) -> Any:
     return [format_id(following), claimed, deleted]
 
 
-def _parse_nack(argv: list[bytes]) -> tuple[list[int], int | None, bool]:
-    """Parse XNACK after its mode. Returns the ids, RETRYCOUNT and FORCE."""
-    ids, retry_count, is_forced = [], None, False
-    at = 4
-    while at < len(argv):
-        word, left = argv[at].lower(), len(argv) - at - 1
-        if word == b"ids" and left:
-            count = parse.integer_in(argv[at + 1], 1, MAX_NACKED_IDS, "ERR numids must be a positive integer")
-            if count >= left:
-                raise CommandError("ERR number of IDs doesn't match numids")
-            at += 2 + count
-            ids = argv[at - count : at]
-        elif word == b"retrycount" and left:
-            retry_count = parse.integer(argv[at + 1])
-            if retry_count < 0:
-                raise CommandError("ERR Invalid RETRYCOUNT value, must be >= 0")
-            at += 2
-        elif word == b"force":
-            is_forced = True
-            at += 1
-        else:
-            raise CommandError(f"ERR Unrecognized XNACK option '{errors.printable(argv[at])}'")
-    if not ids:
-        raise CommandError("ERR syntax error, expected IDS keyword")
-    return list(map(strict_id, ids)), retry_count, is_forced
+_NUMIDS = bounded(1, "ERR numids must be a positive integer", high=MAX_NACKED_IDS)
+_XNACK = Grammar(
+    Option(b"ids", read=counted(_NUMIDS, "ERR number of IDs doesn't match numids")),
+    Option(b"retrycount", bounded(0, "ERR Invalid RETRYCOUNT value, must be >= 0", invalid=errors.NOT_AN_INTEGER)),
+    Option(b"force"),
+    unknown="ERR Unrecognized XNACK option '{}'",
+)
 
 
 @_single_key(
@@ -240,14 +213,16 @@ def xnack(context: Context, argv: list[bytes]) -> int:
     mode = argv[3].lower()
     if mode not in (b"silent", b"fail", b"fatal"):
         raise CommandError("ERR mode must be SILENT, FAIL, or FATAL")
-    numbers, retry_count, is_forced = _parse_nack(argv)
-    if mode == b"fatal" and retry_count is None:
-        retry_count = INT64_MAX
+    options = _XNACK.parse(argv, 4)
+    if b"ids" not in options:
+        raise CommandError("ERR syntax error, expected IDS keyword")
+    numbers = list(map(strict_id, options[b"ids"]))
+    retry_count = options.get(b"retrycount", INT64_MAX if mode == b"fatal" else None)
     stream, group = mutable_group(context, argv[1], argv[2], changes=0, wakes=True)
     released = 0
     for number in numbers:
         pending = group.pending.get(number)
-        if pending is None and (not is_forced or stream.maybe_entry(number) is None):
+        if pending is None and (b"force" not in options or stream.maybe_entry(number) is None):
             continue
         deliveries = 0 if pending is None else max(0, pending.deliveries - (mode == b"silent"))
         group.nack(number, deliveries if retry_count is None else retry_count)

@@ -4,13 +4,11 @@ from __future__ import annotations
 
 from functools import partial
 
-from redraft.commands import errors, parse
 from redraft.commands.context import Context
+from redraft.commands.grammar import Grammar, Option, bounded, counted
 from redraft.commands.stream_access import mutable_stream
 from redraft.commands.stream_arguments import ACKED, DELREF, POLICIES, strict_id
 from redraft.commands.table import command
-from redraft.common.integers import INT64_MAX
-from redraft.errors import CommandError
 from redraft.levels import REDIS_8
 from redraft.values.stream import Stream
 
@@ -23,23 +21,17 @@ _deletion = partial(
 )  # fmt: skip
 
 
+_NUMIDS = bounded(1, "ERR Number of IDs must be a positive integer")
+_GRAMMAR = Grammar(
+    Option(b" ".join(POLICIES), into=b"policy", once=True),
+    Option(b"ids", read=counted(_NUMIDS, "ERR The `numids` parameter must match the number of arguments")),
+)
+
+
 def _parse(argv: list[bytes], at: int) -> tuple[bytes | None, list[bytes]]:
     """Return the policy and the unparsed ids, which start at position `at` in either order."""
-    policy, ids = None, []
-    while at < len(argv):
-        word = argv[at].lower()
-        if word in POLICIES and policy is None:
-            policy = word
-            at += 1
-        elif word == b"ids" and at + 1 < len(argv):
-            count = parse.integer_in(argv[at + 1], 1, INT64_MAX, "ERR Number of IDs must be a positive integer")
-            at += 2 + count
-            if at > len(argv):
-                raise CommandError("ERR The `numids` parameter must match the number of arguments")
-            ids = argv[at - count : at]
-        else:
-            raise CommandError(errors.SYNTAX)
-    return policy, ids
+    options = _GRAMMAR.parse(argv, at)
+    return options.get(b"policy"), options.get(b"ids", [])
 
 
 def _delete(stream: Stream, number: int, policy: bytes | None) -> int:

@@ -6,9 +6,10 @@ from functools import partial
 from itertools import islice
 from typing import Any
 
-from redraft.commands import errors, parse
+from redraft.commands import errors
 from redraft.commands.context import Context
 from redraft.commands.events import for_written_keys
+from redraft.commands.grammar import Grammar, Option, bounded
 from redraft.commands.key_finders import StreamsFinder
 from redraft.commands.reservations import must_queue
 from redraft.commands.stream_access import (
@@ -60,25 +61,18 @@ _xgroup = partial(_stream, keys=(2, 2, 1), since="5.0.0")
 container("XGROUP", -2, group="stream", since="5.0.0", summary="Manage consumer groups", help_acl="stream")
 
 
+_ENTRIES_READ = Option(
+    b"entriesread", bounded(-1, "ERR value for ENTRIESREAD must be positive or -1", invalid=errors.NOT_AN_INTEGER)
+)
+_CREATE = Grammar(_ENTRIES_READ, Option(b"mkstream"), unknown=errors.wrong_subcommand)
+_SETID = Grammar(_ENTRIES_READ, unknown=errors.wrong_subcommand)
+
+
 def _group_options(argv: list[bytes]) -> tuple[bool, int | None]:
     """Parse the MKSTREAM and ENTRIESREAD options of XGROUP CREATE and SETID."""
-    make, entries_read = False, None
-    creates = argv[1].lower() == b"create"
-    at = 5
-    while at < len(argv):
-        word = argv[at].lower()
-        if creates and word == b"mkstream":
-            make = True
-            at += 1
-        elif word == b"entriesread" and at + 1 < len(argv):
-            number = parse.integer(argv[at + 1])
-            if number < -1:
-                raise CommandError("ERR value for ENTRIESREAD must be positive or -1")
-            entries_read = None if number == -1 else number
-            at += 2
-        else:
-            raise errors.wrong_subcommand(argv)
-    return make, entries_read
+    options = (_CREATE if argv[1].lower() == b"create" else _SETID).parse(argv, 5)
+    entries_read = options.get(b"entriesread")
+    return b"mkstream" in options, None if entries_read == -1 else entries_read
 
 
 def _capped(context: Context, stream: Stream, entries_read: int | None) -> int | None:

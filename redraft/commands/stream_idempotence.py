@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from functools import partial
 
-from redraft.commands import errors, parse
+from redraft.commands import errors
 from redraft.commands.context import Context
+from redraft.commands.grammar import Grammar, Option, bounded
 from redraft.commands.stream_access import mutable_stream
 from redraft.commands.stream_arguments import existing_stream, strict_id
 from redraft.commands.table import command
@@ -15,8 +16,6 @@ from redraft.resp.reply import OK, Status
 from redraft.values.stream import Stream
 from redraft.values.stream_producers import Producers
 from redraft.values.thresholds import DEFAULT_DURATION_S, DEFAULT_SIZE, MAX_DURATION_S, MAX_SIZE
-
-_SETTINGS = {b"IDMP-DURATION": (MAX_DURATION_S, "seconds"), b"IDMP-MAXSIZE": (MAX_SIZE, "entries")}
 
 _single_key = partial(command, group="stream", acl="stream", keys=(1, 1, 1), access="RW update", level=REDIS_8)
 
@@ -43,6 +42,16 @@ def maybe_original(context: Context, stream: Stream | None, producer: bytes, ide
     return stream.producers.maybe_entry_id(producer, idempotent_id, context.now_ms)
 
 
+def _setting(name: str, maximum: int, unit: str) -> Option:
+    value = bounded(
+        1, f"ERR {name} must be between 1 and {maximum} {unit}", high=maximum, invalid=errors.NOT_AN_INTEGER
+    )
+    return Option(name.lower().encode(), value, once=True, conflict=f"ERR {name} specified multiple times")
+
+
+_SETTINGS = Grammar(_setting("IDMP-DURATION", MAX_DURATION_S, "seconds"), _setting("IDMP-MAXSIZE", MAX_SIZE, "entries"))
+
+
 @_single_key(
     "XCFGSET", -2, "write fast", since="8.6.0",
     summary="Set how long a stream remembers idempotent ids, and how many per producer",
@@ -50,21 +59,11 @@ def maybe_original(context: Context, stream: Stream | None, producer: bytes, ide
 )  # fmt: skip
 def xcfgset(context: Context, argv: list[bytes]) -> Status:
     stream = existing_stream(context, argv[1])
-    given: dict[bytes, int] = {}
-    for at in range(2, len(argv), 2):
-        name = argv[at].upper()
-        if name not in _SETTINGS or at + 1 == len(argv):
-            raise CommandError(errors.SYNTAX)
-        if name in given:
-            raise CommandError(f"ERR {name.decode()} specified multiple times")
-        given[name] = parse.integer(argv[at + 1])
-        maximum, unit = _SETTINGS[name]
-        if not 1 <= given[name] <= maximum:
-            raise CommandError(f"ERR {name.decode()} must be between 1 and {maximum} {unit}")
+    given = _SETTINGS.parse(argv, 2)
     if not given:
         raise CommandError("ERR At least one parameter must be specified")
     old = Producers() if stream.producers is None else stream.producers
-    settings = given.get(b"IDMP-DURATION", old.duration_s), given.get(b"IDMP-MAXSIZE", old.max_size)
+    settings = given.get(b"idmp-duration", old.duration_s), given.get(b"idmp-maxsize", old.max_size)
     if stream.producers is None or settings != (old.duration_s, old.max_size):
         mutable_stream(context, argv[1]).producers = Producers(*settings, old.added, old.duplicates)
         context.db.changes += 1

@@ -10,6 +10,7 @@ from typing import Any
 from redraft.commands import errors, parse
 from redraft.commands.context import Context
 from redraft.commands.events import for_written_keys
+from redraft.commands.grammar import Grammar, Option, bounded
 from redraft.commands.key_finders import StreamsFinder
 from redraft.commands.stream_access import mutable_stream
 from redraft.commands.stream_arguments import BLOCKED_COUNT, LAST, interval, parse_add_options, parse_read, strict_id
@@ -122,6 +123,18 @@ def xtrim(context: Context, argv: list[bytes]) -> Any:
     return trimmed
 
 
+def _checked_deleted_id(max_deleted_id: int, last_id: int) -> int:
+    if last_id < max_deleted_id:
+        raise CommandError("ERR The ID specified in XSETID is smaller than the provided max_deleted_entry_id")
+    return max_deleted_id
+
+
+_XSETID = Grammar(
+    Option(b"entriesadded", bounded(0, "ERR entries_added must be positive", invalid=errors.NOT_AN_INTEGER)),
+    Option(b"maxdeletedid", strict_id, finish=_checked_deleted_id),
+)
+
+
 @_single_key(
     "XSETID", -3, "write denyoom fast", since="5.0.0", access="RW update",
     summary="Set a stream's last id, entry counter and highest deleted id",
@@ -130,20 +143,8 @@ def xtrim(context: Context, argv: list[bytes]) -> Any:
 )  # fmt: skip
 def xsetid(context: Context, argv: list[bytes]) -> Any:
     last_id = strict_id(argv[2])
-    entries_added = None
-    max_deleted_id = 0
-    for at in range(3, len(argv), 2):
-        word = argv[at].lower()
-        if at + 1 == len(argv) or word not in (b"entriesadded", b"maxdeletedid"):
-            raise CommandError(errors.SYNTAX)
-        if word == b"entriesadded":
-            entries_added = parse.integer(argv[at + 1])
-            if entries_added < 0:
-                raise CommandError("ERR entries_added must be positive")
-        else:
-            max_deleted_id = strict_id(argv[at + 1])
-            if last_id < max_deleted_id:
-                raise CommandError("ERR The ID specified in XSETID is smaller than the provided max_deleted_entry_id")
+    options = _XSETID.parse(argv, 3, last_id)
+    entries_added, max_deleted_id = options.get(b"entriesadded"), options.get(b"maxdeletedid")
     stream = context.collection(argv[1], Stream)
     if stream is None:
         raise CommandError(errors.NO_SUCH_KEY)
@@ -173,13 +174,12 @@ def xlen(context: Context, argv: list[bytes]) -> Any:
     return 0 if stream is None else stream.size
 
 
+_XRANGE = Grammar(Option(b"count", parse.integer))
+
+
 def _range(context: Context, argv: list[bytes], first: bytes, last: bytes, *, backwards: bool) -> Any:
     start, end = interval(first, last)
-    count: int | None = None
-    for at in range(4, len(argv), 2):
-        if argv[at].lower() != b"count" or at + 1 == len(argv):
-            raise CommandError(errors.SYNTAX)
-        count = parse.integer(argv[at + 1])
+    count = _XRANGE.parse(argv, 4).get(b"count")
     stream = context.collection(argv[1], Stream)
     if stream is None:
         return []
