@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from enum import IntEnum
+from functools import lru_cache
 from itertools import pairwise
 
 import msgspec
 
-from redraft.ids import FIRST_SHARD_GROUP, NO_NODE, SLOT_COUNT, GroupId, NodeId
+from redraft.ids import FIRST_SHARD_GROUP, MAX_SHARDS, NO_NODE, SLOT_COUNT, GroupId, NodeId
 from redraft.levels import FIRST
 from redraft.slots import SlotRanges
 
@@ -24,6 +25,7 @@ def slot_ranges(shards: int) -> list[tuple[int, int]]:
     return [(first, after - 1) for first, after in pairwise(begins)]
 
 
+@lru_cache(maxsize=MAX_SHARDS)
 def first_slots(group: GroupId, first_shards: int) -> SlotRanges:
     """Return a shard's initial slots in a cluster bootstrapped with `first_shards` shards."""
     place = group - FIRST_SHARD_GROUP
