@@ -40,6 +40,7 @@ with an error if restarted on their data directory. A new cluster starts at the 
 | 22    | Redis 8 and Valkey 9 commands; entry format 3              | shard.entry                    |
 | 23    | User changes record what configuration files declare       | cluster.users                  |
 | 23    | Confirmation of corrected key sizes after an upgrade       | node.replica.recount_hold      |
+| 24    | New clusters have the reply formats of Redis 8             | node.base.state                |
 """
 
 FIRST = 1
@@ -76,5 +77,6 @@ SHARD_FEED = 21
 REDIS_8 = 22
 DECLARED_USERS = 23
 EXACT_SIZES = 23
-NEWEST = 23
+REDIS_8_FORMATS = 24
+NEWEST = 24
 """The highest level this version supports."""

@@ -64,6 +64,7 @@ from redraft.levels import (
     FRESH_PLANS,
     MOVES,
     REDIS_8,
+    REDIS_8_FORMATS,
     REPLICAS,
     SHARDS,
     TRANSACTIONS,
@@ -106,6 +107,8 @@ class ClusterMetadata(msgspec.Struct, frozen=True, array_like=True):
     """Like `eviction_hold`, for a version that could count collections at a fraction of their size."""
     recounted: tuple[NodeId, ...] = ()
     """The nodes that have reported that they do not need `recount_hold`."""
+    predates_redis_8_formats: bool = False
+    """Like `predates_redis_8`, for a version that had the field order and error texts of Redis 7.0."""
 
     def after(self, change: Change) -> ClusterMetadata:
         """Return the version after `change`, or `self` if it has no effect. Raises RefusedError."""
@@ -210,6 +213,7 @@ class ClusterMetadata(msgspec.Struct, frozen=True, array_like=True):
             min_replicas_hold=self.min_replicas_hold or change.level < REDIS_8,
             recount_hold=self.recount_hold or change.level < EXACT_SIZES,
             predates_redis_8=self.predates_redis_8 or change.level < REDIS_8,
+            predates_redis_8_formats=self.predates_redis_8_formats or change.level < REDIS_8_FORMATS,
         )
 
     def _confirm_sizes(self, change: ConfirmSizes) -> ClusterMetadata:

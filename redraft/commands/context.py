@@ -52,6 +52,7 @@ class Context:
         "database",
         "db",
         "extends_replies",
+        "has_redis_8_formats",
         "in_transaction",
         "key_cursors",
         "keyspace",
@@ -97,6 +98,8 @@ class Context:
         """This node's reply size limit. Replicated state must not depend on it."""
         self.extends_replies: Callable[[], bool] = lambda: True
         """Whether reads may return the fields that Redis 7.2 added to older replies."""
+        self.has_redis_8_formats: Callable[[], bool] = lambda: True
+        """Whether reads return the fields of Redis 8.6, in its order."""
         self.redis_version: Callable[[], RedisVersion] = lambda: NEWEST_REDIS
         """Returns the version that this node reports; only for reads. Replicated state must not depend on it."""
         self.scripts: Any = None

@@ -1,8 +1,7 @@
 """XINFO: introspection of streams, consumer groups and consumers (Redis: t_stream.c).
 
-Fields newer than Redis 7.0 follow the older ones, which some clients read by position, and are omitted while the node
-reports version 7.0. go-redis rejects fields that it does not know, so those of Redis 8.6 and 8.8 appear only once their
-feature is used, unless the node is configured to report 8.8.
+Some clients read fields by position, and go-redis rejects those that it does not know. So without the formats of
+Redis 8, newer fields follow those of Redis 7.0, and the newest appear only once their feature is used.
 """
 
 from __future__ import annotations
@@ -23,8 +22,10 @@ from redraft.values.stream_groups import NEVER, Group
 from redraft.values.stream_lag import lag
 from redraft.values.stream_node import MAX_ID, format_id
 from redraft.values.stream_producers import Producers
+from redraft.values.stream_radix import radix_tree_nodes
 
 FULL_COUNT = 10
+_Fields = list[tuple[bytes, Any]]
 
 container("XINFO", -2, group="stream", since="5.0.0", summary="Inspect streams", help_acl="stream")
 
@@ -33,8 +34,14 @@ _xinfo = partial(
 )
 
 
-def _reports_feature(context: Context, *, is_used: bool) -> bool:
-    return context.redis_version() >= ((7, 2) if is_used else (8, 8))
+def _reports_feature(context: Context, since: tuple[int, int], *, is_used: bool) -> bool:
+    if is_used:
+        return context.redis_version() >= (7, 2)
+    return context.has_redis_8_formats() and context.redis_version() >= since
+
+
+def _ordered(context: Context, before: _Fields, newer: _Fields, after: _Fields) -> Map:
+    return Map(before + newer + after if context.has_redis_8_formats() else before + after + newer)
 
 
 def _saturated(count: int | None) -> int | None:
@@ -47,7 +54,7 @@ def _seen_ms(context: Context, group: Group, consumer: bytes) -> int:
 
 
 def _idempotence_fields(context: Context, stream: Stream) -> list[tuple[bytes, int]]:
-    if not _reports_feature(context, is_used=stream.producers is not None):
+    if not _reports_feature(context, (8, 6), is_used=stream.producers is not None):
         return []
     producers = Producers() if stream.producers is None else stream.producers
     tracked = producers.unexpired(context.clock_ms)
@@ -78,7 +85,7 @@ def xinfo_stream(context: Context, argv: list[bytes]) -> Any:
     fields = [
         (b"length", stream.size),
         (b"radix-tree-keys", len(stream.nodes)),
-        (b"radix-tree-nodes", len(stream.nodes) + 1),
+        (b"radix-tree-nodes", radix_tree_nodes(stream) if context.has_redis_8_formats() else len(stream.nodes) + 1),
         (b"last-generated-id", format_id(stream.last_id)),
         (b"max-deleted-entry-id", format_id(stream.max_deleted_id)),
         (b"entries-added", _saturated(stream.entries_added)),
@@ -87,11 +94,12 @@ def xinfo_stream(context: Context, argv: list[bytes]) -> Any:
     newer = _idempotence_fields(context, stream)
     if len(argv) > 3:
         groups = [_group_in_full(context, stream, name, stream.groups[name], count) for name in sorted(stream.groups)]
-        return Map([*fields, (b"entries", format_entries(stream.walk(0, MAX_ID), count)), (b"groups", groups), *newer])
+        entries = format_entries(stream.walk(0, MAX_ID), count)
+        return _ordered(context, fields, newer, [(b"entries", entries), (b"groups", groups)])
     first = next(stream.walk(0, MAX_ID), None)
     last = next(stream.walk(0, MAX_ID, backwards=True), None)
     edges = [(b"first-entry", first and format_entry(first)), (b"last-entry", last and format_entry(last))]
-    return Map([*fields, (b"groups", len(stream.groups)), *edges, *newer])
+    return _ordered(context, fields, newer, [(b"groups", len(stream.groups)), *edges])
 
 
 def _group_in_full(context: Context, stream: Stream, name: bytes, group: Group, count: int) -> Map:
@@ -104,21 +112,17 @@ def _group_in_full(context: Context, stream: Stream, name: bytes, group: Group, 
     for consumer in group.consumers():
         owned = group.owned_by(consumer)
         own = [[format_id(number), *group.pending[number][1:3]] for number in islice(owned, max_count)]
-        seen_ms = _seen_ms(context, group, consumer)
-        fields = Map([(b"name", consumer), (b"seen-time", seen_ms), (b"pel-count", len(owned)), (b"pending", own)])
-        if context.extends_replies():
-            fields.append((b"active-time", group.last_active_ms(consumer)))
-        consumers.append(fields)
+        seen = [(b"name", consumer), (b"seen-time", _seen_ms(context, group, consumer))]
+        active = [(b"active-time", group.last_active_ms(consumer))] if context.extends_replies() else []
+        consumers.append(_ordered(context, seen, active, [(b"pel-count", len(owned)), (b"pending", own)]))
     nacked = len(group.owned_by(None))
-    newer = [(b"nacked-count", nacked)] if _reports_feature(context, is_used=nacked > 0) else []
-    return Map(
-        [
-            (b"name", name), (b"last-delivered-id", format_id(group.last_id)),
-            (b"entries-read", _saturated(group.entries_read)), (b"lag", _saturated(lag(stream, group))),
-            (b"pel-count", len(group)), (b"pending", pending), (b"consumers", consumers),
-            *newer,
-        ]
-    )  # fmt: skip
+    newer = [(b"nacked-count", nacked)] if _reports_feature(context, (8, 8), is_used=nacked > 0) else []
+    fields = [
+        (b"name", name), (b"last-delivered-id", format_id(group.last_id)),
+        (b"entries-read", _saturated(group.entries_read)), (b"lag", _saturated(lag(stream, group))),
+        (b"pel-count", len(group)),
+    ]  # fmt: skip
+    return _ordered(context, fields, newer, [(b"pending", pending), (b"consumers", consumers)])
 
 
 @_xinfo(

@@ -261,6 +261,7 @@ class Node(NodeServices[ShardContext]):
         shard.first_ownership = first_ownership
         shard.executor.read_context.redis_version = self.redis_version
         shard.executor.read_context.extends_replies = self.extends_replies
+        shard.executor.read_context.has_redis_8_formats = self.has_redis_8_formats
         shard.executor.read_context.key_cursors = KeyCursors(self.random, self._scans_in_key_order)
         shard_ctx = ShardContext(self, shard, stored.storage, partial(SessionContext, self), self._factories)
         self.shards.append(shard_ctx)

@@ -238,6 +238,7 @@ class Speculator:
         executor.read_context.scripts = self.services
         executor.read_context.redis_version = self._apply_executor.read_context.redis_version
         executor.read_context.extends_replies = self._apply_executor.read_context.extends_replies
+        executor.read_context.has_redis_8_formats = self._apply_executor.read_context.has_redis_8_formats
         executor.read_context.key_cursors = self._apply_executor.read_context.key_cursors
         executor.limit_replies(self._apply_executor.read_context.replies)
         self._meter = SpeculationMeter(self.quota, batch)

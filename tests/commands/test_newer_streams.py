@@ -71,20 +71,20 @@ def test_idle_counts_from_the_last_attempt_and_inactive_from_the_last_delivery(s
     assert shell.run("XINFO CONSUMERS s g")[0][2:] == [(b"idle", 321)]
 
 
-def test_newer_fields_are_appended_once_their_feature_is_used(shell):
+def test_the_older_formats_append_newer_fields_once_their_feature_is_used(shell):
     def names():
         full = dict(shell.run("XINFO STREAM s FULL"))
         return [*dict(shell.run("XINFO STREAM s"))], [*full], [*dict(full[b"groups"][0])]
 
-    shell.context.redis_version = lambda: (8, 6, 0)
-    old = names()
+    assert [*map(len, names())] == [16, 15, 7]
     shell.context.redis_version = lambda: (8, 8, 0)
+    assert [*map(len, names())] == [16, 15, 8]
+    shell.context.has_redis_8_formats = lambda: False
+    old = names()
+    run(shell, "XADD s IDMPAUTO p * f v; XNACK s g FAIL IDS 1 1")
     new = names()
     assert [list(map(len, each)) for each in (old, new)] == [[10, 9, 7], [16, 15, 8]]
     assert all(longer[: len(shorter)] == shorter for shorter, longer in zip(old, new, strict=True))
-    run(shell, "XADD s IDMPAUTO p * f v; XNACK s g FAIL IDS 1 1")
-    shell.context.redis_version = lambda: (8, 6, 0)
-    assert names() == new
     shell.context.redis_version = lambda: REDIS_7_0
     assert names() == old
 

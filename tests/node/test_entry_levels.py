@@ -153,5 +153,29 @@ def test_an_upgraded_cluster_keeps_its_xinfo_fields_until_the_version_is_set() -
         for node in 2, 3:  # the leader runs the script
             say(fleet, fleet[node].connect(), f"CONFIG SET redis-version {version}")
         stream, popped = say(fleet, client, "XINFO STREAM s", "EVAL return(redis.call(unpack(ARGV))) 0 BLPOP l 0")
-        assert b"idmp-duration" not in stream
-        assert (popped is None) == bool(added)
+        assert (b"idmp-duration" in stream) == (popped is None) == bool(added)
+
+
+@pytest.mark.parametrize("first_level", [REDIS_8, NEWEST])
+def test_all_nodes_keep_the_formats_that_the_cluster_began_with(first_level: int) -> None:
+    fleet = Fleet(world=FourShardWorld)
+    restart(fleet, 3, first_level)
+    fleet.pass_time(5000)
+    for node in fleet.worlds:
+        restart(fleet, node)
+    fleet.pass_time(8000)
+    say(fleet, fleet[1].connect(), f"XADD {A} * f v")
+    info = f"XINFO STREAM {A}"
+    routes = (
+        [info], [f"INCR {B}", info], ["MULTI", f"XADD {A} * f v", info, "EXEC"], ["MULTI", f"INCR {B}", info, "EXEC"],
+        ["MULTI", f"GET {B}", info, "EXEC"], [f"EVAL return(redis.call(unpack(ARGV))) 2 {A} {B} {info}"],
+    )  # fmt: skip
+    for version, is_shown in ("auto", first_level == NEWEST), ("8.6.0", True), ("8.4.0", False):
+        clients = [world.connect() for world in fleet.worlds.values()]
+        for client in clients:
+            say(fleet, client, f"CONFIG SET redis-version {version}")
+        for client in clients:
+            for lines in routes:
+                replies = str(say(fleet, client, *lines))
+                assert ("last-entry" in replies, "idmp-duration" in replies) == (True, is_shown), (version, lines)
+        assert all(world.node.extends_replies() for world in fleet.worlds.values())

@@ -14,23 +14,18 @@ from oracle.newer_servers import agree, few_examples
 from support.tries import tries
 
 ORACLE = "redis8"
-IGNORED = (b"idle", b"seen-time", b"radix-tree-keys", b"radix-tree-nodes")
-UNUSED = {
-    b"idmp-duration": 100, b"idmp-maxsize": 100, b"pids-tracked": 0, b"iids-tracked": 0, b"iids-added": 0,
-    b"iids-duplicates": 0, b"nacked-count": 0,
-}  # fmt: skip
-"""The fields that redraft omits until their feature is used."""
+IGNORED = (b"idle", b"seen-time", b"radix-tree-keys", b"radix-tree-nodes")  # a trim can leave Redis an empty node
 
 
 def comparable(reply: Typed) -> Typed:
-    """Ignore the order of XINFO's fields, and keep only the special values of times."""
+    """Keep only the special values of times. Redis 8.6 has no `nacked-count`, so redraft omits a zero."""
     if not isinstance(reply, tuple) or not isinstance(reply[1], list):
         return reply
     elements = list(map(comparable, reply[1]))
     if elements[:1] in ([b"length"], [b"name"]):
         fields = {name: value for name, value in zip(elements[::2], elements[1::2], strict=True) if name not in IGNORED}
         times = {name: min(fields[name], 0) for name in fields.keys() & {b"inactive", b"active-time"}}
-        return reply[0], UNUSED | fields | times
+        return reply[0], [field for field in (fields | times).items() if field != (b"nacked-count", 0)]
     if len(elements) in (3, 4) and isinstance(elements[-1], int):
         elements[-2] = elements[-2] < 0, elements[-2] > 1_000_000
     return reply[0], elements
@@ -67,3 +62,15 @@ def test_lag_and_consumer_creation_match_redis(server, redis8):
             lines += call.format(n=random.randrange(9), m=random.randrange(9)), "XINFO GROUPS s"
         commands = [tuple(line.encode().split()) for line in [*lines, "XINFO STREAM s FULL"]]
         agree(server.port, redis8.port, 2, commands, ALLOWANCES)
+
+
+def test_the_radix_tree_has_the_size_that_redis_reports(server, redis8):
+    random = Random(0)
+    ids = sorted({(random.getrandbits(random.choice((1, 9, 40))), random.randrange(1, 600)) for _ in range(100)})
+    lines = ["CONFIG SET stream-node-max-entries 1", "XGROUP CREATE s g 0 MKSTREAM", "XINFO STREAM s"]
+    for milliseconds, sequence_number in ids:
+        lines += f"XADD s {milliseconds}-{sequence_number} f v", "XINFO STREAM s"
+    for length in range(90, -1, -3):
+        lines += f"XTRIM s MAXLEN {length}", "XINFO STREAM s"
+    lines.append("CONFIG SET stream-node-max-entries 100")
+    agree(server.port, redis8.port, 2, [tuple(line.encode().split()) for line in lines], {})

@@ -120,11 +120,18 @@ class NodeState(Generic[S_co]):
         return reported_version(self.settings.redis_version, level)
 
     def extends_replies(self) -> bool:
-        """Whether replies follow Redis 7.2 and later: more fields, shortest doubles, blocking pops in scripts. Some
-        older clients reject them, so an upgraded cluster changes only if `redis-version` is set."""
-        if self.config.table.predates_redis_8 and self.settings.redis_version == AUTO:
+        """Whether replies follow Redis 7.2 and later: appended fields, shortest doubles, blocking pops in scripts."""
+        return self._follows((7, 2), is_cluster_older=self.config.table.predates_redis_8)
+
+    def has_redis_8_formats(self) -> bool:
+        """Whether replies also have the fields, field order and error texts of Redis 8.6."""
+        return self._follows((8, 6), is_cluster_older=self.config.table.predates_redis_8_formats)
+
+    def _follows(self, version: tuple[int, int], *, is_cluster_older: bool) -> bool:
+        """Clients may rely on the replies that their cluster began with, so those change only with `redis-version`."""
+        if is_cluster_older and self.settings.redis_version == AUTO:
             return False
-        return self.redis_version() >= (7, 2)
+        return self.redis_version() >= version
 
     def is_sharded(self) -> bool:
         """Whether more than one shard is listed."""
