@@ -27,26 +27,26 @@ def begin_to_serve(node: Node, persist: Callable[[list[Persist]], None]) -> None
             if persists := node.drive_raft():
                 persist(persists)
                 node.on_persisted(persists)
-            elif not node.flush_pacer.flush_during_replay():
+            elif not node.storage.flush_pacer.flush_during_replay():
                 return
 
     rafts = dict(all_groups(node))
     for group, raft in rafts.items():
         # Peers may yet reject this initial member, or report that the shard has moved.
-        if raft.is_alone and not node.bootstrap.in_progress and group not in node.state_loss.held_back:
+        if raft.is_alone and not node.network.bootstrap.in_progress and group not in node.network.state_loss.held_back:
             raft.campaign()
     settle()
     node.user_service.start()
     node.loading = False
     serve_reports(node)
     node.on_mode_changed()
-    node.refresh_routing()
+    node.routing.refresh()
     for shard_ctx in node.shards:
         shard_ctx.leadership.refresh()
     settle()
     if all(raft.is_alone for raft in rafts.values()):
         for _ in range(BOOTSTRAP_STEPS):
-            node.membership.tick()
+            node.placement.membership.tick()
             settle()
 
 
@@ -65,8 +65,8 @@ def flush_at_stop(node: Node) -> None:
 
 def _close_log_gaps(node: Node) -> None:
     # Completing one shard's flush can reveal corruption in another shard's log.
-    while node.log_repair.has_gaps():
-        node.log_repair.close_gaps()
+    while node.guards.log_repair.has_gaps():
+        node.guards.log_repair.close_gaps()
         for shard_ctx in node.shards:
             if shard_ctx.flusher.gap_end:
                 shard_ctx.flusher.run_to_end()

@@ -159,13 +159,15 @@ class App:
                 node = self._open_node(directory, members, address, store, storages, opened, persistence)
                 self._maybe_raise_format = partial(maybe_raise_format, node, directory, store)
                 # Before the reactor opens a session, since the password may have changed while the data was loading.
-                node.shared_config = self._control = ControlClient.register(settings, node.pause.catch_up)
+                node.server.shared_config = self._control = ControlClient.register(
+                    settings, node.clients.pause.catch_up
+                )
                 node.startup_gate.close()
                 reactor = Reactor(node, persistence, listeners, certificates)
                 self._scrubber = Scrubber(node, store, storages, reactor.wake)
                 gc_control.enable_manual_gc()
                 trio.run(self._serve, node, reactor, persistence, http)
-                if node.members.was_removed() or isinstance(self._failure, RemovedError):
+                if node.network.members.was_removed() or isinstance(self._failure, RemovedError):
                     directory.set_identity(structs.replace(directory.identity, removed=True))
                 if self._failure is None:
                     self._close(node, persistence)
@@ -223,31 +225,36 @@ class App:
             first_shards=identity.first_shards,
         )
         _follow_version(node)
-        node.limits.machine_bytes, node.limits.measure_free = capacity.machine_bytes(), capacity.free_bytes
-        node.limits.address_space_bytes = capacity.address_space_bytes()
-        node.resize_value_cache()
+        node.clients.limits.machine_bytes, node.clients.limits.measure_free = (
+            capacity.machine_bytes(),
+            capacity.free_bytes,
+        )
+        node.clients.limits.address_space_bytes = capacity.address_space_bytes()
+        node.memory.guard.reset()
         reclaimer = self._reclaimer = Reclaimer(node, self._disk, store, storages)
         self._process = node.process = SystemProcess(settings, images, store, persistence, empty_bytes, reclaimer.needs)
         node.cluster = Cluster(identity.cluster_id, settings.cluster_secret, settings.requirepass)
-        node.members.initial_addresses = {NodeId(number): each for number, each in identity.addresses.items()}
-        node.members.configured = members
-        node.members.own_address = address
-        node.members.incarnation = identity.incarnation
-        node.members.initial_replicas = identity.replicas
-        node.members.incarnations = directory.peer_incarnations()
-        node.members.save_incarnation = directory.save_incarnation
-        node.members.mark_outdated = lambda: directory.set_identity(structs.replace(directory.identity, outdated=True))
+        node.network.members.initial_addresses = {NodeId(number): each for number, each in identity.addresses.items()}
+        node.network.members.configured = members
+        node.network.members.own_address = address
+        node.network.members.incarnation = identity.incarnation
+        node.network.members.initial_replicas = identity.replicas
+        node.network.members.incarnations = directory.peer_incarnations()
+        node.network.members.save_incarnation = directory.save_incarnation
+        node.network.members.mark_outdated = lambda: directory.set_identity(
+            structs.replace(directory.identity, outdated=True)
+        )
         if identity.founding:
             others = [NodeId(number) for number in identity.first_voters if number != identity.node_id]
-            node.bootstrap.begin(
+            node.network.bootstrap.begin(
                 others, lambda: directory.set_identity(structs.replace(directory.identity, founding=False))
             )
         self._watermark_file = WatermarkFile(directory)
-        node.state_loss.read(directory.read_boot_history(), directory.read_watermarks())
+        node.network.state_loss.read(directory.read_boot_history(), directory.read_watermarks())
         kept: list[bytes] = []
-        node.state_loss.save_boot_history = kept.append
-        node.state_loss.born_ns = directory.born_ns()
-        node.state_loss.peer_watermarks.save = self._watermark_file.keep
+        node.network.state_loss.save_boot_history = kept.append
+        node.network.state_loss.born_ns = directory.born_ns()
+        node.network.state_loss.peer_watermarks.save = self._watermark_file.keep
         stagings: dict[GroupId, SnapshotStaging] = {}
         self._storages = storages
 
@@ -259,8 +266,8 @@ class App:
         for shard_ctx in node.shards:
             add_staging(shard_ctx)
         node.shard_added.subscribe(add_staging)
-        node.state_loss.begin()
-        node.fencing.receive_snapshot = partial(SnapshotReceiver, node, stagings)
+        node.network.state_loss.begin()
+        node.network.fencing.receive_snapshot = partial(SnapshotReceiver, node, stagings)
         loaded_indexes = [shard_ctx.shard.applied.index for shard_ctx in node.shards]
         # Apply the known committed entries before writing anything.
         persists = node.drive_raft()
@@ -269,7 +276,7 @@ class App:
         store.open_for_writing()
         release_free_memory()  # the buffers that verified the log, before the images start to compact
         opened.open_first(images)
-        node.state_loss.save_boot_history = directory.save_boot_history
+        node.network.state_loss.save_boot_history = directory.save_boot_history
         for data in kept[-1:]:
             directory.save_boot_history(data)
         persistence.seed_latency_us(measure_fsync_us(directory.log_path))
@@ -278,12 +285,14 @@ class App:
             node.on_persisted(persists)
         node.user_service.store.open(read_access(directory), partial(write_access, directory))
         begin_to_serve(node, persistence.write_now)
-        store.enable_rebuild(node.log_repair, threading.Lock)
-        node.statistics.keys_loaded = sum(shard_ctx.shard.keyspace.statistics()["keys"] for shard_ctx in node.shards)
+        store.enable_rebuild(node.guards.log_repair, threading.Lock)
+        node.stats.counters.keys_loaded = sum(
+            shard_ctx.shard.keyspace.statistics()["keys"] for shard_ctx in node.shards
+        )
         replayed = sum(shard_ctx.shard.applied.index for shard_ctx in node.shards) - sum(loaded_indexes)
         log.info(
             "loaded %s in %.2f s, %s replayed",
-            counted(node.statistics.keys_loaded, "key", grouped=False), time.monotonic() - began,
+            counted(node.stats.counters.keys_loaded, "key", grouped=False), time.monotonic() - began,
             counted(replayed, "log entry", "log entries", grouped=False),
         )  # fmt: skip
         return node
@@ -320,8 +329,8 @@ class App:
                 reactor.wake,
             )
             reactor.on_snapshot_needed = lambda shard_ctx, peer: start_work(partial(snapshots.send, shard_ctx, peer))
-            node.migrate_sender = self._migrations = MigrateRunner(reactor, start_work)
-            node.rdb_sender = CheckpointExporter(node, reactor, self._storages, start_work)
+            node.server.migrate_sender = self._migrations = MigrateRunner(reactor, start_work)
+            node.server.rdb_sender = CheckpointExporter(node, reactor, self._storages, start_work)
             for option, refusal in LISTENER_OPTIONS.items():
                 self._settings.on_change(option, partial(self._rebind, node, reactor, refusal))
             if self._control is not None:
@@ -345,8 +354,8 @@ class App:
             log.warning("%s", error)
             raise OptionError(refusal) from error
         reactor.acceptor.listen(listeners)
-        if node.members.own_address == before:
-            node.members.own_address = own_address(listeners, tls=tls)
+        if node.network.members.own_address == before:
+            node.network.members.own_address = own_address(listeners, tls=tls)
         announce(listeners)
 
     async def _guarded(self, scope: trio.CancelScope, task: Callable[[], Awaitable[None]], stops_server: bool) -> None:
@@ -385,8 +394,8 @@ class App:
             reactor.writer.backpressure.release_stalled()
             self._maybe_raise_format()
             if rounds % RETENTION_EVERY == 0:
-                node.log_retention.enforce_byte_limit()
-            if node.members.was_removed() and node.shutdown_requested is None:
+                node.storage.log_retention.enforce_byte_limit()
+            if node.network.members.was_removed() and node.shutdown_requested is None:
                 log.warning("this node was removed from the cluster; shutting down")
                 node.shutdown_requested = ShutdownRequest(flush=True)
                 reactor.wake()
@@ -397,14 +406,14 @@ class App:
                 self._migrations.cache.close_idle()
                 if len(node.awake) < len(node.shards):
                     self._opened.close_unused({self._storages[shard_ctx.shard.group].image for shard_ctx in node.awake})
-                if (promises := node.state_loss.peer_watermarks.take_unsaved()) is not None:
+                if (promises := node.network.state_loss.peer_watermarks.take_unsaved()) is not None:
                     self._watermark_file.newest = promises
                     await trio.to_thread.run_sync(self._watermark_file.write)
 
     def _close(self, node: Node, persistence: LogWriter) -> None:
         flush_at_stop(node)
         persistence.sync_if_needed()
-        if (promises := node.state_loss.peer_watermarks.take_unsaved()) is not None:
+        if (promises := node.network.state_loss.peer_watermarks.take_unsaved()) is not None:
             self._watermark_file.keep(promises)
 
 
@@ -419,7 +428,7 @@ def _open_http(settings: Settings, certificates: Certificates) -> HttpPort | Non
 
 def _abort_scripts(node: Node, notify: Handler, number: int, frame: FrameType | None) -> None:
     """Abort a long-running script on a stop signal; otherwise trio would see the signal only after the script ends."""
-    node.busy.stop()
+    node.scripting.busy.stop()
     notify(number, frame)
 
 
@@ -440,7 +449,7 @@ def _follow_version(node: Node) -> None:
         doubles.is_shortest = node.extends_replies()
 
     node.settings.on_change("redis-version", refresh)
-    node.proposals.applied.subscribe(refresh)
+    node.network.proposals.applied.subscribe(refresh)
     refresh()
 
 

@@ -211,8 +211,8 @@ class SystemProcess:
         Python releases the memory of objects up to 512 bytes by itself, but glibc retains the rest. Growth leaves free
         memory too: outgrown dict tables amount to a tenth of the RSS.
         """
-        recorder = node.recorder
-        node.statistics.sample(node.monotonic_ms(), recorder.commands_processed(), recorder.duplicate_commands())
+        recorder = node.stats.recorder
+        node.stats.counters.sample(node.monotonic_ms(), recorder.commands_processed(), recorder.duplicate_commands())
         self._disk.sample()
         self.peak_rss_bytes = max(self.peak_rss_bytes, self.rss_bytes())
         self._shrink_cursor = (self._shrink_cursor + SHRINK_BATCH_SHARDS) % max(SHRINK_BATCH_SHARDS, len(node.shards))

@@ -107,14 +107,14 @@ def test_calls_wait_for_the_bootstrap_although_their_shard_has_a_leader(calls: l
         assert len(say(fleet, client, *calls)) < len(calls)
     fleet.pass_time(3000)
     assert replicas_of(fleet, "k") == {b"1"}
-    assert not fleet[1].node.request_checks
+    assert not fleet[1].node.policy.request_checks
 
 
 def test_a_single_node_has_the_level_from_its_first_command() -> None:
     fleet = Fleet(1)
     assert say(fleet, fleet[1].connect(), "SET k 1 IFNE x") == [b"OK"]
     restart(fleet, 1)
-    assert not fleet[1].node.request_checks
+    assert not fleet[1].node.policy.request_checks
     assert say(fleet, fleet[1].connect(), "SET k 2 IFEQ 1") == [b"OK"]
 
 

@@ -43,7 +43,7 @@ def test_a_migration_includes_databases_created_before_and_during_it() -> None:
     client, slot = fleet[1].connect(), key_slot(b"k")
     to = (fleet[1].node.slot_map.owners[slot] + 1) % 4
     say(fleet, client, "SELECT 1", "SET k 1")
-    fleet[3].node.proposals.propose(MoveSlots(ranges_of({slot}), GroupId(to + 1)), lambda error: None)
+    fleet[3].node.network.proposals.propose(MoveSlots(ranges_of({slot}), GroupId(to + 1)), lambda error: None)
     for number in range(2, 16):
         client.ask(f"SELECT {number}", f"SET k {number}")
         fleet.tick_all()

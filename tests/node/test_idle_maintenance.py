@@ -39,7 +39,7 @@ def test_a_node_stays_awake_to_pack_decoded_collections() -> None:
         client("LINDEX", key, 0)
     pass_ticks(world, LIVE_TICKS - 1)
     assert Packed not in map(type, database.stored_all(keys))
-    assert world.node.quiescence.ticks_to_deadline() == 1
+    assert world.node.timing.quiescence.ticks_to_deadline() == 1
     pass_ticks(world, 3)
     assert set(map(type, database.stored_all(keys))) == {Packed}
-    assert world.node.quiescence.ticks_to_deadline() > 1
+    assert world.node.timing.quiescence.ticks_to_deadline() > 1

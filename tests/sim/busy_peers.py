@@ -28,7 +28,9 @@ class SelectiveResponder(BusyResponder):
 
     def __init__(self, machine: Machine) -> None:
         node = machine.node
-        super().__init__(node.busy, node.peers, node.registry, node.table, node.clock_word, node.gatherer)
+        super().__init__(
+            node.scripting.busy, node.peers, node.registry, node.table, node.clock_word, node.clients.gatherer
+        )
         self._cluster = machine.cluster
 
     def answer(self, peer: NodeId, request: Request) -> Request | None:

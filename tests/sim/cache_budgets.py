@@ -37,7 +37,7 @@ class CacheBudgets(RecurringEvents):
 
     def draw_read_speed(self, machine: Machine) -> None:
         """Choose between prefetching and reading on the event loop."""
-        machine.node.prefetcher.latency.forced = self._random.random() < SLOW_READ_SHARE
+        machine.node.memory.prefetcher.latency.forced = self._random.random() < SLOW_READ_SHARE
 
     def happen(self, machine: Machine) -> bool:
         self.draw_read_speed(machine)
@@ -56,5 +56,7 @@ class CacheBudgets(RecurringEvents):
 
 
 def _counts_of(node: Node) -> Counter[str]:
-    cache = node.value_cache
-    return Counter({"cold reads": cache.misses, "unloads": cache.unloads, "write stalls": node.statistics.write_stalls})
+    cache = node.memory.value_cache
+    return Counter(
+        {"cold reads": cache.misses, "unloads": cache.unloads, "write stalls": node.stats.counters.write_stalls}
+    )

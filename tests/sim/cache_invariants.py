@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 def check_cache(machine: Machine) -> None:
     """Assert the invariants that hold between any two events."""
-    cache = machine.node.value_cache
+    cache = machine.node.memory.value_cache
     assert cache._bytes == sum(size for size, _ in cache._sizes.values()), "the cache's byte total is wrong"
     assert cache._values == sum(values for _, values in cache._sizes.values()), "the cache's value count is wrong"
     shards = [shard_ctx.shard for shard_ctx in machine.node.shards]
@@ -46,6 +46,6 @@ def _check_image(image: Image, database: Database) -> None:
 
 def is_within_budget(machine: Machine) -> bool:
     """Whether a node's values fit its budget, and its cache counts exactly those."""
-    cache = machine.node.value_cache
+    cache = machine.node.memory.value_cache
     resident_bytes = sum(shard_ctx.shard.keyspace.resident_bytes() for shard_ctx in machine.node.shards)
     return cache._bytes == resident_bytes and cache.resident_bytes <= cache.limit_bytes

@@ -250,7 +250,7 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
         """Whether every shard has its preferred leader, so that no transfer is pending."""
         leaders = {group: self._cluster.leader(group) for group in self._cluster.groups[1:]}
         return all(
-            each is not None and each.node.leader_balancer.preferred_leaders().get(group, each.id) == each.id
+            each is not None and each.node.placement.leader_balancer.preferred_leaders().get(group, each.id) == each.id
             for group, each in leaders.items()
         )
 
@@ -669,7 +669,7 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
             if other is None or other.boot != sender_boot:
                 # A message from an earlier process never arrives on a later process's connection.
                 return
-            if machine.paused or sender not in machine.node.inbound.linked_from():
+            if machine.paused or sender not in machine.node.network.inbound.linked_from():
                 return
             cluster.before(machine)
             machine.node.peer_input.receive_frame(sender, frame)
@@ -965,7 +965,7 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
 
     def _campaign(self, machine: Machine, raft: RaftNode) -> bool:
         # A node that granted a lease must not campaign, nor may one that is still bootstrapping.
-        if raft._is_refusing_votes() or machine.node.bootstrap.in_progress:
+        if raft._is_refusing_votes() or machine.node.network.bootstrap.in_progress:
             return False
         self._trace_fault(f"node {machine.id} campaigns")
         self._cluster.before(machine)

@@ -91,7 +91,7 @@ class CrossSlotWorkload:
         rounds, leader = self._rounds.get(number), self._cluster.leader(source)
         if not rounds:
             return True
-        progress = None if leader is None else leader.node.migrations.progress.get(number)
+        progress = None if leader is None else leader.node.migration.manager.progress.get(number)
         is_stale = self._cluster.events.now_ns - rounds[-1].began_ns > BUSY_NS // 2
         return is_stale and len(rounds) < MAX_ROUNDS and progress is not None and progress.phase != COPIES
 

@@ -139,7 +139,9 @@ class PeerDial(Dial):
         self.peer = peer
         self.proven = False
         self.opened = False
-        self._call = OutboundHandshake(machine.node.caller, peer, self.purpose, machine.random.randbytes(NONCE_BYTES))
+        self._call = OutboundHandshake(
+            machine.node.network.dialer, peer, self.purpose, machine.random.randbytes(NONCE_BYTES)
+        )
         super().__init__(machine, to)
 
     def start_handshake(self) -> None:

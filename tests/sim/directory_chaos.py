@@ -114,7 +114,7 @@ class DirectoryChaos:
         if any(raft.is_alone for _, raft in machine.rafts()):
             return False  # the clone of a sole voter would elect itself immediately
         others = [each for each in members if each is not None and each is not machine]
-        if not all(each.node.members.is_reachable(machine.id) for each in others):
+        if not all(each.node.network.members.is_reachable(machine.id) for each in others):
             return False  # peers that have not heard from the original could accept the clone
         if cluster.events.now_ns < cluster.network.huge_until_ns + 2 * SECOND:
             return False  # its pongs may be queued behind a huge value
@@ -130,7 +130,7 @@ class DirectoryChaos:
             return True
 
         # Peers measure a clone's lifetime in ticks, and a stalled or overloaded peer ticks less often.
-        fences = [(each, each.node.fencing, each.node.fencing.now) for each in others]
+        fences = [(each, each.node.network.fencing, each.node.network.fencing.now) for each in others]
         latest_ns = cluster.events.now_ns + MAX_COPY_NS
 
         def end(_: object) -> None:
@@ -192,8 +192,10 @@ class DirectoryChaos:
         if not machine.up or machine.catches_up():
             return False
         others = [self._cluster.machine_of(node) for node in self._cluster.members() if node != machine.id]
-        links = [each.node.inbound.link_of(machine.id) for each in others if each is not None and each.up]
-        return all(link is not None and link.run_id == machine.node.fencing.introduction.run_id for link in links)
+        links = [each.node.network.inbound.link_of(machine.id) for each in others if each is not None and each.up]
+        return all(
+            link is not None and link.run_id == machine.node.network.fencing.introduction.run_id for link in links
+        )
 
     def _leave_one_behind(self, machine: Machine, then: Callable[[], None]) -> None:
         """Partition a follower while `machine` acknowledges entries. Then heal it, kill the leader for a while and call

@@ -10,7 +10,7 @@ def is_eviction_done(nodes: list[Node]) -> bool:
     """Whether no node is above its `maxmemory` with keys that both it and their leader may evict."""
     leaders = {each.shard.group: node for node in nodes for each in node.shards if each.shard.raft.leader is not None}
     for node in nodes:
-        used = sum(each.shard.keyspace.memory_bytes() for each in node.shards) - node.duplicates.total_bytes()
+        used = sum(each.shard.keyspace.memory_bytes() for each in node.shards) - node.memory.duplicates.total_bytes()
         if 0 < node.settings.maxmemory < used and any(
             each.shard.is_held
             and each.memory_quota.usage().evictable_bytes
@@ -27,6 +27,6 @@ def _serves(leader: Node, node: Node) -> bool:
     if node.table.level < EVICTION_REQUESTS:
         return leader is node and len(node.shards) == 1
     scope = leader.settings.maxmemory_policy.partition("-")[0]
-    return not leader.eviction_hold.is_active and (
+    return not leader.memory.eviction_hold.is_active and (
         scope == "allkeys" or node.settings.maxmemory_policy.startswith(scope)
     )

@@ -284,7 +284,7 @@ class Invariants:
             for shard_ctx in machine.node.shards:
                 shard_ctx.blocking.check()
         if machine.node.shards[0].is_quiesced:  # rare for the first shard, which any client wakes
-            machine.node.quiescence.check()
+            machine.node.timing.quiescence.check()
 
     def _look(self, machine: Machine, group: GroupId, raft: RaftNode) -> None:
         seen = self._seen[machine.number, group]
@@ -353,7 +353,7 @@ class Invariants:
         if (
             leader.term == raft.term
             and leader.conf.has(machine.id)
-            and not leading.node.quiescence.is_absent(machine.id)
+            and not leading.node.timing.quiescence.is_absent(machine.id)
         ):
             ends = [(each.commit_index, each.last_index) for each in (raft, leader)]
             require(

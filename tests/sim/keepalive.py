@@ -44,7 +44,7 @@ class KeepaliveSupervisor:
 
     def _schedule_ping(self) -> None:
         machine = self._machine
-        pause_ns = machine.node.liveness.shared_status.pause_ms(machine.clock.outside_ns()) * MS
+        pause_ns = machine.node.network.liveness.shared_status.pause_ms(machine.clock.outside_ns()) * MS
         machine.events.at(machine.clock.outside_true_ns(pause_ns), self._ping, machine.boot)
 
     def _ping(self, boot: int) -> None:
@@ -58,7 +58,7 @@ class KeepaliveSupervisor:
             return
         now_ns = machine.clock.outside_ns()
         for peer, dial in self._dials.items():
-            keepalive = machine.node.liveness.shared_status.keepalive_for(peer, now_ns)
+            keepalive = machine.node.network.liveness.shared_status.keepalive_for(peer, now_ns)
             if dial.opened and not dial.over and keepalive.explains_silence:
                 dial.send(framed(encode_keepalive(keepalive)))
 

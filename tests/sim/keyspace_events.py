@@ -101,7 +101,7 @@ class KeyspaceEventWorkload:
     def _check(self, _: object) -> None:
         for machine in self._clients.cluster.up():
             audit = self._audits.get(machine.number)
-            if audit is None or audit.feed is not machine.node.event_feed:
-                audit = self._audits[machine.number] = FeedAudit(machine.node.event_feed, self._applied)
+            if audit is None or audit.feed is not machine.node.feeds.events:
+                audit = self._audits[machine.number] = FeedAudit(machine.node.feeds.events, self._applied)
             self.verified += audit.check()
         self._clients.after(CHECK_NS, self._check)

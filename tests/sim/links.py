@@ -52,12 +52,12 @@ class LinkKeeper:
         """Reconcile the links with the current membership."""
         node = self.machine.node
         # A peer's announced address applies only while it has an inbound link.
-        heard = (*node.members.announced_addresses.items(), *node.inbound.linked_from())
+        heard = (*node.network.members.announced_addresses.items(), *node.network.inbound.linked_from())
         seen = (node.config.table, *(raft.conf for _, raft in self.machine.rafts()))
         if self._seen[1:] == seen and self._seen[0] == heard:
             return
         self._seen = (heard, *seen)
-        wanted = node.members.peer_addresses()
+        wanted = node.network.members.peer_addresses()
         for peer in [peer for peer, address in self.addresses.items() if wanted.get(peer) != address]:
             del self.addresses[peer]
             link = self.links.pop(peer, None)
@@ -123,7 +123,7 @@ class LinkKeeper:
                 fail(str(error))
                 return
             shard_ctx.flusher.snapshot_pins[peer] = image.meta().index
-            SnapshotDial(machine, peer, host_of(machine.node.members.address(peer)), image, brought, fail)
+            SnapshotDial(machine, peer, host_of(machine.node.network.members.address(peer)), image, brought, fail)
 
         def brought(image: Image) -> None:
             shard_ctx.on_snapshot_delivered(peer, image.meta())

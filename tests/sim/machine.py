@@ -269,7 +269,7 @@ class Machine:
         assert identity is not None
         disk = self.disk
         disk.is_lazy = settings.appendfsync != "always"
-        store = self.log_store = SimLogStore(disk, lambda: self.node.log_repair)
+        store = self.log_store = SimLogStore(disk, lambda: self.node.guards.log_repair)
         disk.before_write, disk.before_drop = store.before_write, self._before_drop
         logs = {group: store.open(group, kept) for group, kept in disk.logs.items()}
         self.storages = {group: SimShardStorage(disk, group, logs[group], self.space) for group in disk.images}
@@ -293,38 +293,46 @@ class Machine:
                 factories=self._factories(),
             )
             node.process = self.space
-            node.busy.poll_sockets = self._serve_while_busy
+            node.scripting.busy.poll_sockets = self._serve_while_busy
             self.with_long_scripts = []
             node.cluster = ClusterName(identity.cluster_id, SECRET)
-            node.fencing.introduction = Introduction(f"{self.number}/{self.boot}", self.level)
-            members = node.members
+            node.network.fencing.introduction = Introduction(f"{self.number}/{self.boot}", self.level)
+            members = node.network.members
             members.initial_addresses = dict(identity.addresses)
             members.own_address = self.address
             members.incarnation = identity.incarnation
             members.initial_replicas = identity.copies
             members.incarnations = dict(disk.met)
             members.save_incarnation = disk.met.__setitem__
-            node.state_loss.born_ns = disk.born_ns
-            node.state_loss.read(disk.boot_history, disk.watermarks)
-            node.state_loss.save_boot_history = disk.save_boot_history
+            node.network.state_loss.born_ns = disk.born_ns
+            node.network.state_loss.read(disk.boot_history, disk.watermarks)
+            node.network.state_loss.save_boot_history = disk.save_boot_history
             if identity.founding:
-                node.bootstrap.begin(
+                node.network.bootstrap.begin(
                     (each for each in identity.first_voters if each != identity.node), disk.bootstrapped
                 )
-            node.state_loss.peer_watermarks.save = disk.save_watermarks
+            node.network.state_loss.peer_watermarks.save = disk.save_watermarks
             node.user_service.store.open(disk.access_state, disk.save_access_state)
-            node.state_loss.begin()
-            node.migrations = SlowMigrationManager(
-                self, node, node.payload_elision, node.proposals, node.registry, node.peers, node.slot_map
+            node.network.state_loss.begin()
+            node.migration.manager = SlowMigrationManager(
+                self,
+                node,
+                node.migration.payload_elision,
+                node.network.proposals,
+                node.registry,
+                node.peers,
+                node.slot_map,
             )
-            node.quiescence.idle_threshold_ticks = QUIESCE_TICKS[self.number % len(QUIESCE_TICKS)]
-            node.quiescence.first_idle_threshold_ticks = FIRST_QUIESCE_TICKS[self.number % len(FIRST_QUIESCE_TICKS)]
-            node.quiescence.many_awake = MANY_AWAKE[(self.cluster.seed + self.number) % len(MANY_AWAKE)]
+            node.timing.quiescence.idle_threshold_ticks = QUIESCE_TICKS[self.number % len(QUIESCE_TICKS)]
+            node.timing.quiescence.first_idle_threshold_ticks = FIRST_QUIESCE_TICKS[
+                self.number % len(FIRST_QUIESCE_TICKS)
+            ]
+            node.timing.quiescence.many_awake = MANY_AWAKE[(self.cluster.seed + self.number) % len(MANY_AWAKE)]
             for shard_ctx in node.shards:
                 shard_ctx.shard.speculator.verifies_replies = True
             shards_rafts = [(shard_ctx.shard.group, shard_ctx.shard.raft) for shard_ctx in node.shards]
             self._rafts = ((METADATA_GROUP, node.config.raft), *shards_rafts)
-            node.fencing.receive_snapshot = lambda session, peer: SnapshotReceiver(self, session, peer)
+            node.network.fencing.receive_snapshot = lambda session, peer: SnapshotReceiver(self, session, peer)
             self.up = True
             self.inbox = deque()
             self.ends = {}
@@ -625,7 +633,7 @@ class Machine:
 
     def _begin(self) -> None:
         self.node.begin_tick()
-        self._raft_ticks = self._raft_ticks or self.clock.monotonic_ns() >= self.node.raft_clock.next_ns
+        self._raft_ticks = self._raft_ticks or self.clock.monotonic_ns() >= self.node.timing.ticker.next_ns
         if not self._takes_time(self._read):
             self._read()
 
@@ -676,7 +684,7 @@ class Machine:
 
     def _serve_while_busy(self) -> None:
         """Answer local and forwarded requests during a long script, as the reactor does."""
-        busy, registry, long_scripts = self.node.busy, self.node.registry, self.cluster.long_scripts
+        busy, registry, long_scripts = self.node.scripting.busy, self.node.registry, self.cluster.long_scripts
         responder = SelectiveResponder(self)
         for end in [each for each in self.ends.values() if any(each is other for other, _ in self.inbox)]:
             chunks, link = [data for other, data in self.inbox if other is end], end.session.link
@@ -768,7 +776,7 @@ class Machine:
         if self.clock.spent_ns:  # keepalives must not report future progress
             self.events.after(self.clock.spent_ns, self._report_progress, self.boot)
         else:
-            node.liveness.on_progress()
+            node.network.liveness.on_progress()
         self._send_replies()
         while (job := node.jobs.take()) is not None:
             self._jobs[id(job)] = (job, False)
@@ -782,7 +790,7 @@ class Machine:
         if node.shutdown_requested is not None and node.shutdown.may_stop() and not self._pending:
             self._stop_now()
             return
-        node.raft_clock.sleep()
+        node.timing.ticker.sleep()
         self._ask_raft_tick()
         if node.has_writes() and not self._pending:
             self.wake()
@@ -798,7 +806,7 @@ class Machine:
     def _report_progress(self, boot: int) -> None:
         """Report progress once the tick has ended in true time, preserving a sleeping node's expected wake-up."""
         if boot == self.boot and not self.paused:
-            liveness, now_ns = self.node.liveness, self.clock.outside_ns()
+            liveness, now_ns = self.node.network.liveness, self.clock.outside_ns()
             expected_ns = liveness.shared_status.keepalive_for(self.id, now_ns).progress
             liveness.on_progress()
             if expected_ns > self.clock.shown_ns():
@@ -898,7 +906,7 @@ class Machine:
 
     def _ask_raft_tick(self) -> None:
         """Reschedule the next Raft tick."""
-        next_ns = self.node.raft_clock.next_ns
+        next_ns = self.node.timing.ticker.next_ns
         if next_ns != self._next_raft_ns:
             self._next_raft_ns = next_ns
             self._raft_ticks = False
@@ -914,14 +922,14 @@ class Machine:
         """Run one Raft tick. Ticks missed during a pause are skipped."""
         self._raft_ticks = False
         node = self.node
-        node.raft_clock.tick()
+        node.timing.ticker.tick()
         self.keeper.poll()
         if (
             self.random.random() < KEEP_PART
-            and (watermarks := node.state_loss.peer_watermarks.take_unsaved()) is not None
+            and (watermarks := node.network.state_loss.peer_watermarks.take_unsaved()) is not None
         ):
             self.disk.watermarks = watermarks
-        if node.members.was_removed():
+        if node.network.members.was_removed():
             self.is_rejected = True
             self.cluster.note_event(self, "was removed from the cluster: it stops")
             self._stop_now()

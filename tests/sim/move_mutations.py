@@ -89,6 +89,6 @@ MIGRATION_MUTATIONS = (
         ("keyspace/ownership.py", "epoch=self.epoch + 1, leaving=given", "leaving=given"),
     ), shards=2, only="cutover", profiles="light migrations idle spare-nodes", copies=1),
     Mutation("new-log-is-trusted", "a node that lost an added shard's log votes with an empty log", (
-        ("node/node.py", "self.state_loss.begin_group(group, shard_ctx.shard.raft)", "pass"),
+        ("node/node.py", "self.network.state_loss.begin_group(group, shard_ctx.shard.raft)", "pass"),
     ), shards=2, only="new_shard", profiles="light migrations idle"),
 )  # fmt: skip

@@ -172,7 +172,7 @@ class RollbackChaos:
                 other = cluster.machine_of(node)
                 if other is None or not other.running or group not in dict(other.rafts()):
                     return False
-                memory = other.node.state_loss
+                memory = other.node.network.state_loss
                 known = memory.peer_watermarks.known(machine.id, group)
                 if not has_lost_state(starts, int(group), known):
                     return False

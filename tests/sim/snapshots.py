@@ -130,7 +130,7 @@ class SnapshotReceiver:
         """Discard the outdated image if the replica may do without it."""
         machine = self._machine
         shard_ctx = machine.shard_ctx(self._group)
-        if shard_ctx.repair.make_way_for(snapshot.meta(), machine.node.members.is_reachable):
+        if shard_ctx.repair.make_way_for(snapshot.meta(), machine.node.network.members.is_reachable):
             machine.cluster.note_event(machine, f"discards the image of shard {self._group}")
             using = ExitStack()
             using.enter_context(shard_ctx.flusher.using_image())

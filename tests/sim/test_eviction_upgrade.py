@@ -20,7 +20,7 @@ def test_a_confirmation_without_a_quorum_is_replicated_later() -> None:
         machine.level = NEWEST
         machine.start()
         cluster.run(3 * SECOND)
-    assert [(each.node.config.table.level, each.node.eviction_hold.is_active) for each in machines] == [
+    assert [(each.node.config.table.level, each.node.memory.eviction_hold.is_active) for each in machines] == [
         (NEWEST, True)
     ] * 3
     for machine in others:
@@ -31,5 +31,7 @@ def test_a_confirmation_without_a_quorum_is_replicated_later() -> None:
     for machine in others:
         machine.start()
     cluster.run_until(
-        lambda: sum(not each.node.eviction_hold.is_active for each in cluster.up()) == 3, 20 * SECOND, "the hold stays"
+        lambda: sum(not each.node.memory.eviction_hold.is_active for each in cluster.up()) == 3,
+        20 * SECOND,
+        "the hold stays",
     )

@@ -70,7 +70,9 @@ def test_a_script_spans_shards_although_its_leader_does_not_know_the_level_yet()
 def test_a_member_that_fails_after_its_handshakes_does_not_lower_the_level() -> None:
     cluster = Cluster()
     start(cluster)
-    cluster.run_until(lambda: not any(each.node.bootstrap.in_progress for each in cluster.up()), SECOND, "no handshake")
+    cluster.run_until(
+        lambda: not any(each.node.network.bootstrap.in_progress for each in cluster.up()), SECOND, "no handshake"
+    )
     assert not any(each.node.config.table.version for each in cluster.up())
     cluster.up()[-1].kill()
     assert eval_everywhere(cluster) == [1, 1]
@@ -88,4 +90,4 @@ def test_mixed_versions_start_at_the_level_of_the_oldest(oldest: int) -> None:
     cluster.run(SECOND)
     for machine in cluster.up():
         assert machine.node.config.table.level == oldest
-        assert machine.node.eviction_hold.is_active == (oldest == FIRST)
+        assert machine.node.memory.eviction_hold.is_active == (oldest == FIRST)

@@ -95,7 +95,7 @@ def test_a_stall_right_after_sleep_is_reported_in_time(phase_ms: int) -> None:
     """The cluster is idle, so all nodes sleep through most Raft ticks."""
     group = Group()
     group.cluster.run(5 * SECOND + phase_ms * MS)
-    assert all(machine.node.quiescence.ticks_to_deadline() > 1 for machine in group.cluster.machines.values())
+    assert all(machine.node.timing.quiescence.ticks_to_deadline() > 1 for machine in group.cluster.machines.values())
     group.stall(group.leader, seconds=3)
     group.cluster.run(5 * SECOND + phase_ms * MS)
     group.stall(*group.followers, seconds=3)
@@ -260,7 +260,7 @@ def test_sleep_after_a_slow_tick_is_not_reported_as_a_stall(monkeypatch: pytest.
     group.cluster.run(5 * SECOND)
     machine = group.leader
     node, end_tick = machine.node, machine.node.end_tick
-    assert node.quiescence.ticks_to_deadline() > 1
+    assert node.timing.quiescence.ticks_to_deadline() > 1
 
     def slow_end(*, idle: bool) -> None:
         end_tick(idle=idle)
@@ -269,7 +269,7 @@ def test_sleep_after_a_slow_tick_is_not_reported_as_a_stall(monkeypatch: pytest.
     monkeypatch.setattr(node, "end_tick", slow_end)
     for _ in range(200):
         group.cluster.run(10 * MS)
-        assert not node.liveness.shared_status.keepalive_for(
+        assert not node.network.liveness.shared_status.keepalive_for(
             group.followers[0].id, machine.clock.outside_ns()
         ).explains_silence
 
@@ -279,7 +279,7 @@ def test_idle_nodes_synchronize_their_pings(is_quiesced: bool) -> None:
     group = Group()
     group.stall(group.followers[0], seconds=0.2)
     group.cluster.run(10 * SECOND)
-    fences = [machine.node.fencing for machine in group.cluster.machines.values()]
+    fences = [machine.node.network.fencing for machine in group.cluster.machines.values()]
     beats_ns: list[list[int]] = [[] for _ in fences]
     for _ in range(400):
         before = [fencing._pinged_at for fencing in fences]
@@ -306,6 +306,6 @@ def test_a_slow_value_transfer_causes_no_leader_change_in_other_groups() -> None
     group.ask(leader, "SET", "large", "x" * 100_000)
     for _ in range(100):
         group.cluster.run(100 * MS)
-        assert not any(machine.node.quiescence._silent for machine in group.cluster.machines.values())
+        assert not any(machine.node.timing.quiescence._silent for machine in group.cluster.machines.values())
     assert {*group.replies} == {b"OK"}
     assert [raft.term for _, raft in leader.rafts()] == terms

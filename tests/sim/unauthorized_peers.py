@@ -46,7 +46,7 @@ class UnauthorizedPeers(RecurringEvents):
                 ("REDRAFT", "JOIN", ADDRESS, "stranger", proved, machine.level)
             )
             return True
-        caller, nonce = member.node.caller, self._random.randbytes(NONCE_BYTES)
+        caller, nonce = member.node.network.dialer, self._random.randbytes(NONCE_BYTES)
         hello = Hello(member.id, machine.id, nonce, encode_introduction(caller.introduction))
         connection = ShortConnection(machine, partial(self._on_reply, caller, hello, secret))
         connection.send(OutboundHandshake(caller, machine.id, b"FRAMES", nonce).hello_command())

@@ -137,16 +137,16 @@ class ShardNode:
             open_shard=self._add_shard,
             first_shards=first_shards,
         )
-        self.node.state_loss.read(self.directory.read_boot_history(), None)
-        self.node.state_loss.begin()
+        self.node.network.state_loss.read(self.directory.read_boot_history(), None)
+        self.node.network.state_loss.begin()
         self.shard = self.node.shards[0].shard
         assert not self.node.drive_raft()
         self.store.open_for_writing()
         for image in images:
             image.open_for_writing()
         begin_to_serve(self.node, self._write)
-        self.node.state_loss.save_boot_history = self.directory.save_boot_history
-        self.store.enable_rebuild(self.node.log_repair)
+        self.node.network.state_loss.save_boot_history = self.directory.save_boot_history
+        self.store.enable_rebuild(self.node.guards.log_repair)
         self.session = self.node.open_session("client", "node")
         self.answered = 0
         """The replies delivered to the client."""

@@ -203,7 +203,7 @@ class Cuts:
         """Each copy, and how many replies the client had by then."""
         for owner, name in self.STEPS:
             patch.setattr(owner, name, self._with_cut(getattr(owner, name)))
-        node.node.state_loss.save_boot_history = node.directory.save_boot_history
+        node.node.network.state_loss.save_boot_history = node.directory.save_boot_history
 
     def _with_cut(self, step: Callable[..., None]) -> Callable[..., None]:
         def do(*arguments: object, **options: object) -> None:

@@ -27,7 +27,7 @@ async def test_a_replica_dropped_during_a_job_is_not_reported_as_empty(
 ) -> None:
     node = filled(open_node)
     async with trio.open_nursery() as nursery:
-        node.node.rdb_sender = CheckpointExporter(
+        node.node.server.rdb_sender = CheckpointExporter(
             node.node, REACTOR, {FIRST_SHARD_GROUP: node.storage}, nursery.start_soon
         )
         node.execute(words.split())
@@ -67,7 +67,7 @@ async def test_an_export_is_not_sent_if_slots_migrated_between_its_shards(
 
     monkeypatch.setattr(node.storages[2], "checkpoint", copy_between_two_moves)
     async with trio.open_nursery() as nursery:
-        node.node.rdb_sender = CheckpointExporter(node.node, REACTOR, node.storages, nursery.start_soon)
+        node.node.server.rdb_sender = CheckpointExporter(node.node, REACTOR, node.storages, nursery.start_soon)
         node.execute([b"SYNC"])
         while not (replies := node.tick()):
             await trio.lowlevel.checkpoint()
@@ -80,7 +80,7 @@ async def test_a_single_shard_export_is_not_sent_as_complete_after_a_split(
 ) -> None:
     node = filled(open_node)
     async with trio.open_nursery() as nursery:
-        node.node.rdb_sender = CheckpointExporter(node.node, REACTOR, node.storages, nursery.start_soon)
+        node.node.server.rdb_sender = CheckpointExporter(node.node, REACTOR, node.storages, nursery.start_soon)
         node.execute([b"SYNC"])
         asker, node.session = node.session, node.node.open_session("other", "node")
         move(node, b"REDRAFT SPLIT 1")

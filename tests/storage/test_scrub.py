@@ -43,7 +43,7 @@ def run_pass(node: Any) -> tuple[int, int]:
     trio.run(node.scrubber.run_pass)
     while node.node.is_repairing_log or node.node.shards[0].flusher.repair.needs_rebuild:
         node.tick()
-    return node.node.integrity.found, node.node.integrity.repaired
+    return node.node.storage.integrity.found, node.node.storage.integrity.repaired
 
 
 def flip(path: Path) -> None:
@@ -112,7 +112,7 @@ def test_a_bad_sector_is_corruption_but_a_lack_of_descriptors_is_not(
 
     monkeypatch.setattr(scrub, "_read_from_device", fail)
     assert run_pass(node) == (found, found)
-    assert (node.node.integrity.scrub_errors, node.node.integrity.scrub_passes) == (errors, 1 - errors)
+    assert (node.node.storage.integrity.scrub_errors, node.node.storage.integrity.scrub_passes) == (errors, 1 - errors)
 
 
 async def test_the_scrub_obeys_its_rate(node: Any, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -124,10 +124,10 @@ async def test_the_scrub_obeys_its_rate(node: Any, monkeypatch: pytest.MonkeyPat
     monkeypatch.setattr(scrubber.trio, "sleep", sleep)
     node.settings.scrub_rate = 0
     await node.scrubber.run_pass()
-    assert (node.node.integrity.scrub_bytes, node.node.integrity.scrub_passes) == (0, 0)
+    assert (node.node.storage.integrity.scrub_bytes, node.node.storage.integrity.scrub_passes) == (0, 0)
     node.settings.scrub_rate = 100_000
     await node.scrubber.run_pass()
-    read_bytes = node.node.integrity.scrub_bytes
+    read_bytes = node.node.storage.integrity.scrub_bytes
     await node.scrubber._throttle()
     assert sum(slept) * 100_000 >= read_bytes > sum(map(len, VALUES.values()))
 
@@ -138,7 +138,7 @@ async def test_the_interval_doubles_and_restarts_after_a_corruption(node: Any, a
     async def record() -> None:
         starts.append(trio.current_time())
         if starts[-1] == 70:
-            node.node.integrity.repaired += 1
+            node.node.storage.integrity.repaired += 1
 
     node.settings.scrub_interval, node.scrubber.run_pass = 30, record
     with trio.move_on_after(81):

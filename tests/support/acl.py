@@ -91,7 +91,7 @@ class Place:
     def connect(self, user: str) -> Client:
         """Connect as a user."""
         client, node = self.world.connect(), self.world.node
-        node.access.authenticate(client.session, user.encode(), b"")
+        node.policy.access.authenticate(client.session, user.encode(), b"")
         return client
 
     def run(self, client: Client, *calls: Argv | str) -> list[Any]:

@@ -44,7 +44,7 @@ class Fleet:
 
     def _introduce(self, node: NodeId) -> None:
         """Give a node the addresses of all nodes."""
-        members = self.worlds[node].node.members
+        members = self.worlds[node].node.network.members
         members.configured = {each: f"10.0.0.{each}:7000" for each in self.worlds}
         members.own_address = members.configured[node]
 
@@ -66,7 +66,7 @@ class Fleet:
         frames, self.frames = self.frames, []
         for sender, to, data in frames:
             if to not in self.down and (sender, to) not in self.cuts:
-                self.worlds[to].node.raft_clock.wake()
+                self.worlds[to].node.timing.ticker.wake()
                 self.worlds[to].node.peer_input.receive_frame(sender, decode_frame(data))
         for node, world in self.worlds.items():
             if node in self.down:

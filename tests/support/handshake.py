@@ -17,7 +17,7 @@ def greet(caller: World, answerer: World, purpose: bytes = b"FRAMES") -> Client:
     """Run the handshake through the proof, leaving its reply unread on the client. Raises HandshakeError or
     FencedError."""
     client = answerer.connect("10.0.0.99:40000")
-    call = OutboundHandshake(caller.node.caller, NodeId(answerer.node.id), purpose, b"n" * NONCE_BYTES)
+    call = OutboundHandshake(caller.node.network.dialer, NodeId(answerer.node.id), purpose, b"n" * NONCE_BYTES)
     reply = ask(client, call.hello_command())
     if isinstance(reply, ReplyError):
         reply = ask(client, call.on_refused(str(reply)))

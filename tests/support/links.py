@@ -6,8 +6,8 @@ from redraft.node.peers.inbound import IncomingLink, KeepaliveLink
 
 
 def frame_link(node, peer):
-    return IncomingLink(node.inbound, node.liveness, node.fencing.now, peer)
+    return IncomingLink(node.network.inbound, node.network.liveness, node.network.fencing.now, peer)
 
 
 def keepalive_link(node, peer):
-    return KeepaliveLink(node.inbound, node.liveness, peer)
+    return KeepaliveLink(node.network.inbound, node.network.liveness, peer)

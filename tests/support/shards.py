@@ -39,7 +39,7 @@ class ShardedWorld(World):
                 storage.log.start = SnapshotMeta(conf=conf)
         images |= self.images
         super()._add_groups(images)
-        self.node.members.initial_replicas = self.copies
+        self.node.network.members.initial_replicas = self.copies
 
     def _open_shard(self, group: GroupId, conf: ConfState) -> tuple[MemoryStorage, Stored]:
         self.first_shards = self.first_shards or len(self.node.shards)

@@ -277,13 +277,13 @@ class World:
         """Load the image, replay the log and start serving, as `server.app` does."""
         self.storages = {FIRST_SHARD_GROUP: self.image}
         self._add_groups(self.storages)
-        self.node.prefetcher.latency.forced = False
-        self.node.state_loss.read(self.lives, self.promises)
-        self.node.state_loss.born_ns = self.born_ns
-        self.node.state_loss.save_boot_history = lambda data: setattr(self, "lives", data)
-        self.node.state_loss.peer_watermarks.save = lambda data: setattr(self, "promises", data)
+        self.node.memory.prefetcher.latency.forced = False
+        self.node.network.state_loss.read(self.lives, self.promises)
+        self.node.network.state_loss.born_ns = self.born_ns
+        self.node.network.state_loss.save_boot_history = lambda data: setattr(self, "lives", data)
+        self.node.network.state_loss.peer_watermarks.save = lambda data: setattr(self, "promises", data)
         self.node.user_service.store.open(self.access_state, lambda data: setattr(self, "access_state", data))
-        self.node.state_loss.begin()
+        self.node.network.state_loss.begin()
         begin_to_serve(self.node, self._write)
 
     def _add_groups(self, images: dict[GroupId, DictStorage]) -> None:
@@ -321,7 +321,7 @@ class World:
     def restart(self) -> None:
         """Simulate a crash and restart from the log and image."""
         if not self._is_put_back:
-            self.promises = self.node.state_loss.peer_watermarks.take_unsaved() or self.promises
+            self.promises = self.node.network.state_loss.peer_watermarks.take_unsaved() or self.promises
         self._is_put_back = False
         for client in list(self.clients.values()):
             client.closed = True

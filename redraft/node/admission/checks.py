@@ -6,7 +6,7 @@ There are three kinds of checks:
   and `NodeState.fast_path` hold, none of them can fail, so `admit_run` tests those flags once for a whole run. The
   exception is the quota, which the shard's leader tests again as it batches each write.
 * The permissions of a restricted user (`access_control`) are tested for whole runs and pipelines at once.
-* Request checks (`Node.request_checks`) see every call with its arguments, on every path.
+* Request checks (`PolicyComponents.request_checks`) see every call with its arguments, on every path.
 
 The last two run on the client's node with the client's own session. Internal sessions skip them, because they carry
 calls that were already admitted.

@@ -141,12 +141,12 @@ def log(context: SessionContext, argv: list[bytes]) -> Any:
 
 @node_operation("acl-log-reset", NoneType, NoneType, CHANGE)
 def _clear_log(node: Node, request: None) -> None:
-    node.recorder.acl_log.entries.clear()
+    node.stats.recorder.acl_log.entries.clear()
 
 
 @node_operation("acl-log", NoneType, list[Denial])
 def _log_entries(node: Node, request: None) -> list[Denial]:
-    return [replace(each, id=node.siblings.unique_id(each.id)) for each in node.recorder.acl_log.entries]
+    return [replace(each, id=node.clients.siblings.unique_id(each.id)) for each in node.stats.recorder.acl_log.entries]
 
 
 def _identity_fields(entry: Denial) -> list[tuple[bytes, int]]:

@@ -151,7 +151,7 @@ def reserve(context: SessionContext, argv: list[bytes]) -> Any:
     node = context.node
     for word in argv[3:]:
         _group(node, word, 1)
-    node.rdb_sender.reserve(context.session, argv[2], sorted({GroupId(int(word)) for word in argv[3:]}))
+    node.server.rdb_sender.reserve(context.session, argv[2], sorted({GroupId(int(word)) for word in argv[3:]}))
     node.registry.block(context.session, Blocked("copy"))
     return NO_REPLY
 
@@ -194,7 +194,7 @@ def image(context: SessionContext, argv: list[bytes]) -> Any:
     node = context.node
     _group(node, argv[2], 1)
     group = node.shards[int(argv[2]) - 1].shard.group
-    node.rdb_sender.keep(context.session, group, parse_cut(argv[3:]))
+    node.server.rdb_sender.keep(context.session, group, parse_cut(argv[3:]))
     node.registry.block(context.session, Blocked("copy"))
     return NO_REPLY
 
@@ -206,6 +206,6 @@ def image(context: SessionContext, argv: list[bytes]) -> Any:
 )  # fmt: skip
 def image_read(context: SessionContext, argv: list[bytes]) -> Any:
     node, size = context.node, min(MAX_CHUNK_BYTES, parse.positive(argv[4]))
-    node.rdb_sender.read(context.session, argv[2].decode("latin-1"), parse.positive(argv[3]), size)
+    node.server.rdb_sender.read(context.session, argv[2].decode("latin-1"), parse.positive(argv[3]), size)
     node.registry.block(context.session, Blocked("copy"))
     return NO_REPLY

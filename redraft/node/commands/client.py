@@ -50,14 +50,18 @@ def _parse_filter(context: SessionContext, argv: list[bytes], *, kills: bool) ->
     node = context.node
     wanted = parse_filter(argv[2:], context.session.id, node.users, node.settings.databases, kills=kills)
     nodes = _nodes_with(context, wanted.ids)
-    if node.table.level < REDIS_8 and wanted.has_newer_filters() and set(nodes) - {node.id, *node.siblings.nodes()}:
+    if (
+        node.table.level < REDIS_8
+        and wanted.has_newer_filters()
+        and set(nodes) - {node.id, *node.clients.siblings.nodes()}
+    ):
         raise CommandError(f"ERR this filter needs feature level {REDIS_8} for the clients of other nodes")
     return wanted, nodes
 
 
 def _nodes_with(context: SessionContext, ids: list[int] | None) -> list[NodeId]:
     """The nodes on which to look for clients: those that issued the ids, or else the caller's server."""
-    siblings = context.node.siblings
+    siblings = context.node.clients.siblings
     return siblings.of(context.session) if ids is None else sorted({*filter(None, map(siblings.owner_of, ids))})
 
 
@@ -73,7 +77,7 @@ def _describe_steps(node: Node, wanted: ClientFilter, caller_line: str) -> Steps
 @async_node_operation("client-list", tuple[ClientFilter, str], bytes, INSPECTION._replace(timeout_ms=3000))
 def _list_clients(node: Node, request: tuple[ClientFilter, str], respond: Callable[[bytes], None]) -> None:
     steps = _describe_steps(node, *request)
-    node.incremental.start(steps, lambda reply: respond(reply.text if isinstance(reply, Verbatim) else b""))
+    node.clients.incremental.start(steps, lambda reply: respond(reply.text if isinstance(reply, Verbatim) else b""))
 
 
 @_user_command("CLIENT ID", 2, since="5.0.0", summary="Return the connection's id")
@@ -190,15 +194,15 @@ def client_pause(context: SessionContext, argv: list[bytes]) -> Any:
 
 def _share_pause(context: SessionContext, change: PauseChange) -> None:
     node = context.node
-    if node.shared_config is not None and node.siblings.of(context.session):
-        node.shared_config.share_pause(change)
+    if node.server.shared_config is not None and node.clients.siblings.of(context.session):
+        node.server.shared_config.share_pause(change)
 
 
 @node_operation("client-pause", tuple[int, bool], NoneType, CHANGE)
 def pause_clients(node: Node, request: tuple[int, bool]) -> None:
     """Pause a node's clients for some milliseconds, or only their writes."""
     milliseconds, writes_only = request
-    node.pause.begin(milliseconds, writes_only=writes_only)
+    node.clients.pause.begin(milliseconds, writes_only=writes_only)
 
 
 @_admin("CLIENT UNPAUSE", 2, since="6.2.0", summary="Resume paused clients", traits="during_pause while_unconfirmed")
@@ -209,7 +213,7 @@ def client_unpause(context: SessionContext, argv: list[bytes]) -> Any:
 
 @node_operation("client-unpause", NoneType, NoneType, CHANGE)
 def _unpause(node: Node, request: None) -> None:
-    node.pause.end()
+    node.clients.pause.end()
 
 
 @_user_command(

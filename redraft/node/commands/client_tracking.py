@@ -59,7 +59,7 @@ def _apply(node: Node, session: Session, status: bytes, mode: TrackingMode, *, i
     _check_mode(mode, session.tracking)
     if node.loading:
         raise CommandError(errors.LOADING)
-    if session.is_internal or not node.level_wait.expects(SHARD_FEED):
+    if session.is_internal or not node.policy.level_wait.expects(SHARD_FEED):
         raise errors.newer_command("client|tracking", SHARD_FEED, node.table.level)
     current = session.tracking or TrackingMode()
     mode.caching = current.caching

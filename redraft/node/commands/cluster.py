@@ -59,7 +59,7 @@ def name_of(node: Node, member: NodeId) -> bytes:
 
 
 def _host_and_port(node: Node, member: NodeId) -> tuple[bytes, int]:
-    host, port = host_and_port(node.members.address(member))
+    host, port = host_and_port(node.network.members.address(member))
     return host.encode(), port
 
 
@@ -71,8 +71,8 @@ def _members(node: Node, shard_ctx: ShardContext) -> list[NodeId]:
     """
     leader = shard_ctx.redirect.reachable_leader()
     masters = {each.shard.raft.leader_id for each in node.listed_shards()} - {leader} if leader != NO_NODE else set()
-    members = {*node.members.of_shard(shard_ctx.shard), leader} - masters - {NO_NODE}
-    known = filter(node.members.address, members)
+    members = {*node.network.members.of_shard(shard_ctx.shard), leader} - masters - {NO_NODE}
+    known = filter(node.network.members.address, members)
     return sorted(known, key=lambda member: (member != leader, not _is_online(node, member), member))
 
 
@@ -126,7 +126,7 @@ def myshardid(context: SessionContext, argv: list[bytes]) -> Any:
 def links(context: SessionContext, argv: list[bytes]) -> Any:
     """Links are one-way: a node writes to the links it dialed and reads from those it accepted."""
     node = context.node
-    peers, inbound = node.peers, node.inbound
+    peers, inbound = node.peers, node.network.inbound
     began_ms = node.now_ms - node.steady_ms
     found = [(b"from", peer, began_ms + since_ms, b"r", 0) for peer, since_ms in inbound.linked_since_ms().items()]
     found += [(b"to", peer, peers.linked_since_ms(peer), b"w", peers.unsent_bytes(peer)) for peer in peers.linked_to()]
@@ -165,7 +165,7 @@ def info(context: SessionContext, argv: list[bytes]) -> Any:
         "cluster_current_epoch": epoch,
         "cluster_my_epoch": epoch,
         "cluster_stats_messages_sent": node.peers.frames_sent,
-        "cluster_stats_messages_received": node.liveness.frames_received,
+        "cluster_stats_messages_received": node.network.liveness.frames_received,
         "total_cluster_links_buffer_limit_exceeded": 0,
     }
     return Verbatim("txt", "".join(f"{name}:{value}\r\n" for name, value in lines.items()).encode())
@@ -179,7 +179,7 @@ def info(context: SessionContext, argv: list[bytes]) -> Any:
 )  # fmt: skip
 def slots(context: SessionContext, argv: list[bytes]) -> Any:
     """Omit unreachable replicas, as Redis does, so that clients stop sending reads to them."""
-    context.node.cluster_clients.on_topology_request(context.session)
+    context.node.clients.cluster_clients.on_topology_request(context.session)
     node = context.node
 
     def describe_node(member: NodeId) -> list[Any]:
@@ -197,7 +197,7 @@ def slots(context: SessionContext, argv: list[bytes]) -> Any:
     tips=("nondeterministic_output",), traits="awaits_leader",
 )  # fmt: skip
 def shards(context: SessionContext, argv: list[bytes]) -> Any:
-    context.node.cluster_clients.on_topology_request(context.session)
+    context.node.clients.cluster_clients.on_topology_request(context.session)
     node = context.node
     return [
         Map(
@@ -232,7 +232,7 @@ def _shard_node(node: Node, shard_ctx: ShardContext, member: NodeId) -> Map:
 
 def _ping_times_ms(node: Node, member: NodeId) -> tuple[int, int]:
     """The Unix times at which a member's first unanswered ping was due and at which it last responded; 0 for none."""
-    silence_ms = None if member == node.id else node.liveness.silence_ms(member)
+    silence_ms = None if member == node.id else node.network.liveness.silence_ms(member)
     if silence_ms is None:
         return 0, 0
     heard_ms = node.now_ms - silence_ms
@@ -258,7 +258,7 @@ def _line(node: Node, member: NodeId) -> str:
 
 @_user_command("CLUSTER NODES", 2, since="3.0.0", summary="List the cluster's nodes", tips=("nondeterministic_output",))
 def nodes(context: SessionContext, argv: list[bytes]) -> Any:
-    context.node.cluster_clients.on_topology_request(context.session)
+    context.node.clients.cluster_clients.on_topology_request(context.session)
     lines = [_line(context.node, member) + "\n" for member in sorted(_all_members(context.node))]
     return Verbatim("txt", "".join(lines).encode())
 

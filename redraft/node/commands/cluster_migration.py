@@ -69,8 +69,8 @@ def _cancel(context: SessionContext, argv: list[bytes], wanted: bytes | None) ->
     def ask(last: CancelMove) -> Any:
         found = numbers()
         for number in found[:-1]:
-            node.proposals.propose(CancelMove(number), lambda _: None)
-        return node.membership.change_moves(context.session, last, lambda: len(found))
+            node.network.proposals.propose(CancelMove(number), lambda _: None)
+        return node.placement.membership.change_moves(context.session, last, lambda: len(found))
 
     return submit_plan(context, argv, plan, ask)
 
@@ -119,7 +119,7 @@ def _import(context: SessionContext, argv: list[bytes]) -> Any:
         return _task_id(node, max(numbers)) if numbers else CommandError(_ALREADY_OWNER)
 
     def ask(change: MoveSlots) -> Any:
-        return node.membership.change_moves(context.session, change, task_id)
+        return node.placement.membership.change_moves(context.session, change, task_id)
 
     return submit_plan(context, argv, plan, ask)
 
@@ -137,7 +137,7 @@ def _status(node: Node, number: int, move: SlotMove, end: EndMove | None) -> Map
     """Describe a running or finished migration with Redis's field names."""
     source, to = (_maybe_shard(node, group) for group in (move.source, move.to))
     source_leader, to_leader = (NO_NODE if shard is None else shard.raft.leader_id for shard in (source, to))
-    progress = node.migrations.progress.get(number)
+    progress = node.migration.manager.progress.get(number)
     if end is not None:
         state = b"completed" if end.is_done else b"canceled"
         stats = end.attempts - 1, end.began_ms, end.began_ms, end.ended_ms, end.pause_us // 1000

@@ -71,7 +71,7 @@ def info(context: SessionContext, argv: list[bytes]) -> Any:
         return command_(context, argv)
     found = [context.node.table.find(name) for name in argv[2:]]
     entries = {declared: _entry(context, declared) for declared in set(found) if declared is not None}
-    return collect(context.node.limits.replies, (declared and entries[declared] for declared in found))
+    return collect(context.node.clients.limits.replies, (declared and entries[declared] for declared in found))
 
 
 @_sub(
@@ -84,7 +84,7 @@ def docs(context: SessionContext, argv: list[bytes]) -> Any:
     else:
         wanted = [declared for name in argv[2:] if (declared := context.node.table.find(name)) is not None]
     entries = {declared: (declared.name.encode(), described.documentation(declared)) for declared in set(wanted)}
-    return Map(collect(context.node.limits.replies, map(entries.get, wanted)))
+    return Map(collect(context.node.clients.limits.replies, map(entries.get, wanted)))
 
 
 @_sub(

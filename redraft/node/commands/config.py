@@ -76,8 +76,8 @@ def resetstat(context: SessionContext, argv: list[bytes]) -> Any:
 
 @node_operation("reset-statistics", NoneType, NoneType, CHANGE)
 def _reset_statistics(node: Node, request: None) -> None:
-    node.recorder.reset_statistics()
-    cache = node.value_cache
+    node.stats.recorder.reset_statistics()
+    cache = node.memory.value_cache
     cache.lookups = cache.misses = cache.unloads = 0
 
 
@@ -89,7 +89,7 @@ def rewrite(context: SessionContext, argv: list[bytes]) -> Any:
 def _execute(context: SessionContext, request: ConfigRequest) -> Any:
     """Execute a request in this process, or with `--processes` in all of them."""
     node, session = context.node, context.session
-    settings, shared = node.settings, node.shared_config
+    settings, shared = node.settings, node.server.shared_config
     if shared is not None and not context.in_transaction:
         shared.submit(request, partial(_on_shared_result, node, session, request))
         node.registry.block(session, Blocked("config"))
@@ -102,8 +102,10 @@ def _execute(context: SessionContext, request: ConfigRequest) -> Any:
         settings.rewrite(users=request.users)
     if edit := _succeeded(node, request):
         return node.user_service.requests.execute(context, edit)
-    if node.notifications.depends_on_peers() and not context.in_transaction:
-        return node.peer_barrier.reply(session, OK, node.event_feed.is_starting)  # event classes may have changed
+    if node.feeds.notifications.depends_on_peers() and not context.in_transaction:
+        return node.clients.peer_barrier.reply(
+            session, OK, node.feeds.events.is_starting
+        )  # event classes may have changed
     return OK
 
 
@@ -119,9 +121,9 @@ def _succeeded(node: Node, request: ConfigRequest) -> Edit | None:
     if isinstance(request, SetConfig):
         named = {name.decode("latin-1").lower() for name, _ in request.pairs}
         if "maxmemory-policy" in named:
-            node.eviction_hold.on_option_set()
+            node.memory.eviction_hold.on_option_set()
         if named & {"min-replicas-to-write", "min-slaves-to-write"}:
-            node.min_replicas.hold.on_option_set()
+            node.policy.min_replicas.hold.on_option_set()
         for name, reason in node.settings.ignored():
             if name in named:
                 log.warning("%s has no effect: %s", name, reason)

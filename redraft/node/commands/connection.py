@@ -82,7 +82,7 @@ def auth(context: SessionContext, argv: list[bytes]) -> Any:
 def _authenticate(context: SessionContext, argv: list[bytes], user: bytes, password: bytes) -> None:
     """Authenticate the session, or record the failure in ACL LOG and raise WRONGPASS."""
     where = "multi" if context.in_transaction else "toplevel"
-    context.node.access.authenticate(context.session, user, password, argv[0], where)
+    context.node.policy.access.authenticate(context.session, user, password, argv[0], where)
 
 
 def _hello_passwords(argv: list[bytes]) -> Iterator[int]:
@@ -131,8 +131,8 @@ def reset(context: SessionContext, argv: list[bytes]) -> Any:
     session.end_multi()
     if not node.loading:
         node.unwatch(session)
-    node.recorder.remove_monitor(session)
-    node.channels.forget(session)
+    node.stats.recorder.remove_monitor(session)
+    node.clients.channels.forget(session)
     node.tracking.disable(session)
     session.database = 0
     session.set_protocol(2)
@@ -142,5 +142,5 @@ def reset(context: SessionContext, argv: list[bytes]) -> Any:
     session.flags.clear()
     is_answered = session.reply_mode is not ReplyMode.SKIP_NEXT
     session.set_reply_mode(ReplyMode.ON)
-    node.access.log_out(session)
+    node.policy.access.log_out(session)
     return Status(b"RESET") if is_answered else NO_REPLY

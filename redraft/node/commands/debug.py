@@ -120,21 +120,23 @@ def _sleep_ns(argv: list[bytes]) -> int:
 
 
 def _start_sleep(node: Node, session: Session, took_ns: int, on_wake: Callable[[], None]) -> None:
-    node.queries.tell(pause_clients.kind, (took_ns // 1_000_000, False), [node.id, *node.siblings.of(session)])
+    node.network.queries.tell(
+        pause_clients.kind, (took_ns // 1_000_000, False), [node.id, *node.clients.siblings.of(session)]
+    )
     node.registry.block(session, Blocked("sleep", deadline_ns=node.clock.monotonic_ns() + took_ns, on_timeout=on_wake))
 
 
 def _record_sleep(node: Node, session: Session, argv: list[bytes], took_ns: int) -> None:
     sleeping = node.table.find(b"debug|sleep")
     assert sleeping is not None
-    if took_ns >= node.recorder.slow_ns:
-        node.recorder.on_slow(session, sleeping, argv, took_ns)
+    if took_ns >= node.stats.recorder.slow_ns:
+        node.stats.recorder.on_slow(session, sleeping, argv, took_ns)
 
 
 def _locate(context: SessionContext, key: bytes) -> tuple[Database, ShardContext]:
     """The session's database in the local replica of a key's shard, and that shard."""
     node = context.node
-    shard_index = 0 if node.shard_router is None else node.slot_map.shard_indexes[key_slot(key)]
+    shard_index = 0 if node.routing.router is None else node.slot_map.shard_indexes[key_slot(key)]
     if shard_index == FROZEN:
         raise CommandError("TRYAGAIN the key's slot is being migrated")
     shard_ctx = node.shards[shard_index]
@@ -211,7 +213,9 @@ def populate(context: SessionContext, argv: list[bytes]) -> Any:
         value = b"value:%d" % number
         return [name, b"%b:%d" % (prefix, number), value[:size].ljust(size, b"\0") if size else value]
 
-    return write_all(context.node.scatter_gather, context.node.slot_map, context.session, map(call, range(count)))
+    return write_all(
+        context.node.routing.scatter_gather, context.node.slot_map, context.session, map(call, range(count))
+    )
 
 
 @_blocking("DEBUG RELOAD", -2, summary="Write the memtable to disk and read it back")

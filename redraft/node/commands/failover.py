@@ -49,10 +49,12 @@ def _choose_successors(node: Node, target: tuple[str, int] | None) -> dict[int, 
         if shard_ctx.shard.raft.leader is None:
             continue
         ranked = sorted(shard_ctx.leadership.transfer_candidates(shard_ctx.shard.raft), reverse=True)
-        candidates = [peer for _, peer in ranked if node.queries.can_reach(peer)]
+        candidates = [peer for _, peer in ranked if node.network.queries.can_reach(peer)]
         if not candidates:
             raise CommandError("ERR FAILOVER requires connected replicas.")
-        candidates = [peer for peer in candidates if target in (None, host_and_port(node.members.address(peer)))]
+        candidates = [
+            peer for peer in candidates if target in (None, host_and_port(node.network.members.address(peer)))
+        ]
         if not candidates:
             raise CommandError("ERR FAILOVER target HOST and PORT is not a replica.")
         successors[shard_ctx.shard.group] = candidates[0]
@@ -68,16 +70,16 @@ def _choose_successors(node: Node, target: tuple[str, int] | None) -> dict[int, 
 )  # fmt: skip
 def failover(context: SessionContext, argv: list[bytes]) -> Any:
     if len(argv) == 2 and argv[1].lower() == b"abort":
-        if not context.node.failover.is_running:
+        if not context.node.placement.failover.is_running:
             raise CommandError("ERR No failover in progress.")
         if context.in_transaction:
             raise CommandError(errors.NOT_IN_MULTI)
-        context.node.failover.abort("ERR FAILOVER was aborted.")
+        context.node.placement.failover.abort("ERR FAILOVER was aborted.")
         return OK
     node, options = context.node, _parse(argv[1:])
-    if node.failover.is_running:
+    if node.placement.failover.is_running:
         raise CommandError("ERR FAILOVER already in progress.")
-    if node.siblings.is_shared(context.session):
+    if node.clients.siblings.is_shared(context.session):
         raise CommandError("ERR FAILOVER applies to one process: send it to that process's own port")
     successors = _choose_successors(node, options.target)
     if options.force and not (options.timeout_ms and options.target):
@@ -86,5 +88,5 @@ def failover(context: SessionContext, argv: list[bytes]) -> Any:
         raise CommandError(errors.NOT_IN_MULTI)
     can_time_out = 0 < options.timeout_ms < TRANSFER_TIMEOUT_MS and not options.force
     deadline_ns = node.clock.monotonic_ns() + options.timeout_ms * 1_000_000 if can_time_out else None
-    start = partial(node.failover.start, successors, deadline_ns)
+    start = partial(node.placement.failover.start, successors, deadline_ns)
     return reply_later(context, start, lambda error: CommandError(error) if error else OK)

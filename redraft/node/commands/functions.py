@@ -180,7 +180,7 @@ def function_stats(context: SessionContext, argv: list[bytes]) -> Any:
             raise CommandError(found)
         return Map([(b"running_script", found and Map(found)), (b"engines", Map([(b"LUA", counts)]))])
 
-    siblings = [] if node.busy.is_running else node.siblings.of(context.session)
+    siblings = [] if node.scripting.busy.is_running else node.clients.siblings.of(context.session)
     return context.gather(_running_function, None, reply, [each for each in siblings if each in node.peers.busy])
 
 
@@ -191,7 +191,7 @@ _Running = list[tuple[bytes, Any]] | str
 @node_operation("function-stats", NoneType, cast(type[_Running], _Running), INSPECTION._replace(while_busy=True))
 def _running_function(node: Node, request: None) -> _Running:
     try:
-        running = node.busy.running() or Map()
+        running = node.scripting.busy.running() or Map()
     except CommandError as error:
         return error.text
     # A renamed command's name is a subclass of bytes, which cannot be sent.

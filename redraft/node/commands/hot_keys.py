@@ -89,7 +89,7 @@ def hotkeys_start(context: SessionContext, argv: list[bytes]) -> Any:
 
 @node_operation("hotkeys-start", HotKeyOptions, bool, CHANGE)
 def _start(node: Node, options: HotKeyOptions) -> bool:
-    return node.recorder.hot_keys.start(options)
+    return node.stats.recorder.hot_keys.start(options)
 
 
 @_hotkeys("HOTKEYS STOP", 2, summary="Stop measuring and keep the result")
@@ -99,7 +99,7 @@ def hotkeys_stop(context: SessionContext, argv: list[bytes]) -> Any:
 
 @node_operation("hotkeys-stop", NoneType, bool, CHANGE)
 def _stop(node: Node, request: None) -> bool:
-    return node.recorder.hot_keys.stop()
+    return node.stats.recorder.hot_keys.stop()
 
 
 @_hotkeys("HOTKEYS RESET", 2, summary="Discard the result")
@@ -109,7 +109,7 @@ def hotkeys_reset(context: SessionContext, argv: list[bytes]) -> Any:
 
 @node_operation("hotkeys-reset", NoneType, bool, CHANGE)
 def _reset(node: Node, request: None) -> bool:
-    return node.recorder.hot_keys.reset()
+    return node.stats.recorder.hot_keys.reset()
 
 
 @_hotkeys(
@@ -122,7 +122,7 @@ def hotkeys_get(context: SessionContext, argv: list[bytes]) -> Any:
 
 @node_operation("hotkeys-get", NoneType, list[HotKeyReport])
 def _reports(node: Node, request: None) -> list[HotKeyReport]:
-    report = node.recorder.hot_keys.report()
+    report = node.stats.recorder.hot_keys.report()
     return [] if report is None else [report]
 
 

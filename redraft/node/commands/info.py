@@ -61,7 +61,7 @@ def info(context: SessionContext, argv: list[bytes]) -> Any:
     elif "default" in asked:
         wanted |= {name for name in SECTIONS if name not in NON_DEFAULT_SECTIONS}
     node, combined = context.node, sorted(wanted & _COMBINED.keys())
-    if not (combined and node.siblings.of(context.session)):
+    if not (combined and node.clients.siblings.of(context.session)):
         return _format(node, context.session, wanted, [])
     return context.gather(_process_report, combined, partial(_format, node, context.session, wanted))
 
@@ -158,7 +158,7 @@ def _clients(node: Node) -> Lines:
         ),
         "pubsub_clients": sum(client.subscriptions is not None for client in clients),
         "watching_clients": sum(bool(session.watched) for session in node.registry.clients.values()),
-        "monitors": sum(not each.is_internal for each in node.recorder.monitors.values()),
+        "monitors": sum(not each.is_internal for each in node.stats.recorder.monitors.values()),
     }
 
 
@@ -184,7 +184,7 @@ def memory(node: Node) -> Lines:
     log_bytes = node.process.buffer_bytes()
     unwritten = sum(each.shard.keyspace.unwritten_bytes() for each in node.shards)
     used = key_bytes + log_bytes + unwritten + sum(each.shard.keyspace.slot_counts_bytes() for each in node.shards)
-    peak = max(quota.peak_bytes(used) for quota in node.memory_quotas)
+    peak = max(quota.peak_bytes(used) for quota in node.memory.quotas)
     index_bytes = sum(shard_ctx.shard.keyspace.index_bytes() for shard_ctx in node.shards)
     client_bytes = sum(SESSION_BYTES + client.input_bytes() + _unsent_bytes(client) for client in _sessions(node))
     cold = value_cache.cold_values(node)
@@ -220,7 +220,7 @@ def memory(node: Node) -> Lines:
         "rss_overhead_bytes": 0,
         "mem_fragmentation_ratio": DERIVED,
         "mem_fragmentation_bytes": rss - resident,
-        "mem_not_counted_for_evict": used - key_bytes + node.duplicates.total_bytes(),
+        "mem_not_counted_for_evict": used - key_bytes + node.memory.duplicates.total_bytes(),
         **_zeros("mem_replication_backlog mem_total_replication_buffers mem_clients_slaves"),
         "mem_clients_normal": client_bytes,
         "mem_cluster_links": 0,
@@ -233,8 +233,8 @@ def memory(node: Node) -> Lines:
         "lazyfreed_objects": sum(shard_ctx.shard.keyspace.lazy_free.freed_objects for shard_ctx in node.shards),
         **value_cache.info_fields(node, cold),
         "write_stalled": int(node.is_write_stalled),
-        "write_stalls": node.statistics.write_stalls,
-        "write_stall_milliseconds": node.statistics.write_stall_ms,
+        "write_stalls": node.stats.counters.write_stalls,
+        "write_stall_milliseconds": node.stats.counters.write_stall_ms,
         "out_of_memory": int(node.is_memory_full),
     }
     return derive_fields(fields)
@@ -254,13 +254,13 @@ def _persistence(node: Node) -> Lines:
         "rdb_changes_since_last_save": sum(shard_ctx.shard.keyspace.changes() for shard_ctx in node.shards),
         "rdb_bgsave_in_progress": int(saves.in_progress),
         "rdb_last_save_time": saves.last_save_s,
-        "rdb_last_bgsave_status": "err" if any(each.failures for each in node.flushers) else "ok",
+        "rdb_last_bgsave_status": "err" if any(each.failures for each in node.storage.flushers) else "ok",
         "rdb_last_bgsave_time_sec": last_s,
         "rdb_current_bgsave_time_sec": saves.elapsed_s,
         "rdb_saves": saves.completed,
         "rdb_last_cow_size": 0,
         "rdb_last_load_keys_expired": 0,
-        "rdb_last_load_keys_loaded": node.statistics.keys_loaded,
+        "rdb_last_load_keys_loaded": node.stats.counters.keys_loaded,
         "aof_enabled": 1,
         "aof_rewrite_in_progress": 0,
         "aof_rewrite_scheduled": 0,
@@ -272,20 +272,20 @@ def _persistence(node: Node) -> Lines:
         **_zeros("aof_last_cow_size module_fork_in_progress module_fork_last_cow_size"),
         "aof_current_size": sum(shard_ctx.shard.logged_bytes_since_flush for shard_ctx in node.shards),
         **_zeros("aof_base_size aof_pending_rewrite aof_buffer_length aof_pending_bio_fsync aof_delayed_fsync"),
-        "log_retained_bytes": node.log_retention.retained_bytes(),
-        **node.integrity.statistics(),
+        "log_retained_bytes": node.storage.log_retention.retained_bytes(),
+        **node.storage.integrity.statistics(),
     }
 
 
 def _stats(node: Node) -> Lines:
-    counts = node.statistics
+    counts = node.stats.counters
     hits, misses = Lookups.hits_and_misses([shard_ctx.shard.executor.lookups for shard_ctx in node.shards])
     reap = node.table.find(b"redraft|reap")
     # The shards exceed the node's limit together, so their times overlap.
-    total_exceeded_ms, current_exceeded_ms = node.eviction.exceeded_ms()
+    total_exceeded_ms, current_exceeded_ms = node.memory.eviction.exceeded_ms()
     return {
         "total_connections_received": counts.connections_received,
-        "total_commands_processed": node.recorder.commands_processed(),
+        "total_commands_processed": node.stats.recorder.commands_processed(),
         "instantaneous_ops_per_sec": counts.operations.per_second,
         "total_net_input_bytes": counts.input_bytes,
         "total_net_output_bytes": counts.output_bytes,
@@ -300,7 +300,7 @@ def _stats(node: Node) -> Lines:
         "expired_subkeys": sum(shard_ctx.shard.keyspace.expired_fields() for shard_ctx in node.shards),
         "expired_stale_perc": "0.00",
         "expired_time_cap_reached_count": 0,
-        **node.recorder.acl_log.statistics(),
+        **node.stats.recorder.acl_log.statistics(),
         "expire_cycle_cpu_milliseconds": reap.nanoseconds // 1_000_000 if reap is not None else 0,
         "evicted_keys": sum(shard_ctx.evictor.evicted_keys for shard_ctx in node.shards),
         "evicted_clients": 0,
@@ -308,11 +308,11 @@ def _stats(node: Node) -> Lines:
         "current_eviction_exceeded_time": current_exceeded_ms,
         "keyspace_hits": hits,
         "keyspace_misses": misses,
-        "pubsub_channels": node.channels.count(NAMED),
-        "pubsub_patterns": node.channels.count(PATTERN),
-        "pubsubshard_channels": node.channels.count(SHARD),
+        "pubsub_channels": node.clients.channels.count(NAMED),
+        "pubsub_patterns": node.clients.channels.count(PATTERN),
+        "pubsubshard_channels": node.clients.channels.count(SHARD),
         **_zeros("latest_fork_usec total_forks"),
-        "migrate_cached_sockets": node.migrate_sender.cached_connections,
+        "migrate_cached_sockets": node.server.migrate_sender.cached_connections,
         "slave_expires_tracked_keys": 0,
         **_zeros("active_defrag_hits active_defrag_misses active_defrag_key_hits active_defrag_key_misses"),
         **_zeros("total_active_defrag_time current_active_defrag_time"),
@@ -320,7 +320,7 @@ def _stats(node: Node) -> Lines:
         "tracking_total_items": node.tracking.table.items,
         "tracking_total_prefixes": node.tracking.table.count_prefixes(),
         "unexpected_error_replies": 0,
-        "total_error_replies": sum(node.recorder.errors().values()),
+        "total_error_replies": sum(node.stats.recorder.errors().values()),
         "dump_payload_sanitizations": 0,
         "total_reads_processed": counts.reads,
         "total_writes_processed": counts.writes,
@@ -356,15 +356,15 @@ def _replication(node: Node, role: str = "") -> Lines:
     linked = [peer for peer in followers if node.peers.linked(peer)]
     lines["connected_slaves"] = len(linked)
     if node.settings.required_followers:
-        lines["min_slaves_good_slaves"] = min(node.min_replicas.good_followers.values(), default=0)
+        lines["min_slaves_good_slaves"] = min(node.policy.min_replicas.good_followers.values(), default=0)
     for number, peer in enumerate(linked):
-        host, port = host_and_port(node.members.address(peer))
+        host, port = host_and_port(node.network.members.address(peer))
         follower = followers[peer]
         state = "send_bulk" if follower.needs_snapshot else "online"
-        lag = (node.liveness.silence_ms(peer) or 0) // 1000
+        lag = (node.network.liveness.silence_ms(peer) or 0) // 1000
         lines[f"slave{number}"] = f"ip={host},port={port},state={state},offset={follower.offset},lag={lag}"
     return lines | {
-        "master_failover_state": "failover-in-progress" if node.failover.is_running else "no-failover",
+        "master_failover_state": "failover-in-progress" if node.placement.failover.is_running else "no-failover",
         "master_replid": node.run_id,
         "master_replid2": "0" * 40,
         "master_repl_offset": applied,
@@ -408,7 +408,7 @@ SECTIONS: dict[str, tuple[str, Callable[[Node], Lines]]] = {
     "cpu": ("CPU", _cpu),
     "modules": ("Modules", lambda node: {}),
     "commandstats": ("Commandstats", lambda node: commandstats(command_counts(node.table))),
-    "errorstats": ("Errorstats", lambda node: _errorstats(node.recorder.errors())),
+    "errorstats": ("Errorstats", lambda node: _errorstats(node.stats.recorder.errors())),
     "latencystats": ("Latencystats", lambda node: _latencystats(node, command_counts(node.table))),
     "cluster": ("Cluster", lambda node: {"cluster_enabled": int(node.is_sharded() or server_mode(node) == "cluster")}),
     "keyspace": ("Keyspace", lambda node: _keyspace(replica_keys(node))),
@@ -430,8 +430,8 @@ class _ProcessReport(msgspec.Struct, frozen=True, array_like=True):
 
 @node_operation("info", list[str], _ProcessReport)
 def _process_report(node: Node, wanted: list[str]) -> _ProcessReport:
-    duplicates = node.recorder.duplicates
-    errors = Counter(node.recorder.errors()) - Counter(duplicates.errors)
+    duplicates = node.stats.recorder.duplicates
+    errors = Counter(node.stats.recorder.errors()) - Counter(duplicates.errors)
     sections = {name: SECTIONS[name][1](node) for name in wanted if name in _FIELDWISE}
     if "stats" in sections:
         sections["stats"] |= _distinct_stats(node) | {"total_error_replies": errors.total()}
@@ -445,16 +445,16 @@ def _process_report(node: Node, wanted: list[str]) -> _ProcessReport:
 
 def _distinct_stats(node: Node) -> Lines:
     """Replace the fields of `stats` whose sum would include traffic between nodes, or a channel several times."""
-    counts = node.statistics
+    counts = node.stats.counters
     return {
         "total_connections_received": max(0, counts.connections_received - counts.peer_connections),
-        "total_commands_processed": node.recorder.commands_processed() - node.recorder.duplicate_commands(),
+        "total_commands_processed": node.stats.recorder.commands_processed() - node.stats.recorder.duplicate_commands(),
         "instantaneous_ops_per_sec": max(0, counts.operations.per_second - counts.duplicate_operations.per_second),
         "total_net_input_bytes": max(0, counts.input_bytes - counts.peer_input_bytes),
         "instantaneous_input_kbps": f"{max(0, counts.input.per_second - counts.peer_input.per_second) / 1024:.2f}",
-        "pubsub_channels": node.channels.names(NAMED),
-        "pubsub_patterns": node.channels.names(PATTERN),
-        "pubsubshard_channels": node.channels.names(SHARD),
+        "pubsub_channels": node.clients.channels.names(NAMED),
+        "pubsub_patterns": node.clients.channels.names(PATTERN),
+        "pubsubshard_channels": node.clients.channels.names(SHARD),
     }
 
 
@@ -466,7 +466,7 @@ def _combine_stats(node: Node, reports: list[_ProcessReport]) -> Lines:
     return _combine_fields("stats", node, reports) | {
         "expired_keys": expired_keys(each for report in reports for each in report.replicas),
         "expired_subkeys": expired_fields(each for report in reports for each in report.replicas),
-        "processes": len(node.siblings.nodes()) + 1,
+        "processes": len(node.clients.siblings.nodes()) + 1,
         "processes_responding": len(reports),
     }
 

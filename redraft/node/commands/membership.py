@@ -57,7 +57,7 @@ def join(context: SessionContext, argv: list[bytes]) -> Any:
     level = FIRST
     if len(argv) > 5:
         level = parse.integer_in(argv[5], FIRST, (1 << 31) - 1, "ERR feature level must be a positive integer")
-    return node.membership.join(context.session, address, incarnation, level)
+    return node.placement.membership.join(context.session, address, incarnation, level)
 
 
 @command(
@@ -65,7 +65,7 @@ def join(context: SessionContext, argv: list[bytes]) -> Any:
     summary="Remove a node from the cluster, even if it is down",
 )  # fmt: skip
 def remove(context: SessionContext, argv: list[bytes]) -> Any:
-    return context.node.membership.remove(context.session, _node_id(argv[2]))
+    return context.node.placement.membership.remove(context.session, _node_id(argv[2]))
 
 
 @command(
@@ -73,7 +73,7 @@ def remove(context: SessionContext, argv: list[bytes]) -> Any:
     summary="Replace a node with one that has already joined, in one membership change",
 )  # fmt: skip
 def replace(context: SessionContext, argv: list[bytes]) -> Any:
-    return context.node.membership.remove(context.session, _node_id(argv[2]), _node_id(argv[3]))
+    return context.node.placement.membership.remove(context.session, _node_id(argv[2]), _node_id(argv[3]))
 
 
 @command(
@@ -148,7 +148,7 @@ def shards(context: SessionContext, argv: list[bytes]) -> Any:
                     (b"commit-index", raft.commit_index),
                     (b"applied-index", raft.applied_index if shard_ctx.shard.is_held else None),
                     (b"keys", visible_keys(shard_ctx.shard.keyspace) if shard_ctx.shard.is_held else None),
-                    (b"replicas", list(context.node.members.of_shard(shard_ctx.shard))),
+                    (b"replicas", list(context.node.network.members.of_shard(shard_ctx.shard))),
                     (b"learners", list(shard_ctx.shard.raft.conf.learners)),
                     *([(b"ready", int(shard_ctx.shard.has_applied_earlier_terms()))] if lists_all else []),
                 ]
@@ -186,7 +186,7 @@ def leaders(context: SessionContext, argv: list[bytes]) -> Any:
     summary="Promote a caught-up learner to voter", traits="for_leader",
 )  # fmt: skip
 def promote(context: SessionContext, argv: list[bytes]) -> Any:
-    return context.node.membership.promote(context.session, _node_id(argv[2]))
+    return context.node.placement.membership.promote(context.session, _node_id(argv[2]))
 
 
 @command(
@@ -194,7 +194,7 @@ def promote(context: SessionContext, argv: list[bytes]) -> Any:
     summary="Transfer leadership to another voter", traits="for_leader while_unconfirmed",
 )  # fmt: skip
 def transfer(context: SessionContext, argv: list[bytes]) -> Any:
-    return context.node.membership.transfer(_node_id(argv[2]))
+    return context.node.placement.membership.transfer(_node_id(argv[2]))
 
 
 @command(
@@ -204,7 +204,7 @@ def transfer(context: SessionContext, argv: list[bytes]) -> Any:
 )  # fmt: skip
 def transfer_shard(context: SessionContext, argv: list[bytes]) -> Any:
     group = parse.integer_in(argv[2], 1, (1 << 63) - 1, "ERR shard id must be a positive integer")
-    target, transfers = _node_id(argv[3]), context.node.leader_transfers
+    target, transfers = _node_id(argv[3]), context.node.placement.leader_transfers
     return reply_later(
         context, partial(transfers.transfer, group, target), lambda error: CommandError(error) if error else OK
     )
@@ -280,7 +280,7 @@ def _member_rows(statuses: Iterable[MemberStatus]) -> list[Map]:
     summary="Remove this node from the cluster",
 )  # fmt: skip
 def leave(context: SessionContext, argv: list[bytes]) -> Any:
-    return context.node.membership.remove(context.session, context.node.id)
+    return context.node.placement.membership.remove(context.session, context.node.id)
 
 
 @command(
@@ -329,7 +329,7 @@ def status(context: SessionContext, argv: list[bytes]) -> Any:
         [
             (b"cluster-id", node.cluster.id.encode()),
             (b"node-id", node.id),
-            (b"address", node.members.address(node.id).encode()),
+            (b"address", node.network.members.address(node.id).encode()),
             (b"role", found.role.value.encode()),
             (b"leader-id", found.leader),
             (b"term", found.term),
@@ -340,17 +340,17 @@ def status(context: SessionContext, argv: list[bytes]) -> Any:
             (b"serves", int(found.serves)),
             (b"version", __version__.encode()),
             (b"feature-level", node.config.table.level),
-            (b"clock-offset-ms", node.clock_offsets.offset_ms),
-            (b"eviction-hold", node.eviction_hold.warning.encode()),
-            (b"forgotten", node.state_loss.status().encode()),
+            (b"clock-offset-ms", node.network.clock_offsets.offset_ms),
+            (b"eviction-hold", node.memory.eviction_hold.warning.encode()),
+            (b"forgotten", node.network.state_loss.status().encode()),
             (b"disk-free-percent", int(node.process.disk_free_percent())),
             (b"archive-status", node.process.archive_status().encode()),
             (b"archive-trouble", node.process.archive_error().encode()),
             (b"moves", len(node.config.table.moves)),
             (b"last-move-pause-us", node.config.table.last_pause_us()),
-            (b"corrupt", ", ".join(sorted(node.integrity.unrepaired)).encode()),
-            (b"corruptions-repaired", node.integrity.repaired),
-            (b"lost-values", node.integrity.lost_values),
+            (b"corrupt", ", ".join(sorted(node.storage.integrity.unrepaired)).encode()),
+            (b"corruptions-repaired", node.storage.integrity.repaired),
+            (b"lost-values", node.storage.integrity.lost_values),
             (
                 b"halted-shards",
                 b" ".join(b"%d" % each.shard.group for each in node.shards if each.shard.raft.is_halted),

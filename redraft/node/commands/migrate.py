@@ -41,10 +41,10 @@ def migrate(context: SessionContext, argv: list[bytes]) -> Any:
 
     def end(reply: Any) -> None:
         took_ns = node.clock.monotonic_ns() - began_ns
-        if took_ns >= node.recorder.slow_ns and (declared := node.table.find(argv[0])) is not None:
-            node.recorder.on_slow(session, declared, argv, took_ns)
+        if took_ns >= node.stats.recorder.slow_ns and (declared := node.table.find(argv[0])) is not None:
+            node.stats.recorder.on_slow(session, declared, argv, took_ns)
         node.registry.unblock(session, reply)
 
     node.registry.block(session, Blocked("migrate"))
-    node.migrate_sender.begin(migration, end)
+    node.server.migrate_sender.begin(migration, end)
     return NO_REPLY

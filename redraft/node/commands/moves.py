@@ -76,13 +76,13 @@ def _propose_move(context: SessionContext, change: MoveSlots) -> Any:
         inbound = {number: each for number, each in moves.items() if each.to == change.to and not each.is_cancelled}
         return [number for number, each in inbound.items() if is_requested(each)]
 
-    return context.node.membership.change_moves(context.session, change, numbers)
+    return context.node.placement.membership.change_moves(context.session, change, numbers)
 
 
 @_admin("REDRAFT CANCEL", 3, summary="Cancel a slot migration, unless it is about to complete")
 def cancel(context: SessionContext, argv: list[bytes]) -> Any:
     number = parse.integer_in(argv[2], 1, (1 << 62), _BAD_ID)
-    return context.node.membership.change_moves(context.session, CancelMove(number), None)
+    return context.node.placement.membership.change_moves(context.session, CancelMove(number), None)
 
 
 @_admin(
@@ -102,7 +102,7 @@ def moves(context: SessionContext, argv: list[bytes]) -> Any:
     ]
     for number, each in table.moves.items():
         if each.source == here:
-            found.append(_running_row(number, each, node.migrations, node.clock.monotonic_ns()))
+            found.append(_running_row(number, each, node.migration.manager, node.clock.monotonic_ns()))
     return found
 
 
@@ -249,7 +249,7 @@ def split(context: SessionContext, argv: list[bytes]) -> Any:
     def ask(change: SplitShard) -> Any:
         first = change.last_move + 1
         numbers = list(range(first, first + len(change.parts)))  # one per part, unless the split is rejected
-        return node.membership.change_moves(context.session, change, lambda: numbers)
+        return node.placement.membership.change_moves(context.session, change, lambda: numbers)
 
     return submit_plan(context, argv, lambda: _plan_split(node.config.tables, group, requested), ask)
 

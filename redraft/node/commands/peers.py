@@ -30,11 +30,13 @@ def peer(context: SessionContext, argv: list[bytes]) -> Any:
     node.user_service.guard.check_peer(REFUSED)
     nonce = node.random.randbytes(NONCE_BYTES)
     if argv[3].decode("latin-1") != node.cluster.id:
-        node.fencing.on_foreign_node(context.session, argv[3])
+        node.network.fencing.on_foreign_node(context.session, argv[3])
     accepts_legacy = node.config.table.level < INTRODUCTIONS
-    own = Responder(node.cluster, node.id, node.members.incarnation, node.fencing.introduction, accepts_legacy)
+    own = Responder(
+        node.cluster, node.id, node.network.members.incarnation, node.network.fencing.introduction, accepts_legacy
+    )
     hello, reply = answer_hello(own, argv[2:], nonce)
-    context.session.hello = hello._replace(at=node.fencing.now, at_ns=node.clock.monotonic_ns())
+    context.session.hello = hello._replace(at=node.network.fencing.now, at_ns=node.clock.monotonic_ns())
     return reply
 
 
@@ -50,7 +52,7 @@ def proof(context: SessionContext, argv: list[bytes]) -> Any:
     if hello is None or not verify_proof(node.cluster, b"dials", incarnation, hello, hello.introduction, argv[3]):
         node.log_throttle.warning(log, session.host, "rejected peer at %s: wrong cluster secret", session.address)
         raise CommandError(f"{REFUSED}wrong cluster secret (check cluster-secret, or requirepass if that is unset)")
-    return node.fencing.on_proof(session, hello, incarnation, argv[4], argv[5].decode("latin-1"))
+    return node.network.fencing.on_proof(session, hello, incarnation, argv[4], argv[5].decode("latin-1"))
 
 
 @command(
@@ -59,7 +61,7 @@ def proof(context: SessionContext, argv: list[bytes]) -> Any:
     traits="while_unconfirmed",
 )  # fmt: skip
 def login(context: SessionContext, argv: list[bytes]) -> Any:
-    session, access, logins = context.session, context.node.access, context.node.user_service.logins
+    session, access, logins = context.session, context.node.policy.access, context.node.user_service.logins
     if len(argv) > 3:
         raise CommandError(SYNTAX)
     if len(argv) == 2:

@@ -39,5 +39,5 @@ def submit_plan(
         return NO_REPLY
 
     if isinstance(change := outcome(), list | int | CommandError):
-        return context.node.membership.catch_up(session, once_caught_up)
+        return context.node.placement.membership.catch_up(session, once_caught_up)
     return ask(change)

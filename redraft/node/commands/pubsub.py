@@ -32,19 +32,19 @@ def _confirm(context: SessionContext, confirmations: list[Push]) -> Any:
         context.session.answer(pushes)
     if context.in_transaction:
         return pushes
-    return context.node.peer_barrier.reply(context.session, pushes, context.node.event_feed.is_starting)
+    return context.node.clients.peer_barrier.reply(context.session, pushes, context.node.feeds.events.is_starting)
 
 
 def _subscribe(kind: ChannelKind) -> Callable[[SessionContext, list[bytes]], Any]:
     def subscribe(context: SessionContext, argv: list[bytes]) -> Any:
-        return _confirm(context, context.node.channels.subscribe(context.session, kind, argv[1:]))
+        return _confirm(context, context.node.clients.channels.subscribe(context.session, kind, argv[1:]))
 
     return subscribe
 
 
 def _unsubscribe(kind: ChannelKind) -> Callable[[SessionContext, list[bytes]], Any]:
     def unsubscribe(context: SessionContext, argv: list[bytes]) -> Any:
-        return _confirm(context, context.node.channels.unsubscribe(context.session, kind, argv[1:]))
+        return _confirm(context, context.node.clients.channels.unsubscribe(context.session, kind, argv[1:]))
 
     return unsubscribe
 
@@ -53,7 +53,7 @@ def _publish(kind: ChannelKind) -> Callable[[SessionContext, list[bytes]], Any]:
     def publish(context: SessionContext, argv: list[bytes]) -> Any:
         if context.in_transaction:
             context.session.hold_messages()
-        return context.node.channels.publish(kind, argv[1], argv[2], context.session)
+        return context.node.clients.channels.publish(kind, argv[1], argv[2], context.session)
 
     return publish
 
@@ -105,14 +105,14 @@ container(
 
 
 def _scope(context: SessionContext) -> Scope:
-    return context.node.channels.scope.of_introspection(context.session)
+    return context.node.clients.channels.scope.of_introspection(context.session)
 
 
 def _names(kind: ChannelKind) -> Callable[[SessionContext, list[bytes]], Any]:
     def names(context: SessionContext, argv: list[bytes]) -> Any:
         if len(argv) > 3:
             raise errors.wrong_subcommand(argv)
-        found = context.node.channels.names(kind, _scope(context))
+        found = context.node.clients.channels.names(kind, _scope(context))
         return list(filter(matcher(argv[2]), found)) if len(argv) == 3 else found
 
     return names
@@ -120,7 +120,7 @@ def _names(kind: ChannelKind) -> Callable[[SessionContext, list[bytes]], Any]:
 
 def _numbers(kind: ChannelKind) -> Callable[[SessionContext, list[bytes]], Any]:
     def numbers(context: SessionContext, argv: list[bytes]) -> Any:
-        channels, scope = context.node.channels, _scope(context)
+        channels, scope = context.node.clients.channels, _scope(context)
         return [each for name in argv[2:] for each in (name, channels.subscribers(kind, name, scope))]
 
     return numbers
@@ -146,4 +146,4 @@ _introspection_command(
 
 @_introspection_command("PUBSUB NUMPAT", 2, since="2.8.0", summary="Count the subscribed patterns")
 def numpat(context: SessionContext, argv: list[bytes]) -> Any:
-    return len(context.node.channels.names(PATTERN, _scope(context)))
+    return len(context.node.clients.channels.names(PATTERN, _scope(context)))

@@ -24,7 +24,7 @@ _BAD_ID = "ERR shard and node ids must be positive integers"
 )  # fmt: skip
 def found(context: SessionContext, argv: list[bytes]) -> Any:
     if read_invitation(argv).cluster_id != context.node.cluster.id:
-        if context.node.bootstrap.in_progress:
+        if context.node.network.bootstrap.in_progress:
             raise CommandError(
                 "ERR this node is already bootstrapping with different members or shards: if that was a mistake, "
                 "restart it with an empty directory"
@@ -52,19 +52,21 @@ _admin = partial(
 @_admin("REDRAFT REPLICAS", -4, summary="Set the nodes that hold a shard's replicas")
 def replicas(context: SessionContext, argv: list[bytes]) -> Any:
     shard, *nodes = (parse.integer_in(word, 1, (1 << 63) - 1, _BAD_ID) for word in argv[2:])
-    return context.node.membership.set_replicas(context.session, GroupId(shard), tuple(sorted(map(NodeId, nodes))))
+    return context.node.placement.membership.set_replicas(
+        context.session, GroupId(shard), tuple(sorted(map(NodeId, nodes)))
+    )
 
 
 @_admin("REDRAFT REBALANCE", -2, summary="Even out replicas across nodes; PLAN only lists the changes")
 def rebalance(context: SessionContext, argv: list[bytes]) -> Any:
     if len(argv) == 2:
-        return context.node.membership.rebalance(context.session)
+        return context.node.placement.membership.rebalance(context.session)
     if len(argv) > 3 or argv[2].lower() != b"plan":
         raise CommandError("ERR usage: REDRAFT REBALANCE [PLAN]")
     table = context.node.config.table
     return [
         Map([(b"id", placement.group), (b"from", list(before)), (b"to", list(placement.replicas))])
-        for before, placement in plan(table, context.node.reconciler.unreachable())
+        for before, placement in plan(table, context.node.placement.reconciler.unreachable())
     ]
 
 
@@ -74,5 +76,5 @@ def rebalance(context: SessionContext, argv: list[bytes]) -> Any:
 )  # fmt: skip
 def balance_leaders(context: SessionContext, argv: list[bytes]) -> Any:
     context.shard_ctx.leadership.pinned_term = Term(0)
-    context.node.leader_balancer.transfer_leadership(context.shard_ctx)
+    context.node.placement.leader_balancer.transfer_leadership(context.shard_ctx)
     return OK

@@ -154,12 +154,12 @@ def kill_script(context: SessionContext, argv: list[bytes], *, is_function: bool
     """Kill the script that runs at this node, or else one that blocks another node. Raises CommandError."""
     node = context.node
     if (
-        not node.busy.is_running
+        not node.scripting.busy.is_running
         and not context.in_transaction
         and context.shard_ctx.forwarder.forward_kill(context.session, argv)
     ):
         return NO_REPLY
-    node.busy.kill(is_function=is_function)
+    node.scripting.busy.kill(is_function=is_function)
     return OK
 
 

@@ -133,10 +133,10 @@ def shutdown(context: SessionContext, argv: list[bytes]) -> Any:
     if b"abort" in words:
         raise CommandError("ERR No shutdown in progress.")
     node, flush = context.node, b"nosave" not in words
-    shared = node.shared_config if node.siblings.is_shared(context.session) else None
+    shared = node.server.shared_config if node.clients.siblings.is_shared(context.session) else None
     if shared is not None and shared.stop_all(flush=flush):
         node.registry.block(context.session, Blocked("peer"))
-        node.busy.stop()
+        node.scripting.busy.stop()
     else:
         node.shutdown_requested = ShutdownRequest(flush)
     return NO_REPLY
@@ -150,7 +150,7 @@ def role(context: SessionContext, argv: list[bytes]) -> Any:
     node = context.node
     if replication.server_role(node) == "master":
         replicas = [
-            [*map(_text, host_and_port(node.members.address(member))), _text(follower.offset)]
+            [*map(_text, host_and_port(node.network.members.address(member))), _text(follower.offset)]
             for member, follower in replication.followers(node).items()
         ]
         return [b"master", replication.offset(node) if replicas else 0, replicas]
@@ -172,7 +172,7 @@ def monitor(context: SessionContext, argv: list[bytes]) -> Any:
         raise CommandError("ERR MONITOR isn't allowed for DENY BLOCKING client")
     if session.monitor:
         return NO_REPLY
-    context.node.recorder.add_monitor(session)
+    context.node.stats.recorder.add_monitor(session)
     return context.gather(_await_subscription, None, acknowledge)
 
 

@@ -35,8 +35,8 @@ container("SLOWLOG", -2, group="server", since="2.2.12", summary="Inspect the sl
 @node_operation("slowlog-entries", int, list[SlowEntry])
 def _shared_entries(node: Node, count: int) -> list[SlowEntry]:
     """Return the newest entries with ids that are unique among the processes and increase with time."""
-    entries = node.recorder.slowlog.distinct_entries(count)
-    return [each._replace(id=node.siblings.unique_id(each.sequence) % ID_LIMIT) for each in entries]
+    entries = node.stats.recorder.slowlog.distinct_entries(count)
+    return [each._replace(id=node.clients.siblings.unique_id(each.sequence) % ID_LIMIT) for each in entries]
 
 
 def _gather_entries(context: SessionContext, count: int, reply: Callable[[list[SlowEntry]], Any]) -> Any:
@@ -54,7 +54,7 @@ def _format_entries(entries: list[SlowEntry]) -> Any:
 
 @node_operation("slowlog-reset", NoneType, NoneType, CHANGE)
 def _reset_slowlog(node: Node, request: None) -> None:
-    node.recorder.slowlog.clear()
+    node.stats.recorder.slowlog.clear()
 
 
 @_slowlog(
@@ -67,10 +67,10 @@ def slowlog_get(context: SessionContext, argv: list[bytes]) -> Any:
         raise errors.wrong_subcommand(argv)
     count = SLOWLOG_DEFAULT_COUNT if len(argv) == 2 else parse.integer_in(argv[2], -1, (1 << 31) - 1, _BAD_COUNT)
     node = context.node
-    if node.siblings.of(context.session):
+    if node.clients.siblings.of(context.session):
         limit = node.settings.slowlog_max_len
         return _gather_entries(context, limit if count == -1 else min(count, limit), _format_entries)
-    return _format_entries(node.recorder.slowlog.entries(None if count == -1 else count))
+    return _format_entries(node.stats.recorder.slowlog.entries(None if count == -1 else count))
 
 
 @_slowlog(
@@ -78,9 +78,9 @@ def slowlog_get(context: SessionContext, argv: list[bytes]) -> Any:
     tips=("request_policy:all_nodes", "response_policy:agg_sum", "nondeterministic_output"),
 )  # fmt: skip
 def slowlog_len(context: SessionContext, argv: list[bytes]) -> Any:
-    if context.node.siblings.of(context.session):
+    if context.node.clients.siblings.of(context.session):
         return _gather_entries(context, context.node.settings.slowlog_max_len, len)
-    return len(context.node.recorder.slowlog)
+    return len(context.node.stats.recorder.slowlog)
 
 
 @_slowlog(
@@ -135,7 +135,7 @@ container("LATENCY", -2, group="server", since="2.8.13", summary="Inspect latenc
 
 @node_operation("latency-events", NoneType, Report)
 def _latency_report(node: Node, request: None) -> Report:
-    return node.recorder.latency.report()
+    return node.stats.recorder.latency.report()
 
 
 def _gather_events(context: SessionContext, reply: Callable[[dict[str, Event]], Any]) -> Any:
@@ -150,7 +150,7 @@ def _command_counts(node: Node, names: list[bytes]) -> list[CommandCounts]:
 
 @node_operation("latency-reset", list[str], list[str], CHANGE)
 def _reset_latency(node: Node, names: list[str]) -> list[str]:
-    return node.recorder.latency.reset(names)
+    return node.stats.recorder.latency.reset(names)
 
 
 @_latency("LATENCY LATEST", 2, since="2.8.13", summary="Show the newest and the worst sample of every event")

@@ -43,7 +43,9 @@ def sync(context: SessionContext, argv: list[bytes]) -> Any:
     if not all(shard_ctx.shard.raft.id in shard_ctx.shard.raft.conf.members() for shard_ctx in node.listed_shards()):
         raise CommandError(_MISSING_SHARDS)
     parts = RdbContents(keys=NO_KEYS not in session.flags, functions=NO_FUNCTIONS not in session.flags)
-    node.rdb_sender.begin(session, [shard_ctx.shard.group for shard_ctx in node.listed_shards()], parts, is_file=True)
+    node.server.rdb_sender.begin(
+        session, [shard_ctx.shard.group for shard_ctx in node.listed_shards()], parts, is_file=True
+    )
     node.registry.block(session, Blocked("copy"))
     return NO_REPLY
 
@@ -98,7 +100,7 @@ def export(context: SessionContext, argv: list[bytes]) -> Any:
     shard_ctx = node.shards[number - 1]
     words, parts = _parse_format(argv[3:])
     if cut := parse_cut(words):
-        node.rdb_sender.send_cut(session, shard_ctx.shard.group, cut, parts)
+        node.server.rdb_sender.send_cut(session, shard_ctx.shard.group, cut, parts)
     node.registry.block(session, Blocked("copy"))
     if cut is None:
         _begin(node, session, shard_ctx, parts, next(node.registry.sequence), MAX_POLLS)
@@ -131,6 +133,6 @@ def _begin(
     try:
         if not may_read:
             raise CommandError(_NOT_LEADER.format(shard=shard_ctx.shard.group))
-        node.rdb_sender.begin(session, [shard_ctx.shard.group], parts, is_file=False)
+        node.server.rdb_sender.begin(session, [shard_ctx.shard.group], parts, is_file=False)
     except CommandError as error:
         node.registry.unblock(session, error)

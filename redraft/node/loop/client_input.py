@@ -9,15 +9,11 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from redraft.node.base.read_permit import ReadPermit
-from redraft.node.base.state import NodeState
 from redraft.node.clients import scheduler
-from redraft.node.clients.memory_limits import MemoryLimits
-from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.scheduler import Scheduler
 from redraft.node.clients.session import Session
-from redraft.node.peers.inbound import InboundLinks
+from redraft.node.routing.shard_router import ShardRouter
 from redraft.node.shards.context import ShardContext
-from redraft.node.stats.counters import NodeStatistics
+from redraft.node.shards.services import NodeServices
 from redraft.node.tracking.gate import Gate
 
 BATCHING_CLIENTS_PER_SHARD = 4
@@ -27,29 +23,23 @@ BATCHING_CLIENTS_PER_SHARD = 4
 class ClientInput:
     """The entry point for bytes received from clients."""
 
-    def __init__(
-        self,
-        node: NodeState[ShardContext],
-        registry: SessionRegistry,
-        inbound: InboundLinks,
-        limits: MemoryLimits,
-        scheduler: Scheduler,
-        statistics: NodeStatistics,
-        first: ShardContext,
-        gate: Gate,
-    ) -> None:
+    def __init__(self, node: NodeServices[ShardContext], gate: Gate) -> None:
         self._node = node
-        self._registry = registry
-        self._inbound = inbound
-        self._limits = limits
-        self._scheduler = scheduler
-        self._statistics = statistics
-        self._first = first
+        self._registry = node.registry
+        self._inbound = node.network.inbound
+        self._limits = node.clients.limits
+        self._scheduler = node.clients.scheduler
+        self._statistics = node.stats.counters
+        self._first = first = node.shards[0]
         self._gate = gate
         self.route: Callable[[Session, list[list[bytes]], bytes | None, ReadPermit | None], None] = (
             first.dispatcher.route
         )
         """Takes parsed commands: the shard router, or the dispatcher while there is only one shard."""
+
+    def route_through(self, router: ShardRouter) -> None:
+        """Pass all further commands to the shard router."""
+        self.route = router.route
 
     def expect(self, connections: int) -> None:
         """Decide whether to batch reads, given the number of connections about to be read."""

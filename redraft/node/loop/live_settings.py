@@ -14,7 +14,7 @@ log = logging.getLogger("redraft.node")
 
 def follow_settings(node: NodeServices[ShardContext], quiescence: Quiescence) -> None:
     """Subscribe the node's components to the options that concern them."""
-    settings, recorder = node.settings, node.recorder
+    settings, recorder = node.settings, node.stats.recorder
     settings.on_change("latency-monitor-threshold", recorder.refresh_slow_threshold)
     settings.on_change("slowlog-log-slower-than", recorder.refresh_slow_threshold)
     settings.on_change(
@@ -23,8 +23,8 @@ def follow_settings(node: NodeServices[ShardContext], quiescence: Quiescence) ->
     settings.on_change("slowlog-max-len", lambda: recorder.slowlog.trim(settings.slowlog_max_len))
     settings.on_change("cluster-slot-stats-enabled", recorder.reset_slot_stats)
     settings.on_change("client-query-buffer-limit", node.registry.apply_query_buffer_limit)
-    settings.on_change("value-cache-size", node.resize_value_cache)
-    settings.on_change("memory-capacity", node.resize_value_cache)
+    settings.on_change("value-cache-size", node.memory.guard.reset)
+    settings.on_change("memory-capacity", node.memory.guard.reset)
     settings.on_change("active-expire", quiescence.on_active_expire_changed)
     settings.on_change("requirepass", partial(_apply_password, node))
     settings.on_change("cluster-secret", partial(_apply_secret, node))

@@ -27,22 +27,26 @@ class OutOfMemory:
     def on_entries_applied(self) -> None:
         """Keep measuring during the replay at startup, which has no ticks."""
         if self._node.loading:
-            self._node.memory_guard.measure()
+            self._node.memory.guard.measure()
 
     def tick(self) -> None:
         """Update whether locally led shards accept writes that add data. Called in each Raft tick."""
         node = self._node
-        node.memory_guard.measure()
-        if node.memory_guard.is_full != node.is_memory_full:
-            node.is_memory_full = node.memory_guard.is_full
+        node.memory.guard.measure()
+        if node.memory.guard.is_full != node.is_memory_full:
+            node.is_memory_full = node.memory.guard.is_full
             message = (
                 "this node is nearly out of memory, so its shards refuse writes that add data; delete keys or add nodes"
                 if node.is_memory_full
                 else "this node has enough memory again"
             )
             node.log_throttle.warning(log, "", message)
-        reports = node.state_loss.peer_watermarks.watermarks
-        full = [peer for peer, report in reports.items() if report.memory_is_full and node.members.is_reachable(peer)]
+        reports = node.network.state_loss.peer_watermarks.watermarks
+        full = [
+            peer
+            for peer, report in reports.items()
+            if report.memory_is_full and node.network.members.is_reachable(peer)
+        ]
         if node.is_memory_full:
             full.append(node.id)
         for shard_ctx in node.shards if full or self._full else ():

@@ -13,25 +13,14 @@ import logging
 from itertools import repeat
 
 from redraft.ids import FIRST_SHARD_GROUP, NodeId, Term, group_name
-from redraft.node.base.state import NodeState
-from redraft.node.clients.pubsub import Channels
 from redraft.node.loop.quiescence import Quiescence
 from redraft.node.migration.payload_elision import PayloadElision
-from redraft.node.peers.amnesia import StateLossDetector
-from redraft.node.peers.bootstrap import Bootstrap
-from redraft.node.peers.clock_offsets import ClockOffsets
-from redraft.node.peers.fencing import Fencing
-from redraft.node.peers.inbound import InboundLinks
-from redraft.node.peers.metadata_proposals import MetadataProposals
-from redraft.node.replica.node_eviction import NodeEviction
 from redraft.node.shards.context import ShardContext
-from redraft.node.stats.recorder import StatsRecorder
+from redraft.node.shards.services import NodeServices
 from redraft.node.transactions.service import TransactionService
 from redraft.node.transport.clock_messages import ReportsByShard
 from redraft.node.transport.framing import FrameError
-from redraft.node.transport.liveness import Liveness
-from redraft.node.transport.outbox import Frame, Outbox, ReadIndex, refusal
-from redraft.node.transport.queries import PeerQueries
+from redraft.node.transport.outbox import Frame, ReadIndex, refusal
 from redraft.node.transport.watermarks import Watermark
 from redraft.raft.errors import DivergedError
 from redraft.raft.member import RaftNode
@@ -45,39 +34,27 @@ class PeerInput:
 
     def __init__(
         self,
-        node: NodeState[ShardContext],
+        node: NodeServices[ShardContext],
         payload_elision: PayloadElision,
-        proposals: MetadataProposals,
-        channels: Channels,
-        fencing: Fencing,
-        bootstrap: Bootstrap,
-        inbound: InboundLinks,
-        liveness: Liveness,
-        state_loss: StateLossDetector,
-        recorder: StatsRecorder,
-        peers: Outbox,
         quiescence: Quiescence,
-        clock_offsets: ClockOffsets,
         transactions: TransactionService,
-        eviction: NodeEviction,
-        queries: PeerQueries,
     ) -> None:
-        self._queries = queries
-        self._eviction = eviction
+        self._queries = node.network.queries
+        self._eviction = node.memory.eviction
         self._transactions = transactions
         self._node = node
         self._payload_elision = payload_elision
-        self._proposals = proposals
-        self._channels = channels
-        self._fencing = fencing
-        self._bootstrap = bootstrap
-        self._inbound = inbound
-        self._liveness = liveness
-        self._state_loss = state_loss
-        self._recorder = recorder
-        self._peers = peers
+        self._proposals = node.network.proposals
+        self._channels = node.clients.channels
+        self._fencing = node.network.fencing
+        self._bootstrap = node.network.bootstrap
+        self._inbound = node.network.inbound
+        self._liveness = node.network.liveness
+        self._state_loss = node.network.state_loss
+        self._recorder = node.stats.recorder
+        self._peers = node.peers
         self._quiescence = quiescence
-        self._wall_clocks = clock_offsets
+        self._wall_clocks = node.network.clock_offsets
         self._early_watermarks: dict[NodeId, Watermark] = {}
         """Durability watermarks received before this node finished bootstrapping."""
         self._announced_leaders: dict[int, tuple[NodeId, Term]] = {}

@@ -44,7 +44,7 @@ class RaftTicker:
         """Number of intervals until the next executed tick; the ticks before it are skipped."""
         self.next_ns = self._ticked_ns + self._tick_ns
         """Monotonic time of the next tick to execute."""
-        self._sleeps = False
+        self.is_asleep = False
 
     @property
     def _tick_ns(self) -> int:
@@ -64,7 +64,7 @@ class RaftTicker:
         tick_ns = node.settings.heartbeat_interval * 1_000_000
         self._ahead = ahead = self._quiescence.ticks_to_deadline()
         if ahead > 1:
-            self._sleeps = True
+            self.is_asleep = True
             # Do not make up overdue ticks: input that was just read may be newer than they are.
             self._ticked_ns = max(self._ticked_ns, node.clock.monotonic_ns() - tick_ns)
             # The keepalive reports a stall if the node has not woken by then. Heartbeats, if any, wake it sooner.
@@ -74,9 +74,9 @@ class RaftTicker:
 
     def wake(self) -> None:
         """Count the ticks skipped while sleeping. Must be called before any other work."""
-        if not self._sleeps:
+        if not self.is_asleep:
             return
-        self._sleeps = False
+        self.is_asleep = False
         now_ns, tick_ns = self._node.clock.monotonic_ns(), self._tick_ns
         self._liveness.expect_progress(now_ns)
         passed = min((now_ns - self._ticked_ns) // tick_ns, self._ahead - 1)

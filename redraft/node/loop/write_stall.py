@@ -32,7 +32,7 @@ class WriteStall:
 
     def __init__(self, node: NodeServices[ShardContext]) -> None:
         self._node = node
-        self._pacer = node.flush_pacer
+        self._pacer = node.storage.flush_pacer
         self._is_lagging = self._has_lagging_peer = False
         self._lagging_since_ms = self._flushing_ms = self._stepped_ms = 0
 
@@ -52,22 +52,22 @@ class WriteStall:
         is_brief = not node.is_apply_behind and now_ms - self._lagging_since_ms < MAX_REPORT_MS
         node.reports_flush_lag = is_lagging and (is_brief or self._is_importing())
         if node.is_write_stalled:
-            node.statistics.write_stall_ms += now_ms - self._stepped_ms
+            node.stats.counters.write_stall_ms += now_ms - self._stepped_ms
         self._stepped_ms = now_ms
         if (is_stalled := is_lagging or self._has_lagging_peer) != node.is_write_stalled:
             node.is_write_stalled = is_stalled
-            node.statistics.write_stalls += is_stalled
-            node.pause.set_stalled(is_stalled)
+            node.stats.counters.write_stalls += is_stalled
+            node.clients.pause.set_stalled(is_stalled)
 
     def tick(self) -> None:
         """Check the peers' reports and the flush reservations. Called in each Raft tick."""
         node = self._node
         self._check_peers()
         self._update_behind()
-        if not self._is_lagging or any(flusher.in_progress for flusher in node.flushers):
+        if not self._is_lagging or any(flusher.in_progress for flusher in node.storage.flushers):
             self._flushing_ms = node.steady_ms
         elif node.steady_ms - self._flushing_ms >= MAX_RESERVED_MS:
-            reserved = [flusher for flusher in node.flushers if flusher.reservation is not None]
+            reserved = [flusher for flusher in node.storage.flushers if flusher.reservation is not None]
             if reserved:
                 log.warning("a backup or export must start again: it was delaying a flush that writes are waiting for")
             for flusher in reserved:
@@ -82,8 +82,8 @@ class WriteStall:
         node = self._node
         self._has_lagging_peer = any(
             node.config.table.moves or (shard_ctx.shard.is_held and shard_ctx.shard.raft.conf.has(peer))
-            for peer, watermark in node.state_loss.peer_watermarks.watermarks.items()
-            if watermark.flush_lags and node.members.is_reachable(peer)
+            for peer, watermark in node.network.state_loss.peer_watermarks.watermarks.items()
+            if watermark.flush_lags and node.network.members.is_reachable(peer)
             for shard_ctx in node.shards
         )
 

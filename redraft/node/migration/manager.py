@@ -110,7 +110,7 @@ class MigrationManager:
         urgencies = [self.progress[number].urgency for number in self._operations]
         urgency = max([0, *[each for each in urgencies if each < MAX_URGENCY]])
         unanswered = sum([each.count_unanswered() for each in (*self._operations.values(), *self._clearing.values())])
-        self._throttle.record_work(node.statistics.tick_us, node.steady_ms)
+        self._throttle.record_work(node.stats.counters.tick_us, node.steady_ms)
         return self._throttle.try_acquire(node.steady_ms, urgency, unanswered)
 
     def _is_suspended(self, number: int) -> bool:

@@ -172,7 +172,7 @@ class PayloadElision:
         bulk_cache = shards[shard_index_of(origin.to)].shard.keyspace.bulk_cache
         if (made := bulk_cache.maybe_bulk(encoded_origin)) is not None:
             return bulk.encode(made)
-        if self._node.prefetcher.is_active:
+        if self._node.memory.prefetcher.is_active:
             return None  # reading from a slow disk would stall the node
         made = _rebuild_bulk(shards[shard_index_of(origin.source)].shard.keyspace, origin.recipe)
         if made is None or sha256(keys := bulk.encode(made)).digest() != origin.sha256:

@@ -376,7 +376,7 @@ class MigrationTask:
     def _prefetch(self, keys: Iterable[ColdKey]) -> Steps:
         """If the disk is slow, wait until a background job has read the keys."""
         wait = Wait()
-        if self._node.prefetcher.defers(keys, wait.end):
+        if self._node.memory.prefetcher.defers(keys, wait.end):
             yield wait
 
     def _copy_changes(self) -> Steps:
@@ -481,7 +481,7 @@ class MigrationTask:
 
     def _may_elide(self, recipe: Recipe) -> bool:
         """Whether payload elision applies: some node hosts both shards, and misses have not suspended it."""
-        if self._node.prefetcher.is_active:
+        if self._node.memory.prefetcher.is_active:
             return False  # the other replicas would have to read from disk too
         if type(recipe) is Portion and type(self._keyspace.database(int(recipe.database)).stored(recipe.key)) is Cold:
             return False  # probably cold on the other replicas too

@@ -71,10 +71,10 @@ class CrossShardRequests:
         """Whether a client's script, or EXEC with scripts, should go to the coordinator whatever keys it declares: it
         has left its shard before, or it depends on watches, which would not survive a handover."""
         if EXECUTES_QUEUE not in command.traits:
-            is_expected = bool(self._node.spanning_scripts.expected_shards(command, argv))
+            is_expected = bool(self._node.scripting.spanning.expected_shards(command, argv))
         else:
             is_expected = any(
-                watchers_of(session) or self._node.spanning_scripts.expected_shards(*call)
+                watchers_of(session) or self._node.scripting.spanning.expected_shards(*call)
                 for call in session.multi or ()
                 if is_script(call[0])
             )
@@ -109,7 +109,7 @@ class CrossShardRequests:
             return 0
         if count * max(map(_mean_ns, distinct)) > MAX_PIPELINE_NS:
             count = min(count, bisect_left([*accumulate(map(_mean_ns, called))], MAX_PIPELINE_NS) + 1)
-        operation = CommandPipeline(session, self._respond, self._node.recorder, called[:count], argvs[:count])
+        operation = CommandPipeline(session, self._respond, self._node.stats.recorder, called[:count], argvs[:count])
         operation.route(shards[:count], self._slot_map.version, size, is_read_only=distinct <= self._direct_reads)
         session.last_command = called[count - 1]
         self._submit(operation)
@@ -132,7 +132,7 @@ class CrossShardRequests:
             for command, argv, _, _ in steps:
                 shards.update(shards_of(self._slot_map, command, argv) or (self._node.default_index,))
                 if command.is_unbatched:
-                    shards.update(self._node.spanning_scripts.expected_shards(command, argv))
+                    shards.update(self._node.scripting.spanning.expected_shards(command, argv))
                 cost_ns += _mean_ns(command)
             acknowledgements = b"+OK\r\n" + b"+QUEUED\r\n" * len(steps) if is_transaction else b""
             units.append(Unit(steps, unit_size, is_transaction, acknowledgements))
@@ -161,7 +161,7 @@ class CrossShardRequests:
         ):
             return False
         session.last_command = command
-        self._submit(MergeableReads(session, self._respond, self._node.recorder, [command] * len(argvs), argvs))
+        self._submit(MergeableReads(session, self._respond, self._node.stats.recorder, [command] * len(argvs), argvs))
         return True
 
     # Commands that the resolver has admitted.
@@ -181,7 +181,7 @@ class CrossShardRequests:
         session.end_multi()
         if has_failed:
             self._registry.unwatching.emit(session)
-            self._node.recorder.record_exec((), b"-%b\r\n" % errors.EXEC_ABORT.encode(), with_multi=False)
+            self._node.stats.recorder.record_exec((), b"-%b\r\n" % errors.EXEC_ABORT.encode(), with_multi=False)
             session.reply(CommandError(errors.EXEC_ABORT))
             return
         database, steps = session.database, []
@@ -195,7 +195,7 @@ class CrossShardRequests:
     def _submit_units(
         self, session: Session, respond: Respond, units: list[Unit], watchers: Sequence[Session] = ()
     ) -> None:
-        operation = Pipeline(session, respond, self._node.recorder, self._predict_shards(units), watchers)
+        operation = Pipeline(session, respond, self._node.stats.recorder, self._predict_shards(units), watchers)
         operation.check_script_flags(self._node.shards[self._node.default_index].scripts.sources.declares_no_writes)
         self._submit(operation)
 

@@ -27,12 +27,12 @@ def submit_handed_over(
     units = [_unit(node.table, call) for call in calls]
 
     def respond(_: Session, replies: list[bytes]) -> None:
-        spanning = node.spanning_scripts.export((step.command, step.argv) for unit in units for step in unit.steps)
+        spanning = node.scripting.spanning.export((step.command, step.argv) for unit in units for step in unit.steps)
         node.shards[session.shard_index].proxies.report_spanning(session, spanning)
         aborted = encode(NIL_ARRAY, session.protocol)
         finish([aborted if _is_aborted(call) else reply for call, reply in zip(calls, replies, strict=True)])
 
-    operation = Pipeline(session, respond, node.recorder, units)
+    operation = Pipeline(session, respond, node.stats.recorder, units)
     operation.check_script_flags(node.shards[node.default_index].scripts.sources.declares_no_writes)
     service.submit(operation)
 

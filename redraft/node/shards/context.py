@@ -69,7 +69,7 @@ class Stored(NamedTuple):
 
 
 class ShardContext(ShardState):
-    """The components of one shard on one node. `Node.add_shard` creates it."""
+    """The components of one shard on one node. `ShardBuilder` creates it."""
 
     def __init__(
         self,
@@ -84,89 +84,113 @@ class ShardContext(ShardState):
         """A request cannot be executed locally and must be forwarded to the leader."""
 
         # The replica.
-        self.clocks = factories.clocks(node, self, node.peers, node.clock_offsets)
-        self.leadership = Leadership(node, self, self.clocks, node.registry, node.peers, node.clock_offsets)
+        self.clocks = factories.clocks(node, self, node.peers, node.network.clock_offsets)
+        self.leadership = Leadership(node, self, self.clocks, node.registry, node.peers, node.network.clock_offsets)
         self.watches = Watches(shard.keyspace, node.table, shard.unapplied)
         self.proxies = ProxySessions(node, self, node.registry, node.peers)
-        self.active_expiry = ActiveExpiry(node, self, node.pause, node.prefetcher)
+        self.active_expiry = ActiveExpiry(node, self, node.clients.pause, node.memory.prefetcher)
         self.prepared_keys = PreparedKeys(shard, self.watches)
-        shard.raft.apply_gate = ApplyPrefetch(node, self, node.prefetcher).admit
-        prefetch = SessionPrefetch(shard, node.table, node.registry, node.prefetcher)
+        shard.raft.apply_gate = ApplyPrefetch(node, self, node.memory.prefetcher).admit
+        prefetch = SessionPrefetch(shard, node.table, node.registry, node.memory.prefetcher)
         self.access = ShardAccess(shard, self.active_expiry, self.watches, self.prepared_keys, prefetch)
-        claim_timers = ClaimTimers(node, self, node.registry.timers, node.pause, self.clocks.now_ms)
-        self.blocking = Blocking(node, self, self.access, node.registry, node.recorder, self.proxies, claim_timers)
+        claim_timers = ClaimTimers(node, self, node.registry.timers, node.clients.pause, self.clocks.now_ms)
+        self.blocking = Blocking(
+            node, self, self.access, node.registry, node.stats.recorder, self.proxies, claim_timers
+        )
         self.durability_waits = DurabilityWaits(node.registry, node.clock, shard.raft)
-        image_repair = ImageRepair(self, node.image_repairs, self.leadership, storage, node.integrity)
+        image_repair = ImageRepair(self, node.storage.image_repairs, self.leadership, storage, node.storage.integrity)
         self.flusher = Flusher(
-            node, self, node.flush_queue, node.jobs, node.prefetcher, storage, node.log_retention, image_repair
+            node,
+            self,
+            node.storage.flush_queue,
+            node.jobs,
+            node.memory.prefetcher,
+            storage,
+            node.storage.log_retention,
+            image_repair,
         )
         self.digests = ImageDigests(self.flusher, storage, node.jobs)
         self.memory_quota = MemoryQuota(
-            node, self, node.duplicates, node.eviction_hold, node.eviction_peers, node.memory_quotas
+            node,
+            self,
+            node.memory.duplicates,
+            node.memory.eviction_hold,
+            node.memory.eviction_peers,
+            node.memory.quotas,
         )
-        self.quota = WriteQuota(node.settings, node.limits, self.memory_quota, shard)
+        self.quota = WriteQuota(node.settings, node.clients.limits, self.memory_quota, shard)
         self.key_accesses = KeyAccesses(node, shard, node.peers)
-        candidates = EvictionCandidates(node, shard, self.key_accesses, node.duplicates)
+        candidates = EvictionCandidates(node, shard, self.key_accesses, node.memory.duplicates)
         self.evictor = Evictor(node, self, candidates, node.peers, self.watches)
 
-        node.value_cache.add(shard.keyspace, storage.read, partial(node.flush_pacer.request, shard), storage.read_all)
+        node.memory.value_cache.add(
+            shard.keyspace, storage.read, partial(node.storage.flush_pacer.request, shard), storage.read_all
+        )
 
         # Local execution.
-        self.admission = Admission(node, self.memory_quota, node.access, node.request_checks)
-        self.redirect = Redirect(node, self, node.members, node.peers)
+        self.admission = Admission(node, self.memory_quota, node.policy.access, node.policy.request_checks)
+        self.redirect = Redirect(node, self, node.network.members, node.peers)
         self.session_commands = SessionCommands(
-            node, node.recorder, node.incremental, node.statistics, new_context(self)
+            node, node.stats.recorder, node.clients.incremental, node.stats.counters, new_context(self)
         )
-        self.handover = Handover(self.shard, node.level_wait, node.registry, self.redirect, self.access)
+        self.handover = Handover(self.shard, node.policy.level_wait, node.registry, self.redirect, self.access)
         site = ShardSite(
-            shard, self.clocks, self.memory_quota, node.min_replicas, node.script_cache, node.busy, self.handover
+            shard,
+            self.clocks,
+            self.memory_quota,
+            node.policy.min_replicas,
+            node.scripting.cache,
+            node.scripting.busy,
+            self.handover,
         )
         self.scripts = self.new_scripts(node, site)
         self.resolver = Resolver(
             node,
             self,
             self.admission,
-            node.bootstrap,
-            node.level_wait,
-            node.pause,
+            node.network.bootstrap,
+            node.policy.level_wait,
+            node.clients.pause,
             node.peers,
             self.redirect,
             self.memory_quota,
             self.scripts,
             node.slot_map,
-            node.min_replicas,
+            node.policy.min_replicas,
         )
-        self.read_batcher = ReadBatcher(node, self, self.access, node.registry, self.leadership, node.scheduler)
+        self.read_batcher = ReadBatcher(node, self, self.access, node.registry, self.leadership, node.clients.scheduler)
         self.dispatcher = Dispatcher(
             node,
             self,
             self.access,
             self.admission,
             self.blocking,
-            node.busy,
+            node.scripting.busy,
             self.read_batcher,
             node.registry,
-            node.recorder,
-            node.level_wait,
-            MixedDispatch(self.shard, self.access, self.admission, self.memory_quota, self.quota, node.scheduler),
-            node.pause,
+            node.stats.recorder,
+            node.policy.level_wait,
+            MixedDispatch(
+                self.shard, self.access, self.admission, self.memory_quota, self.quota, node.clients.scheduler
+            ),
+            node.clients.pause,
             self.quota,
             self.resolver,
             self.memory_quota,
             self.scripts,
             self.session_commands,
-            node.statistics,
-            node.scheduler,
+            node.stats.counters,
+            node.clients.scheduler,
             self.watches,
         )
         self.exec = Transactions(
             node,
             self,
             self.access,
-            node.channels,
+            node.clients.channels,
             node.registry,
             self.needs_leader,
-            node.recorder,
+            node.stats.recorder,
             self.quota,
             self.resolver,
             self.dispatcher,
@@ -187,7 +211,7 @@ class ShardContext(ShardState):
             node.peers,
             self.dispatcher,
             node.slot_map,
-            node.scheduler,
+            node.clients.scheduler,
             self.prepared_keys,
         )
         self.write_batcher = WriteBatcher(node, self, node.registry, self.needs_leader)
@@ -199,8 +223,8 @@ class ShardContext(ShardState):
             node.registry,
             self.exec,
             self.leadership,
-            node.liveness,
-            node.recorder,
+            node.network.liveness,
+            node.stats.recorder,
             node.peers,
             self.reads,
             self.redirect,
@@ -208,10 +232,10 @@ class ShardContext(ShardState):
             self.memory_quota,
             self.dispatcher,
             node.slot_map,
-            node.scheduler,
+            node.clients.scheduler,
             self.watches,
         )
-        self.forwarder.script_spans.subscribe(node.spanning_scripts.record_by_name)
+        self.forwarder.script_spans.subscribe(node.scripting.spanning.record_by_name)
         self.follower_dispatch = FollowerDispatch(
             node,
             self,
@@ -223,8 +247,8 @@ class ShardContext(ShardState):
             self.redirect,
             self.resolver,
             self.dispatcher,
-            node.script_cache,
-            node.scheduler,
+            node.scripting.cache,
+            node.clients.scheduler,
             self.watches,
         )
         self.request_handler = RequestHandler(
@@ -240,12 +264,12 @@ class ShardContext(ShardState):
             self.proxies,
             self.dispatcher,
             node.slot_map,
-            node.scheduler,
+            node.clients.scheduler,
             self.watches,
-            node.script_reads,
+            node.scripting.reads,
         )
 
-        self.repair = ReplicaRepair(node, self, self.flusher, self.leadership, storage, node.integrity)
+        self.repair = ReplicaRepair(node, self, self.flusher, self.leadership, storage, node.storage.integrity)
         self.ready_loop = ReadyLoop(
             node,
             self,
@@ -255,17 +279,17 @@ class ShardContext(ShardState):
             self.durability_waits,
             self.key_accesses,
             self.flusher,
-            node.flushers,
+            node.storage.flushers,
             self.forwarder,
             self.leadership,
-            node.state_loss,
+            node.network.state_loss,
             node.peers,
             self.proxies,
             self.reads,
             self.repair,
             self.active_expiry,
             self.memory_quota,
-            node.scheduler,
+            node.clients.scheduler,
             self.watches,
             storage,
         )
@@ -273,7 +297,7 @@ class ShardContext(ShardState):
         self._subscribe()
         self._register(node)
         shard.admit_entry = node.disk.admit_proposal
-        node.flush_pacer.add(shard, self.flusher)
+        node.storage.flush_pacer.add(shard, self.flusher)
 
     def _subscribe(self) -> None:
         """Connect the events of this shard's components."""
@@ -301,29 +325,38 @@ class ShardContext(ShardState):
     def new_scripts(self, node: NodeServices[ShardContext], site: ScriptSite) -> Scripts:
         """Assemble a script runner with a Lua state of its own."""
         policy = CallPolicy(
-            site, node.busy, self.handover, node, node.access, self.redirect, node.min_replicas, node.registry,
-            self.session_commands, node.channels, node.recorder,
-        )  # fmt: skip
+            site,
+            node.scripting.busy,
+            self.handover,
+            node,
+            node.policy.access,
+            self.redirect,
+            node.policy.min_replicas,
+            node.registry,
+            self.session_commands,
+            node.clients.channels,
+            node.stats.recorder,
+        )
         return Scripts(
-            ScriptSources(node, self.shard, node.script_cache, policy), policy, node, self.shard, node.access,
-            node.recorder, node.script_reads, node.scheduler, self.watches,
+            ScriptSources(node, self.shard, node.scripting.cache, policy), policy, node, self.shard, node.policy.access,
+            node.stats.recorder, node.scripting.reads, node.clients.scheduler, self.watches,
         )  # fmt: skip
 
     def _register(self, node: NodeServices[ShardContext]) -> None:
         """Connect this shard to the node's shared components and settings."""
-        node.memory_quotas.append(self.memory_quota)
-        node.image_repairs.append(self.flusher.repair)
-        node.flushers.append(self.flusher)
-        node.limits.add_shard(self.shard)
-        node.liveness.add(self.shard.group, self.shard.raft)
-        node.recorder.configure_shard(self)
-        node.evictors.append(self.evictor)
-        node.event_feed.source.attach(self)
-        node.key_feed.source.attach(self)
-        self.leadership.won.subscribe(partial(node.notifications.on_elected, self))
-        self.leadership.won.subscribe(node.min_replicas.refresh)
-        node.unpaused.subscribe(self._expire_overdue_keys)
-        self.shard.executor.on_slow = node.recorder.on_slow
+        node.memory.quotas.append(self.memory_quota)
+        node.storage.image_repairs.append(self.flusher.repair)
+        node.storage.flushers.append(self.flusher)
+        node.clients.limits.add_shard(self.shard)
+        node.network.liveness.add(self.shard.group, self.shard.raft)
+        node.stats.recorder.configure_shard(self)
+        node.memory.evictors.append(self.evictor)
+        node.feeds.events.source.attach(self)
+        node.feeds.keys.source.attach(self)
+        self.leadership.won.subscribe(partial(node.feeds.notifications.on_elected, self))
+        self.leadership.won.subscribe(node.policy.min_replicas.refresh)
+        node.clients.unpaused.subscribe(self._expire_overdue_keys)
+        self.shard.executor.on_slow = node.stats.recorder.on_slow
         for name in Thresholds.__struct_fields__:
             node.settings.on_change(name.replace("_", "-"), self.leadership.replicate_thresholds)
         for name in ("maxmemory", "maxmemory-policy"):

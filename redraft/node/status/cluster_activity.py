@@ -46,14 +46,14 @@ class ClusterActivity:
         """The received samples, by interval and node."""
         self._points: dict[int, Point] = {}
         """The merged `_samples`."""
-        node.queries.serve(ACTIVITY, self._report)
+        node.network.queries.serve(ACTIVITY, self._report)
 
     def gather(self, on_done: Callable[[Activity], object]) -> None:
         """Query all members, and call `on_done` with the result."""
         node = self._node
         members = sorted({node.id, *node.config.table.nodes})
         known = {member: interval for interval in sorted(self._samples) for member in self._samples[interval]}
-        node.queries.ask(ACTIVITY, known, members, lambda reports: on_done(self._merge(members, reports)))
+        node.network.queries.ask(ACTIVITY, known, members, lambda reports: on_done(self._merge(members, reports)))
 
     def _report(self, sender: NodeId, known: dict[NodeId, int]) -> Report:
         node, moves = self._node, self._node.config.table.moves
@@ -61,7 +61,7 @@ class ClusterActivity:
             self._history.after(known.get(node.id, 0)),
             [
                 _migration(number, moves[number], "running", each.percent, each.keys, each.pause_us)
-                for number, each in node.migrations.progress.items()
+                for number, each in node.migration.manager.progress.items()
                 if number in moves
             ],
         )

@@ -27,7 +27,7 @@ REPORT = QueryKind("report", NoneType, NodeReport)
 
 def serve_reports(node: Node) -> None:
     """Answer requests for this node's report from now on."""
-    node.queries.serve(REPORT, lambda sender, question: node_report(node))
+    node.network.queries.serve(REPORT, lambda sender, question: node_report(node))
 
 
 def gather_view(node: Node, on_done: Callable[[ClusterView], object]) -> None:
@@ -38,7 +38,9 @@ def gather_view(node: Node, on_done: Callable[[ClusterView], object]) -> None:
         reached = {each for report in reports.values() for each in report.reachable()}
         on_done(assemble_view(node.id, reports, reached))
 
-    node.queries.ask(REPORT, None, filter(node.members.is_reachable, node.peers.linked_to()), on_reports)
+    node.network.queries.ask(
+        REPORT, None, filter(node.network.members.is_reachable, node.peers.linked_to()), on_reports
+    )
 
 
 def node_report(node: Node) -> NodeReport:
@@ -52,7 +54,7 @@ def node_report(node: Node) -> NodeReport:
         shards[group] = ShardReport(tuple(slots[shard_ctx.shard_index]), placement, raft.leader_id, raft.term, replica)
     usage = NodeUsage(
         version=__version__,
-        commands_per_second=node.statistics.operations.per_second,
+        commands_per_second=node.stats.counters.operations.per_second,
         connections=len(node.registry.clients),
         rss_bytes=process.rss_bytes(),
         disk_free_percent=int(process.disk_free_percent()),
@@ -77,7 +79,7 @@ def _replica_report(node: Node, shard_ctx: ShardContext) -> ReplicaReport:
         keys=visible_keys(shard.keyspace) if shard.is_held else None,
         is_halted=raft.is_halted,
         size_bytes=shard.keyspace.memory_bytes() if shard.is_held else None,
-        commands_per_second=node.shard_load.commands_per_second(shard_ctx),
+        commands_per_second=node.stats.shard_load.commands_per_second(shard_ctx),
         positions=peer_positions(node, shard),
         snapshots=tuple(shard_ctx.sending_snapshots),
         amnesiacs=(*raft.amnesiac_peers, *([node.id] if raft.amnesiac else [])),
@@ -86,11 +88,11 @@ def _replica_report(node: Node, shard_ctx: ShardContext) -> ReplicaReport:
 
 
 def _problems(node: Node) -> Iterator[str]:
-    if node.integrity.unrepaired:
-        yield f"unrepaired corruption in {', '.join(sorted(node.integrity.unrepaired))}"
+    if node.storage.integrity.unrepaired:
+        yield f"unrepaired corruption in {', '.join(sorted(node.storage.integrity.unrepaired))}"
     if warning := node.user_service.passwords.warning:
         yield warning
-    if node.clock_offsets.is_skewed:
+    if node.network.clock_offsets.is_skewed:
         yield "its clock is out of sync"
     if (free := node.process.disk_free_percent()) < FREE_PERCENT or node.disk.is_full:
         yield f"its disk is nearly full: {free:.0f}% free"
@@ -98,9 +100,9 @@ def _problems(node: Node) -> Iterator[str]:
         yield "it is nearly out of memory, so its shards refuse writes that add data"
     if error := node.process.archive_error():
         yield f"archiving is failing: {error}"
-    if node.eviction_hold.warning:
-        yield node.eviction_hold.warning
-    if node.min_replicas.warning:
-        yield node.min_replicas.warning
+    if node.memory.eviction_hold.warning:
+        yield node.memory.eviction_hold.warning
+    if node.policy.min_replicas.warning:
+        yield node.policy.min_replicas.warning
     if (age_ms := oldest_undecided_ms(node)) > MAX_UNDECIDED_MS:
         yield f"a cross-shard transaction has been undecided for {age_ms // 1000} s"

@@ -52,7 +52,7 @@ _decode = msgspec.json.Decoder(Sample).decode
 
 def cluster_time_ms(node: Node) -> int:
     """Return the Unix time according to the majority's clocks."""
-    return node.clock.now_ms() - node.clock_offsets.offset_ms
+    return node.clock.now_ms() - node.network.clock_offsets.offset_ms
 
 
 def interval_at(time_ms: int) -> int:
@@ -69,7 +69,7 @@ class History:
         """Encoded and padded, because long-lived small objects would keep the memory of deleted keys allocated."""
         self._interval = interval_at(cluster_time_ms(node))
         self._counters = self._read_counters()
-        node.recorder.was_reset.subscribe(self._on_reset)
+        node.stats.recorder.was_reset.subscribe(self._on_reset)
 
     def tick(self) -> None:
         """Take a sample if an interval has ended. Call this at least once a second."""
@@ -105,10 +105,10 @@ class History:
         node = self._node
         return _Counters(
             node.clock.monotonic_ns(),
-            node.recorder.distinct_commands(),
+            node.stats.recorder.distinct_commands(),
             _total([command.latency_buckets for command in called(node.table) if "admin" not in command.flags]),
             _total([node.process.fsyncs.log2_buckets]),
-            _total([node.statistics.tick_histogram]),
+            _total([node.stats.counters.tick_histogram]),
         )
 
     def _on_reset(self) -> None:

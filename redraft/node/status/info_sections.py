@@ -24,11 +24,11 @@ def raft(node: Node) -> dict[str, Any]:
         "raft_stable_index": status.stable_index,
         "raft_shards_held": status.shards_held,
         "raft_shards_led": status.shards_led,
-        "raft_pulses": len(node.inbound.keepalive_peers()),
-        "raft_forgetful": int(node.state_loss.is_amnesiac(node.id)),
+        "raft_pulses": len(node.network.inbound.keepalive_peers()),
+        "raft_forgetful": int(node.network.state_loss.is_amnesiac(node.id)),
         "cluster_feature_level": node.config.table.level,
-        "clock_offset_ms": node.clock_offsets.offset_ms,
-        "clock_is_wrong": int(node.clock_offsets.is_skewed),
+        "clock_offset_ms": node.network.clock_offsets.offset_ms,
+        "clock_is_wrong": int(node.network.clock_offsets.is_skewed),
         "state_clock_offset_ms": max((each.clocks.state_offset_ms for each in totals.local_replicas(node)), key=abs),
     }
 
@@ -43,8 +43,8 @@ def shards(node: Node) -> dict[str, Any]:
     lines["slot_moves"] = len(table.moves)
     lines["slot_move_last_pause_usec"] = table.last_pause_us()
     lines["slot_move_longest_pause_usec"] = max(table.pauses_us(), default=0)
-    lines["slot_move_spared_bytes"] = node.payload_elision.elided_bytes
-    lines["slot_move_misses"] = node.payload_elision.misses
+    lines["slot_move_spared_bytes"] = node.migration.payload_elision.elided_bytes
+    lines["slot_move_misses"] = node.migration.payload_elision.misses
     for shard_ctx in node.listed_shards():
         slots = node.slot_map.ranges()[shard_ctx.shard_index]
         statistics = shard_ctx.shard.statistics()

@@ -10,12 +10,12 @@ from redraft.shard.shard import Shard
 
 def member_statuses(local: Node) -> list[MemberStatus]:
     """The status of each member, in the order of their ids."""
-    group, raft = local.members.status_group()
+    group, raft = local.network.members.status_group()
     leader = raft.leader
     shard_lags = _shard_lags(local)
     found = []
     for node in sorted({*raft.conf.members(), *local.config.table.nodes}):
-        if node in raft.conf.learners and local.members.is_removed(node):
+        if node in raft.conf.learners and local.network.members.is_removed(node):
             continue  # it remains a learner only to learn of its removal
         progress = leader.followers.get(node) if leader is not None else None
         match: int | None
@@ -24,21 +24,21 @@ def member_statuses(local: Node) -> list[MemberStatus]:
         elif progress is not None:
             match = progress.match
         else:
-            match = local.state_loss.peer_watermarks.known(node, group).position.index or None
+            match = local.network.state_loss.peer_watermarks.known(node, group).position.index or None
         lags = [shard_lags[node]] if node in shard_lags else []
         if match is not None and leader is not None and (match or not lags):
             lags.append(raft.last_index - match)
         found.append(
             MemberStatus(
                 node,
-                local.members.address(node),
-                local.members.role(node),
+                local.network.members.address(node),
+                local.network.members.role(node),
                 match,
                 max(0, *lags) if lags else None,
                 "" if progress is None else progress.state.value,
-                local.members.is_reachable(node),
+                local.network.members.is_reachable(node),
                 _snapshot_progress(local, node),
-                local.state_loss.is_amnesiac(node),
+                local.network.state_loss.is_amnesiac(node),
             )
         )
     return found
@@ -50,14 +50,14 @@ def peer_positions(local: Node, shard: Shard) -> dict[NodeId, int]:
     A follower knows only a peer's durability watermark. It is sent once per Raft tick and would overstate the lag of a
     live peer, so it counts only while the peer is unreachable. A leader uses it for peers that have not replied yet.
     """
-    raft, known = shard.raft, local.state_loss.peer_watermarks.known
+    raft, known = shard.raft, local.network.state_loss.peer_watermarks.known
     if raft.leader is not None:
         followers = raft.leader.followers
         return {peer: each.match or known(peer, shard.group).position.index for peer, each in followers.items()}
     return {
         peer: index
         for peer in (raft.conf.members() if shard.is_held else ())
-        if not local.members.is_reachable(peer) and (index := known(peer, shard.group).position.index)
+        if not local.network.members.is_reachable(peer) and (index := known(peer, shard.group).position.index)
     }
 
 

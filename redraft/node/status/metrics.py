@@ -59,12 +59,12 @@ def _fsync_durations(node: Node) -> Samples:
 
 
 def _tick_durations(node: Node) -> Samples:
-    counts = node.statistics
+    counts = node.stats.counters
     return [(_NO_LABELS, histogram(counts.tick_histogram, TICK_BITS, 1e-6, counts.tick_us / 1e6))]
 
 
 def _nodes_up(node: Node) -> Samples:
-    members = node.members
+    members = node.network.members
     return [((str(each),), members.is_reachable(each)) for each in sorted({node.id, *members.peer_addresses()})]
 
 
@@ -90,15 +90,15 @@ NODE_METRICS: tuple[tuple[Metric, Callable[[Node], Samples]], ...] = (
     _scalar("redraft_clients_blocked", GAUGE, "Clients blocked in commands such as BLPOP.",
         lambda node: sum(each.is_waiting() for each in node.registry.clients.values())),
     _scalar("redraft_connections_total", COUNTER, "Connections accepted.",
-        lambda node: node.statistics.connections_received),
+        lambda node: node.stats.counters.connections_received),
     _scalar("redraft_connections_rejected_total", COUNTER, "Connections rejected, usually because of maxclients.",
-        lambda node: node.statistics.connections_rejected),
+        lambda node: node.stats.counters.connections_rejected),
     _scalar("redraft_received_bytes_total", COUNTER, "Bytes received from clients.",
-        lambda node: node.statistics.input_bytes),
+        lambda node: node.stats.counters.input_bytes),
     _scalar("redraft_sent_bytes_total", COUNTER, "Bytes sent to clients.",
-        lambda node: node.statistics.output_bytes),
+        lambda node: node.stats.counters.output_bytes),
     _scalar("redraft_channels", GAUGE, "Channels and patterns with subscribers on this node.",
-        lambda node: sum(map(node.channels.count, (NAMED, PATTERN, SHARD)))),
+        lambda node: sum(map(node.clients.channels.count, (NAMED, PATTERN, SHARD)))),
 
     (Metric("redraft_commands_total", COUNTER, "Calls per command, including forwarded calls.", ("command",)),
      _commands),
@@ -109,31 +109,32 @@ NODE_METRICS: tuple[tuple[Metric, Callable[[Node], Samples]], ...] = (
     (Metric("redraft_command_duration_seconds", HISTOGRAM, "Execution time of calls on this node.", ("command",)),
      _command_durations),
     (Metric("redraft_errors_total", COUNTER, "Error replies by error prefix.", ("error",)),
-     lambda node: [((code,), count) for code, count in sorted(node.recorder.errors().items())]),
+     lambda node: [((code,), count) for code, count in sorted(node.stats.recorder.errors().items())]),
     _scalar("redraft_hits_total", COUNTER, "Key lookups that found a key.", lambda node: _lookups(node)[0]),
     _scalar("redraft_misses_total", COUNTER, "Key lookups that found no key.", lambda node: _lookups(node)[1]),
-    _scalar("redraft_slow_commands", GAUGE, "Entries in the slow log.", lambda node: len(node.recorder.slowlog)),
+    _scalar("redraft_slow_commands", GAUGE, "Entries in the slow log.", lambda node: len(node.stats.recorder.slowlog)),
 
     (Metric("redraft_tick_duration_seconds", HISTOGRAM,
         "Duration of event loop iterations (ticks), which delay clients."),
      _tick_durations),
     _scalar("redraft_tick_longest_seconds", GAUGE, "Longest tick since startup.",
-        lambda node: node.statistics.tick_max_us / 1e6),
+        lambda node: node.stats.counters.tick_max_us / 1e6),
     (Metric("redraft_fsync_duration_seconds", HISTOGRAM, "Latency of Raft log fsyncs."),
      _fsync_durations),
     _scalar("redraft_flushes_total", COUNTER, "Memtable flushes to disk, over all shards.",
         lambda node: totals.flushes(node).completed),
     _scalar("redraft_log_retained_bytes", GAUGE, "Size of the flushed log entries that are kept for lagging readers.",
-        lambda node: node.log_retention.retained_bytes()),
-    _scalar("redraft_scrub_bytes_total", COUNTER, "Bytes read by the scrub.", lambda node: node.integrity.scrub_bytes),
+        lambda node: node.storage.log_retention.retained_bytes()),
+    _scalar("redraft_scrub_bytes_total", COUNTER, "Bytes read by the scrub.",
+        lambda node: node.storage.integrity.scrub_bytes),
     _scalar("redraft_scrub_errors_total", COUNTER, "Scrub checks that could not run.",
-        lambda node: node.integrity.scrub_errors),
+        lambda node: node.storage.integrity.scrub_errors),
     _scalar("redraft_scrub_last_pass_timestamp_seconds", GAUGE, "Unix time of the last complete scrub pass, or 0.",
-        lambda node: node.integrity.last_scrub_s),
+        lambda node: node.storage.integrity.last_scrub_s),
     _scalar("redraft_corruptions_total", COUNTER, "Times that an image or the log was found corrupt.",
-        lambda node: node.integrity.found),
+        lambda node: node.storage.integrity.found),
     _scalar("redraft_corrupt_stores", GAUGE, "Images and logs that are corrupt and not yet repaired.",
-        lambda node: len(node.integrity.unrepaired)),
+        lambda node: len(node.storage.integrity.unrepaired)),
     _scalar("redraft_disk_free_ratio", GAUGE, "Free fraction of the data disk.",
         lambda node: node.process.disk_free_percent() / 100),
     _scalar("redraft_disk_full", GAUGE, "1 if this node has no disk space for writes that add data.",
@@ -149,9 +150,9 @@ NODE_METRICS: tuple[tuple[Metric, Callable[[Node], Samples]], ...] = (
     _scalar("redraft_log_memory_bytes", GAUGE, "Memory used by the Raft log.",
         lambda node: node.process.buffer_bytes()),
     _scalar("redraft_value_cache_limit_bytes", GAUGE, "Current memory budget for values (value-cache-size).",
-        lambda node: node.value_cache.limit_bytes),
+        lambda node: node.memory.value_cache.limit_bytes),
     _scalar("redraft_value_cache_resident_bytes", GAUGE, "Size of the values in memory.",
-        lambda node: node.value_cache.resident_bytes),
+        lambda node: node.memory.value_cache.resident_bytes),
     _scalar("redraft_value_cache_cold_bytes", GAUGE, "Size of the values that are only on disk.",
         lambda node: value_cache.cold_values(node).size_bytes),
     _scalar("redraft_value_cache_cold_values", GAUGE, "Values that are only on disk.",
@@ -159,18 +160,18 @@ NODE_METRICS: tuple[tuple[Metric, Callable[[Node], Samples]], ...] = (
     _scalar("redraft_value_cache_hits_total", COUNTER, "Lookups that found their value in memory.",
         value_cache.hits),
     _scalar("redraft_value_cache_misses_total", COUNTER, "Lookups that read their value from disk.",
-        lambda node: node.value_cache.misses),
+        lambda node: node.memory.value_cache.misses),
     _scalar("redraft_value_cache_hit_ratio", GAUGE, "Fraction of hits since startup or CONFIG RESETSTAT.",
         value_cache.hit_rate),
     _scalar("redraft_write_stall_seconds_total", COUNTER, "Time during which writes waited for a flush.",
-        lambda node: node.statistics.write_stall_ms / 1000),
+        lambda node: node.stats.counters.write_stall_ms / 1000),
     _scalar("redraft_out_of_memory", GAUGE, "1 if writes are refused because this node is nearly out of memory.",
         lambda node: node.is_memory_full),
 
     (Metric("redraft_node_up", GAUGE, "1 if the member is reachable from this node.", ("node",)),
      _nodes_up),
     _scalar("redraft_clock_offset_seconds", GAUGE, "How far this node's clock is ahead of the majority's.",
-        lambda node: node.clock_offsets.offset_ms / 1000),
+        lambda node: node.network.clock_offsets.offset_ms / 1000),
     _scalar("redraft_feature_level", GAUGE, "Cluster feature level; rises once all nodes are upgraded.",
         lambda node: node.config.table.level),
     _scalar("redraft_slot_moves", GAUGE, "Slot migrations in progress.", lambda node: len(node.config.table.moves)),

@@ -32,9 +32,9 @@ def why_not_ready(node: Node) -> str:
         return "the node is shutting down"
     if node.loading:
         return "the node is loading its data"
-    if node.bootstrap.in_progress:
+    if node.network.bootstrap.in_progress:
         return "the node is waiting for the other initial members"
-    if node.state_loss.is_amnesiac(node.id):
+    if node.network.state_loss.is_amnesiac(node.id):
         return "the node lost acknowledged Raft state and is catching up"
     affected: dict[tuple[str, str], list[GroupId]] = {}
     for shard_ctx in node.listed_shards():
@@ -58,8 +58,8 @@ def reaches_leader(node: Node, shard_ctx: ShardContext) -> bool:
     if leader == NO_NODE or record is None or shard.raft.conf.has(node.id):
         return leader != NO_NODE
     holders = (*record.replicas, *record.leaving)
-    reachable = [*filter(node.members.is_reachable, holders)]
-    return node.members.is_reachable(leader) and any(
+    reachable = [*filter(node.network.members.is_reachable, holders)]
+    return node.network.members.is_reachable(leader) and any(
         is_quorum(ConfState(voters=voters), reachable) for voters in (record.replicas, holders)
     )
 

@@ -64,7 +64,7 @@ def followed_shard(node: Node, member: NodeId) -> ShardContext:
     This is the member's lowest-numbered shard with slots, or the cluster's if the member has none.
     """
     serving = [each for each, slots in zip(node.shards, node.slot_map.ranges(), strict=True) if slots] or node.shards
-    return next((each for each in serving if member in node.members.of_shard(each.shard)), serving[0])
+    return next((each for each in serving if member in node.network.members.of_shard(each.shard)), serving[0])
 
 
 def master(node: Node) -> Master:
@@ -73,7 +73,7 @@ def master(node: Node) -> Master:
     if leader == NO_NODE:
         return Master("", 0, is_connected=False)
     is_connected = all(shard_ctx.redirect.leader() != NO_NODE for shard_ctx in local_replicas(node))
-    return Master(*host_and_port(node.members.address(leader)), is_connected)
+    return Master(*host_and_port(node.network.members.address(leader)), is_connected)
 
 
 def lag_entries(node: Node) -> int:

@@ -47,7 +47,7 @@ def shard_values(node: Node, shard_ctx: ShardContext, slots: int) -> tuple[float
     """Return one shard's values for `SHARD_METRICS`. `slots` is its slot count."""
     shard = shard_ctx.shard
     raft, keyspace = shard.raft, shard.keyspace
-    replicas = node.members.of_shard(shard)
+    replicas = node.network.members.of_shard(shard)
     keys = volatile = size_bytes = expired = 0
     for database in keyspace.databases.values():
         expired += database.expired
@@ -60,7 +60,7 @@ def shard_values(node: Node, shard_ctx: ShardContext, slots: int) -> tuple[float
         raft.leader is not None,
         reaches_leader(node, shard_ctx),
         len(replicas),
-        sum(map(node.members.is_reachable, replicas)),
+        sum(map(node.network.members.is_reachable, replicas)),
         raft.term,
         shard_ctx.leadership.changes.count,
         raft.commit_index,

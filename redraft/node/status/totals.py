@@ -34,7 +34,7 @@ def local_replicas(node: Node) -> list[ShardContext]:
 
 def flushes(node: Node) -> Flushes:
     """Return the node's flush statistics."""
-    flushers = node.flushers
+    flushers = node.storage.flushers
     return Flushes(
         completed=sum(each.flushes for each in flushers),
         in_progress=any(each.in_progress for each in flushers),

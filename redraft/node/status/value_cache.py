@@ -26,17 +26,17 @@ def cold_values(node: Node) -> ColdValues:
 
 def hits(node: Node) -> int:
     """The number of lookups that found their value in memory."""
-    return max(0, node.value_cache.lookups - node.value_cache.misses)
+    return max(0, node.memory.value_cache.lookups - node.memory.value_cache.misses)
 
 
 def hit_rate(node: Node) -> float:
     """The fraction of lookups that needed no disk read; 1 before the first miss."""
-    return memory_fields.hit_rate(hits(node), node.value_cache.misses)
+    return memory_fields.hit_rate(hits(node), node.memory.value_cache.misses)
 
 
 def info_fields(node: Node, cold: ColdValues) -> dict[str, int | str]:
     """The cache's fields in `INFO memory`."""
-    cache = node.value_cache
+    cache = node.memory.value_cache
     return {
         "value_cache_limit_bytes": cache.limit_bytes,
         "value_cache_resident_bytes": cache.resident_bytes,

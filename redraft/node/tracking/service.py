@@ -40,12 +40,12 @@ class TrackingService:
 
     def __init__(self, node: NodeServices[ShardContext]) -> None:
         self._node = node
-        self._feed = node.key_feed
+        self._feed = node.feeds.keys
         self.clients: dict[Session, CachingClient] = {}
         self.table = TrackingTable()
-        targets = RedirectTargets(node.clock, node.registry, node.queries)
-        self.redirects = Redirects(node.clock, node.registry, node.queries, targets, self._peer_of)
-        self._freshness = Freshness(node, node.queries, self._feed)
+        targets = RedirectTargets(node.clock, node.registry, node.network.queries)
+        self.redirects = Redirects(node.clock, node.registry, node.network.queries, targets, self._peer_of)
+        self._freshness = Freshness(node, node.network.queries, self._feed)
         self._recent = RecentChanges()
         self._invalidator = Invalidator(
             node.settings, node.registry, node.slot_map, self.table, self.redirects, self._recent, self._will_see
@@ -53,13 +53,13 @@ class TrackingService:
         self.gate = Gate(
             node,
             node.registry,
-            node.scheduler,
+            node.clients.scheduler,
             node.slot_map,
             node.peers,
             self.clients,
             self._freshness,
             self._invalidator,
-            OwnWrites(node, node.queries),
+            OwnWrites(node, node.network.queries),
         )
         self._owners = node.slot_map.owners
         self._timer = Timer(None)
@@ -67,8 +67,8 @@ class TrackingService:
         self._feed.interrupted.subscribe(self._on_gap)
         self._feed.established.subscribe(self._on_gap)  # for what was read during the gap
         node.link_lost.subscribe(self.redirects.on_link_lost, targets.on_link_lost)
-        node.script_reads.received.subscribe(self._on_script_reads)
-        node.peer_sync.lost.subscribe(self._on_messages_lost)
+        node.scripting.reads.received.subscribe(self._on_script_reads)
+        node.network.peer_sync.lost.subscribe(self._on_messages_lost)
         node.users.changed.subscribe(self._on_users_changed)
         node.registry.session_closed.subscribe(self.disable)
 
@@ -84,7 +84,7 @@ class TrackingService:
             self._invalidator.invalidate_all(client)
         self.redirects.remove(client)
         session.tracking = client.mode = mode
-        self._node.script_reads.set_wanted(session, True)
+        self._node.scripting.reads.set_wanted(session, True)
         self.table.add_prefixes(client)
         self.redirects.add(client)
 
@@ -93,7 +93,7 @@ class TrackingService:
         if (client := self.clients.pop(session, None)) is None:
             return
         session.tracking = None
-        self._node.script_reads.set_wanted(session, False)
+        self._node.scripting.reads.set_wanted(session, False)
         self.gate.remove(client)
         self._invalidator.remove(client)
         self.redirects.remove(client)
@@ -181,7 +181,7 @@ class TrackingService:
         return self._feed.is_local(change.shard_index) and reads.is_waiting(session, argv)
 
     def _peer_of(self, client_id: int) -> NodeId | None:
-        owner = self._node.siblings.owner_of(client_id)
+        owner = self._node.clients.siblings.owner_of(client_id)
         return None if owner == self._node.id else owner
 
     def check(self) -> None:

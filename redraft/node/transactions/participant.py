@@ -144,7 +144,7 @@ class Participant:
     def _awaits_values(self, request: LockRequest, message: Submit | Probe) -> bool:
         """Whether a message must wait for cold values. To the protocol, it has not arrived until then."""
         keys = message_keys(self._shard.keyspace, self._node.table, message)
-        return self._node.prefetcher.defers(keys, partial(self._redeliver, request, message))
+        return self._node.memory.prefetcher.defers(keys, partial(self._redeliver, request, message))
 
     def _redeliver(self, request: LockRequest, message: Submit | Probe) -> None:
         if request in self.lock.holders:
@@ -152,7 +152,7 @@ class Participant:
             self._messenger.inbox.append((request.sender, message))
 
     def _reply_limit_bytes(self) -> int:
-        return min(self._node.limits.replies.limit_bytes(), MAX_ANSWER_BYTES)
+        return min(self._node.clients.limits.replies.limit_bytes(), MAX_ANSWER_BYTES)
 
     def _on_inquiry(self, sender: NodeId, inquiry: Inquire) -> None:
         """Vote, unless an unapplied entry may still accept the transaction. The sender asks again."""
@@ -243,7 +243,9 @@ class Participant:
                 self._statistics.lock_waits += 1
 
     def _is_paused(self, request: LockRequest) -> bool:
-        return (self._node.pause.is_active or self._node.flush_pacer.is_overfull()) and not request.lock.is_read_only
+        return (
+            self._node.clients.pause.is_active or self._node.storage.flush_pacer.is_overfull()
+        ) and not request.lock.is_read_only
 
     def _send_grant(self, request: LockRequest) -> None:
         shard, quota, now_ms = self._shard, self._shard_ctx.memory_quota, self._shard_ctx.clocks.now_ms()
@@ -262,7 +264,7 @@ class Participant:
             self._slots(),
             quota.refusal if quota.is_full() else "",
             watches,
-            self._node.min_replicas.refuses(shard),
+            self._node.policy.min_replicas.refuses(shard),
         )
         self._messenger.send(request.sender, grant)
 
@@ -341,7 +343,7 @@ class Participant:
             if section.is_no_touch:
                 enable_exemptions(self._node.touch_exemptions)
         batch = build_batch(self._node.table, sections, coordinator)
-        batch.duplicate_counts = self._node.recorder.duplicates_with(coordinator)
+        batch.duplicate_counts = self._node.stats.recorder.duplicates_with(coordinator)
         batch.defers_counts = coordinator == self._node.id or batch.duplicate_counts is not None
         return batch
 

@@ -28,7 +28,7 @@ class CoordinatorRunner:
     """Runs one call at a time, in a Lua state of its own. It is the `ScriptSite` of these calls."""
 
     def __init__(self, node: NodeServices[ShardContext], available_shards: Callable[[], Sequence[int]]) -> None:
-        self._received, self._busy = node.script_cache, node.busy
+        self._received, self._busy = node.scripting.cache, node.scripting.busy
         self._available_shards = available_shards
         self._context: CrossShardContext
         self._seed: int | None = None

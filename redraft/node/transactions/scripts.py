@@ -34,7 +34,7 @@ class CrossShardScripts:
 
     def expected_shards(self, command: Command, argv: list[bytes]) -> Sequence[int]:
         """The undeclared shards to lock for a call."""
-        expected = self._node.spanning_scripts.expected_shards(command, argv)
+        expected = self._node.scripting.spanning.expected_shards(command, argv)
         return [shard for shard in self._available_shards() if shard in expected] if expected else ()
 
     def _available_shards(self) -> Sequence[int]:
@@ -54,7 +54,7 @@ class CrossShardScripts:
         )
         seed = calls.next_seed()
         reply = runner.run(context, command, argv, self._time_us(calls, home, seed), crc32(b"%d" % seed))
-        calls.defer(partial(node.spanning_scripts.record, command, argv, context.shards.difference(declared)))
+        calls.defer(partial(node.scripting.spanning.record, command, argv, context.shards.difference(declared)))
         return reply
 
     def _time_us(self, calls: ShardCalls, home: ShardContext, seed: int) -> int:

@@ -37,8 +37,8 @@ class TransactionService:
     def __init__(self, node: NodeServices[ShardContext]) -> None:
         self._node = node
         self.statistics = TransactionStatistics()
-        node.recorder.was_reset.subscribe(self.statistics.reset)
-        self._messenger = Messenger(node, node.peers, node.liveness)
+        node.stats.recorder.was_reset.subscribe(self.statistics.reset)
+        self._messenger = Messenger(node, node.peers, node.network.liveness)
         self._availability = Availability(node, node.slot_map, self._messenger)
         self.scripts = CrossShardScripts(node, self._availability)
         # A random start keeps tickets and transaction ids unique across nodes and restarts.
@@ -46,7 +46,7 @@ class TransactionService:
         self.coordinator = Coordinator(
             Environment(
                 node, node.slot_map, self._messenger, self._availability, self.scripts.run, ReplyHistory(), tickets,
-                self.statistics, partial(ReplyLimit, node.table, node.limits.replies.limit_bytes),
+                self.statistics, partial(ReplyLimit, node.table, node.clients.limits.replies.limit_bytes),
             )
         )  # fmt: skip
         self.waits = CrossShardWaits(node, self.submit, self._send)
@@ -61,7 +61,7 @@ class TransactionService:
     def is_enabled(self) -> bool:
         """Whether operations are accepted: all nodes support them, or a node that is bootstrapping or joining cannot
         tell yet. They then wait as for a leader, instead of getting CROSSSLOT or losing their atomicity."""
-        return self._node.level_wait.expects(TRANSACTIONS)
+        return self._node.policy.level_wait.expects(TRANSACTIONS)
 
     def add_shard(self, shard_ctx: ShardContext) -> None:
         """Create the participant of the next shard."""
@@ -81,8 +81,10 @@ class TransactionService:
         """Queue an operation. It ends in a later call of `step`."""
         self.coordinator.prefetching[operation] = None
         if not (
-            self._node.value_cache.cold_databases
-            and self._node.prefetcher.defers(operation_keys(self._node, operation), partial(self._enqueue, operation))
+            self._node.memory.value_cache.cold_databases
+            and self._node.memory.prefetcher.defers(
+                operation_keys(self._node, operation), partial(self._enqueue, operation)
+            )
         ):
             self._enqueue(operation)
 

@@ -33,15 +33,17 @@ class UserService:
         self._definitions = definitions = UserDefinitions(node.settings, TABLE, node.config.users, self.store)
         self.guard = PeerGuard(node)
         self.logins = NodeLogins(node)
-        self.replica = UserReplica(node, definitions, node.queries, node.registry)
-        self._editor = UserEditor(node, definitions, self.replica, node.proposals, node.queries, node.registry.timers)
+        self.replica = UserReplica(node, definitions, node.network.queries, node.registry)
+        self._editor = UserEditor(
+            node, definitions, self.replica, node.network.proposals, node.network.queries, node.registry.timers
+        )
         self.requests = UserRequests(node, self.replica, self._editor, self.guard, node.registry)
         self.sync = FileSync(node, self.store, definitions, self.replica, self._editor, self.guard)
         self.writer = FileWriter(node, definitions, self.replica, self.sync)
-        self.passwords = PeerPasswords(node, self.store, definitions, self.replica, node.queries)
+        self.passwords = PeerPasswords(node, self.store, definitions, self.replica, node.network.queries)
         self.replica.installed.subscribe(self.passwords.on_installed)
         node.settings.on_change("requirepass", self.replica.install)
-        node.proposals.applied.subscribe(
+        node.network.proposals.applied.subscribe(
             self.replica.on_applied, self._editor.on_applied, self.sync.step, self.passwords.step
         )
         node.link_opened.subscribe(self.replica.on_link_opened, self.passwords.on_link_opened)

@@ -50,7 +50,7 @@ async def maintain_links(node: Node, reactor: Reactor) -> None:
     """Rejections by peers. The first is raised outside the nursery, to avoid an ExceptionGroup."""
     async with trio.open_nursery() as nursery:
         while True:
-            wanted = node.members.peer_addresses()
+            wanted = node.network.members.peer_addresses()
             for peer in [peer for peer, (address, _) in dialers.items() if wanted.get(peer) != address]:
                 dialers.pop(peer)[1].cancel()
             for peer, address in wanted.items():
@@ -107,7 +107,7 @@ async def dial(node: Node, peer: NodeId, address: str, purpose: bytes, context: 
     """Connect to a peer and perform the handshake. Raises OSError, HandshakeError, FencedError."""
     stream = await connect(address, context)
     try:
-        call = OutboundHandshake(node.caller, peer, purpose, os.urandom(NONCE_BYTES))
+        call = OutboundHandshake(node.network.dialer, peer, purpose, os.urandom(NONCE_BYTES))
         reply = await ask_or_error(stream, *call.hello_command())
         if isinstance(reply, ErrorReply):
             reply = await ask(stream, *call.on_refused(str(reply)))

@@ -98,6 +98,8 @@ class Reactor:
     ) -> None:
         """`certificates` is required if any listener uses TLS."""
         self._node = node
+        self._counters = node.stats.counters
+        self._ticker = node.timing.ticker
         self.certificates = certificates
         self._persistence = persistence
         self._epoll = select.epoll()
@@ -105,9 +107,9 @@ class Reactor:
         self.acceptor = Acceptor(node, self._epoll, self._connections, listeners, certificates)
         self.links = PeerSockets(node, self._epoll, self.wake)
         self.writer = Writer(node, self._epoll, self.close, self.wake)
-        node.busy.poll_sockets = self._serve_while_busy
+        node.scripting.busy.poll_sockets = self._serve_while_busy
         self._busy_responder = BusyResponder(
-            node.busy, node.peers, node.registry, node.table, node.clock_word, node.gatherer
+            node.scripting.busy, node.peers, node.registry, node.table, node.clock_word, node.clients.gatherer
         )
         self._intercepted: set[Session] = set()
         """Peer sessions that were read during a script, and may have deferred frames."""
@@ -118,7 +120,7 @@ class Reactor:
         self._started_job = False
         """Whether the last tick started a background job, which a client may be waiting for."""
         self._reads = ReadPool(self.wake)
-        node.prefetcher.latency.thread_counters = thread_counters
+        node.memory.prefetcher.latency.thread_counters = thread_counters
         self._busy_tasks = 0
         """Number of busy background tasks; see `track_busy_task`."""
         self._persisted_ns = 0
@@ -209,7 +211,7 @@ class Reactor:
         if self._has_work():
             await trio.lowlevel.checkpoint()
             return
-        deadline_ns = node.raft_clock.next_ns
+        deadline_ns = self._ticker.next_ns
         if (timer_ns := node.registry.timers.next_ns()) is not None:
             deadline_ns = min(deadline_ns, timer_ns)
         with trio.move_on_after(max(0.0, (deadline_ns - node.clock.monotonic_ns()) / 1e9)):
@@ -225,9 +227,9 @@ class Reactor:
         node.begin_tick()
         self.acceptor.handshakes.seen = 0
         self._serve(events)
-        if node.clock.monotonic_ns() >= node.raft_clock.next_ns:
+        if node.clock.monotonic_ns() >= self._ticker.next_ns:
             self._read_links()
-            node.raft_clock.tick()
+            self._ticker.tick()
             self._end_pauses(started_ns)
         if not self._persisting and node.has_writes():
             self._gather_writes(started_ns)
@@ -236,8 +238,9 @@ class Reactor:
         node.end_tick(idle=not events)
         if node.registry.outgoing:
             self._send()
-        node.liveness.on_progress()
-        self._apply_back_pressure()
+        node.network.liveness.on_progress()
+        if node.visited or self._paused:
+            self._apply_back_pressure()
         self._started_job = False
         while (job := node.jobs.take()) is not None:
             if job.is_read:
@@ -250,11 +253,11 @@ class Reactor:
                 self.on_snapshot_needed(shard_ctx, shard_ctx.snapshot_requests.pop())
         if node.shutdown_requested is not None and node.shutdown.may_stop():
             self.stopping = True
-        node.raft_clock.sleep()
+        self._ticker.sleep()
         took_ns = time.monotonic_ns() - started_ns
-        node.statistics.record_tick(took_ns // 1000)
+        self._counters.record_tick(took_ns // 1000)
         if took_ns > LONG_TICK_NS:
-            node.recorder.took("tick", took_ns)
+            node.stats.recorder.took("tick", took_ns)
 
     def _gather_writes(self, started_ns: int) -> None:
         """Group commit: read the input that arrived meanwhile, so that it shares the log entries and the fsync."""
@@ -262,10 +265,10 @@ class Reactor:
         while True:
             expects = False
             for shard_ctx in node.visited:
-                if shard_ctx.shard.batch.is_urgent and node.shard_router is not None:
+                if shard_ctx.shard.batch.is_urgent and node.routing.router is not None:
                     return
                 expects = expects or shard_ctx.shard.expects_more()
-            expects = expects and not node.pipeline_batcher.has_writes
+            expects = expects and not node.routing.pipeline_batcher.has_writes
             if time.monotonic_ns() - started_ns >= (COMMIT_DELAY_NS if expects else GROUP_COMMIT_NS):
                 return
             events = self._epoll.poll(EPOLL_WAIT_SECONDS if expects else 0, EVENTS_PER_TICK)
@@ -291,7 +294,7 @@ class Reactor:
 
     def _serve(self, events: list[tuple[int, int]]) -> None:
         """Handle epoll events: accept, read and write."""
-        statistics = self._node.statistics
+        statistics = self._counters
         statistics.reads += len(events)
         self._node.input.expect(len(events))
         connections = self._connections
@@ -331,7 +334,7 @@ class Reactor:
 
     def _serve_while_busy(self) -> None:
         """Called during a long-running script: flush output and serve the clients that can be answered now."""
-        busy, registry = self._node.busy, self._node.registry
+        busy, registry = self._node.scripting.busy, self._node.registry
         for fd, _ in self._epoll.poll(0, EVENTS_PER_TICK):
             connection = self._connections.get(fd) or self.acceptor.handle_event(fd)
             if connection is None or not busy.may_read(connection.session):
@@ -427,7 +430,7 @@ class Reactor:
 
     def _read_links(self) -> None:
         """Drain the peer links, so that a node that was stalled does not mistake its peers for dead."""
-        for session in self._node.inbound.linked_sessions():
+        for session in self._node.network.inbound.linked_sessions():
             connection = session.transport
             for _ in range(LINK_READS):
                 if connection is None or session.closed or not self._read_link(connection):

@@ -91,7 +91,7 @@ class Acceptor:
     def adopt(self, sock: socket.socket, name: str) -> Session:
         """Serve one end of a socket pair as an in-process client, which has all rights and is never redirected."""
         session = self._node.open_session(name, name, unix=True)
-        self._node.access.log_in(session, NODE_USER)
+        self._node.policy.access.log_in(session, NODE_USER)
         session.redirect = "proxy"
         session.transport = connection = Connection(sock, session)
         self._connections[connection.fd] = connection
@@ -127,7 +127,7 @@ class Acceptor:
 
     def _clients(self) -> int:
         """Count the connections that `maxclients` limits, which excludes peer links."""
-        return len(self._connections) + len(self.handshakes) - len(self._node.inbound.linked_from())
+        return len(self._connections) + len(self.handshakes) - len(self._node.network.inbound.linked_from())
 
     def _suspend(self, listener: Listener, error: OSError) -> None:
         """Stop polling a listener for a moment when accepting fails, most likely for lack of descriptors. Otherwise the
@@ -151,7 +151,7 @@ class Acceptor:
     def _record_rejection(self, refusal: bytes, peer: object) -> None:
         """Count and log a rejected connection."""
         node = self._node
-        node.statistics.connections_rejected += 1
+        node.stats.counters.connections_rejected += 1
         if refusal is TOO_MANY_CLIENTS:
             text = "rejecting new clients: maxclients (%d) reached"
             node.log_throttle.warning(log, "", text, node.settings.maxclients)

@@ -26,7 +26,7 @@ class ReservedConnections:
         """Whether a reserved connection is available."""
         node = self._node
         self._forget_known()
-        return not node.loading and len(self._until_ns) < RESERVED_PER_PEER * len(node.members.peer_addresses())
+        return not node.loading and len(self._until_ns) < RESERVED_PER_PEER * len(node.network.members.peer_addresses())
 
     def add(self, connection: Connection) -> None:
         """Track a connection accepted beyond `maxclients`."""

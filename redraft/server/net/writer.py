@@ -35,19 +35,20 @@ class Writer:
     ) -> None:
         """`wake` schedules a tick."""
         self._node = node
+        self._counters = node.stats.counters
         self._wake = wake
         self._epoll = epoll
         self._close = close
-        self.backpressure = Backpressure(node.scheduler, node.limits.replies, node.clock, wake)
+        self.backpressure = Backpressure(node.clients.scheduler, node.clients.limits.replies, node.clock, wake)
         self._backlogged: set[Session] = set()
         """The clients that may have more than `GUARANTEED_BYTES` unsent."""
         self._unchecked_bytes = 0
 
     def send_all(self) -> None:
         """Send the ready replies, with one system call per connection. Inlined because this is the hot path."""
-        node = self._node
-        while node.registry.outgoing:
-            sessions = node.registry.take_outgoing()
+        registry = self._node.registry
+        while registry.outgoing:
+            sessions = registry.take_outgoing()
             sent_bytes = 0
             for session in sessions:
                 if session.closed:
@@ -69,8 +70,8 @@ class Writer:
                         self._buffer(connection, memoryview(data)[sent:])
                 if session.killed or session.close_after_reply or out or connection.ended:
                     self._finish(connection)
-            node.statistics.output_bytes += sent_bytes
-            node.statistics.writes += len(sessions)
+            self._counters.output_bytes += sent_bytes
+            self._counters.writes += len(sessions)
 
     def _finish(self, connection: Connection) -> None:
         """Slow path: buffer a session's remaining output, and close it if it is finished or killed."""
@@ -116,7 +117,7 @@ class Writer:
         self._unchecked_bytes = 0
         self._backlogged = {each for each in self._backlogged if not each.closed and each.transport.unsent}
         connections = sorted((each.transport for each in self._backlogged), key=lambda each: each.unsent_bytes)
-        limit = 2 * self._node.limits.replies.limit_bytes()
+        limit = 2 * self._node.clients.limits.replies.limit_bytes()
         if connections and len(connections[-1].unsent) == 1 and connections[-1].unsent_bytes > limit:
             connections.pop()  # only a reply that is exempt from the limit is this large, such as that of a pop
         excess = sum([each.unsent_bytes for each in connections]) - limit
@@ -138,7 +139,7 @@ class Writer:
             if error.errno not in RETRY_ERRNOS:
                 self._close(connection)
             return
-        self._node.statistics.output_bytes += sent
+        self._counters.output_bytes += sent
         connection.unsent_bytes -= sent
         self.backpressure.on_sent(connection.session, connection.unsent_bytes)
         while sent:

@@ -41,10 +41,10 @@ EXIT_TIMEOUT_SECONDS = 1.0
 
 def keepalive_config(node: Node) -> KeepaliveConfig:
     """Build the sidecar's configuration from the node's current state."""
-    settings, caller = node.settings, node.caller
+    settings, caller = node.settings, node.network.dialer
     return KeepaliveConfig(
         caller.id, caller.cluster.id, caller.cluster.secret, caller.cluster.password, caller.incarnation,
-        caller.introduction, caller.address, caller.meets_older, node.members.peer_addresses(),
+        caller.introduction, caller.address, caller.meets_older, node.network.members.peer_addresses(),
         peer_options(settings) if settings.tls_cluster else {},
     )  # fmt: skip
 
@@ -68,7 +68,7 @@ class KeepaliveSupervisor:
         self._descriptor = _memory_file()
         os.ftruncate(self._descriptor, 8 * WORDS)
         shared_status = mmap.mmap(self._descriptor, 8 * WORDS)
-        node.liveness.shared_status = SharedStatus(memoryview(shared_status).cast("q"))
+        node.network.liveness.shared_status = SharedStatus(memoryview(shared_status).cast("q"))
         self._process: subprocess.Popen[bytes] | None = None
         self._sent_config: KeepaliveConfig | None = None
 
@@ -93,7 +93,7 @@ class KeepaliveSupervisor:
                 await self._reactor.pause(POLL_SECONDS)
         finally:
             self._stop()
-            self._node.liveness.shared_status = SharedStatus([0] * WORDS)
+            self._node.network.liveness.shared_status = SharedStatus([0] * WORDS)
             os.close(self._descriptor)
 
     def _start(self) -> None:

@@ -92,7 +92,7 @@ class Reclaimer:
             self._disk.floor_bytes = reserve_bytes(node.settings, node.process.disk_size()[1]) // FLOOR_DIVISOR
             self._disk.margin_bytes = 0 if node.disk.is_full else MARGIN_FLOORS * self._disk.floor_bytes
             if not node.disk.is_ample:
-                node.log_retention.enforce_byte_limit()
+                node.storage.log_retention.enforce_byte_limit()
             if (tidy := self._store.take_cleanup_job()) is not None:
                 await trio.to_thread.run_sync(tidy)
             stores = [self._store.compactions, *(each.image.compactions for each in self._storages.values())]

@@ -62,7 +62,7 @@ class Scrubber:
 
     async def run(self, pause: Callable[[float], Awaitable[None]]) -> None:
         """Scrub until cancelled. `pause` waits without waking an idle node. Raises StorageError if a repair fails."""
-        settings, integrity = self._node.settings, self._node.integrity
+        settings, integrity = self._node.settings, self._node.storage.integrity
         started = clean_since = trio.current_time()
         found = 0
         while True:
@@ -83,8 +83,8 @@ class Scrubber:
             await self._scrub_image(shard_ctx)
         await self._scrub_log()
         if self._is_pass_complete:
-            node.integrity.scrub_passes += 1
-            node.integrity.last_scrub_s = node.clock.now_ms() // 1000
+            node.storage.integrity.scrub_passes += 1
+            node.storage.integrity.last_scrub_s = node.clock.now_ms() // 1000
 
     async def _scrub_image(self, shard_ctx: ShardContext) -> None:
         if not shard_ctx.flusher.has_stable_image():
@@ -127,13 +127,13 @@ class Scrubber:
         return True
 
     def _postpone(self, name: str, reason: str, obstacle: str) -> None:
-        if name not in self._node.integrity.unrepaired:
+        if name not in self._node.storage.integrity.unrepaired:
             log.error("%s is corrupt (%s) and cannot be repaired now: %s", name, reason, obstacle)
-        self._node.integrity.on_corrupt(name)
+        self._node.storage.integrity.on_corrupt(name)
 
     async def _run_check(self, name: str, check: Check) -> str:
         """Run a check at the configured rate. Returns what is corrupt, or an empty string."""
-        integrity = self._node.integrity
+        integrity = self._node.storage.integrity
         if name in integrity.unrepaired:
             return "found by an earlier scrub pass"
         with closing(check):

@@ -92,7 +92,7 @@ async def send_snapshot(
             shard_ctx.flusher.repair.on_corrupt(error)
             raise
         log.info("sending node %d a snapshot at index %d", peer, manifest.meta.index)
-        address, context = node.members.address(peer), reactor.peer_context()
+        address, context = node.network.members.address(peer), reactor.peer_context()
         with trio.fail_after(HANDSHAKE_TIMEOUT_SECONDS):
             stream = await dial(node, peer, address, b"SNAPSHOT", context)
         async with stream:
@@ -291,7 +291,7 @@ class SnapshotReceiver:
 
     def _cache_share_bytes(self) -> int:
         """This shard's share of the unused value cache. All of a new node's snapshots may be loaded at once."""
-        node, cache = self._node, self._node.value_cache
+        node, cache = self._node, self._node.memory.value_cache
         replicas = sum(node.id in shard.replicas for shard in node.config.table.shards.values())
         return max(0, cache.limit_bytes - cache.resident_bytes) // (replicas or len(node.shards))
 
@@ -362,7 +362,7 @@ class SnapshotStaging:
             self.refusals > REFUSALS_BEFORE_DISCARD
             and lacking_bytes < self.storage.image.size_bytes()
             and not self.storage.is_discarded
-            and shard_ctx.repair.make_way_for(meta, node.members.is_reachable)
+            and shard_ctx.repair.make_way_for(meta, node.network.members.is_reachable)
         ):
             log.warning("shard %d: discarding the outdated image to make room for a snapshot", shard_ctx.shard.group)
             self.refusals, using = 0, ExitStack()

@@ -42,7 +42,7 @@ class ConnectionPool:
             client, session = self._take() if reuse else self._connect()
             is_reusable = False
             try:
-                self._node.access.log_in(session, user)
+                self._node.policy.access.log_in(session, user)
                 replies = await client.ask(commands)
                 is_reusable = reuse and not session.reads_stale  # READWRITE may have been denied
             except StepError as error:
@@ -78,5 +78,5 @@ class ConnectionPool:
     def _explain(self, error: StepError) -> str:
         if not error.timed_out:
             return "the node closed the connection or sent an unreadable reply; a write may have been applied"
-        cause = " because of CLIENT PAUSE" if self._node.pause.is_active else ""
+        cause = " because of CLIENT PAUSE" if self._node.clients.pause.is_active else ""
         return f"the node did not answer in time{cause}; a write may have been applied"

@@ -84,7 +84,7 @@ class HttpPort:
         """Serve until cancelled. Errors here never stop the node."""
         kind = "HTTPS" if self._listeners[0].tls else "HTTP"
         self._stop_fallback()
-        node.busy.poll_sockets = partial(self._while_busy, node.busy.poll_sockets)
+        node.scripting.busy.poll_sockets = partial(self._while_busy, node.scripting.busy.poll_sockets)
         log.info("Ready to accept %s on %s", kind, ", ".join(map(address_of, self._listeners)))
         while True:
             try:

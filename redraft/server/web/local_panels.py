@@ -41,7 +41,7 @@ def _value_cache(node: Node) -> list[dict[str, object]]:
 READERS: dict[str, Callable[[Node], Sequence[Any]]] = {
     "leader_changes": _leader_changes,
     "clients": _clients,
-    "slowlog": lambda node: node.recorder.slowlog.entries(MAX_ROWS),
-    "errors": lambda node: Counter(node.recorder.errors()).most_common(MAX_ROWS),
+    "slowlog": lambda node: node.stats.recorder.slowlog.entries(MAX_ROWS),
+    "errors": lambda node: Counter(node.stats.recorder.errors()).most_common(MAX_ROWS),
     "value_cache": _value_cache,
 }

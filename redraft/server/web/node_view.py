@@ -94,7 +94,7 @@ class NodeView:
         if node.users.authenticate(user, password) is not None:
             return NodeView(node, self._reactor, self._pool, self._activity, caller)
         if password:
-            node.access.denials.record_login(user, caller.client, b"http")
+            node.policy.access.denials.record_login(user, caller.client, b"http")
         return None
 
     async def _wait_for_users(self) -> None:
@@ -118,7 +118,7 @@ class NodeView:
         for command in commands:
             if (violation := self._violation(command)) is not None:
                 assert self._caller is not None
-                self._node.access.denials.record_violation(violation, self._caller.name, self._caller.client)
+                self._node.policy.access.denials.record_violation(violation, self._caller.name, self._caller.client)
                 raise DeniedError(denial_text(violation).removeprefix("NOPERM "))
 
     def _require_confirmed(self, command: Words) -> None:
@@ -167,8 +167,8 @@ class NodeView:
         port."""
         node = self._node
         leader = node.shards[node.slot_map.owners[key_slot(key)]].redirect.leader()
-        host, _ = host_and_port(node.members.address(leader))
-        return host if host != host_and_port(node.members.address(node.id))[0] else ""
+        host, _ = host_and_port(node.network.members.address(leader))
+        return host if host != host_and_port(node.network.members.address(node.id))[0] else ""
 
     async def ask(self, *commands: Words) -> list[Any]:
         """Run commands on one pooled connection and return the replies. Raises UnavailableError."""
@@ -185,7 +185,7 @@ class NodeView:
         self._require_confirmed((b"REDRAFT", b"INVITE", b""))
         if settings.peer_key:  # the caller chooses the address that receives the password or a login proof
             self.require((b"CONFIG", b"GET", b"requirepass"))
-        here = self._node.members.address(self._node.id)
+        here = self._node.network.members.address(self._node.id)
         if not here or is_wildcard(here):
             return "this node has no address that peers can connect to: start it with --announce-address HOST:PORT"
         try:

@@ -31,7 +31,7 @@ class CachedNode:
     def __init__(self) -> None:
         self.fleet = sharded_fleet("one node", value_cache_size=BUDGET)
         self.world = self.fleet[1]
-        self.client, self.cache = self.world.connect(), self.world.node.value_cache
+        self.client, self.cache = self.world.connect(), self.world.node.memory.value_cache
 
     def run(self, *commands: str) -> list[Any]:
         self.client.ask(*commands)

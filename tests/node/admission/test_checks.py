@@ -66,7 +66,7 @@ def guarded(request: pytest.FixtureRequest) -> Fleet:
     """A cluster whose nodes deny the key `secret`. No test changes that key."""
     fleet: Fleet = request.param()
     for world in fleet.worlds.values():
-        world.node.request_checks.append(deny_secret)
+        world.node.policy.request_checks.append(deny_secret)
         say(fleet, world.connect(), "SET a v", "GET a", "DEL a")  # the router batches only commands that it has seen
     return fleet
 
@@ -97,14 +97,14 @@ def test_clients_that_would_share_a_batch_are_checked_separately(guarded: Fleet,
 
 
 def test_a_check_precedes_a_redirect(fleet: Fleet) -> None:
-    fleet[2].node.request_checks.append(deny_secret)
+    fleet[2].node.policy.request_checks.append(deny_secret)
     replies = say(fleet, fleet[2].connect(), "CLIENT REDIRECT moved", "GET a", "GET secret")
     assert [str(reply).split()[0] for reply in replies[1:]] == ["MOVED", "NOPERM"]
 
 
 def test_an_admitted_run_is_checked_once_and_stays_a_run(world: World, entered: list[Entered]) -> None:
     checked: list[bytes] = []
-    world.node.request_checks.append(lambda session, command, argv: checked.append(argv[1]))
+    world.node.policy.request_checks.append(lambda session, command, argv: checked.append(argv[1]))
     assert world.connect().pipeline("SET a 1", "SET b 1") == [b"OK"] * 2
     assert checked == [b"a", b"b"]
     assert [keys for _, _, keys in entered] == [{b"SET", b"a", b"b", b"1"}]

@@ -50,7 +50,12 @@ def outcome(world: World, settle: Callable[[], None], chunks: list[list[str]]) -
         settle()
     table = world.node.table
     calls = [(each.name, each.calls + each.forwarded_calls, each.rejected_calls, each.failed_calls) for each in table]
-    return client.raw, world.node.statistics.errors, [each for each in calls if any(each[1:])], client.session.killed
+    return (
+        client.raw,
+        world.node.stats.counters.errors,
+        [each for each in calls if any(each[1:])],
+        client.session.killed,
+    )
 
 
 @pytest.mark.parametrize(("before", "run"), CASES)
@@ -113,4 +118,4 @@ def test_a_flood_before_auth_is_answered_over_several_time_slices() -> None:
     world.tick()
     assert client.session.has_pending_replies()
     world.settle()
-    assert len(client.replies()) == world.node.statistics.errors["NOAUTH"] == 900
+    assert len(client.replies()) == world.node.stats.counters.errors["NOAUTH"] == 900

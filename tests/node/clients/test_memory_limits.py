@@ -107,7 +107,7 @@ def test_a_copy_is_logged_only_if_it_fits(world: World, client: Client, write: s
 
 def test_memory_that_the_process_uses_besides_keys_lowers_the_write_limit(world: World, client: Client) -> None:
     assert client("SETBIT a 8000000 1") == 0
-    world.node.limits.measure_free = lambda _: 4 * MB
+    world.node.clients.limits.measure_free = lambda _: 4 * MB
     assert client("SETBIT b 8000000 1") == REFUSED
 
 
@@ -135,7 +135,7 @@ def test_a_full_node_takes_writes_that_allocate_little(client: Client) -> None:
 def test_estimates_allow_for_earlier_writes_of_the_pipeline(world: World, client: Client, steps: tuple[str]) -> None:
     client("SETBIT a 8000000 1")
     assert REFUSED in client.pipeline(*(step.format(n=n) for n in range(30) for step in steps))
-    assert 2 * MB < world.node.limits.used_bytes() < CAPACITY * 2 // 3
+    assert 2 * MB < world.node.clients.limits.used_bytes() < CAPACITY * 2 // 3
 
 
 def test_a_compressed_payload_counts_by_its_expanded_size(client: Client) -> None:

@@ -90,7 +90,7 @@ def test_writes_are_charged_by_the_cost_of_their_command(world: World) -> None:
     command.calls, command.nanoseconds = 10, 10 * TIME_SLICE_NS // 5
     client.ask(*[f"SET k{number} v" for number in range(50)])
     world.tick()
-    assert world.node.statistics is not None
+    assert world.node.stats.counters is not None
     assert len(client.replies()) == 5
     world.settle()
     assert len(client.replies()) == 45

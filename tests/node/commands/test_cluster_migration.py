@@ -59,7 +59,7 @@ def test_the_receiving_node_imports_the_slots_and_every_node_reports_the_task(fl
 def test_tasks_are_cancelled_by_any_node(fleet: Fleet) -> None:
     assert ask(fleet, 3, "CANCEL ALL") == 0
     for source in (2, 3, 4):
-        fleet[2].node.proposals.propose(
+        fleet[2].node.network.proposals.propose(
             MoveSlots(((4096 * source - 9, 4096 * source - 1),), GroupId(1)), lambda _: None
         )
     fleet.settle()  # none begins before the next Raft tick

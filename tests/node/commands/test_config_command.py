@@ -67,7 +67,7 @@ def test_config_set_takes_effect_immediately(world: World, client: Client) -> No
         client(f"SET key {number}")
     assert client("SLOWLOG LEN") == 2
     client("CONFIG SET slowlog-max-len 1")
-    assert len(world.node.recorder.slowlog) <= 1
+    assert len(world.node.stats.recorder.slowlog) <= 1
 
 
 def test_resetstat_resets_the_info_counters(client: Client) -> None:

@@ -29,7 +29,7 @@ class SlowCarrier:
 
 
 def test_migrate_blocks_only_its_own_session(world: World) -> None:
-    world.node.migrate_sender = carrier = SlowCarrier()
+    world.node.server.migrate_sender = carrier = SlowCarrier()
     mover, other = world.connect(), world.connect()
     mover("SELECT 3")
     mover.ask("MIGRATE host 7 key 2 100 COPY AUTH2 user word REPLACE")

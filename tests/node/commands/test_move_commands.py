@@ -81,7 +81,7 @@ def test_a_pause_spanning_a_source_failover_is_reported_by_the_new_leader(fleet:
 def test_the_gap_counts_keys_changed_since_they_were_copied(fleet: Fleet) -> None:
     ask(fleet, "SET k v")
     begin_move(fleet)
-    while not fleet[2].node.migrations.progress[1].keys:
+    while not fleet[2].node.migration.manager.progress[1].keys:
         fleet.tick_all()
     with deaf(fleet[1].node.shards[0].shard.raft):  # the other shard commits nothing
         ask(fleet, "MSET {k}1 v {k}2 v {k}3 v", node=2)
@@ -178,7 +178,7 @@ def test_migrations_of_one_shard_queue_while_disjoint_pairs_run_concurrently(fle
     for line in ("REDRAFT MOVE 5000 1", "REDRAFT MOVE 5001 1", "REDRAFT MOVE 9000 4"):
         ask(fleet, line)
     fleet[2].node.raft_tick()
-    assert [*fleet[2].node.migrations.progress] == [1, 3]
+    assert [*fleet[2].node.migration.manager.progress] == [1, 3]
     finish_moves(fleet)
     ends = [(each.end.move, each.end.is_done) for each in fleet[3].node.config.table.ended]
     assert ends[-1] == (2, True)

@@ -120,7 +120,11 @@ def test_a_replica_reports_the_leader_of_a_shard_that_it_holds() -> None:
     )
     leaders = [each.shard.raft.leader_id for each in node.shards if each.shard.is_held]
     role, host, port, state, _ = ask(fleet, node.id, "ROLE")
-    assert (role, f"{host.decode()}:{port}", state) == (b"slave", node.members.address(leaders[0]), b"connected")
+    assert (role, f"{host.decode()}:{port}", state) == (
+        b"slave",
+        node.network.members.address(leaders[0]),
+        b"connected",
+    )
     assert b"myself,slave " + name_of(node, leaders[0]) in ask(fleet, node.id, "CLUSTER NODES")
     assert ask(fleet, node.id, "CLUSTER MYSHARDID") == ask(fleet, leaders[0], "CLUSTER MYSHARDID")
     for leader in {each.shard.raft.leader_id for each in node.shards}:

@@ -133,10 +133,10 @@ def test_a_late_copy_of_a_pause_command_does_not_undo_a_newer_one(server: Server
     node, client = server.fleet[2].node, server.connect(1)
     issued_ns = node.clock.monotonic_ns()
     server.say(client, "CLIENT PAUSE 100000")
-    node.pause.catch_up(PauseChange(issued_ns))
-    assert node.pause.is_active
+    node.clients.pause.catch_up(PauseChange(issued_ns))
+    assert node.clients.pause.is_active
     server.say(client, "CLIENT UNPAUSE")
-    node.pause.catch_up(PauseChange(issued_ns, issued_ns + 10**12))
+    node.clients.pause.catch_up(PauseChange(issued_ns, issued_ns + 10**12))
     assert server.say(server.connect(2), "PING") == [b"PONG"]
 
 
@@ -233,7 +233,7 @@ def test_the_slow_log_has_each_command_once_in_order() -> None:
 def test_latency_events_and_histograms_are_merged(server: Server) -> None:
     client = server.connect(1)
     for node, time_ms, latency_ms in ((2, 1000, 9), (3, 1000, 7), (3, 2000, 5)):
-        server.fleet[node].node.recorder.latency.add("fsync", time_ms, latency_ms)
+        server.fleet[node].node.stats.recorder.latency.add("fsync", time_ms, latency_ms)
         server.say(server.connect(node), "SET a 1")
     assert server.say(client, "LATENCY LATEST", "LATENCY HISTORY fsync", "LATENCY RESET", "LATENCY GRAPH fsync") == [
         [[b"fsync", 2, 5, 9]], [[1, 9], [2, 5]], 1, ReplyError("ERR No samples available for event 'fsync'"),

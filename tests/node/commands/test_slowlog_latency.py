@@ -167,10 +167,10 @@ def test_events_over_the_threshold_are_kept_by_name(world: World, client: Client
 def test_within_one_second_only_the_worst_is_kept(world: World, client: Client) -> None:
     client("CONFIG SET latency-monitor-threshold 1")
     for took_ms in (5, 9, 2):
-        world.node.recorder.took("fsync", took_ms * MS)
+        world.node.stats.recorder.took("fsync", took_ms * MS)
     assert [sample[1] for sample in client("LATENCY HISTORY fsync")] == [9]
     for event in ("fsync", "tick"):
-        world.node.recorder.took(event, 5 * MS)
+        world.node.stats.recorder.took(event, 5 * MS)
         assert event.encode() in client("LATENCY DOCTOR")
 
 
@@ -178,7 +178,7 @@ def test_only_the_newest_samples_are_kept(world: World, client: Client) -> None:
     client("CONFIG SET latency-monitor-threshold 1")
     for number in range(200):
         world.advance(1000)
-        world.node.recorder.took("fsync", (number + 1) * MS)
+        world.node.stats.recorder.took("fsync", (number + 1) * MS)
     history = client("LATENCY HISTORY fsync")
     assert len(history) == 160
     assert history[-1][1] == 200
@@ -259,6 +259,6 @@ def test_monitoring_ends_on_reset_or_disconnect(world: World, client: Client, ot
     other("PING")
     assert client.replies() == []
     third.hang_up()
-    assert world.node.recorder.monitors == {}
+    assert world.node.stats.recorder.monitors == {}
     assert world.node.fast_path, "commands take the fast path again"
     assert other("PING") == b"PONG"

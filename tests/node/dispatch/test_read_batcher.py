@@ -80,7 +80,7 @@ def test_input_from_the_caller_of_a_slow_script_waits_for_its_reply() -> None:
         world.connect().ask("GET k")
     world.connect().ask("MONITOR")
     caller, is_read = world.connect(), list[bool]()
-    world.node.busy.poll_sockets = lambda: is_read.append(world.node.busy.may_read(caller.session))
+    world.node.scripting.busy.poll_sockets = lambda: is_read.append(world.node.scripting.busy.may_read(caller.session))
     caller.send(pack((b"EVAL_RO", b"for i = 1, 1e6 do end return 1", b"0")))
     world.settle()
     assert caller.replies() == [1]

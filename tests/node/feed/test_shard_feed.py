@@ -47,7 +47,7 @@ def write_during(fleet, *commands, rounds=40):
 
 
 def record_keys(fleet, node):
-    feed, log = fleet[node].node.key_feed, []
+    feed, log = fleet[node].node.feeds.keys, []
     feed.request(KEY_CHANGES)
     fleet.settle()
     assert all(map(feed.is_established, range(4)))
@@ -87,7 +87,7 @@ def test_a_replica_that_arrives_as_a_snapshot_causes_no_gap(caplog):
     fleet[2].storages[source.shard.group].compact_log(source.shard.flushed)
     keys = write_during(fleet, "REDRAFT REPLICAS 2 3", rounds=50)
     assert "installing the snapshot" in caplog.text
-    assert fleet[3].node.event_feed.is_local(1)
+    assert fleet[3].node.feeds.events.is_local(1)
     assert keys_of(listener) == sorted([B, *keys])
 
 
@@ -106,7 +106,7 @@ def test_a_lagging_replica_that_needs_a_snapshot_causes_no_gap(writes, caplog, m
         fleet[2].storages[source.shard.group].compact_log(source.shard.flushed)
     keys += write_during(fleet, "PING", rounds=20)
     assert "installing the snapshot" in caplog.text
-    assert fleet[3].node.event_feed.is_local(1)
+    assert fleet[3].node.feeds.events.is_local(1)
     assert keys_of(listener) == sorted(keys)
 
 
@@ -114,7 +114,7 @@ def test_a_replica_that_halts_within_an_entry_repeats_none_of_its_events():
     fleet = sharded_fleet(auto_rebalance=False)
     listener, node = listen(fleet, 3), fleet[3].node
     failures, keys = node.shards[1].shard.keyspace.cold_store.failures, [key_in(1, "a"), key_in(1, "b")]
-    node.event_feed.source.captured.subscribe(lambda *_: failures.handler(0, b"key", "injected"))
+    node.feeds.events.source.captured.subscribe(lambda *_: failures.handler(0, b"key", "injected"))
     say(fleet, fleet[2].connect(), "MULTI", *(f"INCR {key}" for key in keys), "EXEC")
     run_with_jobs(fleet, 40 * RAFT_TICK_MS)
     assert keys_of(listener) == sorted(keys)
@@ -182,10 +182,10 @@ def test_a_lost_link_is_reported_and_the_feed_resumes():
     log, writer = record_keys(fleet, 1), fleet[2].connect()
     fleet.cut_between(1, 2)
     say(fleet, writer, f"SET {B} missed")
-    assert not fleet[1].node.key_feed.is_established(1)
+    assert not fleet[1].node.feeds.keys.is_established(1)
     fleet.heal()
     fleet.pass_time(RAFT_TICK_MS)
-    assert fleet[1].node.key_feed.is_established(1)
+    assert fleet[1].node.feeds.keys.is_established(1)
     say(fleet, writer, f"SET {B} seen")
     say(fleet, writer, "FLUSHDB")
     fleet.pass_time(2 * RAFT_TICK_MS)
@@ -197,10 +197,10 @@ def test_a_switch_beyond_the_history_is_reported(monkeypatch):
     fleet = sharded_fleet("remote")
     log = record_keys(fleet, 1)
     assert fleet[2].connect()(f"SET {B} v") == b"OK"
-    fleet[1].node.peer_sync.on_link_opened(2)  # restarts the stream while its update is in flight
+    fleet[1].node.network.peer_sync.on_link_opened(2)  # restarts the stream while its update is in flight
     fleet.settle()
     assert log == ["interrupted 1"]
-    assert fleet[1].node.key_feed.is_established(1)
+    assert fleet[1].node.feeds.keys.is_established(1)
 
 
 def test_nothing_is_recorded_without_a_matching_subscription():

@@ -261,10 +261,10 @@ def test_busy_does_not_overtake_replies_to_commands_queued_behind_reads() -> Non
     def look() -> None:
         client.feed(b"".join(client.session.out))  # as the server sends what is ready
         client.session.out.clear()
-        may_read.append(world.node.busy.may_read(client.session))
+        may_read.append(world.node.scripting.busy.may_read(client.session))
         world.clock.look_ns = 0
 
-    world.node.busy.poll_sockets = look
+    world.node.scripting.busy.poll_sockets = look
     world.clock.look_ns = 500_000
     client.ask("GET a", "STRLEN a", "PING")
     other.send(b'EVAL_RO "for i=1,1e6 do end" 0\r\n')

@@ -142,7 +142,7 @@ def test_paused_writes_go_to_the_next_leader(lines: list[str], replies: list[obj
     leader.shards[0].leadership.transfer_leadership(leader.shards[0].shard.raft, NodeId(3))
     fleet.pass_time(2 * RAFT_TICK_MS)
     assert early + client.replies() == replies
-    leader.pause.end()
+    leader.clients.pause.end()
     assert say(fleet, client, "GET n") == [b"1"]
 
 
@@ -160,7 +160,7 @@ def test_a_pause_holds_a_transaction_that_waited_for_a_leader_when_it_began(
     fleet.elect()
     if is_paused:
         assert client.replies() == []
-        node.pause.end()
+        node.clients.pause.end()
         fleet.settle()
     assert client.replies() == [[reply], b"behind"]
 

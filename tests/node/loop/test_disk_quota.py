@@ -133,7 +133,7 @@ def test_the_log_is_flushed_and_retained_in_proportion_to_the_free_space() -> No
         assert client("SET", "a", bytes(100_000)) == b"OK"
         pass_time(world, 100)
         assert world.node.shards[0].shard.logged_bytes_since_flush < 400_000
-    assert 500_000 < world.node.log_retention.retained_bytes() < 1_300_000
+    assert 500_000 < world.node.storage.log_retention.retained_bytes() < 1_300_000
 
 
 @pytest.mark.parametrize("is_freed", [True, False])

@@ -45,8 +45,8 @@ def founded(shards: int) -> Fleet:
     know_each_other(fleet)
     for world in fleet.worlds.values():
         world.node.process = SmallDisk()
-        world.node.leader_balancer.preferred_leaders()  # computed once per metadata version
-    for group, home in fleet[1].node.leader_balancer.preferred_leaders().items():
+        world.node.placement.leader_balancer.preferred_leaders()  # computed once per metadata version
+    for group, home in fleet[1].node.placement.leader_balancer.preferred_leaders().items():
         shard_ctx = fleet[home].node.shards[group - FIRST_SHARD_GROUP]
         shard_ctx.shard.raft.campaign()
         shard_ctx.activate()
@@ -95,7 +95,7 @@ def test_idle_cost_is_independent_of_the_number_of_quiesced_shards(fleets: tuple
     def idle(fleet: Fleet) -> None:
         for _ in range(100):
             fleet.pass_time(RAFT_TICK_MS)
-            fleet[1].node.liveness.on_progress()
+            fleet[1].node.network.liveness.on_progress()
 
     few, many = (lines_of(lambda fleet=fleet: idle(fleet)) for fleet in fleets)
     assert many == pytest.approx(few, rel=0.02)
@@ -171,7 +171,7 @@ def resting_soon() -> Fleet:
     """Three nodes, of which the first leads the shard of the key `a`."""
     fleet = fleet_of_two_shards()
     for world in fleet.worlds.values():  # as with a thousand active shards
-        world.node.quiescence.idle_threshold_ticks, world.node.quiescence.many_awake = MIN_IDLE_TICKS, 1
+        world.node.timing.quiescence.idle_threshold_ticks, world.node.timing.quiescence.many_awake = MIN_IDLE_TICKS, 1
     return fleet
 
 
@@ -242,12 +242,12 @@ def test_the_clocks_in_a_frame_have_a_constant_cost_per_shard() -> None:
 def test_a_peer_restart_is_persisted_once_for_all_shards() -> None:
     fleet = founded(8)
     kept: list[bytes] = []
-    fleet[1].node.state_loss.peer_watermarks.save = kept.append
+    fleet[1].node.network.state_loss.peer_watermarks.save = kept.append
     fleet.kill(3)
     fleet.start(3)
     fleet.settle()
     assert len(kept) == 1
-    assert kept[0].count(fleet[3].node.state_loss.token.encode()) == 1 + 8
+    assert kept[0].count(fleet[3].node.network.state_loss.token.encode()) == 1 + 8
 
 
 def test_the_metadata_cost_of_a_split_is_linear_in_its_parts() -> None:

@@ -30,7 +30,7 @@ def fleet() -> Fleet:
 
 def all_rest(fleet: Fleet) -> bool:
     return not any(
-        world.node.quiescence.has_heartbeats() for node, world in fleet.worlds.items() if node not in fleet.down
+        world.node.timing.quiescence.has_heartbeats() for node, world in fleet.worlds.items() if node not in fleet.down
     )
 
 
@@ -126,7 +126,7 @@ def test_a_follower_kept_awake_by_its_disk_detects_a_silent_leader(
     followers = [fleet[node].node for node in (2, 3)]
     with monkeypatch.context() as slow:
         for node in followers:
-            slow.setattr(node.quiescence, "_quiesce", lambda _: None)
+            slow.setattr(node.timing.quiescence, "_quiesce", lambda _: None)
         fleet.pass_time(ALL_REST)
         assert all(node.shards[0].shard.raft.is_quiesced and not node.shards[0].is_quiesced for node in followers)
         fleet.down.add(NodeId(1))
@@ -151,9 +151,9 @@ def test_an_older_peer_disables_node_quiescence() -> None:
 
 def test_the_keepalive_distinguishes_sleep_from_a_stall_and_reports_a_stall_in_time(fleet: Fleet) -> None:
     node, clock = fleet[1].node, fleet[1].clock
-    live(fleet, (node.raft_clock.next_ns - clock.ns) // MS)
-    shared_status = node.liveness.shared_status
-    assert not shared_status.keepalive_for(NodeId(2), node.raft_clock.next_ns).explains_silence
+    live(fleet, (node.timing.ticker.next_ns - clock.ns) // MS)
+    shared_status = node.network.liveness.shared_status
+    assert not shared_status.keepalive_for(NodeId(2), node.timing.ticker.next_ns).explains_silence
     assert shared_status.keepalive_for(NodeId(2), clock.ns + 600 * MS).explains_silence
 
 
@@ -188,8 +188,8 @@ def test_skipped_ticks_do_not_count_as_silence_of_the_metadata_leader(fleet: Fle
     """The server opens a link between two ticks."""
     world = fleet[2]
     node, raft = world.node, world.node.config.raft
-    live(fleet, (node.raft_clock.next_ns - world.clock.ns) // MS)
-    world.clock.ns = node.raft_clock.next_ns - 2 * RAFT_TICK_MS * MS
+    live(fleet, (node.timing.ticker.next_ns - world.clock.ns) // MS)
+    world.clock.ns = node.timing.ticker.next_ns - 2 * RAFT_TICK_MS * MS
     node.on_link_opened(NodeId(1))
     world.tick()
     with mock.patch.object(raft, "_timeout_ticks", raft.election_ticks):  # the minimum randomized timeout

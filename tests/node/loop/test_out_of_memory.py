@@ -16,7 +16,7 @@ class Heap:
     """The memory of a process whose allocator reuses freed memory but never releases it."""
 
     def __init__(self, world: World) -> None:
-        self._limits = world.node.limits
+        self._limits = world.node.clients.limits
         self._limits.measure_free = self.free_bytes
         self.size_bytes = 0
 
@@ -27,7 +27,7 @@ class Heap:
 
 def test_the_cache_shrinks_before_writes_are_refused_and_deleting_helps() -> None:
     world = World(memory_capacity=CAPACITY)
-    heap, client, cache = Heap(world), world.connect(), world.node.value_cache
+    heap, client, cache = Heap(world), world.connect(), world.node.memory.value_cache
     keys = [str(number).zfill(10_000) for number in range(300)]
 
     def write(key: str) -> object:
@@ -52,7 +52,7 @@ def test_one_full_replica_makes_its_shards_refuse_writes(full: int) -> None:
     fleet = fleet_of_two_shards()
     client = fleet[2].connect()
     assert say(fleet, client, "MSET a 1 b 1") == [b"OK"]
-    fleet[full].node.limits.measure_free = lambda capacity: capacity // 10
+    fleet[full].node.clients.limits.measure_free = lambda capacity: capacity // 10
     fleet.pass_time(3 * RAFT_TICK_MS)
     for line in ("SET a 2", "MSET a 2 b 2", "EVAL redis.call('incr','a') 1 a"):
         assert str(say(fleet, client, line)[0]).startswith(NODE_FULL)
@@ -60,7 +60,7 @@ def test_one_full_replica_makes_its_shards_refuse_writes(full: int) -> None:
     if full == 3:
         fleet.kill(3)
     else:
-        fleet[full].node.limits.measure_free = lambda capacity: capacity
+        fleet[full].node.clients.limits.measure_free = lambda capacity: capacity
     fleet.pass_time(3 * RAFT_TICK_MS)
     assert say(fleet, client, "SET a 3") == [b"OK"]
 

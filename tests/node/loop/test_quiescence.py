@@ -24,7 +24,7 @@ KEYS = [f"key:{place}" for place in range(4)]
 def impatient(fleet: Fleet) -> Fleet:
     """Make a cluster's first node lead every shard, with a short quiescence delay."""
     for world in fleet.worlds.values():
-        world.node.quiescence.idle_threshold_ticks = PATIENCE_TICKS
+        world.node.timing.quiescence.idle_threshold_ticks = PATIENCE_TICKS
     fleet.elect()
     return fleet
 
@@ -83,11 +83,11 @@ def test_a_new_leader_that_quiesces_at_once_still_removes_a_departing_member(
 ) -> None:
     """The transferee has already reconciled all shards with this metadata version when it becomes leader."""
     for world in fleet.worlds.values():
-        world.node.quiescence.idle_threshold_ticks = 0
+        world.node.timing.quiescence.idle_threshold_ticks = 0
     client = fleet[1].connect()
     client.ask("REDRAFT REMOVE 2")
     with monkeypatch.context() as late:
-        late.setattr(fleet[2].node.reconciler, "tick", lambda: None)
+        late.setattr(fleet[2].node.placement.reconciler, "tick", lambda: None)
         fleet.pass_time(3000)
     fleet.pass_time(10_000)
     assert client.replies() == [b"OK"]
@@ -154,7 +154,7 @@ def test_quiesced_shards_fail_over_when_their_leader_falls_silent(fleet: Fleet) 
 def test_a_request_does_not_delay_the_election(fleet: Fleet) -> None:
     """A woken follower measures its timeout from when the leader's node fell silent."""
     for node in (1, 3):
-        fleet[node].node.quiescence.on_frame(NodeId(2))
+        fleet[node].node.timing.quiescence.on_frame(NodeId(2))
     fleet.frames.clear()
     fleet.down.add(fleet[2].id)
     fleet.pass_time(900)
@@ -170,7 +170,7 @@ def test_the_first_candidate_to_time_out_need_not_campaign_twice(fleet: Fleet) -
     fleet.down.add(fleet[2].id)
     first = fleet[1].node.shards[1].shard.raft.successor
     fleet.pass_time(300)
-    fleet[4 - first].node.quiescence.on_frame(NodeId(2))
+    fleet[4 - first].node.timing.quiescence.on_frame(NodeId(2))
     fleet.pass_time(1100)
     assert leaders(fleet)[1] == first
 
@@ -207,7 +207,7 @@ def test_slots_can_migrate_from_a_quiesced_shard(fleet: Fleet) -> None:
     leader.leadership.refresh()  # as when it is visited once more
     assert leader.is_quiesced
     assert not leader.holds_lease
-    fleet[3].node.proposals.propose(MoveSlots(((4096, 8191),), GroupId(3)), lambda _: None)
+    fleet[3].node.network.proposals.propose(MoveSlots(((4096, 8191),), GroupId(3)), lambda _: None)
     fleet.pass_time(ALL_REST)
     assert not fleet[3].node.config.table.moves
     assert say(fleet, client, *[f"GET {key}" for key in KEYS]) == [b"v"] * 4
@@ -390,7 +390,7 @@ def test_a_follower_that_wakes_as_its_leader_quiesces_wakes_the_leader(fleet: Fl
     for node, shard_ctx in zip((1, 3), followers, strict=True):
         shard_ctx.activate()
         fleet[node].node.raft_tick()
-        fleet[node].node.quiescence.idle_threshold_ticks = 1000
+        fleet[node].node.timing.quiescence.idle_threshold_ticks = 1000
     fleet.settle()
     fleet.pass_time(2000)
     assert [shard_ctx.shard.raft.term for shard_ctx in (leader, *followers)] == [term] * 3
@@ -458,7 +458,7 @@ def test_a_node_that_returns_as_a_shard_quiesces_catches_up(fleet: Fleet) -> Non
 def test_shards_quiesce_even_if_frames_take_several_ticks(fleet: Fleet, delay_ticks: int, patience_ticks: int) -> None:
     """Such delays occur between regions, and on nodes with too many active shards."""
     for world in fleet.worlds.values():
-        world.node.quiescence.idle_threshold_ticks = patience_ticks
+        world.node.timing.quiescence.idle_threshold_ticks = patience_ticks
     for place, node in enumerate(leaders(fleet)):
         fleet[node].node.shards[place].activate()
     under_way = deque([[] for _ in range(delay_ticks)])
@@ -499,14 +499,14 @@ def test_a_shard_woken_in_the_tick_in_which_it_quiesces_is_not_ticked_twice(flee
     while not shard_ctx.shard.raft.is_quiesced:
         fleet.pass_time(RAFT_TICK_MS)
     assert not shard_ctx.is_quiesced
-    node.quiescence.wake_needed = shard_ctx.activate
+    node.timing.quiescence.wake_needed = shard_ctx.activate
     node.raft_tick()
     assert node.awake.count(shard_ctx) == 1
 
 
 def test_a_node_that_ignores_a_waking_follower_is_suspected_after_an_election_timeout(fleet: Fleet) -> None:
     """The last shard, which that node also leads, gets no requests."""
-    fleet[2].node.fencing.on_lost(NodeId(9))  # it sends a ping now
+    fleet[2].node.network.fencing.on_lost(NodeId(9))  # it sends a ping now
     fleet.settle()
     fall_silent(fleet, 2)
     for node in (1, 3):
@@ -516,7 +516,7 @@ def test_a_node_that_ignores_a_waking_follower_is_suspected_after_an_election_ti
 
 
 def test_a_migration_wakes_only_its_own_shards(fleet: Fleet) -> None:
-    fleet[1].node.proposals.propose(MoveSlots(((0, 9),), GroupId(2)), lambda _: None)
+    fleet[1].node.network.proposals.propose(MoveSlots(((0, 9),), GroupId(2)), lambda _: None)
     for _ in range(20):
         fleet.pass_time(RAFT_TICK_MS)
         assert all({2, 3} <= {*places} for places in resting(fleet).values())
@@ -555,7 +555,7 @@ def test_a_read_pending_on_a_quiesced_follower_follows_its_slot(fleet: Fleet, mo
     deliver(until_the_rest)
     fleet.pass_time(RAFT_TICK_MS)
     assert follower.is_quiesced
-    fleet[1].node.proposals.propose(MoveSlots(((slot, slot),), GroupId(1)), lambda _: None)
+    fleet[1].node.network.proposals.propose(MoveSlots(((slot, slot),), GroupId(1)), lambda _: None)
     while leader.shard.keyspace.databases[0].size:
         fleet.pass_time(RAFT_TICK_MS)
     assert say(fleet, writer, f"SET {staying} v") == [b"OK"]  # its entry tells that the deletion is committed

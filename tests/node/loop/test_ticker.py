@@ -25,7 +25,7 @@ def fleet() -> Fleet:
 def idle_fleet() -> Fleet:
     fleet = Fleet()
     for world in fleet.worlds.values():
-        world.node.quiescence.first_idle_threshold_ticks = 1 << 30  # `test_node_quiescence` covers what follows
+        world.node.timing.quiescence.first_idle_threshold_ticks = 1 << 30  # `test_node_quiescence` covers what follows
     fleet.elect()
     fleet.pass_time((IDLE_TICKS + 2) * RAFT_TICK_MS)
     return fleet
@@ -41,17 +41,17 @@ def live(fleet: Fleet, milliseconds: int, *, until_led: bool = False) -> Counter
     while True:
         for world in running.values():
             world.clock.ns = now_ns
-        while due := [node for node, world in running.items() if world.node.raft_clock.next_ns <= now_ns]:
+        while due := [node for node, world in running.items() if world.node.timing.ticker.next_ns <= now_ns]:
             for node in due:
                 running[node].node.begin_tick()
-                running[node].node.raft_clock.tick()
+                running[node].node.timing.ticker.tick()
                 taken[node] += 1
             fleet.settle()  # which wakes all
             for world in running.values():
-                world.node.raft_clock.sleep()
+                world.node.timing.ticker.sleep()
         if now_ns == end_ns or (until_led and any(world.node.shards[0].holds_lease for world in running.values())):
             return taken
-        now_ns = min(end_ns, *(world.node.raft_clock.next_ns for world in running.values()))
+        now_ns = min(end_ns, *(world.node.timing.ticker.next_ns for world in running.values()))
 
 
 def test_idle_nodes_take_few_ticks_and_busy_ones_all(fleet: Fleet) -> None:
@@ -87,7 +87,7 @@ def leaderless_ms(fleet: Fleet) -> int:
 def test_an_idle_leader_that_dies_is_replaced_as_soon_as_a_busy_one(phase_ms: int) -> None:
     idle, busy = idle_fleet(), idle_fleet()
     for world in busy.worlds.values():
-        world.node.quiescence.idle_threshold_ticks = 1 << 30
+        world.node.timing.quiescence.idle_threshold_ticks = 1 << 30
     for fleet in (idle, busy):
         live(fleet, 3 * SECOND + phase_ms)
     assert leaderless_ms(idle) <= leaderless_ms(busy)
@@ -113,22 +113,22 @@ def test_a_lease_promise_starts_at_the_heartbeat_however_long_the_node_slept(fle
     node, clock = fleet[2].node, fleet[2].clock
     raft = node.shards[0].shard.raft
     live(fleet, SECOND)
-    live(fleet, (node.raft_clock.next_ns - clock.ns) // MS)
-    assert node.raft_clock.next_ns - clock.ns > 5 * RAFT_TICK_MS * MS
+    live(fleet, (node.timing.ticker.next_ns - clock.ns) // MS)
+    assert node.timing.ticker.next_ns - clock.ns > 5 * RAFT_TICK_MS * MS
     clock.ns += 4 * RAFT_TICK_MS * MS
     node.begin_tick()
     clock.ns += works_ms * MS
     raft.step(heartbeat(fleet))
     heard_ns = clock.ns
-    node.raft_clock.wake()  # a quiesced shard has woken
+    node.timing.ticker.wake()  # a quiesced shard has woken
     assert node.drive_raft() == []  # the leader is answered
-    node.raft_clock.sleep()
+    node.timing.ticker.sleep()
     while promises(fleet):
         clock.ns += 5 * MS
         node.begin_tick()
-        if clock.ns >= node.raft_clock.next_ns:
-            node.raft_clock.tick()
-        node.raft_clock.sleep()
+        if clock.ns >= node.timing.ticker.next_ns:
+            node.timing.ticker.tick()
+        node.timing.ticker.sleep()
     assert raft.config.promise_ms * MS <= clock.ns - heard_ns <= (raft.config.promise_ms + 3 * RAFT_TICK_MS) * MS
 
 
@@ -138,7 +138,7 @@ def test_a_paused_node_does_not_replay_missed_ticks(fleet: Fleet) -> None:
     fleet[2].clock.ns += 60 * SECOND * MS
     fleet[2].node.begin_tick()
     raft.step(heartbeat(fleet))
-    fleet[2].node.raft_clock.tick()
+    fleet[2].node.timing.ticker.tick()
     assert raft.leader_id == 1
     assert promises(fleet)
 
@@ -156,9 +156,9 @@ def test_an_idle_leader_adapts_to_the_shorter_timeout_of_its_followers(fleet: Fl
 
 def test_a_node_with_a_stalled_leader_skips_no_ticks(fleet: Fleet) -> None:
     follower = fleet[2].node
-    assert follower.quiescence.ticks_to_deadline() > 1
-    follower.liveness.on_keepalive(NodeId(1), Keepalive(1, 120, receiving=False, leader_views=[]))
-    assert follower.quiescence.ticks_to_deadline() == 1
+    assert follower.timing.quiescence.ticks_to_deadline() > 1
+    follower.network.liveness.on_keepalive(NodeId(1), Keepalive(1, 120, receiving=False, leader_views=[]))
+    assert follower.timing.quiescence.ticks_to_deadline() == 1
 
 
 @pytest.mark.parametrize(("takes_ms", "next_ms"), [(0, 50), (20, 50), (25, 50), (80, 105)])
@@ -168,6 +168,6 @@ def test_tick_duration_counts_towards_the_tick_interval(
     """Otherwise timeouts would stretch on a node with many shards. Half an interval is reserved for clients."""
     clock, node = fleet[2].clock, fleet[2].node
     began_ns = clock.ns
-    monkeypatch.setattr(node.raft_clock, "_raft_tick", lambda: setattr(clock, "ns", began_ns + takes_ms * MS))
-    node.raft_clock.tick()
-    assert node.raft_clock.next_ns == began_ns + next_ms * MS
+    monkeypatch.setattr(node.timing.ticker, "_raft_tick", lambda: setattr(clock, "ns", began_ns + takes_ms * MS))
+    node.timing.ticker.tick()
+    assert node.timing.ticker.next_ns == began_ns + next_ms * MS

@@ -73,7 +73,7 @@ def test_a_stalled_node_skips_no_raft_ticks() -> None:
     client = fleet[1].connect()
     assert not all(say(fleet, client, f"SET k{number} {VALUE}") for number in range(100))
     fleet.pass_time(100 * RAFT_TICK_MS)
-    assert [world.node.quiescence.ticks_to_deadline() for world in fleet.worlds.values()] == [1, 1, 1]
+    assert [world.node.timing.quiescence.ticks_to_deadline() for world in fleet.worlds.values()] == [1, 1, 1]
 
 
 def test_a_stream_of_writes_does_not_displace_the_working_set() -> None:
@@ -85,8 +85,8 @@ def test_a_stream_of_writes_does_not_displace_the_working_set() -> None:
             world.finish()
             client.replies()
         client("MGET", *hot)
-    assert world.node.statistics.write_stalls > 0
-    assert world.node.value_cache.misses == 0
+    assert world.node.stats.counters.write_stalls > 0
+    assert world.node.memory.value_cache.misses == 0
 
 
 def test_small_flushes_are_rate_limited() -> None:
@@ -96,7 +96,7 @@ def test_small_flushes_are_rate_limited() -> None:
         assert client(f"SET k{number} v") == b"OK"
         world.advance(20)
         world.finish()
-    assert world.node.flushers[0].flushes <= 4
+    assert world.node.storage.flushers[0].flushes <= 4
     world.advance(1000)
     world.finish()
     assert resident_bytes(world) == 0
@@ -119,12 +119,12 @@ def test_lowering_the_budget_of_flushed_values_stalls_nothing() -> None:
     shrink(world)
     world.settle()
     assert resident_bytes(world) <= BUDGET
-    assert world.node.statistics.write_stalls == 0
+    assert world.node.stats.counters.write_stalls == 0
 
 
 def test_an_unused_flush_reservation_cannot_stall_writes_for_long() -> None:
     world = World(**SMALL)
-    world.node.flushers[0].reserve(b"token")
+    world.node.storage.flushers[0].reserve(b"token")
     writer = world.connect()
     write_until_held(writer)
     world.finish()

@@ -34,7 +34,7 @@ def ask_to_move(fleet: Fleet, keys: list[str], to: int) -> None:
     """Migrate the slots of the given keys to a shard."""
     errors: list[CommandError | None] = []
     slots = ranges_of({key_slot(key.encode()) for key in keys})
-    fleet[3].node.proposals.propose(MoveSlots(slots, GroupId(to + 1)), errors.append)
+    fleet[3].node.network.proposals.propose(MoveSlots(slots, GroupId(to + 1)), errors.append)
     fleet.settle()
     assert errors == [None]
 
@@ -146,7 +146,7 @@ def test_a_migration_survives_leader_failures(fleet: Fleet, killed: tuple[int, .
     moved = keys_at(fleet, 1)
     client = fleet[3].connect()
     assert say(fleet, client, *[f"SET {key} v" for key in KEYS]) == [b"OK"] * len(KEYS)
-    fleet[3].node.proposals.propose(
+    fleet[3].node.network.proposals.propose(
         MoveSlots(ranges_of({key_slot(key.encode()) for key in moved}), GroupId(1)), lambda _: None
     )
     for world in fleet.worlds.values():
@@ -173,8 +173,8 @@ def test_a_cancelled_migration_changes_nothing(fleet: Fleet) -> None:
     client = fleet[3].connect()
     assert say(fleet, client, *[f"SET {key} v" for key in KEYS]) == [b"OK"] * len(KEYS)
     slots = ranges_of({key_slot(key.encode()) for key in moved})
-    fleet[3].node.proposals.propose(MoveSlots(slots, GroupId(1)), lambda _: None)
-    fleet[3].node.proposals.propose(CancelMove(1), lambda _: None)
+    fleet[3].node.network.proposals.propose(MoveSlots(slots, GroupId(1)), lambda _: None)
+    fleet[3].node.network.proposals.propose(CancelMove(1), lambda _: None)
     finish_moves(fleet)
     (ended,) = fleet[1].node.config.table.ended
     assert not ended.end.is_done
@@ -200,7 +200,7 @@ def test_a_scan_returns_every_key_that_exists_throughout(fleet: Fleet) -> None:
 
 def test_internal_replies_from_two_shards_are_not_sent_to_a_socket(fleet: Fleet) -> None:
     slots = ranges_of({key_slot(key.encode()) for key in keys_at(fleet, 1)})
-    fleet[2].node.proposals.propose(MoveSlots(slots, GroupId(1)), lambda _: None)
+    fleet[2].node.network.proposals.propose(MoveSlots(slots, GroupId(1)), lambda _: None)
     registry, most = fleet[2].node.registry, 0
     for _ in range(100):
         for world in fleet.worlds.values():
@@ -223,7 +223,7 @@ def test_a_migration_spans_several_ticks_when_one_node_leads_both_shards() -> No
     know_each_other(fleet)
     node, client, name = fleet[1].node, fleet[1].connect(), KEYS[0]
     say(fleet, client, *[f"SET {{{name}}}{number} {'v' * 1_000_000}" for number in range(20)])
-    node.proposals.propose(MoveSlots(ranges_of({key_slot(name.encode())}), GroupId(4)), lambda _: None)
+    node.network.proposals.propose(MoveSlots(ranges_of({key_slot(name.encode())}), GroupId(4)), lambda _: None)
     fleet[1].clock.look_ns = 1_000_000
     brought = [0]
     while node.config.table.last_move == 0 or node.config.table.moves:
@@ -402,7 +402,7 @@ def test_waiting_for_destination_cleanup_does_not_count_as_an_attempt(
 ) -> None:
     moved = keys_at(fleet, 0)
     with monkeypatch.context() as slow:
-        slow.setattr(fleet[1].node.migrations, "_clear", lambda: None)
+        slow.setattr(fleet[1].node.migration.manager, "_clear", lambda: None)
         ask_to_move(fleet, moved, 2)
         fleet.pass_time(20 * RAFT_TICK_MS)
         ask_to_move(fleet, moved, 0)
@@ -421,11 +421,11 @@ def test_leader_balancing_does_not_interrupt_a_migration(
     shard_ctx = next(
         shard_ctx
         for shard_ctx in node.shards[1:]
-        if node.leader_balancer.preferred_leaders()[shard_ctx.shard.group] != node.id
+        if node.placement.leader_balancer.preferred_leaders()[shard_ctx.shard.group] != node.id
     )
     with monkeypatch.context() as slow:
         for world in fleet.worlds.values():
-            slow.setattr(world.node.migrations, "step", lambda: None)
+            slow.setattr(world.node.migration.manager, "step", lambda: None)
         source, to = (shard_ctx.shard_index, 0) if is_source else (0, shard_ctx.shard_index)
         ask_to_move(fleet, keys_at(fleet, source), to)
         fleet.pass_time(15_000)

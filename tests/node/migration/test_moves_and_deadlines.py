@@ -25,14 +25,14 @@ def fleet() -> Fleet:
 
 def begin_move(fleet: Fleet) -> None:
     """Start migrating all slots of the second shard to the first, and run until keys are in flight."""
-    fleet[3].node.proposals.propose(MoveSlots(((4096, 8191),), GroupId(1)), lambda _: None)
+    fleet[3].node.network.proposals.propose(MoveSlots(((4096, 8191),), GroupId(1)), lambda _: None)
     fleet.settle()
     source = fleet[2].node
     source.raft_tick()
     for _ in range(20):
-        if not source.migrations.progress[1].keys:
+        if not source.migration.manager.progress[1].keys:
             fleet.tick_all()
-    assert source.migrations.progress[1].keys
+    assert source.migration.manager.progress[1].keys
 
 
 def test_a_slow_chunk_does_not_shift_expiry_times(fleet: Fleet) -> None:

@@ -55,7 +55,7 @@ def finish(fleet: Fleet) -> None:
     finish_moves(fleet)
     fleet.pass_time(5 * RAFT_TICK_MS)
     assert fleet[1].node.config.table.last_move
-    assert [world.node.duplicates.total_bytes() for world in fleet.worlds.values()] == [0, 0, 0]
+    assert [world.node.memory.duplicates.total_bytes() for world in fleet.worlds.values()] == [0, 0, 0]
 
 
 def move_with(fleet: Fleet, monkeypatch: pytest.MonkeyPatch, meanwhile: Callable[[], object]) -> None:
@@ -72,9 +72,9 @@ def move_with(fleet: Fleet, monkeypatch: pytest.MonkeyPatch, meanwhile: Callable
             yield from transfer_leadership(carrier)
 
         paused.setattr(MigrationTask, "_cut_over", pause)
-        fleet[3].node.proposals.propose(MoveSlots(((4096, 8191),), GroupId(1)), lambda _: None)
+        fleet[3].node.network.proposals.propose(MoveSlots(((4096, 8191),), GroupId(1)), lambda _: None)
         fleet.pass_time(5 * RAFT_TICK_MS)
-        assert fleet[1].node.duplicates.total_bytes() > 200_000
+        assert fleet[1].node.memory.duplicates.total_bytes() > 200_000
         meanwhile()
     finish(fleet)
 
@@ -111,7 +111,11 @@ def test_the_limit_holds_for_writes_during_a_move(fleet: Fleet, monkeypatch: pyt
     def write() -> None:
         ask(fleet, *[f"SET {{b}}{number} {'v' * 2000} EX 99999" for number in range(50)])
         fleet.pass_time(5 * RAFT_TICK_MS)
-        assert 0.85 * limit < node.shards[0].memory_quota.used_bytes()[0] - node.duplicates.total_bytes() < 1.02 * limit
+        assert (
+            0.85 * limit
+            < node.shards[0].memory_quota.used_bytes()[0] - node.memory.duplicates.total_bytes()
+            < 1.02 * limit
+        )
         assert all(node.shards[0].shard.keyspace.databases[0].peek(key.encode()) is not None for key in MOVED)
 
     move_with(fleet, monkeypatch, write)
@@ -119,7 +123,7 @@ def test_the_limit_holds_for_writes_during_a_move(fleet: Fleet, monkeypatch: pyt
 
 def test_a_cancelled_move_evicts_nothing(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
     def cancel() -> None:
-        fleet[3].node.proposals.propose(CancelMove(1), lambda _: None)
+        fleet[3].node.network.proposals.propose(CancelMove(1), lambda _: None)
         fleet.pass_time(2 * RAFT_TICK_MS)
 
     fill(fleet)

@@ -47,7 +47,7 @@ def test_a_library_is_on_all_shards_or_on_none(fleet: Fleet, is_deleted: bool, s
     else:
         load(fleet, client)
     fleet.settle()
-    fleet[1].node.proposals.propose(MoveSlots(((5000, 5100),), GroupId(1)), lambda _: None)
+    fleet[1].node.network.proposals.propose(MoveSlots(((5000, 5100),), GroupId(1)), lambda _: None)
     for _ in range(20):
         fleet.pass_time(RAFT_TICK_MS)
     assert not fleet[1].node.config.table.moves

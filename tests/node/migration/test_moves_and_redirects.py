@@ -41,7 +41,7 @@ def test_a_forwarded_command_ignores_the_redirect_setting_of_the_leader(fleet: F
             fleet.tick_all()
     assert leader.shards[1].forwarder.held
     leader.shards[1].shard.closed = frozenset({key_slot(key.encode()) for key in keys_at(1)[2:3]})
-    leader.refresh_routing()
+    leader.routing.refresh()
     fleet.settle()
     fleet.pass_time(4 * RAFT_TICK_MS)
     assert client.replies() == [b"OK"]
@@ -67,7 +67,7 @@ def test_no_command_sees_a_partly_migrated_slot(
     for world in fleet.worlds.values():
         world.node.settings.redirect = "moved"
     assert say(fleet, fleet[2].connect(), f"MSET {' 0 '.join(keys)} 0") == [b"OK"]
-    fleet[3].node.proposals.propose(MoveSlots(((slot, slot),), GroupId(1)), lambda _: None)
+    fleet[3].node.network.proposals.propose(MoveSlots(((slot, slot),), GroupId(1)), lambda _: None)
     there = fleet[1].node.shards[0].shard.keyspace.databases[0]
     lines = [*asking, f"MSET {' 1 '.join(keys)} 1", *asking, f"MGET {' '.join(keys)}"]
     clients = {node: fleet[node].connect() for node in (1, 2, 3)}
@@ -101,7 +101,7 @@ def test_operator_queries_cover_all_shards(fleet: Fleet) -> None:
     """Cluster clients sum DBSIZE over the leaders, but operators and `redraft rebalance` query one node."""
     say(fleet, fleet[3].connect(), *[f"SET {key} v" for key in KEYS])
     slots = ranges_of({key_slot(key.encode()) for key in keys_at(1)})
-    fleet[3].node.proposals.propose(MoveSlots(slots, GroupId(3)), lambda _: None)
+    fleet[3].node.network.proposals.propose(MoveSlots(slots, GroupId(3)), lambda _: None)
     finish_moves(fleet)
     for node in (1, 2, 3):
         fleet[node].node.settings.redirect = "moved"
@@ -123,7 +123,7 @@ def test_the_former_owner_of_slots_still_reports_their_keys(fleet: Fleet, monkey
     here = {key.encode() for key in keys_at(0)}
     assert {*cast(list[bytes], say(fleet, client, "KEYS *")[0])} == here
     gone = key_slot(keys_at(0)[0].encode())
-    fleet[3].node.proposals.propose(MoveSlots(((gone, gone),), GroupId(3)), lambda _: None)
+    fleet[3].node.network.proposals.propose(MoveSlots(((gone, gone),), GroupId(3)), lambda _: None)
     finish_moves(fleet)
     fleet.pass_time(STALE_TOPOLOGY_MS + RAFT_TICK_MS)
     assert {*cast(list[bytes], say(fleet, client, "KEYS *")[0])} >= here

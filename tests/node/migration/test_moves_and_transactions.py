@@ -30,7 +30,7 @@ def shard(fleet, node, number):
 
 def start_move(fleet, to):
     """Start migrating the slot of `B`, without delivering the first step."""
-    fleet[1].node.proposals.propose(MoveSlots(((SLOT, SLOT),), GroupId(to)), lambda _: None)
+    fleet[1].node.network.proposals.propose(MoveSlots(((SLOT, SLOT),), GroupId(to)), lambda _: None)
     fleet.settle()
     for world in fleet.worlds.values():
         world.node.raft_tick()

@@ -33,7 +33,9 @@ def test_a_watched_key_that_was_changed_elsewhere_makes_the_transaction_fail(fle
         late.extend(each for each in fleet.frames if each[1] == 3)
         fleet.frames = [each for each in fleet.frames if each[1] != 3]
 
-    fleet[1].node.proposals.propose(MoveSlots(ranges_of({key_slot(WATCHED.encode())}), GroupId(1)), lambda _: None)
+    fleet[1].node.network.proposals.propose(
+        MoveSlots(ranges_of({key_slot(WATCHED.encode())}), GroupId(1)), lambda _: None
+    )
     for _ in range(10):
         for _ in range(10):
             tick()

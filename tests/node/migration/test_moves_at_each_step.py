@@ -72,7 +72,7 @@ STEPS: dict[str, Callable[[Fleet], object]] = {
 
 
 def ask_to_move(fleet: Fleet, slot: int = SLOT, to: int = DESTINATION) -> None:
-    fleet[CONFIG].node.proposals.propose(MoveSlots(((slot, slot),), GroupId(to)), lambda _: None)
+    fleet[CONFIG].node.network.proposals.propose(MoveSlots(((slot, slot),), GroupId(to)), lambda _: None)
     fleet.settle()
 
 
@@ -130,7 +130,7 @@ def test_a_leader_may_die_at_any_step(fleet: Fleet, step: str, killed: int) -> N
 def test_a_migration_cancelled_at_any_step_is_rolled_back_or_completed(fleet: Fleet, step: str) -> None:
     client = fleet[CONFIG].connect()
     move_until(fleet, step, lambda: client.ask("INCR k"))
-    fleet[CONFIG].node.proposals.propose(CancelMove(1), lambda _: None)
+    fleet[CONFIG].node.network.proposals.propose(CancelMove(1), lambda _: None)
     finish_moves(fleet)
     (ended,) = fleet[CONFIG].node.config.table.ended
     assert_only_in(fleet, DESTINATION if ended.end.is_done else SOURCE)
@@ -187,7 +187,7 @@ def test_a_source_that_misses_the_acknowledgement_does_not_reclaim_the_slots(fle
 def test_cleanup_of_a_cancelled_migration_does_not_affect_the_next_one(fleet: Fleet, step: str) -> None:
     """dragonfly#7333."""
     move_until(fleet, "received")
-    fleet[CONFIG].node.proposals.propose(CancelMove(1), lambda _: None)
+    fleet[CONFIG].node.network.proposals.propose(CancelMove(1), lambda _: None)
     finish_moves(fleet)
     assert_only_in(fleet, SOURCE)
     ask_to_move(fleet)

@@ -76,7 +76,7 @@ def test_the_destination_matches_the_source_at_ownership_transfer(seed: int, mon
     for _ in range(300):
         change()
     say(fleet, client, "PING")
-    fleet[3].node.proposals.propose(MoveSlots(((4096, 8191),), GroupId(1)), lambda _: None)
+    fleet[3].node.network.proposals.propose(MoveSlots(((4096, 8191),), GroupId(1)), lambda _: None)
     while not found:
         change()
         for world in fleet.worlds.values():

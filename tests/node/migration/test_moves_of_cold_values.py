@@ -98,7 +98,7 @@ def test_scans_digests_and_expiry_leave_values_cold(world: World) -> None:
     world.node.raft_tick()
     world.settle()
     assert client("DBSIZE") == 8
-    assert world.node.value_cache.misses == 0
+    assert world.node.memory.value_cache.misses == 0
     assert database.footprint.cold_values == database.size
 
 
@@ -110,11 +110,11 @@ def test_replicas_with_cold_and_resident_values_build_the_same_payloads() -> Non
     unload_all(fleet[2])
     say(fleet, fleet[1].connect(), "REDRAFT SPLIT 1")
     run_with_jobs(fleet, 60 * RAFT_TICK_MS)
-    assert fleet[1].node.payload_elision.elided_bytes
+    assert fleet[1].node.migration.payload_elision.elided_bytes
     for world in fleet.worlds.values():
         assert database_of(world, 1).size == 8
         assert say(fleet, world.connect(), "DEBUG DIGEST") == digest
-        assert world.node.payload_elision.misses == world.node.value_cache.misses == 0
+        assert world.node.migration.payload_elision.misses == world.node.memory.value_cache.misses == 0
 
 
 def test_a_migration_reads_a_slow_disk_only_in_background_jobs() -> None:
@@ -123,8 +123,8 @@ def test_a_migration_reads_a_slow_disk_only_in_background_jobs() -> None:
     fleet.pass_time(RAFT_TICK_MS)
     for world in fleet.worlds.values():
         unload_all(world)
-        world.node.value_cache.changed[database_of(world)] = None
-        world.node.prefetcher.latency.forced = True
+        world.node.memory.value_cache.changed[database_of(world)] = None
+        world.node.memory.prefetcher.latency.forced = True
         store = database_of(world).cold_store
         store.batch_source = lambda keys, read=store.source: list(map(read, keys))
         store.source = mock.Mock(side_effect=store.source)
@@ -146,5 +146,5 @@ def test_a_slot_larger_than_the_cache_is_flushed_by_key_and_not_read_back() -> N
         run_with_jobs(fleet, RAFT_TICK_MS)
         assert not database_of(fleet[1], -1).dirty_slots
     assert database_of(fleet[1], 1).size == 400
-    assert fleet[1].node.value_cache.resident_bytes <= 1 << 20
-    assert fleet[1].node.value_cache.misses == 0
+    assert fleet[1].node.memory.value_cache.resident_bytes <= 1 << 20
+    assert fleet[1].node.memory.value_cache.misses == 0

@@ -39,7 +39,7 @@ def fleet(monkeypatch: pytest.MonkeyPatch) -> Fleet:
 
 
 def move(fleet: Fleet) -> None:
-    fleet[3].node.proposals.propose(MoveSlots(((4096, 8191),), GroupId(1)), lambda _: None)
+    fleet[3].node.network.proposals.propose(MoveSlots(((4096, 8191),), GroupId(1)), lambda _: None)
 
 
 def pass_a_moment(fleet: Fleet) -> None:

@@ -31,7 +31,7 @@ def fleet(monkeypatch: pytest.MonkeyPatch) -> Fleet:
 
 def begin_move(fleet: Fleet) -> dict[str, Any]:
     """Start migrating all slots of the second shard to the first, and return the status after a while."""
-    fleet[3].node.proposals.propose(MoveSlots(((4096, 8191),), GroupId(1)), lambda _: None)
+    fleet[3].node.network.proposals.propose(MoveSlots(((4096, 8191),), GroupId(1)), lambda _: None)
     fleet.pass_time(20 * RAFT_TICK_MS)
     (((*words,),),) = say(fleet, fleet[3].connect(), "REDRAFT MOVES")
     return {name.decode(): value for name, value in zip(words[::2], words[1::2], strict=True)}
@@ -84,7 +84,7 @@ def test_an_oversized_key_is_reported_and_the_migration_can_be_cancelled(
     assert told["state"] == b"is stuck"
     assert KEYS[30].encode() in told["problem"]
     assert b"too large" in told["problem"]
-    fleet[3].node.proposals.propose(CancelMove(1), lambda _: None)
+    fleet[3].node.network.proposals.propose(CancelMove(1), lambda _: None)
     fleet.pass_time(20 * RAFT_TICK_MS)
     assert not fleet[1].node.config.table.moves
     assert keys_here(fleet) == 0

@@ -24,7 +24,7 @@ def key_of_second_shard() -> str:
 
 
 def ask_to_move(fleet: Fleet, key: str, to: int) -> None:
-    fleet[3].node.proposals.propose(MoveSlots(ranges_of({key_slot(key.encode())}), GroupId(to)), lambda _: None)
+    fleet[3].node.network.proposals.propose(MoveSlots(ranges_of({key_slot(key.encode())}), GroupId(to)), lambda _: None)
     fleet.settle()
 
 
@@ -34,7 +34,7 @@ def test_a_leadership_transfer_during_a_migration_loses_no_write(fleet: Fleet) -
     ask_to_move(fleet, key, 1)
     source, transferee = fleet[2].node, fleet[3].node
     source.raft_tick()
-    while not source.migrations.progress[1].keys:
+    while not source.migration.manager.progress[1].keys:
         fleet.tick_all()
     source.shards[1].leadership.transfer_leadership(source.shards[1].shard.raft, transferee.id)
     source.shards[1].activate()
@@ -109,7 +109,7 @@ def test_a_source_that_lost_its_seal_gives_up_slots_that_the_destination_owns(fl
     fleet.settle()
     ask_to_move(fleet, key, 1)
     if is_cancelled:
-        leader.proposals.propose(CancelMove(1), lambda _: None)
+        leader.network.proposals.propose(CancelMove(1), lambda _: None)
     finish_moves(fleet)
     (ended,) = leader.config.table.ended
     assert ended.end.is_done
@@ -135,7 +135,7 @@ def test_a_transaction_is_discarded_if_its_slot_stays_frozen_too_long(fleet: Fle
     assert say(fleet, client, "MULTI", f"SET {key} 1") == [b"OK", b"QUEUED"]
     assert say(fleet, other, "MULTI") == [b"OK"]
     fleet[2].node.shards[1].shard.closed = frozenset({key_slot(key.encode())})
-    fleet[2].node.refresh_routing()
+    fleet[2].node.routing.refresh()
     assert say(fleet, client, "EXEC", "PING") + say(fleet, other, f"SET {key} 2", "PING", "EXEC", "PING") == []
     fleet.pass_time(6000)
     is_moving, pong = client.replies()
@@ -153,7 +153,7 @@ def test_a_timeout_on_a_frozen_slot_disconnects_a_client_in_close_mode(fleet: Fl
     key, client = key_of_second_shard(), fleet[2].connect()
     assert say(fleet, client, "CLIENT ON-UNKNOWN-OUTCOME close") == [b"OK"]
     fleet[2].node.shards[1].shard.closed = frozenset({key_slot(key.encode())})
-    fleet[2].node.refresh_routing()
+    fleet[2].node.routing.refresh()
     say(fleet, client, *line.format(key=key).split("|"))
     fleet.pass_time(6000)
     assert client.closed
@@ -166,7 +166,7 @@ def test_a_transaction_that_cannot_be_forwarded_stays_open_during_a_migration(fl
     assert say(fleet, client, "MULTI", f"SET {key} 1", "EXEC") == [b"OK", b"QUEUED"]
     assert node.shards[1].forwarder.held
     node.shards[1].shard.closed = frozenset({key_slot(key.encode())})
-    node.refresh_routing()
+    node.routing.refresh()
     fleet.tick_all()
     assert not node.shards[1].forwarder.held
     node.check()

@@ -52,7 +52,7 @@ def filled(fleet: Fleet) -> Fleet:
 
 
 def move(fleet: Fleet, to: int = 1) -> None:
-    fleet[3].node.proposals.propose(MoveSlots(SLOTS, GroupId(to)), lambda _: None)
+    fleet[3].node.network.proposals.propose(MoveSlots(SLOTS, GroupId(to)), lambda _: None)
 
 
 def log_of(fleet: Fleet, node: int, group: int = 1) -> list[Entry]:
@@ -128,7 +128,7 @@ def test_a_follower_with_different_keys_gets_the_payload_before_the_next_heartbe
     fleet[3].node.shards[1].shard.keyspace.databases[0].put(KEYS[7].encode(), b"of another moment")
     sent = listen(fleet, monkeypatch)
     move(fleet)
-    while not fleet[3].node.payload_elision.misses:
+    while not fleet[3].node.migration.payload_elision.misses:
         fleet.pass_time(RAFT_TICK_MS)
     assert log_of(fleet, 3) == log_of(fleet, 1)
     finish_moves(fleet)
@@ -153,7 +153,7 @@ def test_elision_stops_for_a_leader_that_has_none_of_the_keys(monkeypatch: pytes
     move(fleet)
     finish_moves(fleet)
     expect_moved_at_once(fleet)
-    assert task.MAX_MISSES <= fleet[1].node.payload_elision.misses < len(KEYS) // 3
+    assert task.MAX_MISSES <= fleet[1].node.migration.payload_elision.misses < len(KEYS) // 3
 
 
 def test_a_large_value_with_one_missed_chunk_arrives_intact() -> None:
@@ -180,13 +180,13 @@ def test_only_a_node_that_does_not_hold_the_source_is_sent_the_keys(monkeypatch:
     move(fleet)
     finish_moves(fleet)
     assert sent == {node: len(KEYS) if node == stranger else 0 for node in (1, 2, 3)}
-    assert not any(world.node.payload_elision.misses for world in fleet.worlds.values())
+    assert not any(world.node.migration.payload_elision.misses for world in fleet.worlds.values())
     assert say(fleet, fleet[3].connect(), f"MGET {' '.join(KEYS)}") == [[TEXT.encode()] * len(KEYS)]
 
 
 def test_client_writes_to_the_destination_do_not_prevent_elision(monkeypatch: pytest.MonkeyPatch) -> None:
     fleet = filled(fleet_of_four())
-    client, carrying, congested = fleet[1].connect(), fleet[2].node.migrations.progress, []
+    client, carrying, congested = fleet[1].connect(), fleet[2].node.migration.manager.progress, []
 
     def write() -> None:
         if any(each.phase == task.COPIES for each in carrying.values()):
@@ -210,7 +210,7 @@ def test_client_writes_to_the_destination_do_not_prevent_elision(monkeypatch: py
 def test_a_key_changed_before_the_copy_reaches_it_is_sent_once(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(chunks, "QUIET_FACTOR", 1)
     fleet = filled(fleet_of_four())
-    client, carrying = fleet[2].connect(), fleet[2].node.migrations.progress
+    client, carrying = fleet[2].connect(), fleet[2].node.migration.manager.progress
     unchanged = [max(KEYS, key=lambda key: key_slot(key.encode()))]
 
     def write() -> None:
@@ -285,5 +285,5 @@ def test_elision_works_on_a_node_that_loaded_the_source_from_its_image(monkeypat
     fleet.pass_time(5 * RAFT_TICK_MS)
     move(fleet)
     finish_moves(fleet)
-    assert [world.node.payload_elision.misses for world in fleet.worlds.values()] == [0] * 3
+    assert [world.node.migration.payload_elision.misses for world in fleet.worlds.values()] == [0] * 3
     assert say(fleet, fleet[1].connect(), *[f"SCARD {key}" for key in KEYS]) == [10] * len(KEYS)

@@ -61,7 +61,7 @@ def answer_of_a_late_heir(*commands: tuple[bytes, ...]) -> Answer:
     fleet = fleet_of_four()
     transferee = fleet[3].node
     with applying_nothing(transferee.shards[0]):
-        fleet[1].node.proposals.propose(MOVE, lambda _: None)
+        fleet[1].node.network.proposals.propose(MOVE, lambda _: None)
         fleet.pass_time(10 * RAFT_TICK_MS)
         fleet[1].node.shards[0].leadership.transfer_leadership(fleet[1].node.shards[0].shard.raft, transferee.id)
         fleet.settle()
@@ -118,7 +118,7 @@ def test_a_source_that_repeats_a_lost_seal_logs_no_write_after_it(apart: Fleet) 
     source, destination = apart[1].node, apart[3].node.shards[1]
     put(destination, b"RECEIVE", b"1", b"1", SLOTS, b"4096-8191")
     put(destination, b"OWN", b"1", b"1", b"0", b"0", library.encode(library.EMPTY))
-    source.proposals.propose(MOVE, lambda _: None)
+    source.network.proposals.propose(MOVE, lambda _: None)
     apart.settle()
     client = apart[1].connect()
     with applying_nothing(source.shards[0]):
@@ -134,9 +134,9 @@ def test_slots_stay_frozen_until_the_seal_of_an_ended_migration_is_reverted() ->
     """The old leader cancelled the migration while the new one sealed. The write after the seal is kept."""
     fleet = fleet_of_four()
     source, client = fleet[1].node, fleet[1].connect()
-    source.proposals.propose(MOVE, lambda _: None)
+    source.network.proposals.propose(MOVE, lambda _: None)
     fleet.settle()
-    source.proposals.propose(EndMove(1, is_done=False), lambda _: None)
+    source.network.proposals.propose(EndMove(1, is_done=False), lambda _: None)
     fleet.settle()
     put(source.shards[0], b"SEAL", b"1", SLOTS, b"0-4095")
     assert say(fleet, client, f"SET {KEY} v") == [b"OK"]
@@ -149,13 +149,13 @@ def test_slots_stay_frozen_until_the_seal_of_an_ended_migration_is_reverted() ->
 
 def move_during_a_pause(fleet: Fleet, *asked: tuple[Client, str], moves: Sequence[MoveSlots] = (MOVE,)) -> None:
     """Send comma-separated pipelines, whose proxy sessions wait on node 1 while slots migrate."""
-    fleet[1].node.pause.begin(60_000, writes_only=False)
+    fleet[1].node.clients.pause.begin(60_000, writes_only=False)
     for client, pipeline in asked:
         assert say(fleet, client, *pipeline.split(",")) == []
     for move in moves:
-        fleet[1].node.proposals.propose(move, lambda _: None)
+        fleet[1].node.network.proposals.propose(move, lambda _: None)
         finish_moves(fleet)
-    fleet[1].node.pause.end()
+    fleet[1].node.clients.pause.end()
     fleet.pass_time(2 * RAFT_TICK_MS)
 
 
@@ -217,7 +217,7 @@ def test_a_blocking_move_keeps_waiting_when_its_destination_slot_is_sealed(node:
     fleet = fleet_of_four()
     waiting, client = fleet[node].connect(), fleet[1].connect()
     assert say(fleet, waiting, f"BLMOVE {OTHER} {KEY} LEFT LEFT 0") == []
-    fleet[1].node.proposals.propose(MOVE, lambda _: None)
+    fleet[1].node.network.proposals.propose(MOVE, lambda _: None)
     finish_moves(fleet)
     assert say(fleet, client, f"RPUSH {OTHER} element") == [1]
     assert waiting.replies() == [b"element"]
@@ -229,8 +229,8 @@ def test_a_client_can_watch_a_migrated_key_before_source_cleanup() -> None:
     fleet = fleet_of_four()
     client = fleet[3].connect()
     assert say(fleet, client, f"WATCH {OTHER}") == [b"OK"]
-    with mock.patch.object(fleet[1].node.migrations, "_clear"):
-        fleet[1].node.proposals.propose(MOVE, lambda _: None)
+    with mock.patch.object(fleet[1].node.migration.manager, "_clear"):
+        fleet[1].node.network.proposals.propose(MOVE, lambda _: None)
         finish_moves(fleet)
         assert say(fleet, client, f"WATCH {KEY}", "MULTI", f"SET {KEY} v", "EXEC") == [b"OK", b"OK", b"QUEUED", None]
 
@@ -254,7 +254,7 @@ def test_a_lost_write_disconnects_a_client_whose_next_command_waits_for_a_slot()
     node, client = fleet[1].node, fleet[1].connect()
     node.settings.on_unknown_outcome = "close"
     node.shards[0].shard.closed |= {SLOT}
-    node.refresh_routing()
+    node.routing.refresh()
     fleet.cut(1)
     assert say(fleet, client, f"SET {OTHER} v") == []
     while node.shards[0].shard.raft.leader is not None:
@@ -273,11 +273,11 @@ def test_a_blocked_read_misses_no_entry_when_its_stream_migrates(apart: Fleet, n
     waiting, adding = apart[node].connect(), apart[3].connect()
     say(apart, adding, f"XADD {KEY} 1-1 old v")
     assert say(apart, waiting, f"XREAD BLOCK 0 STREAMS {KEY} $") == []
-    apart[1].node.pause.begin(60_000, writes_only=False)
-    apart[1].node.proposals.propose(MOVE, lambda _: None)
+    apart[1].node.clients.pause.begin(60_000, writes_only=False)
+    apart[1].node.network.proposals.propose(MOVE, lambda _: None)
     finish_moves(apart)
     assert say(apart, adding, f"XADD {KEY} 2-1 new v") == [b"2-1"]
-    apart[1].node.pause.end()
+    apart[1].node.clients.pause.end()
     apart.pass_time(2 * RAFT_TICK_MS)
     assert waiting.replies() == [[[KEY.encode(), [[b"2-1", [b"new", b"v"]]]]]]
 
@@ -289,7 +289,7 @@ def test_a_readonly_client_sees_its_write_that_has_followed_its_key(pipeline: st
     fleet = fleet_of_four()
     node, client = fleet[3].node, fleet[3].connect()
     say(fleet, client, "READONLY", f"SET {KEY} old")
-    fleet[1].node.pause.begin(60_000, writes_only=False)
+    fleet[1].node.clients.pause.begin(60_000, writes_only=False)
     client.ask(*pipeline.split(","))
     fleet.settle()
     with ExitStack() as lag:
@@ -297,11 +297,11 @@ def test_a_readonly_client_sees_its_write_that_has_followed_its_key(pipeline: st
             lag.enter_context(applying_nothing(node.shards[0]))
             lag.enter_context(applying_nothing(node.shards[1]))
             lag.enter_context(deaf(node.config.raft))
-        fleet[1].node.proposals.propose(MOVE, lambda _: None)
+        fleet[1].node.network.proposals.propose(MOVE, lambda _: None)
         finish_moves(fleet)
         if knows_of_move:
             lag.enter_context(applying_nothing(node.shards[1]))
-        fleet[1].node.pause.end()
+        fleet[1].node.clients.pause.end()
         fleet.settle()
         assert client.replies()[0] == b"OK"
         client.ask(f"GET {KEY}")
@@ -332,7 +332,7 @@ def seal(fleet: Fleet) -> None:
     """Freeze the slot on the first shard's leader and batch the seal, without continuing the migration."""
     source = fleet[1].node
     source.shards[0].shard.closed |= {SLOT}
-    source.refresh_routing()
+    source.routing.refresh()
     put(source.shards[0], b"SEAL", b"1", SLOTS, b"0-4095")
 
 
@@ -340,7 +340,7 @@ def unseal(fleet: Fleet) -> None:
     source = fleet[1].node
     put(source.shards[0], b"UNSEAL", b"1")
     source.shards[0].shard.closed -= {SLOT}
-    source.refresh_routing()
+    source.routing.refresh()
     fleet.pass_time(2 * RAFT_TICK_MS)
 
 

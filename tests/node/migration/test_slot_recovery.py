@@ -165,7 +165,7 @@ def test_writes_before_the_earliest_log_end_survive(seed: int, monkeypatch: pyte
     for _ in range(300):
         if random.random() < 0.05:
             slots = ranges_of(key_slot(key.encode()) for key in random.sample(KEYS, 4))
-            fleet[1].node.proposals.propose(MoveSlots(slots, GroupId(random.randrange(1, 5))), lambda _: None)
+            fleet[1].node.network.proposals.propose(MoveSlots(slots, GroupId(random.randrange(1, 5))), lambda _: None)
         if random.random() < 0.2:
             fleet[1].clock.ns += RAFT_TICK_MS * 1_000_000
             fleet[1].node.raft_tick()

@@ -132,7 +132,7 @@ def test_a_retried_split_is_logged_once(fleet: Fleet) -> None:
     """A node retries its proposal, even across leaders, until it sees the entry."""
     fleet[3].connect().ask("REDRAFT SPLIT 1")
     fleet.tick_all()
-    (asked,) = fleet[3].node.proposals._undecided.values()
+    (asked,) = fleet[3].node.network.proposals._undecided.values()
     for _ in range(2):
         fleet[1].node.config.propose(asked.proposal)
     finish(fleet)
@@ -240,7 +240,7 @@ def test_the_last_node_of_a_cluster_bootstraps_a_new_shard_alone(fleet: Fleet) -
     node = fleet[1].node
     table = node.config.table.after(SplitShard(GroupId(1), (((0, 99),),), 0)).after(ForceNewCluster(node.id))
     node.config.tables.append(table)
-    node.refresh_routing()
+    node.routing.refresh()
     fleet.pass_time(2 * RAFT_TICK_MS)
     assert node.shards[1].shard.raft.leader is not None
 

@@ -63,11 +63,11 @@ def test_a_migration_speeds_up_until_it_outpaces_client_writes(
     monkeypatch.setattr(task, "THROTTLED_CHANGES", 5)
     fleet = fleet_of_four()
     keys = [key for key in (f"key-{number}" for number in range(80)) if key_slot(key.encode()) // 4096 == 1]
-    client, moving, hastes = fleet[2].connect(), fleet[2].node.migrations, set()
+    client, moving, hastes = fleet[2].connect(), fleet[2].node.migration.manager, set()
     fleet[2].node.settings.move_rest = 3 * RAFT_TICK_MS
     fleet[2].node.settings.move_adaptive = False
     say(fleet, client, *[f"SET {key} 0" for key in keys])
-    fleet[3].node.proposals.propose(MoveSlots(((4096, 8191),), GroupId(1)), lambda _: None)
+    fleet[3].node.network.proposals.propose(MoveSlots(((4096, 8191),), GroupId(1)), lambda _: None)
     for number in range(2000):
         for world in fleet.worlds.values():
             world.clock.ns += RAFT_TICK_MS * 250_000
@@ -106,11 +106,11 @@ def test_follower_traffic_also_counts_as_busy(monkeypatch: pytest.MonkeyPatch) -
     fleet = fleet_of_four()
     say(fleet, fleet[2].connect(), *[f"SET key-{number} v" for number in range(1000)])
     fleet.pass_time(RAFT_TICK_MS)
-    fleet[3].node.proposals.propose(MoveSlots(((4096, 8191),), GroupId(1)), lambda _: None)
+    fleet[3].node.network.proposals.propose(MoveSlots(((4096, 8191),), GroupId(1)), lambda _: None)
     fleet.settle()
     found: list[int] = []
     monkeypatch.setattr(MigrationThrottle, "try_acquire", lambda *_: False)
-    monkeypatch.setattr(fleet[3].node.migrations._throttle, "sample", lambda commands, _: found.append(commands))
+    monkeypatch.setattr(fleet[3].node.migration.manager._throttle, "sample", lambda commands, _: found.append(commands))
     fleet.pass_time(RAFT_TICK_MS)
     assert found[0] >= 1000
 
@@ -124,15 +124,15 @@ def test_a_sealed_or_cancelled_migration_does_not_wait_for_the_key_count(
     monkeypatch.setattr(Keyspace, "count_slots", lambda *_: True)
     # otherwise it never pauses
     monkeypatch.setattr("redraft.node.migration.throttle.MigrationThrottle.is_quiet", lambda _: False)
-    fleet[3].node.proposals.propose(MoveSlots(((4096, 8191),), GroupId(1)), lambda _: None)
+    fleet[3].node.network.proposals.propose(MoveSlots(((4096, 8191),), GroupId(1)), lambda _: None)
     fleet.pass_time(10 * RAFT_TICK_MS)
-    assert not fleet[2].node.migrations.progress
+    assert not fleet[2].node.migration.manager.progress
     if is_sealed:
         seal = [b"REDRAFT", b"SEAL", b"1", b"4096-8191", b"4096-8191"]
         shard_ctx = fleet[2].node.shards[1]
         InternalClient(fleet[2].node, fleet[2].node.registry, shard_ctx).submit_locally(seal, shard_ctx.shard.raft.term)
     else:
-        fleet[3].node.proposals.propose(CancelMove(1), lambda _: None)
+        fleet[3].node.network.proposals.propose(CancelMove(1), lambda _: None)
     fleet.pass_time(10 * RAFT_TICK_MS)
     key = next(key for key in map(str, range(99)) if key_slot(key.encode()) // 4096 == 1)
     assert say(fleet, fleet[2].connect(), f"SET {key} v") == [b"OK"]

@@ -42,7 +42,7 @@ def read_all(fleet: Fleet, name: str, count: int) -> None:
 def states(fleet: Fleet) -> list[tuple[int, bool]]:
     """Return each running node's applied index and whether it is amnesiac."""
     up = [world.node for node, world in fleet.worlds.items() if node not in fleet.down]
-    return [(node.shards[0].shard.applied.index, bool(node.state_loss.forgotten())) for node in up]
+    return [(node.shards[0].shard.applied.index, bool(node.network.state_loss.forgotten())) for node in up]
 
 
 def forgetful_members(fleet: Fleet, of: int) -> list[int]:
@@ -101,7 +101,7 @@ def test_a_rollback_is_detected_by_the_boot_epoch(caplog: pytest.LogCaptureFixtu
     fleet.pass_time(10_000)
     assert not any(world.node.shards[0].holds_lease for world in fleet.worlds.values() if world.node.id != 1)
     assert forgetful_members(fleet, 2) == [3] == forgetful_members(fleet, 3)
-    assert "is waiting for node 1, which may have newer data" in fleet[3].node.state_loss.status()
+    assert "is waiting for node 1, which may have newer data" in fleet[3].node.network.state_loss.status()
     fleet.start(1)
     fleet.pass_time(5000)
     read_all(fleet, "b", 20)
@@ -109,7 +109,7 @@ def test_a_rollback_is_detected_by_the_boot_epoch(caplog: pytest.LogCaptureFixtu
     fleet.pass_time(2000)
     all_alike(fleet)
     assert forgetful_members(fleet, fleet.leader()) == []
-    assert fleet[3].node.state_loss.status() == ""
+    assert fleet[3].node.network.state_loss.status() == ""
 
 
 def test_a_node_detects_that_its_directory_is_a_copy(caplog: pytest.LogCaptureFixture) -> None:
@@ -142,7 +142,7 @@ def test_a_node_detects_that_its_directory_is_a_copy(caplog: pytest.LogCaptureFi
     caplog.clear()
     fleet.kill(3)
     fleet.start(3)
-    assert not fleet[3].node.state_loss.forgotten()
+    assert not fleet[3].node.network.state_loss.forgotten()
 
 
 def test_a_cluster_recovers_when_all_its_disks_are_copies() -> None:
@@ -281,7 +281,7 @@ def test_an_amnesiac_majority_continues_with_the_best_log_and_reports_it(caplog:
     put_back_1 = fleet[1].copy()
     write(fleet, "c", 5)
     fleet.pass_time(300)
-    remembered = [fleet[node].node.state_loss.peer_watermarks.take_unsaved() for node in (1, 2)]
+    remembered = [fleet[node].node.network.state_loss.peer_watermarks.take_unsaved() for node in (1, 2)]
     for node in (1, 2, 3):
         fleet.kill(node)
     for node, put_back, promises in zip((1, 2), (put_back_1, put_back_2), remembered, strict=True):
@@ -295,7 +295,7 @@ def test_an_amnesiac_majority_continues_with_the_best_log_and_reports_it(caplog:
     write(fleet, "d", 1)
     fleet.pass_time(1000)
     all_alike(fleet)
-    assert "writes are lost" in fleet[1].node.state_loss.status()
+    assert "writes are lost" in fleet[1].node.network.state_loss.status()
     assert any("voters of shard 1 may have lost" in record.message for record in caplog.records)
 
 
@@ -319,13 +319,13 @@ def test_rolled_back_nodes_wait_for_a_restarting_node() -> None:
         fleet.start(node)
     fleet.pass_time(60_000)
     assert not any(fleet[node].node.shards[0].holds_lease for node in (1, 2))
-    assert "is waiting for node 3, which may have newer data" in fleet[1].node.state_loss.status()
+    assert "is waiting for node 3, which may have newer data" in fleet[1].node.network.state_loss.status()
     remembered = fleet[3].copy()
     fleet.start(3)
     fleet.pass_time(10_000)
     read_all(fleet, "b", 5)
     all_alike(fleet)
-    assert [world.node.state_loss.status() for world in fleet.worlds.values()] == [""] * 3
+    assert [world.node.network.state_loss.status() for world in fleet.worlds.values()] == [""] * 3
 
     for node in (1, 2, 3):
         fleet.kill(node)
@@ -336,7 +336,7 @@ def test_rolled_back_nodes_wait_for_a_restarting_node() -> None:
     remembered()
     fleet.pass_time(602_000)
     write(fleet, "c", 1)
-    assert "writes are lost" in fleet[1].node.state_loss.status(), "it is gone for good"
+    assert "writes are lost" in fleet[1].node.network.state_loss.status(), "it is gone for good"
 
 
 def test_the_best_log_wins_when_every_node_lost_a_little() -> None:
@@ -349,7 +349,7 @@ def test_the_best_log_wins_when_every_node_lost_a_little() -> None:
         put_back[node] = fleet[node].copy()
         write(fleet, f"{node}-", 3)
     fleet.pass_time(300)
-    remembered = {node: fleet[node].node.state_loss.peer_watermarks.take_unsaved() for node in (1, 2, 3)}
+    remembered = {node: fleet[node].node.network.state_loss.peer_watermarks.take_unsaved() for node in (1, 2, 3)}
     for node in (1, 2, 3):
         fleet.kill(node)
     for node in (1, 2, 3):
@@ -398,7 +398,7 @@ def test_an_amnesiac_majority_of_one_joint_config_half_waits_for_the_other_half(
     fleet.cut(3)
     write(fleet, "b", 10)
     fleet.pass_time(300)
-    remembered = {node: fleet[node].node.state_loss.peer_watermarks.take_unsaved() for node in (1, 2)}
+    remembered = {node: fleet[node].node.network.state_loss.peer_watermarks.take_unsaved() for node in (1, 2)}
     for node in (1, 2, 3, 4):
         fleet.kill(node)
     fleet.cuts.clear()
@@ -513,7 +513,7 @@ def test_a_node_restarted_during_catch_up_finishes_it_in_an_idle_group() -> None
     assert fleet[3].node.shards[0].shard.raft.amnesiac
     fleet[3].restart()  # the leader sees the new link before it sees the old one close
     fleet.heal()
-    fleet[1].node.state_loss.on_link_opened(NodeId(3))
+    fleet[1].node.network.state_loss.on_link_opened(NodeId(3))
     fleet[3].node.on_link_opened(NodeId(1))
     fleet.pass_time(1000)
     all_alike(fleet)
@@ -548,8 +548,8 @@ def damage_unapplied(fleet: Fleet, node: int) -> None:
     """Make a node's log store report its first unapplied entry as unreadable."""
     index = Index(fleet[node].node.shards[0].shard.applied.index + 1)
     assert index <= fleet[node].node.shards[0].shard.raft.last_index
-    fleet[node].node.log_repair.on_corruption("the data is corrupt", {FIRST_SHARD_GROUP: Gap(index, index)})
-    fleet[node].node.log_repair.on_replaced()
+    fleet[node].node.guards.log_repair.on_corruption("the data is corrupt", {FIRST_SHARD_GROUP: Gap(index, index)})
+    fleet[node].node.guards.log_repair.on_replaced()
 
 
 @pytest.mark.parametrize("restarts", [False, True])
@@ -613,7 +613,7 @@ def test_one_of_two_voters_cannot_commit_with_a_third_unknown_to_the_other() -> 
     """If that voter lost its state, recovery would not consult the third."""
     fleet, put_back = two_voters_and_a_learner()
     fleet.cut(2)
-    fleet[1].node.reconciler.reconcile_soon()
+    fleet[1].node.placement.reconciler.reconcile_soon()
     fleet.pass_time(100)
     assert fleet[3].node.shards[0].shard.raft.conf.voters == (1, 2, 3)
     assert say(fleet, fleet[1].connect(), "SET b 1") == []
@@ -631,10 +631,10 @@ def test_a_voter_is_added_in_one_step_while_an_older_node_requires_it() -> None:
     with mock.patch("redraft.node.placement.reconciler.JOINT_PROMOTION", NEWEST + 1):
         fleet, _ = two_voters_and_a_learner()
         with mock.patch.object(Reconciler, "_reconcile_groups"):
-            fleet[2].node.members.incarnation = "announced"
+            fleet[2].node.network.members.incarnation = "announced"
             fleet.pass_time(1000)
         fleet.cut(2)
-        fleet[1].node.reconciler.reconcile_soon()
+        fleet[1].node.placement.reconciler.reconcile_soon()
         fleet.pass_time(100)
     assert fleet[3].node.shards[0].shard.raft.conf == ConfState(voters=(NodeId(1), NodeId(2), NodeId(3)))
 
@@ -665,7 +665,7 @@ def fleet_without_a_founder() -> Fleet:
 
 def change_table(fleet: Fleet, change: Change) -> None:
     errors: list[object] = []
-    fleet[1].node.proposals.propose(change, errors.append)
+    fleet[1].node.network.proposals.propose(change, errors.append)
     fleet.settle()
     assert errors == [None]
 
@@ -673,7 +673,7 @@ def change_table(fleet: Fleet, change: Change) -> None:
 def admit(fleet: Fleet, node: int) -> None:
     change_table(fleet, Admit(f"10.0.0.{node}:7000", f"incarnation {node}", NEWEST))
     fleet.add(NodeId(node))
-    fleet[node].node.members.incarnation = f"incarnation {node}"
+    fleet[node].node.network.members.incarnation = f"incarnation {node}"
     fleet.pass_time(5000)
 
 
@@ -705,7 +705,7 @@ def test_a_node_that_lost_its_vote_for_an_unknown_voter_does_not_vote_in_that_te
     with mock.patch.object(Reconciler, "tick"):
         fleet.pass_time(300)
     fleet.cut(2)
-    fleet[1].node.reconciler.reconcile_soon()
+    fleet[1].node.placement.reconciler.reconcile_soon()
     fleet.pass_time(100)
     fleet[1].node.shards[0].shard.raft.transfer_leader(NodeId(3))
     fleet.pass_time(400)

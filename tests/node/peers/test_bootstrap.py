@@ -27,10 +27,10 @@ class Founders:
     def begin(self, number: int, incarnation: str) -> None:
         """A node with nothing in its directory."""
         node = self.fleet[number].node
-        node.members.incarnation = incarnation
-        node.fencing.introduction = Introduction(f"life of {number} {incarnation}")
+        node.network.members.incarnation = incarnation
+        node.network.fencing.introduction = Introduction(f"life of {number} {incarnation}")
         others = [each for each in self.fleet.worlds if each != number]
-        node.bootstrap.begin(others, lambda: self.founded.append(number))
+        node.network.bootstrap.begin(others, lambda: self.founded.append(number))
 
     def wipe(self, number: int) -> None:
         """Wipe a node's directory and restart it with its original command line."""
@@ -43,7 +43,9 @@ class Founders:
 
     def greet(self, caller: int, answerer: int) -> None:
         """One node dials another. Raises FencedError."""
-        call = OutboundHandshake(self.fleet[caller].node.caller, NodeId(answerer), b"FRAMES", b"n" * NONCE_BYTES)
+        call = OutboundHandshake(
+            self.fleet[caller].node.network.dialer, NodeId(answerer), b"FRAMES", b"n" * NONCE_BYTES
+        )
         client = self.fleet[answerer].connect()
         reply = ask(client, call.on_answered(ask(client, call.hello_command())))
         if isinstance(reply, ReplyError):
@@ -158,12 +160,14 @@ def test_a_member_that_starts_late_has_the_current_watermarks_of_its_peers(caplo
     """Otherwise it would know only their votes, and treat the state from their first boot as lost."""
     fleet = Fleet()
     third = fleet[3].node
-    third.bootstrap.begin([NodeId(1)], lambda: None)
+    third.network.bootstrap.begin([NodeId(1)], lambda: None)
     fleet.pass_time(200)
-    third.bootstrap.on_accepted(NodeId(1))
+    third.network.bootstrap.on_accepted(NodeId(1))
     fleet.elect(3)
     fleet.pass_time(200)
-    assert not any(fleet[node].node.state_loss.is_amnesiac(NodeId(other)) for node in (1, 2, 3) for other in (1, 2, 3))
+    assert not any(
+        fleet[node].node.network.state_loss.is_amnesiac(NodeId(other)) for node in (1, 2, 3) for other in (1, 2, 3)
+    )
     assert "has lost acknowledged state" not in caplog.text
 
 
@@ -173,7 +177,7 @@ def test_unreachable_initial_members_are_reported_with_advice() -> None:
     command = "REDRAFT FOUND 1 1=a:1,2=b:1 1 1"
     [error] = client.pipeline(command)
     assert "this node belongs to another cluster" in str(error)
-    world.node.bootstrap.begin([NodeId(2)], lambda: None)
+    world.node.network.bootstrap.begin([NodeId(2)], lambda: None)
     [error] = client.pipeline(command)
     assert "already bootstrapping with different members or shards" in str(error)
 
@@ -196,7 +200,7 @@ def test_a_member_with_no_bootstrap_record_does_not_wait_for_a_removed_node() ->
     fleet.kill(3)
     fleet.start(3)
     founded = []
-    fleet[3].node.bootstrap.begin([NodeId(2)], lambda: founded.append(True))
+    fleet[3].node.network.bootstrap.begin([NodeId(2)], lambda: founded.append(True))
     fleet.pass_time(3000)
     assert founded == [True]
     assert say(fleet, fleet[3].connect(), "SET k v") == [b"OK"]

@@ -94,7 +94,7 @@ def test_a_peer_that_saw_a_clone_only_during_catch_up_distrusts_the_original() -
     open_link(fleet, ONE, THREE)
     open_link(fleet, THREE, ONE)
     fleet.pass_time(200)
-    assert not fleet[3].node.state_loss.forgotten()
+    assert not fleet[3].node.network.state_loss.forgotten()
     nothing_is_lost_when_it_comes_back(fleet, original)
 
 
@@ -157,7 +157,7 @@ def test_a_node_of_an_older_version_is_told_why_it_is_not_trusted() -> None:
     fleet.start(3)
     original.tick()
     (standing, *_) = [each for to, data in original.frames if to == TWO for each in decode_frame(data).watermarks]
-    fleet[2].node.state_loss.on_watermark(THREE, standing)
+    fleet[2].node.network.state_loss.on_watermark(THREE, standing)
     assert forgetful_members(fleet, 2) == [3]
     fleet[2].node.raft_tick()
     fleet[2].tick()
@@ -207,7 +207,7 @@ def test_a_quiesced_shard_elects_a_new_leader_when_a_clone_supersedes_the_old_on
     assert shard_ctx.shard.raft.leader is not None
     fleet.start(2)
     run(fleet, 10_000)
-    assert original.node.state_loss.status() == ""
+    assert original.node.network.state_loss.status() == ""
 
 
 @pytest.mark.parametrize("is_cut", [False, True])
@@ -227,7 +227,7 @@ def test_a_node_rolled_back_as_the_sole_replica_can_gain_replicas_later(is_cut: 
     run(fleet, 3000)
     raft = fleet[3].node.shards[1].shard.raft
     assert raft.is_alone
-    lost = fleet[3].node.state_loss.status()
+    lost = fleet[3].node.network.state_loss.status()
     assert lost.startswith("a majority of the voters of shard 2")  # the entry of its last election is gone
     assert not raft.amnesiac
     client = fleet[3].connect()
@@ -246,7 +246,7 @@ def test_a_node_rolled_back_as_the_sole_replica_can_gain_replicas_later(is_cut: 
     run(fleet, 3000)
     fleet.heal()
     run(fleet, 10_000)
-    assert fleet[3].node.state_loss.status() == lost
+    assert fleet[3].node.network.state_loss.status() == lost
     client.ask(f"GET {key}")
     assert answers(fleet, client) == [b"1"]
     assert raft.conf.voters == (3, 4)

@@ -39,9 +39,9 @@ def node(number: int, run_id: str, incarnation: str = "same", **settings: object
     # otherwise it would bootstrap its own cluster
     members = SnapshotMeta(conf=ConfState(voters=(NodeId(1), TWO, THREE)))
     world = World(node_id=number, start=members, **settings)
-    world.node.fencing.introduction = Introduction(run_id)
-    world.node.members.incarnation = incarnation
-    world.node.members.own_address = f"10.0.0.{number}:7000"
+    world.node.network.fencing.introduction = Introduction(run_id)
+    world.node.network.members.incarnation = incarnation
+    world.node.network.members.own_address = f"10.0.0.{number}:7000"
     return world
 
 
@@ -77,11 +77,11 @@ def test_a_clone_is_told_to_stop_and_the_original_stays_connected(fleet: Fleet) 
     told = answer_of(second)
     assert told.startswith(f"{FENCED}node 2 is already running at 10.0.0.2:7000; only one copy of a data directory")
     assert not first.closed
-    assert here.node.inbound.link_of(TWO).run_id == "first"
+    assert here.node.network.inbound.link_of(TWO).run_id == "first"
 
 
 def test_a_rejected_node_stops_only_if_the_peer_has_authenticated(fleet: Fleet) -> None:
-    call = OutboundHandshake(node(2, "second").node.caller, NodeId(1), b"FRAMES", b"n" * NONCE_BYTES)
+    call = OutboundHandshake(node(2, "second").node.network.dialer, NodeId(1), b"FRAMES", b"n" * NONCE_BYTES)
     with pytest.raises(HandshakeError):
         call.on_refused(f"{FENCED}says who it likes")
     call.on_answered(ask(fleet[1].connect(), call.hello_command()))
@@ -127,7 +127,7 @@ def test_a_process_that_stops_waiting_leaks_no_state(fleet: Fleet) -> None:
     first = greet(node(2, "first"), here)
     greet(node(2, "second"), here).hang_up()
     pass_ticks(here, 3000, first)
-    assert here.node.inbound.link_of(TWO).run_id == "first"
+    assert here.node.network.inbound.link_of(TWO).run_id == "first"
 
 
 def test_frames_received_during_a_local_pause_prove_liveness(fleet: Fleet) -> None:
@@ -177,7 +177,7 @@ def test_a_pong_for_an_earlier_process_is_ignored(fleet: Fleet) -> None:
     for _ in range(42):
         pass_ticks(here, 50)
         if not first.closed:
-            speak(first, pong=here.node.fencing._first_ping + 10_000)
+            speak(first, pong=here.node.network.fencing._first_ping + 10_000)
             speak(first, pong=17)
     assert answer_of(second) == "b'OK'"
 
@@ -185,11 +185,11 @@ def test_a_pong_for_an_earlier_process_is_ignored(fleet: Fleet) -> None:
 def test_a_replaced_link_delivers_nothing_more(fleet: Fleet) -> None:
     here = fleet[1]
     first = greet(node(2, "first"), here)
-    old = here.node.inbound.link_of(TWO)
+    old = here.node.network.inbound.link_of(TWO)
     first.hang_up()
     greet(node(2, "second"), here)
     old.receive(framed(encode_frame(Frame(ping=99))))
-    assert here.node.inbound.link_of(TWO).ping == 0
+    assert here.node.network.inbound.link_of(TWO).ping == 0
 
 
 def test_the_same_process_can_reconnect_immediately(fleet: Fleet) -> None:
@@ -201,7 +201,7 @@ def test_the_same_process_can_reconnect_immediately(fleet: Fleet) -> None:
 
 def test_a_clone_cannot_send_a_snapshot(fleet: Fleet) -> None:
     here = fleet[1]
-    here.node.fencing.receive_snapshot = lambda session, peer: pytest.fail("it was let in")
+    here.node.network.fencing.receive_snapshot = lambda session, peer: pytest.fail("it was let in")
     speak(greet(node(2, "first"), here))
     told = answer_of(greet(node(2, "second"), here, b"SNAPSHOT"))
     assert told == f"{REFUSED}duplicate node 2: another process with id 2 is connected to this node"
@@ -209,7 +209,7 @@ def test_a_clone_cannot_send_a_snapshot(fleet: Fleet) -> None:
 
 def test_an_outbound_link_to_a_clone_of_the_connected_peer_is_not_used(fleet: Fleet) -> None:
     here = fleet[1]
-    here.node.fencing.introduction = Introduction("one")
+    here.node.network.fencing.introduction = Introduction("one")
     speak(greet(node(2, "first"), here))
     with pytest.raises(HandshakeError, match="duplicate node 2"):
         greet(here, node(2, "second"))
@@ -245,7 +245,7 @@ def test_a_process_that_no_peer_reports_any_more_is_replaced_immediately(fleet: 
     assert answer_of(second) == "b'OK'"
     third.hang_up()
     fleet[1].settle()
-    assert THREE not in fleet[1].node.fencing._reports
+    assert THREE not in fleet[1].node.network.fencing._reports
 
 
 def test_reports_from_a_silent_peer_are_ignored(fleet: Fleet, third: Client) -> None:
@@ -289,7 +289,7 @@ def test_the_clone_with_more_connected_peers_wins(fleet: Fleet, third: Client) -
     here = fleet[1]
     first = greet(node(2, "a"), here)
     answer_of(first)
-    here.node.members.is_unknown_peer = lambda peer: False  # type: ignore[method-assign]
+    here.node.network.members.is_unknown_peer = lambda peer: False  # type: ignore[method-assign]
     fourth = greet(node(4, "fourth", "of 4"), here)
     assert answer_of(fourth) == "b'OK'"
     second = greet(node(2, "b"), here)
@@ -334,14 +334,14 @@ def test_idle_links_carry_pings(fleet: Fleet) -> None:
 def test_an_unknown_peer_is_rejected(fleet: Fleet) -> None:
     with_id = [answer_of(greet(node(number, "x", f"of {number}"), fleet[1])) for number in (4, 1000)]
     assert with_id == [f"{REFUSED}node {n} is not a known member" for n in (4, 1000)]
-    assert not fleet[1].node.members.incarnations.keys() & {4, 1000}, "and what it says of itself is not kept"
-    assert not fleet[1].node.members.announced_addresses
+    assert not fleet[1].node.network.members.incarnations.keys() & {4, 1000}, "and what it says of itself is not kept"
+    assert not fleet[1].node.network.members.announced_addresses
 
 
 def test_a_single_node_contacted_by_a_later_member_stops_as_a_stale_copy() -> None:
     alone = World()
     kept = []
-    alone.node.members.mark_outdated = lambda: kept.append(True)
+    alone.node.network.members.mark_outdated = lambda: kept.append(True)
     alone.node.config.raft.campaign()
     alone.settle()
     pass_ticks(alone, 1000)
@@ -371,8 +371,8 @@ def test_a_lagging_node_accepts_an_unknown_leader() -> None:
     behind.config.raft.step(Heartbeat(sender=NodeId(9), to=THREE, term=Term(7), commit=Index(0), round=1))
     behind.on_link_opened(NodeId(9))
     assert behind.config.raft.leader_id == 9
-    assert not behind.members.is_unknown_peer(NodeId(9))
-    assert behind.members.is_unknown_peer(NodeId(8))
+    assert not behind.network.members.is_unknown_peer(NodeId(9))
+    assert behind.network.members.is_unknown_peer(NodeId(8))
 
 
 def test_a_learner_accepts_an_unknown_leader_while_the_old_leader_is_still_up() -> None:
@@ -381,11 +381,11 @@ def test_a_learner_accepts_an_unknown_leader_while_the_old_leader_is_still_up() 
     fleet.add(NodeId(4))
     new = fleet[4].node
     new.config.raft.step(Heartbeat(sender=NodeId(1), to=NodeId(4), term=Term(1), commit=Index(0), round=1))
-    assert new.members.is_unknown_peer(NodeId(9))
+    assert new.network.members.is_unknown_peer(NodeId(9))
     with deaf(new.config.raft):
         fleet.pass_time(2000)
-    assert (new.config.raft.leader_id, new.members.is_reachable(NodeId(1))) == (1, True)
-    assert not new.members.is_unknown_peer(NodeId(9))
+    assert (new.config.raft.leader_id, new.network.members.is_reachable(NodeId(1))) == (1, True)
+    assert not new.network.members.is_unknown_peer(NodeId(9))
 
 
 def test_a_provisionally_admitted_non_member_is_disconnected() -> None:
@@ -402,7 +402,7 @@ def test_a_removed_node_is_served_for_a_grace_period(fleet: Fleet) -> None:
     assert answer_of(link) == "b'OK'"
     client = fleet[1].connect()
     client.ask("REDRAFT REMOVE 3")
-    members = fleet[1].node.members
+    members = fleet[1].node.network.members
     while not members.is_removed(THREE):
         fleet.pass_time(50)
     fleet.pass_time(2000)
@@ -430,15 +430,15 @@ def test_a_node_silent_for_two_seconds_is_logged_once_and_marked_unreachable(
     assert answer_of(second) == "b'OK'"
     pass_ticks(world, 3000, second)
     assert not caplog.messages
-    assert world.node.members.is_reachable(TWO)
+    assert world.node.network.members.is_reachable(TWO)
     pass_ticks(world, 1500)
-    assert world.node.members.is_reachable(TWO)
+    assert world.node.network.members.is_reachable(TWO)
     pass_ticks(world, 3000)
-    assert not world.node.members.is_reachable(TWO)
+    assert not world.node.network.members.is_reachable(TWO)
     assert [status.reachable for status in member_statuses(world.node)] == [True, False, True]
     speak(second)
     pass_ticks(world, 1000, second)
-    assert world.node.members.is_reachable(TWO)
+    assert world.node.network.members.is_reachable(TWO)
     assert caplog.messages == [
         "node 2 at 10.0.0.2:7000 has been silent for 2 s",
         "node 2 at 10.0.0.2:7000 is responding again",
@@ -467,7 +467,7 @@ def test_an_older_version_is_admitted_until_the_feature_level_rises(fleet: Fleet
 def test_a_dialer_falls_back_to_the_old_handshake() -> None:
     fleet, caller = Fleet(), node(2, "first")
     caller.node.config.tables[:] = caller.node.config.tables[:1]
-    call = OutboundHandshake(caller.node.caller, NodeId(1), b"FRAMES", b"n" * NONCE_BYTES)
+    call = OutboundHandshake(caller.node.network.dialer, NodeId(1), b"FRAMES", b"n" * NONCE_BYTES)
     assert len(call.hello_command()) == 8
     words = call.on_refused("ERR wrong number of arguments for 'redraft|peer' command")
     assert len(words) == 7
@@ -492,7 +492,7 @@ def pair(one: dict[str, bytes], other: dict[str, bytes]) -> tuple[World, World]:
     for world in worlds:
         settings = world.settings
         world.node.cluster = Cluster("a cluster", settings.cluster_secret, settings.requirepass)
-        world.node.members.is_unknown_peer = lambda peer: False
+        world.node.network.members.is_unknown_peer = lambda peer: False
     return worlds
 
 
@@ -524,7 +524,7 @@ def test_without_a_secret_the_password_is_the_secret(
 def test_a_peer_without_a_valid_proof_is_rejected(fleet: Fleet) -> None:
     """Such a peer can simply ignore the proof that it receives."""
     client = fleet[1].connect()
-    words = OutboundHandshake(node(2, "x").node.caller, NodeId(1), b"FRAMES", b"n" * NONCE_BYTES)
+    words = OutboundHandshake(node(2, "x").node.network.dialer, NodeId(1), b"FRAMES", b"n" * NONCE_BYTES)
     made_up = words.on_answered(ask(client, words.hello_command()))
     made_up[3] = b"0" * 64
     assert "wrong cluster secret" in str(ask(client, made_up))

@@ -23,7 +23,7 @@ def leave(world: type[World] = World, **settings: object) -> tuple[Fleet, Client
     fleet.elect()
     fleet.pass_time(2000)
     know_each_other(fleet)
-    fleet[3].node.members.incarnation = "third"
+    fleet[3].node.network.members.incarnation = "third"
     link = greet(fleet[3], fleet[1])
     assert link.replies() == [b"OK"]
     assert say(fleet, fleet[3].connect(), "REDRAFT LEAVE") == []
@@ -33,7 +33,7 @@ def leave(world: type[World] = World, **settings: object) -> tuple[Fleet, Client
 def wait_removed(fleet: Fleet) -> None:
     """Run until the first node has removed the third from the metadata."""
     for _ in range(400):
-        if fleet[1].node.members.is_removed(THREE):
+        if fleet[1].node.network.members.is_removed(THREE):
             return
         fleet.pass_time(RAFT_TICK_MS)
         for world in fleet.worlds.values():
@@ -74,7 +74,7 @@ def test_a_lagging_node_learns_of_its_removal() -> None:
         wait_removed(fleet)
         fleet.pass_time(1000)
     fleet.pass_time(500)
-    assert fleet[3].node.members.was_removed()
+    assert fleet[3].node.network.members.was_removed()
     link.hang_up()
     fleet.pass_time(1000)
     assert not fleet[1].node.config.raft.conf.has(THREE)
@@ -92,7 +92,7 @@ def test_metadata_changes_do_not_shorten_the_grace_period() -> None:
     fleet, link = leave()
     wait_removed(fleet)
     for _ in range(2000 // RAFT_TICK_MS):
-        fleet[1].node.reconciler.reconcile_soon()
+        fleet[1].node.placement.reconciler.reconcile_soon()
         fleet.pass_time(RAFT_TICK_MS)
     assert not link.closed
 
@@ -116,12 +116,12 @@ def test_a_removed_node_limits_the_feature_level_during_its_grace_period() -> No
         fleet.start(node)
     fleet.elect()
     fleet.pass_time(2000)
-    fleet[3].node.members.incarnation = "third"
+    fleet[3].node.network.members.incarnation = "third"
     link = greet(fleet[3], fleet[1])
     assert say(fleet, fleet[3].connect(), "REDRAFT LEAVE") == []
     wait_removed(fleet)
     fleet.pass_time(1000)
-    assert fleet[3].node.members.was_removed()
+    assert fleet[3].node.network.members.was_removed()
     link.hang_up()
     fleet.pass_time(2000)
     assert fleet[1].node.config.table.level == NEWER

@@ -53,7 +53,7 @@ def test_a_follower_changes_the_metadata_and_the_groups_converge(fleet: Fleet) -
         assert nodes_known_to(fleet, node) == [1, 2]
         assert fleet[node].node.shards[0].shard.raft.conf.voters == (1, 2)
         assert fleet[node].node.config.raft.conf.voters == (1, 2)
-    assert fleet[3].node.members.was_removed()
+    assert fleet[3].node.network.members.was_removed()
 
 
 def test_a_change_survives_the_loss_of_the_metadata_leader(fleet: Fleet) -> None:
@@ -70,18 +70,18 @@ def test_peers_relay_the_address_of_a_node_that_cannot_reach_the_metadata_leader
     """Otherwise two nodes that restarted with new addresses would never find each other."""
     fleet.cut_between(1, 3)
     fleet.pass_time(1000)
-    members = fleet[3].node.members
+    members = fleet[3].node.network.members
     members.own_address = "10.0.0.33:7000"
-    fleet[3].node.reconciler.reconcile_soon()
+    fleet[3].node.placement.reconciler.reconcile_soon()
     fleet.pass_time(1000)
     assert fleet[1].node.config.table.nodes[NodeId(3)].address == members.own_address
 
 
 def test_a_wildcard_bind_without_an_advertised_address_keeps_the_old_address(fleet: Fleet) -> None:
     before = fleet[1].node.config.table
-    members = fleet[3].node.members
+    members = fleet[3].node.network.members
     members.configured, members.own_address = {}, "0.0.0.0:7000"
-    fleet[3].node.reconciler.reconcile_soon()
+    fleet[3].node.placement.reconciler.reconcile_soon()
     fleet.pass_time(1000)
     assert fleet[1].node.config.table == before
     assert members.address(NodeId(3)) == "10.0.0.3:7000"
@@ -89,7 +89,7 @@ def test_a_wildcard_bind_without_an_advertised_address_keeps_the_old_address(fle
 
 def test_a_node_without_an_advertised_address_accepts_no_joins() -> None:
     world = World()
-    world.node.members.own_address = "[::]:7000"
+    world.node.network.members.own_address = "[::]:7000"
     client = world.connect()
     proof = join_proof(world.node.cluster.secret, "10.0.0.2:7000", "second").decode()
     assert "start it with --announce-address" in str(client(f"REDRAFT JOIN 10.0.0.2:7000 second {proof}"))
@@ -103,13 +103,13 @@ def test_a_node_is_dropped_from_the_metadata_only_after_it_stops_voting(fleet: F
     client.ask("REDRAFT REMOVE 2")
     while not client.replies():
         fleet.pass_time(50)
-        removed = fleet[2].node.members.was_removed()
+        removed = fleet[2].node.network.members.was_removed()
         assert not (removed and fleet[1].node.config.raft.conf.is_voter(NodeId(2)))
     assert fleet[1].node.config.raft.conf.voters == (1,)
 
 
 def test_a_new_node_knows_its_peers_when_no_initial_member_remains() -> None:
-    members = Fleet()[3].node.members
+    members = Fleet()[3].node.network.members
     members.configured = {}
     members.initial_addresses = {NodeId(7): "10.0.0.7:7000", NodeId(8): "10.0.0.8:7000"}
     assert members.peer_addresses() == members.initial_addresses
@@ -132,7 +132,7 @@ def test_a_new_node_can_be_removed_through_a_node_that_does_not_know_it_yet(flee
     client = fleet[3].connect()
     fleet.cut(3)
     node = fleet[1].node
-    node.proposals.propose(Admit("10.0.0.4:7000", "fourth", node.config.table.level), lambda error: None)
+    node.network.proposals.propose(Admit("10.0.0.4:7000", "fourth", node.config.table.level), lambda error: None)
     fleet.settle()
     assert (nodes_known_to(fleet, 1), nodes_known_to(fleet, 3)) == ([1, 2, 3, 4], [1, 2, 3])
     client.ask("REDRAFT REMOVE 4")
@@ -171,7 +171,7 @@ def test_a_dead_replacement_node_can_be_abandoned() -> None:
 
 
 def test_a_known_peer_is_recognized_and_an_impostor_is_rejected(fleet: Fleet) -> None:
-    members = fleet[1].node.members
+    members = fleet[1].node.network.members
     kept: list[tuple[int, str]] = []
     members.save_incarnation = lambda node, incarnation: kept.append((node, incarnation))
     assert members.rejection_reason(NodeId(2), "first") == ""
@@ -203,7 +203,7 @@ def test_a_node_is_dropped_only_after_the_shard_leader_confirms_that_it_left(
     behind.applied = structs.replace(behind.applied, conf=old)
     with monkeypatch.context() as patched:
         patched.setattr(RaftNode, "conf", property(lambda raft: old if raft is behind.raft else of_all(raft)))
-        patched.setattr(fleet[1].node.reconciler, "_reconcile_group", lambda *_: None)
+        patched.setattr(fleet[1].node.placement.reconciler, "_reconcile_group", lambda *_: None)
         fleet[1].connect().ask("REDRAFT REMOVE 3")
         fleet.pass_time(3000)
         assert fleet[2].node.config.table.leaving() == {3: 0}
@@ -281,13 +281,13 @@ def test_a_departing_node_is_not_marked_amnesiac(fleet: Fleet, caplog: pytest.Lo
     assert say(fleet, fleet[3].connect(), "SET k v") == b"OK"
     fleet.pass_time(1000)
     say(fleet, fleet[3].connect(), "REDRAFT LEAVE", wait_ms=3000)
-    assert fleet[3].node.members.was_removed()
+    assert fleet[3].node.network.members.was_removed()
     assert [line for line in caplog.messages if "lost acknowledged state" in line] == []
 
 
 def test_a_stalled_node_handles_a_join_and_a_removal_learned_together(fleet: Fleet) -> None:
     joining, held_up = fleet[3].connect(), fleet[3].node
-    held_up.membership.join(joining.session, "10.0.0.4:7000", "new", NEWEST)
+    held_up.placement.membership.join(joining.session, "10.0.0.4:7000", "new", NEWEST)
     fleet.tick_all()
     fleet.tick_all()
     fleet.down.add(held_up.id)
@@ -318,13 +318,13 @@ def test_a_leader_with_stale_metadata_does_not_promote_a_removed_node(fleet: Fle
     """The fourth node joins and leaves before the shard's leader has taken a step, so no member changes. The next
     leader knows only that it has joined."""
     first, behind, fourth = fleet[1].node, fleet[2].node, NodeId(4)
-    with mock.patch.object(first.reconciler, "_reconcile_groups"):
-        first.proposals.propose(Admit("10.0.0.4:7000", "fourth", first.config.table.level), lambda _: None)
+    with mock.patch.object(first.placement.reconciler, "_reconcile_groups"):
+        first.network.proposals.propose(Admit("10.0.0.4:7000", "fourth", first.config.table.level), lambda _: None)
         fleet.settle()
         fleet.add(fourth)
         fleet.pass_time(100)
     with deaf(behind.config.raft):
-        first.proposals.propose(Retire(fourth), lambda _: None)
+        first.network.proposals.propose(Retire(fourth), lambda _: None)
         fleet.settle()
         fleet.pass_time(2000)
         assert nodes_known_to(fleet, 1) == [1, 2, 3]

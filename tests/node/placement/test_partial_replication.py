@@ -162,7 +162,7 @@ def move(fleet: Fleet, shard: int, *nodes: int) -> Any:
 def test_a_replica_move_completes_if_the_shard_quiesces_between_steps(fleet: Fleet) -> None:
     for world in fleet.worlds.values():
         world.settings.auto_rebalance = False
-        world.node.quiescence.idle_threshold_ticks = 1
+        world.node.timing.quiescence.idle_threshold_ticks = 1
     run(fleet, 1000)
     assert fleet[3].node.shards[1].is_quiesced
     assert move(fleet, 2, 1, 2) == b"OK"
@@ -172,7 +172,7 @@ def test_a_new_leader_that_quiesces_at_once_completes_the_replica_move(fleet: Fl
     """The departing leader transfers to a node that has already reconciled all shards with this metadata version."""
     for world in fleet.worlds.values():
         world.settings.auto_rebalance = False
-        world.node.quiescence.idle_threshold_ticks = 0
+        world.node.timing.quiescence.idle_threshold_ticks = 0
     run(fleet, 1000)
     assert move(fleet, 2, 4) == b"OK"
     assert fleet[4].node.shards[1].shard.raft.conf.voters == (4,)
@@ -187,7 +187,7 @@ def test_reads_pending_on_a_dropped_replica_complete_despite_early_quiescence(
     key = next(key for key in KEYS if place(fleet, key) == 1)
     assert say(fleet, fleet[4].connect(), f"SET {key} v") == [b"OK"]
     shard_ctx = fleet[4].node.shards[1]
-    shard_ctx._node.quiescence.idle_threshold_ticks, shard_ctx._node.quiescence.many_awake = (
+    shard_ctx._node.timing.quiescence.idle_threshold_ticks, shard_ctx._node.timing.quiescence.many_awake = (
         MIN_IDLE_TICKS,
         1,
     )  # as with a thousand active shards
@@ -326,15 +326,15 @@ def test_a_node_that_dropped_a_replica_while_amnesiac_waits_when_it_is_added_bac
     fleet.cut_between(2, 3)
     fleet.start(3)
     run(fleet, 3000)
-    assert fleet[3].node.state_loss.status()
+    assert fleet[3].node.network.state_loss.status()
     assert move(fleet, 1, 1, 2, 4) == b"OK"
     run(fleet, 1000)
     for _ in range(2):
         raft = fleet[3].node.shards[0].shard.raft
         assert raft.conf.is_unknown
         assert raft.amnesiac
-        assert fleet[3].node.state_loss.status() == ""
-        assert not any(fleet[node].node.state_loss.is_amnesiac(NodeId(3)) for node in (1, 3, 4))
+        assert fleet[3].node.network.state_loss.status() == ""
+        assert not any(fleet[node].node.network.state_loss.is_amnesiac(NodeId(3)) for node in (1, 3, 4))
         fleet.kill(3)
         fleet.start(3)
         run(fleet, 1000)
@@ -362,7 +362,7 @@ def test_a_rolled_back_node_drops_its_stale_replica_again(fleet: Fleet) -> None:
     run(fleet, 10_000)
     assert fleet[3].node.shards[1].shard.raft.conf.is_unknown
     assert holders(fleet, 1) == [1, 4]
-    assert fleet[3].node.state_loss.status() == ""
+    assert fleet[3].node.network.state_loss.status() == ""
     assert say(fleet, fleet[3].connect(), *[f"GET {key}" for key in KEYS]) == [b"1"] * len(KEYS)
 
 
@@ -493,11 +493,11 @@ def test_a_leader_with_stale_metadata_does_not_add_a_node_that_has_left(fleet: F
     run(fleet, 20 * RAFT_TICK_MS)
     first, behind = fleet[1].node, fleet[2].node
     shard_ctx = first.shards[0]
-    with mock.patch.object(first.reconciler, "_reconcile_groups"):
-        first.proposals.propose(Place(FIRST_SHARD_GROUP, (NodeId(2), NodeId(3))), lambda _: None)
+    with mock.patch.object(first.placement.reconciler, "_reconcile_groups"):
+        first.network.proposals.propose(Place(FIRST_SHARD_GROUP, (NodeId(2), NodeId(3))), lambda _: None)
         run(fleet, 2 * RAFT_TICK_MS)
-    with deaf(behind.config.raft), mock.patch.object(fleet[3].node.reconciler, "_drop_replicas"):
-        first.proposals.propose(Place(FIRST_SHARD_GROUP, (NodeId(1), NodeId(2))), lambda _: None)
+    with deaf(behind.config.raft), mock.patch.object(fleet[3].node.placement.reconciler, "_drop_replicas"):
+        first.network.proposals.propose(Place(FIRST_SHARD_GROUP, (NodeId(1), NodeId(2))), lambda _: None)
         fleet.settle()
         run(fleet, 40 * RAFT_TICK_MS)
         assert first.config.table.shards[FIRST_SHARD_GROUP].left == (3,)
@@ -516,13 +516,13 @@ def test_a_stalled_leader_does_not_become_sole_voter_without_confirmation(fleet:
     run(fleet, 20 * RAFT_TICK_MS)
     node = fleet[1].node
     raft = node.shards[0].shard.raft
-    with mock.patch.object(node.reconciler, "_reconcile_groups"):
-        node.proposals.propose(Place(FIRST_SHARD_GROUP, (NodeId(1),)), lambda _: None)
+    with mock.patch.object(node.placement.reconciler, "_reconcile_groups"):
+        node.network.proposals.propose(Place(FIRST_SHARD_GROUP, (NodeId(1),)), lambda _: None)
         run(fleet, 2 * RAFT_TICK_MS)
     fleet.cut(1)
     fleet.pass_time(3000, paused=(1,))
     assert raft.leader is not None
-    node.reconciler.reconcile_soon()
+    node.placement.reconciler.reconcile_soon()
     run(fleet, 3000)
     assert raft.conf.voters == (1, 2)
     fleet.heal()
@@ -535,9 +535,9 @@ def test_acknowledgements_for_a_new_replica_belong_to_the_current_boot_epoch(
 ) -> None:
     """Otherwise the node would be considered amnesiac."""
     node = fleet[1].node
-    assert node.state_loss.peer_watermarks.known(NodeId(3), FIRST_SHARD_GROUP) == RecordedWatermark()
+    assert node.network.state_loss.peer_watermarks.known(NodeId(3), FIRST_SHARD_GROUP) == RecordedWatermark()
     node.config.tables.append(node.config.table.after(Place(FIRST_SHARD_GROUP, (NodeId(1), NodeId(3)))))
-    assert node.state_loss.peer_watermarks.known(NodeId(3), FIRST_SHARD_GROUP).token == fleet[3].node.run_id
+    assert node.network.state_loss.peer_watermarks.known(NodeId(3), FIRST_SHARD_GROUP).token == fleet[3].node.run_id
 
 
 def forget_commits(log: MemoryStorage, commit: int) -> None:
@@ -667,7 +667,7 @@ def test_a_remote_blocked_stream_read_is_unaffected_by_other_slots_migrating(fle
     client = fleet[4].connect()
     assert say(fleet, client, f"XREAD BLOCK 0 STREAMS {stream} $") == []
     slot = key_slot(moved.encode())
-    fleet[4].node.proposals.propose(MoveSlots(((slot, slot),), GroupId(3)), lambda _: None)
+    fleet[4].node.network.proposals.propose(MoveSlots(((slot, slot),), GroupId(3)), lambda _: None)
     run(fleet, 40 * RAFT_TICK_MS)
     assert fleet[4].node.config.table.ended
     assert client.replies() == []
@@ -732,7 +732,7 @@ def test_an_older_leader_does_not_keep_a_shard_awake_on_non_members(fleet: Fleet
     for _ in range(50):
         for world in fleet.worlds.values():
             for peer in world.node.peers.linked_to():
-                world.node.reconciler.on_link_opened(peer)
+                world.node.placement.reconciler.on_link_opened(peer)
         run(fleet, RAFT_TICK_MS)
     assert [len(world.node.awake) for world in fleet.worlds.values()] == [1] * 4
 
@@ -823,7 +823,7 @@ def test_a_new_replica_with_stale_metadata_rejects_writes_to_migrated_slots(flee
     key, behind = next(key for key in KEYS if place(fleet, key) == 0), fleet[3].node
     slot = key_slot(key.encode())
     with deaf(behind.config.raft):
-        fleet[4].node.proposals.propose(MoveSlots(((slot, slot),), GroupId(3)), lambda _: None)
+        fleet[4].node.network.proposals.propose(MoveSlots(((slot, slot),), GroupId(3)), lambda _: None)
         run(fleet, 40 * RAFT_TICK_MS)
         fleet[1].node.shards[0].flusher.request()
         run(fleet, 1000)
@@ -849,7 +849,7 @@ def test_a_leader_with_stale_metadata_lets_scripts_use_slots_that_its_log_owns(f
     key, other = [key for key in KEYS if place(fleet, key) == 0][:2]
     slot, call = key_slot(key.encode()), "EVAL return(redis.call(unpack(ARGV)))"
     with deaf(fleet[3].node.config.raft):
-        fleet[4].node.proposals.propose(MoveSlots(((slot, slot),), GroupId(2)), lambda _: None)
+        fleet[4].node.network.proposals.propose(MoveSlots(((slot, slot),), GroupId(2)), lambda _: None)
         run(fleet, 40 * RAFT_TICK_MS)
         assert fleet[3].node.shards[1].holds_lease
         assert (fleet[3].node.slot_map.shard_indexes[slot], fleet[1].node.slot_map.shard_indexes[slot]) == (0, 1)
@@ -869,7 +869,7 @@ def test_a_new_leader_rechecks_a_write_accepted_before_it_applied_a_seal() -> No
         mock.patch.object(log, "take_committed", return_value=[]),
         mock.patch.object(log, "has_output", log.has_unstable),
     ):
-        fleet[1].node.proposals.propose(MoveSlots(((slot, slot),), GroupId(2)), lambda _: None)
+        fleet[1].node.network.proposals.propose(MoveSlots(((slot, slot),), GroupId(2)), lambda _: None)
         run(fleet, 10 * RAFT_TICK_MS)
         fleet[1].node.shards[0].leadership.transfer_leadership(fleet[1].node.shards[0].shard.raft, transferee.id)
         fleet.settle()
@@ -913,7 +913,7 @@ def test_a_first_leader_that_crashed_early_elects_no_candidate_without_its_entri
     fleet = Fleet(3, world=OneShardWorld, heartbeat_interval=RAFT_TICK_MS, auto_rebalance=False)
     fleet.elect()
     know_each_other(fleet)
-    with mock.patch.object(fleet[2].node.state_loss, "_finish_recovery"):
+    with mock.patch.object(fleet[2].node.network.state_loss, "_finish_recovery"):
         assert say(fleet, fleet[1].connect(), "REDRAFT SPLIT 1") == [[1]]
         run(fleet, 8000)
         assert fleet[2].node.shards[1].is_effective_leader()
@@ -989,7 +989,7 @@ def fleet_that_knows_copies(*, node_gone_after: int) -> Fleet:
 def test_a_copy_made_while_a_log_was_new_does_not_treat_it_as_new() -> None:
     """Node 2 has since acknowledged a write that only node 3 has, and node 3 is down for longer than the timeout."""
     fleet = fleet_that_knows_copies(node_gone_after=5)
-    with mock.patch.object(fleet[2].node.state_loss, "_finish_recovery"):
+    with mock.patch.object(fleet[2].node.network.state_loss, "_finish_recovery"):
         assert say(fleet, fleet[1].connect(), "REDRAFT SPLIT 1") == [[1]]
         run(fleet, 8000)
         put_back = fleet[2].copy()
@@ -1037,7 +1037,7 @@ def test_an_amnesiac_does_not_recover_with_a_peer_whose_log_is_merely_new() -> N
     fleet.start(1)
     run(fleet, 8000)
     assert say(fleet, fleet[1].connect(), f"GET {key}") == [b"v"]
-    assert [world.node.state_loss.status() for world in fleet.worlds.values()] == ["", "", ""]
+    assert [world.node.network.state_loss.status() for world in fleet.worlds.values()] == ["", "", ""]
 
 
 def test_a_first_leader_deposed_at_once_elects_no_candidate_without_its_entries() -> None:
@@ -1046,7 +1046,7 @@ def test_a_first_leader_deposed_at_once_elects_no_candidate_without_its_entries(
     fleet.elect()
     know_each_other(fleet)
     begin_second_shard(fleet)
-    memory, raft = fleet[2].node.state_loss, fleet[2].node.shards[1].shard.raft
+    memory, raft = fleet[2].node.network.state_loss, fleet[2].node.shards[1].shard.raft
     follow = memory._advance_recovery
     with mock.patch.object(memory, "_advance_recovery", side_effect=lambda: raft.commit_index or follow()):
         run(fleet, 8000)
@@ -1178,7 +1178,7 @@ def test_a_rolled_back_former_sole_replica_does_not_lead(is_copy: bool) -> None:
     run(fleet, 3000)
     assert holders(fleet, 1) == [3]
     assert say(fleet, fleet[1].connect(), "GET a") == [b"3"]
-    assert [world.node.state_loss.status() for world in fleet.worlds.values()] == ["", "", ""]
+    assert [world.node.network.state_loss.status() for world in fleet.worlds.values()] == ["", "", ""]
 
 
 @pytest.mark.parametrize("is_copy", [False, True], ids=["whole disk", "copy of the directory"])
@@ -1222,7 +1222,7 @@ def test_a_sole_replica_resumes_from_a_copy_after_hearing_from_all_nodes() -> No
     fleet.start(2)
     run(fleet, 3000)
     assert say(fleet, fleet[1].connect(), "INCR a") == [2]
-    assert fleet[2].node.state_loss.status() == ""
+    assert fleet[2].node.network.state_loss.status() == ""
 
 
 @pytest.mark.parametrize(("down", "max_ms"), [((), 100), ((1, 3), 2500)], ids=["all are up", "all others are down"])
@@ -1308,7 +1308,7 @@ def test_copying_all_directories_reports_data_loss_only_if_no_node_is_intact(at_
             fleet.start(node)
         run(fleet, 4000)
     assert say(fleet, fleet[1].connect(), "INCR a") == [2]
-    assert ("voters of shard 2 may have lost" in fleet[2].node.state_loss.status()) is at_once
+    assert ("voters of shard 2 may have lost" in fleet[2].node.network.state_loss.status()) is at_once
 
 
 def test_a_replica_reassigned_while_awaiting_its_drop_keeps_acknowledged_entries(fleet: Fleet) -> None:
@@ -1407,14 +1407,14 @@ def test_a_new_leader_that_quiesces_before_reconciling_still_reports_departures(
     """Regression test for a failure found in simulation."""
     for world in fleet.worlds.values():
         world.settings.auto_rebalance = False
-        world.node.quiescence.idle_threshold_ticks = 0
+        world.node.timing.quiescence.idle_threshold_ticks = 0
     run(fleet, 1000)
     transferee, leader = fleet[1].node, fleet[3].node.shards[1]
-    with mock.patch.object(fleet[3].node.reconciler, "_report_departed"):
+    with mock.patch.object(fleet[3].node.placement.reconciler, "_report_departed"):
         with deaf(transferee.shards[1].shard.raft):
             fleet[3].connect().ask("REDRAFT REPLICAS 2 1 3")
             run(fleet, 1000)
-        with mock.patch.object(transferee.reconciler, "tick"):
+        with mock.patch.object(transferee.placement.reconciler, "tick"):
             run(fleet, 2000)
             leader.leadership.transfer_leadership(leader.shard.raft, transferee.id)
             run(fleet, 1000)
@@ -1481,7 +1481,7 @@ def test_a_former_holder_whose_other_voter_left_waits_for_the_current_holder() -
     fleet = fleet_of_singles(5)
 
     def hold_at(*nodes: int) -> None:
-        fleet[1].node.proposals.propose(Place(GroupId(2), tuple(map(NodeId, nodes))), lambda _: None)
+        fleet[1].node.network.proposals.propose(Place(GroupId(2), tuple(map(NodeId, nodes))), lambda _: None)
         run(fleet, 3500)
 
     hold_at(2, 3)
@@ -1496,14 +1496,14 @@ def test_a_former_holder_whose_other_voter_left_waits_for_the_current_holder() -
     fleet.start(2)
     fleet[2].settings.node_gone_after = 2
     run(fleet, 8000)
-    assert not fleet[2].node.state_loss.lost
+    assert not fleet[2].node.network.state_loss.lost
 
 
 def test_a_former_holder_waits_for_a_sole_voter_that_is_gaining_two_more() -> None:
     fleet = fleet_of_singles(5)
     forget_a_move(fleet, fleet[2].copy(), is_copy=True)
     fleet.cut(3)
-    fleet[1].node.proposals.propose(Place(GroupId(2), (NodeId(2), NodeId(3), NodeId(4))), lambda _: None)
+    fleet[1].node.network.proposals.propose(Place(GroupId(2), (NodeId(2), NodeId(3), NodeId(4))), lambda _: None)
     run(fleet, 500)
     assert fleet[1].node.config.table.shards[GroupId(2)].replicas == (2, 3, 4)
     fleet.start(2)
@@ -1557,14 +1557,14 @@ def test_a_former_holder_waits_for_a_successor_not_yet_recorded_in_the_metadata(
     fleet = fleet_of_singles(5)
     put_back = fleet[2].copy()
     say(fleet, fleet[1].connect(), "REDRAFT REPLICAS 2 3")
-    with mock.patch.object(fleet[3].node.reconciler, "_report_departed"):
+    with mock.patch.object(fleet[3].node.placement.reconciler, "_report_departed"):
         run(fleet, 2000)
         assert fleet[3].node.shards[1].shard.raft.is_alone
         fleet.cut(3)
     assert say(fleet, fleet[3].connect(), "SET a 2") == [b"OK"]
     fleet.kill(2)
     if is_given_back:
-        fleet[1].node.proposals.propose(Place(GroupId(2), (NodeId(2),)), lambda _: None)
+        fleet[1].node.network.proposals.propose(Place(GroupId(2), (NodeId(2),)), lambda _: None)
         run(fleet, 500)
         assert fleet[1].node.config.table.shards[GroupId(2)].replicas == (2,)
     put_back()
@@ -1605,4 +1605,4 @@ def test_a_sole_voter_that_lost_a_whole_shard_reports_the_loss() -> None:
     put_back()
     fleet.start(2)
     run(fleet, 8000)
-    assert f"voters of shard {group} may have lost" in fleet[2].node.state_loss.status()
+    assert f"voters of shard {group} may have lost" in fleet[2].node.network.state_loss.status()

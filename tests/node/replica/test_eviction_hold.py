@@ -27,7 +27,7 @@ class OldWorld(World):
         if not hasattr(self, "node"):
             self.level = self.first_level
         super()._open()
-        self.node.members.incarnation = f"directory-{self.id}"
+        self.node.network.members.incarnation = f"directory-{self.id}"
 
 
 class SamplingWorld(OldWorld):
@@ -105,12 +105,12 @@ def test_a_policy_set_during_the_upgrade_is_replicated_after_it(fleet: Fleet) ->
 def test_a_cluster_that_has_evicted_under_an_earlier_version_keeps_evicting(fleet: Fleet) -> None:
     restart(fleet, 1, 2, 3, level=EVICTION_HOLD - 1)
     restart(fleet, 1)
-    assert not fleet[1].node.eviction_hold.is_active
+    assert not fleet[1].node.memory.eviction_hold.is_active
 
 
 def test_a_node_does_not_evict_before_it_has_the_metadata(fleet: Fleet) -> None:
     fleet.add(NodeId(4))
-    assert fleet[4].node.eviction_hold.is_active
+    assert fleet[4].node.memory.eviction_hold.is_active
 
 
 @pytest.fixture
@@ -158,7 +158,7 @@ def test_raising_the_limit_at_every_node_ends_the_hold_and_keeps_the_keys(cache:
 
 
 def test_a_cache_that_is_merely_full_keeps_accepting_writes(cache: Fleet, caplog: pytest.LogCaptureFixture) -> None:
-    limit_bytes = cache[1].node.limits.used_bytes()
+    limit_bytes = cache[1].node.clients.limits.used_bytes()
     for node in (2, 3, 1):
         upgrade(cache, node, limit_bytes=limit_bytes)
         assert keys_under_leader(cache, node) >= KEYS - 2

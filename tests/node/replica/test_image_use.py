@@ -138,8 +138,8 @@ def test_a_leader_with_a_corrupt_image_steps_down_and_rebuilds_it(fleet: Fleet) 
 
 def test_a_leader_with_a_corrupt_log_steps_down(fleet: Fleet) -> None:
     fleet.pass_time(1000)
-    fleet[1].node.log_repair.on_corruption("the data is corrupt", {})
-    fleet[1].node.log_repair.on_replaced()
+    fleet[1].node.guards.log_repair.on_corruption("the data is corrupt", {})
+    fleet[1].node.guards.log_repair.on_replaced()
     fleet.pass_time(1000)
     assert fleet.leader() != 1
     assert fleet[1].node.config.raft.leader is None

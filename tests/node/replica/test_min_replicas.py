@@ -96,7 +96,7 @@ def test_a_new_leader_refuses_its_first_write() -> None:
     fleet = three_nodes()
     fleet.cut(3)
     ask(fleet, 1, "REDRAFT TRANSFER 2")
-    assert fleet[2].node.min_replicas.refusing  # before any Raft tick
+    assert fleet[2].node.policy.min_replicas.refusing  # before any Raft tick
     client = fleet[2].connect()
     client.ask("INCR a")
     fleet.pass_time(1500)
@@ -127,7 +127,7 @@ class OldWorld(World):
     def _open(self) -> None:
         self.level = NEWEST if hasattr(self, "node") else REDIS_8 - 1
         super()._open()
-        self.node.members.incarnation = f"directory-{self.id}"
+        self.node.network.members.incarnation = f"directory-{self.id}"
 
 
 def test_an_upgraded_cluster_enforces_the_option_once_it_is_set_again(caplog: pytest.LogCaptureFixture) -> None:
@@ -135,7 +135,7 @@ def test_an_upgraded_cluster_enforces_the_option_once_it_is_set_again(caplog: py
         for node in (3, 2, 1):
             fleet.kill(node)
             fleet.start(node)
-            assert fleet[node].node.min_replicas.hold.is_active or not is_upgrade
+            assert fleet[node].node.policy.min_replicas.hold.is_active or not is_upgrade
             fleet.pass_time(3000)
 
     fleet = Fleet(world=OldWorld, min_replicas_to_write=3)

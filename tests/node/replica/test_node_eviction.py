@@ -85,7 +85,7 @@ def test_an_excess_is_evicted_once_whichever_nodes_have_it(nodes: tuple[int, ...
     ask(fleet, *sets(2, 5))
     fleet.pass_time(1500)
     assert sum(counts(fleet)) == 30
-    assert sum(each.evicted_keys for world in fleet.worlds.values() for each in world.node.evictors) == 15
+    assert sum(each.evicted_keys for world in fleet.worlds.values() for each in world.node.memory.evictors) == 15
 
 
 def test_a_leader_deducts_concurrent_requests_from_each_other() -> None:
@@ -170,14 +170,14 @@ def test_a_lost_message_neither_stops_nor_repeats_an_eviction(lost: str) -> None
         limit_to(fleet, 35, nodes=(3,))
     fleet.pass_time(1500)
     assert counts(fleet) == [20, 15, 0, 0]
-    assert not fleet[3].node.evictors[1].taken
+    assert not fleet[3].node.memory.evictors[1].taken
 
 
 def test_a_peer_takes_over_from_a_node_that_does_not_evict() -> None:
     fleet = old_and_new()
     limit_to(fleet, 40)
-    (first,) = [each.node for each in fleet.worlds.values() if not each.node.eviction_peers.count_predecessors()]
-    with mock.patch.object(first.eviction, "_evict", spec=NodeEviction._evict):
+    (first,) = [each.node for each in fleet.worlds.values() if not each.node.memory.eviction_peers.count_predecessors()]
+    with mock.patch.object(first.memory.eviction, "_evict", spec=NodeEviction._evict):
         ask(fleet, *sets(2, 5))
         assert counts(fleet) == [20, 20, 5, 0]
         fleet.pass_time(1500)
@@ -236,7 +236,7 @@ def test_cold_values_count_against_the_limit_and_are_evicted_unread(policy: str)
     used = quota.used_bytes()[0]
     world.node.flush()
     world.finish()
-    world.node.value_cache.set_limit(1)
+    world.node.memory.value_cache.set_limit(1)
     world.finish()
     assert sum(each.shard.keyspace.databases[0].cold_bytes() for each in world.node.shards) > 0.9 * used
     with mock.patch.object(ColdStore, "read") as read:

@@ -29,7 +29,7 @@ def unload_all(world: World) -> None:
                 assert database.is_flushed(key)
                 unload(database, key)
             database.cache.changed[database] = None
-    world.node.value_cache.trim()
+    world.node.memory.value_cache.trim()
 
 
 @contextmanager
@@ -40,7 +40,7 @@ def slow_disks(*worlds: World) -> Iterator[None]:
     with ExitStack() as stack:
         for world in worlds:
             unload_all(world)
-            world.node.prefetcher.latency.forced = True
+            world.node.memory.prefetcher.latency.forced = True
             for shard_ctx in world.node.shards:
                 store = shard_ctx.shard.keyspace.cold_store
                 stack.enter_context(mock.patch.object(store, "source", inline))
@@ -219,7 +219,7 @@ def test_long_pipelines_progress_with_a_tiny_budget_and_bounded_staging() -> Non
     for number, value in enumerate(values):
         clients[0]("SET", number, value)
         world.finish()
-    staging = world.node.prefetcher.staging
+    staging = world.node.memory.prefetcher.staging
     with slow_disks(world):
         for first, client in enumerate(clients):
             client.ask(*[f"GET {number}" for number in range(first, len(values), 4)])

@@ -94,7 +94,7 @@ def test_a_flush_keeps_the_type_and_deadline_of_a_lost_value() -> None:
     corrupt(world)
     world.connect().pipeline("PEXPIREAT bad 9000000000000", "SAVE")
     world.finish()
-    assert world.node.integrity.lost_values == world.node.integrity.repaired == 1
+    assert world.node.storage.integrity.lost_values == world.node.storage.integrity.repaired == 1
     world.restart()
     assert losses(world.connect().pipeline("LLEN bad", "PEXPIRETIME bad")) == ["lost", 9000000000000]
     assert world.node.shards[0].shard.keyspace.databases[0].type_name(b"bad", 0) == b"list"
@@ -143,7 +143,7 @@ def test_a_write_between_two_attempts_at_a_rebuild_is_kept(monkeypatch: pytest.M
     for _ in range(100):
         if flusher.writer is None:
             world.advance(100)
-            world.node.raft_clock.tick()
+            world.node.timing.ticker.tick()
             world.settle()
     assert flusher.writer is not None
     assert client("GET a") == b"2"
@@ -162,7 +162,7 @@ def assert_repaired(fleet: Fleet, node: int, values: list[bytes]) -> None:
         fleet.pass_time(300)
         for world in fleet.worlds.values():
             world.finish()
-    assert fleet[node].node.integrity.repaired == 1
+    assert fleet[node].node.storage.integrity.repaired == 1
     for world in fleet.worlds.values():
         shard = world.node.shards[0].shard
         assert shard.is_held
@@ -238,7 +238,7 @@ def halted_follower() -> World:
 def test_a_halted_replica_stops_the_node_if_its_applied_entries_are_corrupt_too() -> None:
     world = halted_follower()
     shard = world.node.shards[0].shard
-    world.node.log_repair.on_corruption("injected", {shard.group: Gap(shard.applied.index, shard.applied.index)})
+    world.node.guards.log_repair.on_corruption("injected", {shard.group: Gap(shard.applied.index, shard.applied.index)})
     with pytest.raises(CorruptDataError, match="both the image and the log"):
         world.tick()
 

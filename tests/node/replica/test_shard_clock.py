@@ -180,7 +180,7 @@ def test_an_even_split_of_four_clocks_causes_no_slewing() -> None:
         wall(fleet, node, 60_000)
     fleet.pass_time(4000)
     assert state_ms(fleet, 1) == true_ms(fleet)
-    assert [fleet[node].node.clock_offsets.offset_ms for node in (1, 2, 3, 4)] == [0, 0, 0, 0]
+    assert [fleet[node].node.network.clock_offsets.offset_ms for node in (1, 2, 3, 4)] == [0, 0, 0, 0]
     wall(fleet, 2, 60_000)
     fleet.pass_time(8000)
     leader = fleet.leader()
@@ -312,7 +312,7 @@ def test_a_restarted_node_follows_peers_that_know_the_latest_clock_step(settled:
         (2, ClockReport(now_ms, 0, now_ms + 7, epoch=2)),
         (1, ClockReport(now_ms, 0, now_ms + HOUR_MS, epoch=1)),
     ):
-        settled[3].node.clock_offsets.on_report(NodeId(sender), word)
+        settled[3].node.network.clock_offsets.on_report(NodeId(sender), word)
         clocks.on_report(word)
     assert clocks.now_ms() == now_ms + 7
 
@@ -326,9 +326,15 @@ def test_a_possibly_stale_message_does_not_initialize_the_clock(settled: Fleet) 
     node, frame = settled[3].node, Frame(clocks=ClockReport(true_ms(settled), 0, true_ms(settled) + HOUR_MS, epoch=1))
     node.shards[0].clocks.state.is_set = False
     link = IncomingLink(
-        node.inbound, node.liveness, node.fencing.now, NodeId(1), "a process", 0, node.clock.monotonic_ns() - 7000 * MS
+        node.network.inbound,
+        node.network.liveness,
+        node.network.fencing.now,
+        NodeId(1),
+        "a process",
+        0,
+        node.clock.monotonic_ns() - 7000 * MS,
     )
-    node.inbound.accept(node.open_session("", ""), link)
+    node.network.inbound.accept(node.open_session("", ""), link)
     node.peer_input.receive_frame(NodeId(1), frame)
     assert not node.shards[0].clocks.state.is_set
     link.alive_ns = node.clock.monotonic_ns() - 700 * MS
@@ -393,7 +399,7 @@ def test_a_first_leader_uses_its_own_clock_if_older_peers_report_none(fleet: Fle
     clocks = fleet[1].node.shards[0].clocks
     clocks.state.is_set = False
     for peer in (2, 3):
-        fleet[1].node.clock_offsets.forget(fleet[peer].node.id)
+        fleet[1].node.network.clock_offsets.forget(fleet[peer].node.id)
     clocks.lead()
     client = fleet[1].connect()
     assert one(fleet, client, f"SET k v PXAT {true_ms(fleet) + HOUR_MS + 1000}") == b"OK"
@@ -423,7 +429,7 @@ def test_a_leader_with_a_skewed_clock_warns_and_transfers_leadership(
     caplog.clear()
     wall(settled, 1, 0)
     settled.pass_time(3000)
-    assert not settled[1].node.clock_offsets.is_skewed
+    assert not settled[1].node.network.clock_offsets.is_skewed
     assert "agrees with the majority again" in caplog.text
 
 
@@ -453,7 +459,7 @@ def test_if_two_of_three_clocks_are_skewed_differently_the_third_node_leads(sett
     wall(settled, 2, -HOUR_MS)
     settled.pass_time(6000)
     assert settled.leader() == 3
-    assert [settled[node].node.clock_offsets.is_skewed for node in (1, 2, 3)] == [True, True, False]
+    assert [settled[node].node.network.clock_offsets.is_skewed for node in (1, 2, 3)] == [True, True, False]
     settled.kill(3)
     settled.pass_time(6000)
     assert one(settled, settled[settled.leader()].connect(), "SET k v") == b"OK", "they lead, since nobody else can"
@@ -502,10 +508,10 @@ def test_a_paused_peer_clock_is_eventually_detected(settled: Fleet) -> None:
     settled[3].clock.ns -= 20_000 * MS  # the clock stopped while its machine was paused ...
     wall(settled, 3, 20_000)  # ... and its wall clock was set
     settled.pass_time(70 * RAFT_TICK_MS)
-    span = settled[1].node.clock_offsets.maybe_span(settled[1].clock.ns)
+    span = settled[1].node.network.clock_offsets.maybe_span(settled[1].clock.ns)
     assert span is not None
     wall(settled, 1, HOUR_MS)
-    span = settled[1].node.clock_offsets.maybe_span(settled[1].clock.ns)
+    span = settled[1].node.network.clock_offsets.maybe_span(settled[1].clock.ns)
     assert span is not None
     assert abs(span.low_ns // MS - true_ms(settled)) < 100
     assert span.low_ns == span.high_ns
@@ -515,12 +521,12 @@ def test_the_clock_offset_of_a_long_silent_node_expires(settled: Fleet) -> None:
     settled.cut(3)
     settled.pass_time(15_000)
     wall(settled, 1, 5000)
-    span = settled[1].node.clock_offsets.maybe_span(settled[1].clock.ns)
+    span = settled[1].node.network.clock_offsets.maybe_span(settled[1].clock.ns)
     assert span is not None
     assert (span.high_ns - span.low_ns) // MS == 5000
     settled.pass_time(5000)
     assert settled.leader() == 1
-    assert settled[3].node.clock_offsets.maybe_span(settled[3].clock.ns) is None
+    assert settled[3].node.network.clock_offsets.maybe_span(settled[3].clock.ns) is None
 
 
 # Durations.

@@ -111,7 +111,7 @@ def test_large_writes_are_not_batched_with_others(world: FourShardWorld, monkeyp
     for size in (10, 10, 1000, 10, 10, 10):
         sent = [[b"SET", key_of(0).encode(), b"v" * size], [b"SET", key_of(1).encode(), b"v"]]
         world.node.receive(world.connect().session, pack_all(sent))
-    assert [len(pool.clients) for pool in world.node.pipeline_batcher.queued] == [2, 1, 3]
+    assert [len(pool.clients) for pool in world.node.routing.pipeline_batcher.queued] == [2, 1, 3]
 
 
 def test_a_client_does_not_wait_for_a_shard_that_only_others_have_asked_for() -> None:
@@ -275,7 +275,7 @@ def test_commands_waiting_for_a_leader_are_dropped_on_disconnect() -> None:
     fleet.pass_time(3000)
     assert other.replies() == [-1, -1]
     assert say(fleet, operator, f"GET {key_of(0)}", f"GET {key_of(1)}") == [None, b"1"]
-    assert not fleet[2].node.pipeline_batcher.in_flight
+    assert not fleet[2].node.routing.pipeline_batcher.in_flight
     assert not fleet[2].node.registry.sub_sessions
 
 

@@ -214,7 +214,7 @@ def test_a_script_does_not_see_a_migrating_key_as_missing(fleet: Fleet) -> None:
     assert client.replies() == []
     for node in (1, 2, 3):
         fleet[node].node.shards[1].shard.closed = frozenset()
-        fleet[node].node.refresh_routing()
+        fleet[node].node.routing.refresh()
     fleet.pass_time(500)
     assert client.replies() == [b"v"]
 

@@ -29,7 +29,7 @@ class Blocked:
         self._fleet, self._world = fleet, fleet[busy]
         node = self._world.node
         self._responder = BusyResponder(
-            node.busy, node.peers, node.registry, node.table, node.clock_word, node.gatherer
+            node.scripting.busy, node.peers, node.registry, node.table, node.clock_word, node.clients.gatherer
         )
         self._links = {peer: frame_link(node, peer) for peer in fleet.worlds if peer != busy}
 
@@ -38,11 +38,11 @@ class Blocked:
         world, results = self._world, []
 
         def look() -> None:
-            world.node.busy.poll_sockets, world.clock.look_ns = lambda: None, 0
+            world.node.scripting.busy.poll_sockets, world.clock.look_ns = lambda: None, 0
             self._exchange()
             results.extend(meanwhile())
 
-        world.node.busy.poll_sockets = look
+        world.node.scripting.busy.poll_sockets = look
         world.node.settings.busy_reply_threshold, world.clock.look_ns = 1, 1_000_000
         caller = world.connect()
         caller.send(hiredis.pack_command(call))

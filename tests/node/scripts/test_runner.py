@@ -239,7 +239,7 @@ def test_a_watch_may_end_while_a_script_takes_long(line: bytes) -> None:
     world = World(busy_reply_threshold=1)
     client, watcher = world.connect(), world.connect()
     watcher("WATCH k")
-    busy, session = world.node.busy, watcher.session
+    busy, session = world.node.scripting.busy, watcher.session
     busy.poll_sockets = lambda: (
         world.node.busy_input.receive(session, line) if line else world.node.registry.close(session)
     )
@@ -257,13 +257,13 @@ def test_killing_a_script_does_not_abort_a_later_library_load(end: str) -> None:
     world = World(busy_reply_threshold=1)
     client, other = world.connect(), world.connect()
     world.clock.look_ns = 1_000_000
-    world.node.busy.poll_sockets = lambda: world.node.busy_input.receive(other.session, b"SCRIPT KILL\r\n")
+    world.node.scripting.busy.poll_sockets = lambda: world.node.busy_input.receive(other.session, b"SCRIPT KILL\r\n")
     client.send(hiredis.pack_command(("EVAL", "while true do end", 0)))
     world.settle()
     assert "SCRIPT KILL" in str(client.replies())
     if end == "a signal":
         world.clock.ns += SHUTDOWN_GRACE_NS
-        world.node.busy.stop()
+        world.node.scripting.busy.stop()
     for words in (("FUNCTION", "LOAD", LONG_LIBRARY), ("FCALL", "f", 0)):
         client.send(hiredis.pack_command(words))
     world.settle()
@@ -279,7 +279,7 @@ def eval_long(client: Client) -> None:
 
 
 def test_shutdown_lets_running_scripts_finish(world: World, client: Client) -> None:
-    world.node.busy.stop()
+    world.node.scripting.busy.stop()
     eval_long(client)
     world.settle()
     assert client.replies() == [1]
@@ -289,7 +289,7 @@ def test_shutdown_lets_running_scripts_finish(world: World, client: Client) -> N
 def test_a_script_aborted_by_shutdown_has_no_effect(world: World, client: Client) -> None:
     client("SET c 1")
     world.clock.look_ns = SHUTDOWN_GRACE_NS
-    world.node.busy.stop()
+    world.node.scripting.busy.stop()
     client.ask("INCR c")
     eval_long(client)
     client.ask("INCR c")
@@ -302,7 +302,9 @@ def test_a_script_interrupted_by_a_shutdown_command_has_no_effect() -> None:
     world = World(busy_reply_threshold=1)
     client, other = world.connect(), world.connect()
     world.clock.look_ns = 1_000_000
-    world.node.busy.poll_sockets = lambda: world.node.busy_input.receive(other.session, b"SHUTDOWN NOSAVE\r\n")
+    world.node.scripting.busy.poll_sockets = lambda: world.node.busy_input.receive(
+        other.session, b"SHUTDOWN NOSAVE\r\n"
+    )
     eval_long(client)
     world.settle()
     assert str(client.replies()[0]).startswith("CLUSTERDOWN ")

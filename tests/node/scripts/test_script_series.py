@@ -143,7 +143,7 @@ def test_a_call_that_runs_out_of_memory_does_not_affect_the_others(client: Clien
 def test_one_call_can_be_killed_even_if_earlier_calls_wrote(
     world: World, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    busy, step = world.node.busy, world.node.busy.step
+    busy, step = world.node.scripting.busy, world.node.scripting.busy.step
 
     def step_for_a_second() -> None:
         world.clock.ns += 1_000_000_000

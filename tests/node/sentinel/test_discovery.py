@@ -156,7 +156,7 @@ def test_tls_clients_get_tls_ports_when_peers_use_plaintext() -> None:
     ("announced", "host"), [("db.example:70", b"db.example"), ("[::1]:70", b"::1"), ("0.0.0.0:70", b"127.0.0.1")]
 )
 def test_the_announced_address_is_advertised(world: World, client: Client, announced: str, host: bytes) -> None:
-    world.node.members.own_address = announced
+    world.node.network.members.own_address = announced
     assert master_of(client) == [host, b"70"]
 
 

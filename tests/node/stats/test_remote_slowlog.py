@@ -90,9 +90,9 @@ def test_the_threshold_of_the_forwarding_node_applies_to_its_clients(fleet: Flee
 def test_a_threshold_is_resent_on_reconnect_and_dropped_when_its_node_is_gone(fleet: Fleet) -> None:
     client = fleet[2].connect()
     say(fleet, client, "CONFIG SET slowlog-log-slower-than 0")
-    assert fleet[1].node.recorder.slow_ns == 0
+    assert fleet[1].node.stats.recorder.slow_ns == 0
     fleet.cut(2)
-    assert fleet[1].node.recorder.slow_ns == 10 * MS
+    assert fleet[1].node.stats.recorder.slow_ns == 10 * MS
     fleet.heal()
     say(fleet, client, "SLOWLOG RESET", "SET a 1")
     assert [entry[1] for entry in entries(fleet, 2)][:-1] == [[b"SET", b"a", b"1"]]

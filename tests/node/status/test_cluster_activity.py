@@ -101,7 +101,7 @@ def test_history_is_bounded_and_stays_ordered_when_the_clock_is_set_back() -> No
     for _ in range(MAX_SAMPLES + 5):
         cluster.sample()
     assert len(cluster.gather().points) == len(cluster.histories[1].after(0)) == MAX_SAMPLES
-    cluster.fleet[1].node.clock_offsets.offset_ms = 60_000
+    cluster.fleet[1].node.network.clock_offsets.offset_ms = 60_000
     for _ in range(3):
         cluster.sample()
     intervals = [sample.interval for sample in cluster.histories[1].after(0)]

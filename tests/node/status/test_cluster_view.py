@@ -94,14 +94,14 @@ def test_a_leader_that_only_other_nodes_reach_still_serves(fleet: Fleet) -> None
 
 
 def test_a_node_that_does_not_report_only_delays_the_view(fleet: Fleet) -> None:
-    with mock.patch.object(fleet[4].node.queries, "receive"):
+    with mock.patch.object(fleet[4].node.network.queries, "receive"):
         view = view_at(fleet, 1)
     assert [each.usage is not None for each in view.nodes] == [True, True, True, False]
     assert view.serves
 
 
 def test_without_peer_queries_the_view_is_the_local_one(fleet: Fleet) -> None:
-    with mock.patch.object(fleet[1].node.queries, "is_available", return_value=False):
+    with mock.patch.object(fleet[1].node.network.queries, "is_available", return_value=False):
         view = view_at(fleet, 1)
     assert ([each.leader for each in view.shards], view.problems) == ([1, 2, 3, 4], [])
 

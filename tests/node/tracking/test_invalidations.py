@@ -183,4 +183,4 @@ def test_info_and_client_list_report_tracking_until_it_ends(single: Fleet) -> No
     second.hang_up()
     assert say(single, third, "QUIT", "GET a") == [b"OK"]
     assert counts() == [0, 0, 0, 0]
-    assert not single[1].node.key_feed.is_established(0)
+    assert not single[1].node.feeds.keys.is_established(0)

@@ -72,6 +72,6 @@ def test_a_report_that_may_be_lost_empties_the_cache() -> None:
     client = tracking_client(fleet)
     client.ask(f"EVAL {READ} 0 a")
     fleet.tick_all()
-    fleet[3].node.peer_sync.on_inbound_opened(fleet[1].id)
+    fleet[3].node.network.peer_sync.on_inbound_opened(fleet[1].id)
     fleet.settle()
     assert client.replies() == [[None], ALL]

@@ -157,7 +157,7 @@ def test_a_loop_that_only_a_predicted_reply_causes_ends():
 
 def test_a_killed_script_is_not_run_again(fleet):
     world, kills = fleet[1], []
-    world.node.busy.poll_sockets = lambda: kills.append(world.node.busy.kill(is_function=False))
+    world.node.scripting.busy.poll_sockets = lambda: kills.append(world.node.scripting.busy.kill(is_function=False))
     world.node.settings.busy_reply_threshold, world.clock.look_ns = 1, 10_000
     replies = say(fleet, world.connect(), f'EVAL "while true do end" 2 {B} {C}', f"INCR {C}")
     assert ("killed by user" in str(replies[0]), replies[1], len(kills)) == (True, 1, 1)

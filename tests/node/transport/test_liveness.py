@@ -33,7 +33,7 @@ def follows(fleet: Fleet, pulses: list[Keepalive]) -> bool:
     fleet.cut(1)
     for each in pulses:
         fleet.pass_time(RAFT_TICK_MS, paused=(1, 3))
-        fleet[2].node.liveness.on_keepalive(ONE, each)
+        fleet[2].node.network.liveness.on_keepalive(ONE, each)
     return fleet[2].node.shards[0].shard.raft.leader_id == ONE
 
 
@@ -55,7 +55,7 @@ def test_repeated_stalls_without_heartbeats_are_not_tolerated_forever() -> None:
 def test_keepalives_read_together_count_as_one_round() -> None:
     """A node that was itself stalled reads them after the Raft messages from the same period."""
     fleet = leading()
-    liveness = fleet[2].node.liveness
+    liveness = fleet[2].node.network.liveness
     liveness.on_frame(ONE)
     for number in range(100):
         liveness.on_keepalive(ONE, pulse(fleet, number, 150))
@@ -73,12 +73,12 @@ def test_receiving_a_large_frame_proves_liveness_in_both_directions() -> None:
     node = fleet[2].node
     for _ in range(60):
         fleet.pass_time(RAFT_TICK_MS, paused=(1, 3))
-        node.liveness.on_bytes(ONE)
+        node.network.liveness.on_bytes(ONE)
     assert node.shards[0].shard.raft.leader_id == ONE
     now_ns = node.clock.monotonic_ns()
-    assert node.liveness.shared_status.keepalive_for(ONE, now_ns).receiving
-    assert not node.liveness.shared_status.keepalive_for(NodeId(3), now_ns).receiving
-    assert not node.liveness.shared_status.keepalive_for(ONE, now_ns + 1000 * MS).receiving
+    assert node.network.liveness.shared_status.keepalive_for(ONE, now_ns).receiving
+    assert not node.network.liveness.shared_status.keepalive_for(NodeId(3), now_ns).receiving
+    assert not node.network.liveness.shared_status.keepalive_for(ONE, now_ns + 1000 * MS).receiving
 
 
 def test_a_follower_that_stalls_after_a_long_receive_is_considered_live() -> None:
@@ -91,14 +91,14 @@ def test_a_follower_that_stalls_after_a_long_receive_is_considered_live() -> Non
     pulses += [Keepalive(60, 150, receiving=False, leader_views=belief) for _ in range(60)]
     for each in pulses:
         fleet.pass_time(RAFT_TICK_MS, paused=(2, 3))
-        fleet[1].node.liveness.on_keepalive(TWO, each)
+        fleet[1].node.network.liveness.on_keepalive(TWO, each)
     assert raft.leader is not None
 
 
 def test_shared_memory_holds_the_leaders_and_the_stall_duration() -> None:
     fleet = leading()
     node = fleet[1].node
-    shared_status = node.liveness.shared_status = SharedStatus([0] * WORDS)
+    shared_status = node.network.liveness.shared_status = SharedStatus([0] * WORDS)
     now_ns = node.clock.monotonic_ns()
     fresh = shared_status.keepalive_for(TWO, now_ns + 2 * RAFT_TICK_MS * MS)
     assert (fresh.explains_silence, fresh.leader_views) == (False, [])
@@ -142,8 +142,8 @@ def test_fragmented_small_frames_do_not_sustain_a_leader_without_quorum() -> Non
     fleet.elect(1)
     fleet.cuts |= {(NodeId(2), NodeId(1)), (NodeId(1), NodeId(3))}
     for _ in range(30):
-        fleet[1].node.liveness.on_bytes(NodeId(3))
-        fleet[1].node.liveness.on_drained(NodeId(3))
+        fleet[1].node.network.liveness.on_bytes(NodeId(3))
+        fleet[1].node.network.liveness.on_drained(NodeId(3))
         fleet.pass_time(200)
     assert fleet.leader() != 1
 
@@ -160,7 +160,7 @@ def test_fragmented_frames_from_a_rolled_back_leader_do_not_delay_an_election() 
     fleet.start(1)
     for _ in range(30):
         for node in (2, 3):
-            fleet[node].node.liveness.on_bytes(NodeId(1))
+            fleet[node].node.network.liveness.on_bytes(NodeId(1))
         fleet.pass_time(200)
     assert fleet.leader() != 1
 
@@ -169,7 +169,7 @@ def test_a_partial_frame_on_a_closed_link_does_not_prove_liveness_on_the_next() 
     fleet = leading()
     fleet.cut(1)
     for _ in range(8):
-        fleet[2].node.liveness.on_bytes(ONE)
+        fleet[2].node.network.liveness.on_bytes(ONE)
         fleet[2].node.peer_input.on_peer_lost(ONE)
         fleet.pass_time(200, paused=(1, 3))
     assert fleet[2].node.shards[0].shard.raft.leader_id != ONE

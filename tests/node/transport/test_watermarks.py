@@ -59,7 +59,7 @@ def test_the_first_reported_boot_decides_for_a_node_known_only_by_its_messages()
 
 def test_corrupt_peer_watermarks_are_handled(caplog: pytest.LogCaptureFixture) -> None:
     node = World().node
-    memory = StateLossDetector(node, node.members, node.peers)
+    memory = StateLossDetector(node, node.network.members, node.peers)
     memory.read(None, b'{"2": [tor')
     assert "ignoring corrupt peer watermarks" in caplog.text
 
@@ -70,5 +70,5 @@ def test_a_single_node_is_never_amnesiac() -> None:
     assert world.lives is not None
     world.lives = world.lives.replace(b'"forgotten":{}', b'"forgotten":{"1":["t",1,[4,300]]}')
     world.restart()
-    assert not world.node.state_loss.forgotten()
+    assert not world.node.network.state_loss.forgotten()
     assert world.connect()("SET key value") == b"OK"

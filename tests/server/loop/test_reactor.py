@@ -493,10 +493,10 @@ def test_raft_ticks_only_after_all_peer_input_is_read(house: House) -> None:
         def close(self) -> None:
             pass
 
-    node.inbound.accept(connection.session, Listening())  # type: ignore[arg-type]
+    node.network.inbound.accept(connection.session, Listening())  # type: ignore[arg-type]
     there.sendall(b"x" * 100_000)
-    node.raft_clock._raft_tick = lambda: heard.append(b"tick")  # type: ignore[method-assign]
-    house.world.clock.ns = node.raft_clock.next_ns
+    node.timing.ticker._raft_tick = lambda: heard.append(b"tick")  # type: ignore[method-assign]
+    house.world.clock.ns = node.timing.ticker.next_ns
     house.reactor.tick([])
     assert heard[-1] == b"tick"
     assert len(b"".join(heard[:-1])) == 100_000
@@ -553,7 +553,7 @@ class Exchange:
         reactor, epoll = self._house.reactor, self._house.reactor._epoll
         reactor._epoll = SimpleNamespace(poll=self.poll, fileno=epoll.fileno, close=epoll.close)  # type: ignore[assignment]
         reactor._has_work = lambda: False  # type: ignore[method-assign]
-        self._house.world.node.raft_clock.next_ns += REPLY_SECONDS * 10**9
+        self._house.world.node.timing.ticker.next_ns += REPLY_SECONDS * 10**9
         async with trio.open_nursery() as nursery:
             nursery.start_soon(reactor.run)
             await trio.testing.wait_all_tasks_blocked()
@@ -650,7 +650,7 @@ def test_the_next_raft_tick_is_scheduled_from_when_the_last_one_ran(house: House
     """A lease promise is counted in ticks, so two back-to-back ticks after a slow one would shorten it."""
     taken: list[int] = []
     node, clock = house.world.node, house.world.clock
-    node.raft_clock._raft_tick = lambda: taken.append(clock.ns)  # type: ignore[method-assign]
+    node.timing.ticker._raft_tick = lambda: taken.append(clock.ns)  # type: ignore[method-assign]
     clock.ns += 10 * node.settings.heartbeat_interval * 1_000_000
     house.reactor.tick([])
     house.reactor.tick([])
@@ -721,7 +721,7 @@ async def test_a_node_at_maxclients_still_accepts_peers(
     assert await read(first, 7) == b"+PONG\r\n"
     alone = await house.connect()
     assert await read(alone, 100) == TOO_MANY, "nobody else is expected"
-    monkeypatch.setattr(world.node.members, "peer_addresses", lambda: {NodeId(2): "10.0.0.2:7000"})
+    monkeypatch.setattr(world.node.network.members, "peer_addresses", lambda: {NodeId(2): "10.0.0.2:7000"})
     client, silent = await house.connect(), await house.connect()
     await client.send_all(b"PING\r\nPING\r\n")
     assert await read(client, 100) == TOO_MANY
@@ -761,7 +761,7 @@ async def test_peer_links_do_not_count_as_clients(
     house: House, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     house.world.settings.maxclients = 2
-    monkeypatch.setattr(house.world.node.inbound, "linked_from", lambda: [NodeId(2)])
+    monkeypatch.setattr(house.world.node.network.inbound, "linked_from", lambda: [NodeId(2)])
     nursery.start_soon(house.reactor.run)
     clients = [await house.connect() for _ in range(3)]
     for client in clients:

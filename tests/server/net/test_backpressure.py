@@ -35,7 +35,7 @@ class Pipeline:
         while node.has_deferred_work():
             node.begin_tick()
             self.writer.send_all()
-        node.scheduler.check()
+        node.clients.scheduler.check()
 
 
 def test_a_slow_reader_gets_more_replies_than_may_be_unread() -> None:

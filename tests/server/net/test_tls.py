@@ -431,7 +431,7 @@ async def test_a_client_over_maxclients_is_closed_before_its_handshake(
     third = await trio.open_tcp_stream(*house.address)
     with trio.fail_after(TIMEOUT_SECONDS):
         assert await third.receive_some() == b""
-    assert house.world.node.statistics.connections_rejected == 1
+    assert house.world.node.stats.counters.connections_rejected == 1
     await unfinished.aclose()
     await first.aclose()
     house.stop()

@@ -134,7 +134,7 @@ async def test_members_can_be_listed_and_removed(house: HttpHarness) -> None:
 
 
 async def test_a_client_can_be_redirected_to_the_leader(house: HttpHarness, monkeypatch: pytest.MonkeyPatch) -> None:
-    port, members = house.http.port, house.world.node.members
+    port, members = house.http.port, house.world.node.network.members
     assert (await house.ask("PUT", "/kv/a?redirect=1", b"v")).status == 204
     for shard_ctx in house.world.node.shards:
         monkeypatch.setattr(shard_ctx.redirect, "leader", lambda: 2)

@@ -71,7 +71,7 @@ async def test_overview_shows_health_clients_and_errors(house: HttpHarness) -> N
     shown = " ".join(Page(await house.ask("GET", "/")).text.split())
     assert "ERR 1" in shown
     assert "<worker> client|setname" in shown
-    house.world.node.clock_offsets.is_skewed = True
+    house.world.node.network.clock_offsets.is_skewed = True
     assert "clock" in Page(await house.ask("GET", "/")).text
 
 

@@ -98,7 +98,7 @@ async def test_http_uses_the_redis_password(house: HttpHarness) -> None:
     assert (await house.ask("GET", "/status")).status == 401
     assert (await house.ask("GET", "/status", Authorization="Bearer wrong")).status == 401
     assert (await house.ask("GET", "/status", Authorization="Bearer secret")).status == 200
-    assert [(each.name, each.count) for each in node.recorder.acl_log.entries] == [("http", 1)]
+    assert [(each.name, each.count) for each in node.stats.recorder.acl_log.entries] == [("http", 1)]
 
 
 async def ask_by_http_2(house: HttpHarness) -> None:

@@ -133,18 +133,20 @@ class CrossShardWaits:
             wait.timer = None
         if self._waits.pop(wait.token, None) is not None:
             self._count(wait.command, reply)
-            self._node.recorder.record_speculated(wait.session, wait.command, wait.argv, wait.took_ns)
+            self._node.stats.recorder.record_speculated(wait.session, wait.command, wait.argv, wait.took_ns)
             self._registry.unblock(wait.session, reply)
 
     def _count(self, command: Command, reply: Reply) -> None:
         """Count a call. Only an error needs to be encoded for that."""
-        self._node.recorder.record_replies(command, [encode(reply if isinstance(reply, CommandError) else None, 2)])
+        self._node.stats.recorder.record_replies(
+            command, [encode(reply if isinstance(reply, CommandError) else None, 2)]
+        )
 
     def _withdraw(self, shard_index: int, token: int) -> None:
         shard = self._node.shards[shard_index].shard
         leader = shard.raft.leader_id
         # A leader that this node has not heard from may still be in office.
-        for node in sorted(self._node.members.of_shard(shard)) if leader == NO_NODE else [leader]:
+        for node in sorted(self._node.network.members.of_shard(shard)) if leader == NO_NODE else [leader]:
             self._send(node, Withdraw(shard.group, token))
 
     def check(self) -> None:

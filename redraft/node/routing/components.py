@@ -1,0 +1,68 @@
+"""Assembles `Node.routing`, and enables routing by key once a node has several shards."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from redraft.ids import SLOT_COUNT
+from redraft.node.base.events import Event
+from redraft.node.routing.cross_shard import CrossShardRequests
+from redraft.node.routing.handed_over import submit_handed_over
+from redraft.node.routing.pipeline_batcher import PipelineBatcher
+from redraft.node.routing.scatter_gather import ScatterGather
+from redraft.node.routing.shard_router import ShardRouter
+from redraft.node.shards.context import ShardContext
+from redraft.node.shards.services import NodeServices
+from redraft.node.transactions.service import TransactionService
+
+
+class RoutingComponents:
+    """Takes commands to the shards that own their keys."""
+
+    def __init__(self, node: NodeServices[ShardContext], transactions: TransactionService) -> None:
+        self._node = node
+        self._transactions = transactions
+        self.scatter_gather = ScatterGather(node, node.registry, node.clients.limits, node.slot_map)
+        self.pipeline_batcher = PipelineBatcher(
+            node, node.registry, node.clients.limits, node.stats.recorder, node.slot_map, node.clients.scheduler
+        )
+        self.router: ShardRouter | None = None
+        """Routes commands by key; None while one shard owns all slots."""
+        self.enabled: Event[[ShardRouter]] = Event()
+        """The router was created."""
+
+    def refresh(self) -> None:
+        """Update the routing after the cluster metadata or a local shard's slots have changed."""
+        node = self._node
+        ownership = node.shards[0].shard.keyspace.ownership  # the metadata may be stale
+        has_lost_slots = ownership is not None and ownership.slots != ((0, SLOT_COUNT - 1),)
+        if self.router is None and (len(node.config.table.shards) > 1 or has_lost_slots):
+            self.enable()
+        node.feeds.events.refresh()
+        node.feeds.keys.refresh()
+        if node.slot_map.refresh() and self.router is not None:
+            self.router.reroute_waiting()
+
+    def enable(self) -> None:
+        """Route commands by key from now on. Commands for a shard that is not created yet wait for it."""
+        node = self._node
+        self.router = ShardRouter(
+            node,
+            node.shards[0].admission,
+            node.registry,
+            self.pipeline_batcher,
+            node.scripting.cache,
+            node.slot_map,
+            self.scatter_gather,
+            node.clients.scheduler,
+            CrossShardRequests(node, self._transactions),
+        )
+        self.enabled.emit(self.router)
+        for shard_ctx in node.shards:
+            self.confine_scripts(shard_ctx)
+
+    def confine_scripts(self, shard_ctx: ShardContext) -> None:
+        """Restrict a shard's scripts to its own keys, if routing is enabled."""
+        if self.router is not None:
+            shard_ctx.scripts.policy.check_keys = partial(self.router.check_keys, shard_ctx.shard_index)
+            shard_ctx.handover.submit = partial(submit_handed_over, self._node, self._transactions)
