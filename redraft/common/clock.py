@@ -1,6 +1,6 @@
 """The injected clock. Code below the server layer never reads the system clock directly.
 
-Wall time is used for display and as this node's input to the replicated clock (`node.ready_loop.shard_clock`).
+Wall time is used for display and as this node's input to the replicated clock (`node.replica.shard_clock`).
 Monotonic time measures all durations. The simulator injects a virtual clock; `server.app` injects `SystemClock`.
 """
 

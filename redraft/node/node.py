@@ -210,7 +210,7 @@ class Node(NodeServices[ShardContext]):
         visited = self.visited
         self.visited = []
         for shard_ctx in visited:
-            shard_ctx.is_visited = shard_ctx.is_activated or shard_ctx.ready_loop.is_busy()
+            shard_ctx.is_visited = shard_ctx.is_activated or shard_ctx.upkeep.is_busy()
             shard_ctx.is_activated = False
             if shard_ctx.is_visited:
                 self.visited.append(shard_ctx)
@@ -292,7 +292,7 @@ class Node(NodeServices[ShardContext]):
             self.registry.timers.fire(now_ns)
         if not self.loading:
             for shard_ctx in self.visited:
-                shard_ctx.ready_loop.begin_tick()
+                shard_ctx.upkeep.begin_tick()
             self.memory.eviction.step(begins_tick=True)
         if self.memory.prefetcher.ready:
             self.memory.prefetcher.notify()
@@ -384,7 +384,7 @@ class Node(NodeServices[ShardContext]):
             self.guards.disk_quota.step()
         self.guards.write_stall.step()
         for shard_ctx in self.visited:
-            shard_ctx.ready_loop.end_tick(idle=idle)
+            shard_ctx.upkeep.end_tick(idle=idle)
         if self.memory.prefetcher.queued:
             self.memory.prefetcher.start()
 
@@ -431,7 +431,7 @@ class Node(NodeServices[ShardContext]):
             return self.has_deferred_work() or True in [shard_ctx.flusher.active() for shard_ctx in self.visited]
         if not self.loading:
             for shard_ctx in self.visited:
-                if shard_ctx.ready_loop.wants_tick():
+                if shard_ctx.upkeep.wants_tick():
                     return True
             if self.network.proposals.pending() and self.config.raft.has_ready():
                 return True  # a session that resumed late in the tick has proposed a metadata change

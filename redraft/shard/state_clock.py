@@ -7,10 +7,10 @@ changes in four ways:
   drift. So a report ahead of the estimate is adopted at once, and one behind it moves the estimate no faster than
   clocks can drift. The remaining error is the shortest recent delay, and a new leader continues without a jump or
   stall.
-* Slewing. The leader moves toward the majority's wall clocks (`node.ready_loop.shard_clock`) by at most `MAX_SLEW_PPM`
+* Slewing. The leader moves toward the majority's wall clocks (`node.replica.shard_clock`) by at most `MAX_SLEW_PPM`
   of elapsed time. TTLs stay accurate to 0.1% meanwhile: one second in a thousand.
 * Raising. A replica advances to the timestamp of an applied entry, which is never ahead of the leader's clock.
-* Stepping. The clock is set outright only when no replica has it running (see `node.ready_loop.shard_clock`).
+* Stepping. The clock is set outright only when no replica has it running (see `node.replica.shard_clock`).
 
 A leader's clock never goes backward; slewing back only slows it. A follower's estimate may go backward.
 

@@ -114,10 +114,10 @@ class FormerReplicas(RecurringEvents):
                 if (
                     shard_ctx.shard.raft.is_reported_non_member
                     and not shard_ctx.shard.raft.conf.is_unknown
-                    and not shard_ctx.ready_loop.ignores_raft
+                    and not shard_ctx.lifecycle.ignores_raft
                 ):
                     long_jobs.flush(machine)
-                elif shard_ctx.ready_loop.ignores_raft and group not in given and self._random.random() < 0.03:
+                elif shard_ctx.lifecycle.ignores_raft and group not in given and self._random.random() < 0.03:
                     given.add(group)
                     nodes = sorted([machine.id, *self._random.sample(others, cluster.copies - 1)])
                     SingleRequest(cluster, machine, ("REDRAFT", "REPLICAS", int(group), *nodes))

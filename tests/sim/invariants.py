@@ -179,7 +179,7 @@ class Invariants:
         """Check that a node may drop its replica of a shard, and reset the tracked state."""
         record = machine.node.config.table.shards[group]
         # The shard may be reassigned to the node while the drop is pending, provided it accepts no entries.
-        holders = () if machine.shard_ctx(group).ready_loop.ignores_raft else (*record.replicas, *record.leaving)
+        holders = () if machine.shard_ctx(group).lifecycle.ignores_raft else (*record.replicas, *record.leaving)
         require(machine.id not in holders, f"node {machine.id} drops its replica of shard {group} while assigned to it")
         conf = self.groups[group].conf_of_commit
         require(not conf.is_voter(machine.id), f"node {machine.id} drops its replica of shard {group} while a voter")
@@ -224,7 +224,7 @@ class Invariants:
         if isinstance(message, AppendReply):
             if (
                 group != METADATA_GROUP
-                and (replica := machine.shard_ctx(group).ready_loop).drop_pending
+                and (replica := machine.shard_ctx(group).lifecycle).drop_pending
                 and not replica.ignores_raft
             ):
                 record = machine.node.config.table.shards[group]

@@ -61,7 +61,7 @@ MIGRATION_MUTATIONS = (
         ("node/routing/shard_router.py", "if session.wait_token and self._node", "if False and self._node"),
     ), shards=3, only="move"),
     Mutation("map-before-membership", "a new member of a shard still routes as a non-member", (
-        ("node/shards/ready_loop.py", " or shard.applied.conf is not self._conf:", ":"),
+        ("node/shards/ready_loop.py", " or shard.applied.conf is not lifecycle.conf:", ":"),
     ), shards=3, copies=3, only="move change_members flush lagging_replica", profiles="light migrations"),
     Mutation("own-keys-are-trusted", "an elided payload is rebuilt without verifying its digest", (
         ("node/migration/payload_elision.py", ".digest() != origin.sha256:", " is None:"),

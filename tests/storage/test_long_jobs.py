@@ -31,7 +31,7 @@ async def test_a_replica_dropped_during_a_job_is_not_reported_as_empty(
             node.node, REACTOR, {FIRST_SHARD_GROUP: node.storage}, nursery.start_soon
         )
         node.execute(words.split())
-        node.node.shards[0].ready_loop.let_go()
+        node.node.shards[0].lifecycle.schedule_drop()
         while not (replies := node.tick()):
             await trio.lowlevel.checkpoint()
         nursery.cancel_scope.cancel()

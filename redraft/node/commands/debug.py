@@ -246,7 +246,7 @@ def _reload_replicas(node: Node, request: None, respond: Callable[[str | None], 
         pending[-1].flusher.request(on_flushed, respond)
 
     def on_flushed() -> None:
-        if not _has_replica(pending[-1]) or pending[-1].ready_loop.reload_keyspace():
+        if not _has_replica(pending[-1]) or pending[-1].lifecycle.reload_keyspace():
             pending.pop()
         flush_next()
 

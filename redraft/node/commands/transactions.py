@@ -1,6 +1,6 @@
 """Transactions: MULTI EXEC DISCARD WATCH UNWATCH (Redis: multi.c).
 
-A transaction's writes form one run in one log entry, so they apply atomically. See `node.ready_loop.watches` for how
+A transaction's writes form one run in one log entry, so they apply atomically. See `node.replica.watches` for how
 WATCH detects conflicts.
 """
 

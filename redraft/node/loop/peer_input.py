@@ -209,7 +209,7 @@ class PeerInput:
                 shard_ctx.visit()
             else:
                 shard_ctx.activate()
-            if shard_ctx.ready_loop.ignores_raft or (
+            if shard_ctx.lifecycle.ignores_raft or (
                 isinstance(message, InstallSnapshot) and not _can_install(shard_ctx, message)
             ):
                 return

@@ -411,7 +411,7 @@ class Quiescence:
         by_ms = shard_ctx.clocks.now_ms() + soon_ms
         return (
             shard_ctx.shard.has_writes()
-            or shard_ctx.ready_loop.wants_tick()
+            or shard_ctx.upkeep.wants_tick()
             or any(database.needs_expiry(by_ms) for database in self._actively_expired(shard_ctx))
         )
 

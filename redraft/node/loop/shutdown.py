@@ -80,7 +80,7 @@ class GracefulShutdown:
             session.close_when_answered()  # its later commands are not started
         self._transactions.coordinator.fail_all()
         for shard_ctx in self._shards if pending else ():
-            for part in (shard_ctx.ready_loop, shard_ctx.blocking, shard_ctx.forwarder):
+            for part in (shard_ctx.delivery, shard_ctx.blocking, shard_ctx.forwarder):
                 part.fail_all()
         return True
 

@@ -333,7 +333,7 @@ class Reconciler:
             record = node.config.table.shards.get(group)
             if record is None or group in self._dropping:
                 continue
-            if shard_ctx.ready_loop.drop_pending:
+            if shard_ctx.lifecycle.drop_pending:
                 shard_ctx.activate()  # the flush or snapshot that delayed the drop may be done
             elif self._has_unassigned_replica(shard_ctx, record):
                 self._refresh_metadata(shard_ctx)
@@ -365,11 +365,11 @@ class Reconciler:
         self._dropping.discard(group)
         record = node.config.table.shards.get(group)
         if error is not None or record is None or not self._has_unassigned_replica(shard_ctx, record):
-            shard_ctx.ready_loop.ignores_raft = False
-        elif node.id in record.left or shard_ctx.ready_loop.ignores_raft:
-            shard_ctx.ready_loop.let_go()
+            shard_ctx.lifecycle.ignores_raft = False
+        elif node.id in record.left or shard_ctx.lifecycle.ignores_raft:
+            shard_ctx.lifecycle.schedule_drop()
         else:
-            shard_ctx.ready_loop.ignores_raft = True
+            shard_ctx.lifecycle.ignores_raft = True
             self._refresh_metadata(shard_ctx)
 
     def _reconcile_groups(self) -> None:

@@ -53,8 +53,11 @@ from redraft.node.scripts.policy import CallPolicy
 from redraft.node.scripts.runner import Scripts
 from redraft.node.scripts.site import ScriptSite, ShardSite
 from redraft.node.scripts.sources import ScriptSources
+from redraft.node.shards.delivery import ReplyDelivery
 from redraft.node.shards.ready_loop import ReadyLoop
+from redraft.node.shards.replica_lifecycle import ReplicaLifecycle
 from redraft.node.shards.services import Factories, NodeServices
+from redraft.node.shards.upkeep import ShardUpkeep
 from redraft.raft.messages import SnapshotMeta
 from redraft.shard.shard import AppliedPoint, Shard
 from redraft.values.thresholds import Thresholds
@@ -270,28 +273,32 @@ class ShardContext(ShardState):
         )
 
         self.repair = ReplicaRepair(node, self, self.flusher, self.leadership, storage, node.storage.integrity)
+        self.delivery = ReplyDelivery(node, self, self.blocking, self.proxies, self.memory_quota)
+        self.lifecycle = ReplicaLifecycle(
+            node, self, self.delivery, self.flusher, self.repair, storage, self.blocking, self.watches
+        )
         self.ready_loop = ReadyLoop(
             node,
             self,
-            self.blocking,
             self.clocks,
-            node.registry,
-            self.durability_waits,
-            self.key_accesses,
-            self.flusher,
-            node.storage.flushers,
-            self.forwarder,
             self.leadership,
-            node.network.state_loss,
-            node.peers,
-            self.proxies,
-            self.reads,
+            self.delivery,
+            self.lifecycle,
             self.repair,
+            self.blocking,
+            self.reads,
+            self.forwarder,
+            self.durability_waits,
+        )
+        self.upkeep = ShardUpkeep(
+            node,
+            self,
+            self.ready_loop,
             self.active_expiry,
             self.memory_quota,
-            node.clients.scheduler,
-            self.watches,
-            storage,
+            self.key_accesses,
+            self.flusher,
+            self.repair,
         )
         self._idle_flush = IdleFlush(shard, self.flusher, self.visit, node.settings, node.clock, node.registry.timers)
         self._subscribe()
@@ -309,7 +316,7 @@ class ShardContext(ShardState):
         self.repair.halted.subscribe(self.reads.reroute, self.blocking.retry_reads, self._node.slots_changed.emit)
         leadership = self.leadership
         for part in (
-            self.ready_loop, self.blocking, self.forwarder, self.watches, self.reads, self.durability_waits,
+            self.delivery, self.blocking, self.forwarder, self.watches, self.reads, self.durability_waits,
             self.request_handler, self.evictor,
         ):  # fmt: skip
             leadership.lost.subscribe(part.on_leadership_lost)

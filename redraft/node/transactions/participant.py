@@ -219,7 +219,7 @@ class Participant:
             self._inquire(self._ballot)
             refusal = NO_LEADER if self._doubt_ms >= HOLD_MS else ""
         if refusal:
-            self._shard_ctx.ready_loop.deliver(self._shard.reject_held_back(refusal))
+            self._shard_ctx.delivery.deliver(self._shard.reject_held_back(refusal))
 
     # Granting.
 

@@ -20,7 +20,7 @@ class ShardClockReport(msgspec.Struct, frozen=True, array_like=True):
 
 
 class ClockReport(msgspec.Struct, frozen=True, array_like=True):
-    """The sender's clock readings when the frame is sent; see `node.ready_loop.shard_clock`."""
+    """The sender's clock readings when the frame is sent; see `node.replica.shard_clock`."""
 
     wall_ms: Milliseconds
     steady_ms: Milliseconds

@@ -156,7 +156,7 @@ class Reclaimer:
 
     def _may_use(self, shard_ctx: ShardContext) -> bool:
         flusher, storage = shard_ctx.flusher, self._storages[shard_ctx.shard.group]
-        is_replaced_soon = shard_ctx.ready_loop.drop_pending or shard_ctx.shard.raft.has_pending_snapshot
+        is_replaced_soon = shard_ctx.lifecycle.drop_pending or shard_ctx.shard.raft.has_pending_snapshot
         if is_replaced_soon or (shard_ctx.prepared_snapshot or 0) > shard_ctx.shard.flushed:
             return False
         return flusher.has_stable_image() or storage.is_discarded

@@ -134,7 +134,7 @@ def test_a_migration_recovers_when_a_stalled_transaction_rejects_a_step(step):
         add_internal(*delayed.pop())
         fleet.settle()
         (outcome,) = shard_ctx.shard.reject_held_back(NO_LEADER)
-        shard_ctx.ready_loop.deliver([outcome])
+        shard_ctx.delivery.deliver([outcome])
         fleet.pass_time(2 * RAFT_TICK_MS)
     wait_for_owner(fleet, 3)
     assert say(fleet, fleet[2].connect(), f"MGET {A} {key} {NEIGHBOUR}", "DBSIZE") == [[b"1"] * 3, 3]

@@ -1325,7 +1325,7 @@ def test_a_replica_reassigned_while_awaiting_its_drop_keeps_acknowledged_entries
     shard_ctx, key = fleet[3].node.shards[1], next(key for key in KEYS if place(fleet, key) == 1)
     with mock.patch.object(shard_ctx.flusher, "uses_image", return_value=True):
         run(fleet, 10_000)
-        assert shard_ctx.ready_loop.ignores_raft
+        assert shard_ctx.lifecycle.ignores_raft
         client = fleet[1].connect()
         with deaf(fleet[3].node.config.raft):  # it requests the latest metadata again, after this change
             client.ask("REDRAFT REPLICAS 2 3")

@@ -1,0 +1,104 @@
+"""Gives the outcome of a shard's batches to the sessions that wait for them."""
+
+from __future__ import annotations
+
+from redraft.node.base.state import ShardState
+from redraft.node.clients.session import Session
+from redraft.node.clients.unknown_outcome import is_lost_leader_error
+from redraft.node.forwarding.requeue import reroute
+from redraft.node.replica.access import WaitReceiver
+from redraft.node.replica.blocking import FOLLOW_MS, Blocking
+from redraft.node.replica.memory_quota import MemoryQuota
+from redraft.node.replica.proxy_sessions import ProxySessions
+from redraft.node.shards.services import NodeServices
+from redraft.resp.encoder import ENCODED_OK, encode, encode_all
+from redraft.resp.reply import OK
+from redraft.shard.batch import Batch
+from redraft.shard.shard import Outcome
+
+
+class ReplyDelivery:
+    """Answers, requeues or fails the writes of one shard."""
+
+    def __init__(
+        self,
+        node: NodeServices[ShardState],
+        state: ShardState,
+        blocking: Blocking,
+        proxies: ProxySessions,
+        memory_quota: MemoryQuota,
+    ) -> None:
+        self._node = node
+        self._shard = state.shard
+        self._blocking = blocking
+        self._proxies = proxies
+        self._memory_quota = memory_quota
+        self._registry = node.registry
+        self._scheduler = node.clients.scheduler
+
+    def deliver(self, outcomes: list[Outcome]) -> None:
+        """Deliver the replies of executed batches to their sessions."""
+        if free := [outcome.batch for outcome in outcomes if outcome.is_retryable]:
+            reroute(self._registry, self._proxies, free)
+        if outcomes and self._node.settings.maxmemory:
+            self._memory_quota.refresh()
+        outgoing, group = self._registry.outgoing, self._shard.group
+        resumed: list[Session] = []
+        for batch, replies, _ in outcomes:
+            if batch.is_exclusive:
+                continue
+            if replies and is_lost_leader_error(replies[0][-1]):
+                self._disconnect_clients(batch)
+            for run, answers in zip(batch.items, replies, strict=True):
+                recipients = run.recipients
+                if answers[0] is OK and answers[-1] is OK and answers.count(OK) == len(answers):
+                    for segment, count in recipients:
+                        if segment is not None:
+                            segment.parts.append(ENCODED_OK * count)
+                    continue
+                position = 0
+                for segment, count in recipients:
+                    if type(segment) is WaitReceiver:
+                        self._blocking.on_reply(segment, answers[position])
+                    elif segment is not None and count == 1:
+                        segment.parts.append(encode(answers[position], segment.session.protocol))
+                    elif segment is not None:
+                        protocol = segment.session.protocol
+                        segment.parts.append(encode_all(answers[position : position + count], protocol))
+                    position += count
+            index = batch.index
+            for segment in batch.owners:
+                segment.batch = None
+                session = segment.session
+                if index is not None:
+                    session.written[group] = index
+                if session.closed:
+                    continue
+                session.drain()
+                outgoing[session] = None
+                if session.backlog and not session.segments and not self._scheduler.is_preempted(session):
+                    resumed.append(session)
+        if resumed:  # reply to the clients that these batches unblocked before resuming others
+            self._blocking.on_served(self._shard.executor.take_served())
+            for session in resumed:
+                self._registry.resume(session)
+
+    def _disconnect_clients(self, batch: Batch) -> None:
+        registry = self._registry
+        for segment in batch.owners:
+            if registry.should_disconnect(segment.session) and not segment.session.closed:
+                registry.disconnect(segment.session)
+
+    def on_leadership_lost(self) -> None:
+        """Requeue unproposed writes for the next leader. In-flight writes fail unless its log shows their outcome in
+        time."""
+        shard = self._shard
+        self.deliver(shard.reject_unproposed())
+        if shard.has_in_flight():
+            term = max(batch.term for batch in shard.unapplied() if batch.term)  # this node may lead the current term
+            deadline_ns = self._node.clock.monotonic_ns() + FOLLOW_MS * 1_000_000
+            self._registry.timers.at(deadline_ns, lambda: self.deliver(shard.fail_in_flight(term)))
+
+    def fail_all(self) -> None:
+        """Fail all batched and in-flight writes at shutdown."""
+        self.deliver(self._shard.reject_unproposed() + self._shard.abandon_in_flight())

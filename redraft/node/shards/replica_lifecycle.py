@@ -1,0 +1,134 @@
+"""Changes to a replica as a whole: new slots or members, snapshots, repaired images, reloading and removal."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Sequence
+
+from redraft.errors import CorruptDataError, DiskFullError
+from redraft.ids import NodeId
+from redraft.node.base.slot_map import shard_index_of
+from redraft.node.base.state import ShardState
+from redraft.node.replica.blocking import Blocking
+from redraft.node.replica.flusher import Flusher
+from redraft.node.replica.replica_repair import ReplicaRepair
+from redraft.node.replica.storage import ShardStorage
+from redraft.node.replica.watches import Watches
+from redraft.node.shards.delivery import ReplyDelivery
+from redraft.node.shards.services import NodeServices
+from redraft.raft.messages import SnapshotMeta
+
+log = logging.getLogger("redraft.node")
+
+
+class ReplicaLifecycle:
+    """Replaces or drops the data of one local replica, and keeps the slot map consistent with it."""
+
+    def __init__(
+        self,
+        node: NodeServices[ShardState],
+        state: ShardState,
+        delivery: ReplyDelivery,
+        flusher: Flusher,
+        repair: ReplicaRepair,
+        storage: ShardStorage,
+        blocking: Blocking,
+        watches: Watches,
+    ) -> None:
+        self._node = node
+        self._state = state
+        self._shard = state.shard
+        self._delivery = delivery
+        self._flusher = flusher
+        self._repair = repair
+        self._storage = storage
+        self._blocking = blocking
+        self._watches = watches
+        self.ownership, self.conf = state.shard.keyspace.ownership, state.shard.applied.conf
+        """The shard's slots and members at the last slot map refresh."""
+        self.drop_pending = False
+        """Whether the replica is to be dropped as soon as possible. Cannot be cancelled."""
+        self.ignores_raft = False
+        """Whether incoming Raft messages are ignored because the replica may be about to be dropped."""
+
+    def on_reconfigured(self) -> None:
+        """Handle applied entries that changed the shard's slots or members."""
+        if self.ownership is not None and not self.ownership.slots:
+            self._detect_split()
+        self._refresh_routing()
+
+    def _refresh_routing(self) -> None:
+        """Refresh the slot map, which trusts this replica's slots only while it is a group member."""
+        self.ownership, self.conf = self._shard.keyspace.ownership, self._shard.applied.conf
+        self._node.slots_changed.emit()
+
+    def _detect_split(self) -> None:
+        """If a migration gave this empty shard its first slots, tell the flusher which shard they came from."""
+        node, ownership = self._node, self._shard.keyspace.ownership
+        table = node.config.table
+        for move in (*table.moves.values(), *(each.move for each in reversed(table.ended))):
+            if ownership is not None and (move.to, move.slots) == (self._shard.group, ownership.slots):
+                if shard_index_of(move.source) < len(node.shards):
+                    self._flusher.on_split_off(node.storage.flushers[shard_index_of(move.source)])
+                return
+
+    def request_snapshots(self, peers: Sequence[NodeId]) -> None:
+        """Schedule a snapshot for `peers`, flushing first if there is no image yet or it is too old for a repair."""
+        if self._shard.flushed:
+            self._state.snapshot_requests += [peer for peer in peers if self._repair.prepare_image_for(peer)]
+        else:
+            self._flusher.request(lambda: self._state.snapshot_requests.extend(peers))
+
+    def schedule_drop(self) -> None:
+        """Schedule this replica to be dropped once no flush or snapshot is using it."""
+        self.drop_pending = True
+        self._state.activate()
+
+    def try_drop(self) -> None:
+        """Drop the replica, unless a flush or a snapshot is using it."""
+        if self._flusher.uses_image() or self._state.reads_snapshot or self._shard.raft.has_pending_snapshot:
+            return
+        log.info("shard %d: replica removed from this node; deleting local data", self._shard.group)
+        self._node.network.state_loss.on_replica_dropped(self._shard.group, self._shard.raft)
+        self._replace(self._flusher.clear)
+        self.drop_pending = self.ignores_raft = False
+
+    def step_repair(self) -> None:
+        """Advance a repair, and install its image once that is ready."""
+        self._repair.step()
+        if self._repair.can_install():
+            self._replace(self._flusher.replace_image)
+
+    def install(self, meta: SnapshotMeta) -> None:
+        """Replace the replica's data with a received snapshot."""
+        log.info("shard %d: installing the snapshot of entry %d", self._shard.group, meta.index)
+        self._replace(lambda: self._flusher.install(meta))
+
+    def _replace(self, replace: Callable[[], None]) -> None:
+        """Replace or clear the replica's data, and reset the state that depends on it."""
+        self._delivery.deliver(self._shard.fail_in_flight(self._shard.raft.term))
+        self._blocking.retry_reads()
+        replace()
+        self._refresh_routing()
+        self._state.prepared_snapshot = None
+        self._blocking.on_log_skipped()
+        self._watches.on_leadership_lost()
+        self._watches.attach(self._shard.keyspace)
+
+    def reload_keyspace(self) -> bool:
+        """Flush, then reload the keyspace from the image (DEBUG RELOAD). Returns False if that needs another flush,
+        because the disk is full or the image is corrupt or in use."""
+        if self._flusher.uses_image() and self._shard.applied.index != self._shard.flushed:
+            return False  # a flush in this thread would wait for that job
+        try:
+            self._flusher.run_to_end()
+        except DiskFullError:
+            return False
+        try:
+            keyspace = self._storage.load(cache_bytes=self._shard.keyspace.resident_bytes())[0]
+        except CorruptDataError as error:
+            self._flusher.repair.on_corrupt(error)
+            return False
+        self._shard.executor.replace_keyspace(keyspace)
+        self._watches.attach(keyspace)
+        return True
