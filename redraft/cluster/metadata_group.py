@@ -3,7 +3,7 @@
 The metadata is small and rarely changes, so the log is never compacted and new nodes receive all of it. A proposer tags
 its change with a number and learns the result when it applies the entry locally, whichever node leads.
 
-Invariant: `tables` holds all versions, in order.
+Invariant: `versions` holds all versions of the metadata, in order.
 """
 
 from __future__ import annotations
@@ -73,7 +73,7 @@ class MetadataGroup:
         self.raft = raft
         self.supported_level = supported_level
         """The highest feature level this node supports."""
-        self.tables = [ClusterMetadata()]
+        self.versions = [ClusterMetadata()]
         """All metadata versions, starting with the empty one."""
         self.users = UserTable()
         self.applied_term = 0
@@ -84,9 +84,9 @@ class MetadataGroup:
         """The origin and the number of each proposal that was applied."""
 
     @property
-    def table(self) -> ClusterMetadata:
+    def metadata(self) -> ClusterMetadata:
         """The latest locally applied metadata version."""
-        return self.tables[-1]
+        return self.versions[-1]
 
     def propose(self, proposal: Proposal) -> bool:
         """Append a proposal unless it is already in the log. Return False if this node cannot propose now.
@@ -112,8 +112,8 @@ class MetadataGroup:
         for entry in ready.committed:
             if entry.kind is EntryKind.NORMAL:
                 decided.append(self._apply(decode_proposal(entry.data), entry.index))
-                if len(self.added_at) < len(self.table.shards):
-                    self.added_at = dict.fromkeys(self.table.shards, entry.index) | self.added_at
+                if len(self.added_at) < len(self.metadata.shards):
+                    self.added_at = dict.fromkeys(self.metadata.shards, entry.index) | self.added_at
             elif entry.kind is EntryKind.CHANGE:
                 self.raft.apply_change(entry)
         if ready.committed:
@@ -126,7 +126,7 @@ class MetadataGroup:
         if isinstance(proposal.change, ChangeUsers):
             return ProposalResult(proposal, "" if self.users.apply(proposal.change, index) else CONFLICT)
         try:
-            table = self.table.after(proposal.change)
+            table = self.metadata.after(proposal.change)
         except RefusedError as error:
             return ProposalResult(proposal, str(error))
         if table.level > self.supported_level:
@@ -135,15 +135,15 @@ class MetadataGroup:
                 f"only {self.supported_level}; "
                 "upgrade this node"
             )
-        if table is not self.table:
+        if table is not self.metadata:
             log.debug("cluster metadata version %d: %s", table.version, proposal.change)
-            self.tables.append(table)
+            self.versions.append(table)
         return ProposalResult(proposal)
 
     def being_dropped(self) -> tuple[NodeId, ...]:
         """Return the nodes removed by unapplied entries. They no longer vote in any group even if those entries never
         commit, because a leader proposes `Drop` only after that point."""
-        if not self.table.leaving():
+        if not self.metadata.leaving():
             return ()
         changes = [decode_proposal(each.data).change for each in self.raft.unapplied() if each.kind is EntryKind.NORMAL]
         return tuple(change.node for change in changes if isinstance(change, Drop))
@@ -156,5 +156,5 @@ class MetadataGroup:
     def check(self) -> None:
         """Assert the invariants."""
         self.raft.check()
-        assert [table.version for table in self.tables] == list(range(len(self.tables)))
-        self.table.check()
+        assert [table.version for table in self.versions] == list(range(len(self.versions)))
+        self.metadata.check()

@@ -121,7 +121,7 @@ class Node(NodeServices[ShardContext]):
         self.shard_added: Event[[ShardContext]] = Event()
         for group in sorted(stored):
             self._add_shard(self._builder.build(group, logs[group], stored[group], timing))
-        table.allow(config.table.level)
+        table.allow(config.metadata.level)
 
         self.tracking = TrackingService(self)
         self.input = ClientInput(self, self.tracking.gate)
@@ -192,7 +192,7 @@ class Node(NodeServices[ShardContext]):
     def _grow(self) -> None:
         """Create and start the next shard, if the cluster metadata lists one that this node lacks."""
         group = GroupId(FIRST_SHARD_GROUP + len(self.shards))
-        if group not in self.config.table.shards:
+        if group not in self.config.metadata.shards:
             return
         timing = self._fixed_raft_config or raft_config(self.settings, self.id, len(self.shards) + 1)
         shard_ctx = self._builder.create(group, timing)
@@ -236,7 +236,7 @@ class Node(NodeServices[ShardContext]):
             shard_ctx.activate()
             shard_ctx.flusher.request(on_shard_done, on_shard_done)
 
-    def clock_word(self) -> ClockReport:
+    def clock_report(self) -> ClockReport:
         """Return this node's clock readings for a frame, with the replicated time of each awake shard."""
         now_ns = self.clock.monotonic_ns()
         return self.shards[0].clocks.report([shard_ctx.clocks.shard_report(now_ns) for shard_ctx in self.awake[1:]])
@@ -325,7 +325,7 @@ class Node(NodeServices[ShardContext]):
             persists.append(Persist(self.config.group, self.config.raft, ready))
         for shard_ctx in self.visited:
             if (ready := shard_ctx.ready_loop.drive_raft(entries_first=entries_first)) is not None:
-                kind = MultiNodePersist if len(self.config.table.nodes) > 1 else Persist
+                kind = MultiNodePersist if len(self.config.metadata.nodes) > 1 else Persist
                 persists.append(kind(shard_ctx.shard.group, shard_ctx.shard.raft, ready))
         if persists:
             self._persists_since_ns = self.clock.monotonic_ns()
@@ -482,7 +482,7 @@ class Node(NodeServices[ShardContext]):
                 self.registry.answer_proxies()
             if self.tracking.clients:
                 self.tracking.end_tick()
-        return self.peers.take_frames(self.clock_word) if self.peers.has_links() else []
+        return self.peers.take_frames(self.clock_report) if self.peers.has_links() else []
 
     def on_link_opened(self, peer: NodeId) -> None:
         """Handle a new outbound link to a peer."""

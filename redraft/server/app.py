@@ -434,10 +434,10 @@ def _abort_scripts(node: Node, notify: Handler, number: int, frame: FrameType | 
 
 def maybe_raise_format(node: Node, directory: DataDirectory, store: LogStore) -> None:
     """Upgrade the disk format once the feature level rules out a downgrade. Raises StorageError."""
-    if not directory.has_log_checksums and node.config.table.level >= LOG_CHECKSUMS:
+    if not directory.has_log_checksums and node.config.metadata.level >= LOG_CHECKSUMS:
         directory.raise_format(FORMAT_WITH_CHECKSUMS)
         store.begin_checksums()
-    if not directory.may_sideload and node.config.table.level >= SIDELOADING:
+    if not directory.may_sideload and node.config.metadata.level >= SIDELOADING:
         directory.raise_format(FORMAT)
         store.may_sideload = True
 

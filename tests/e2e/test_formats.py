@@ -48,7 +48,7 @@ def test_checksums_are_enabled_after_the_feature_level_rises(start: Callable[...
 
 
 def test_a_directory_keeps_the_old_format_at_a_lower_feature_level(tmp_path: Path) -> None:
-    node: Any = SimpleNamespace(config=SimpleNamespace(table=SimpleNamespace(level=LOG_CHECKSUMS - 1)))
+    node: Any = SimpleNamespace(config=SimpleNamespace(metadata=SimpleNamespace(level=LOG_CHECKSUMS - 1)))
     with DataDirectory(tmp_path, NodeIdentity(1, 1, "c")) as directory, closing(LogStore.of(directory)) as store:
         maybe_raise_format(node, directory, store)
         store.write([GroupUpdate(FIRST_SHARD_GROUP, None, [Entry(Index(1), Term(1))])])
@@ -58,7 +58,7 @@ def test_a_directory_keeps_the_old_format_at_a_lower_feature_level(tmp_path: Pat
 def test_large_entries_are_sideloaded_only_once_a_downgrade_is_impossible(tmp_path: Path) -> None:
     with DataDirectory(tmp_path, NodeIdentity(1, 1, "c")) as directory, closing(LogStore.of(directory)) as store:
         for index, level, expected in ((1, SIDELOADING - 1, (2, [])), (2, SIDELOADING, (FORMAT, [1]))):
-            node: Any = SimpleNamespace(config=SimpleNamespace(table=SimpleNamespace(level=level)))
+            node: Any = SimpleNamespace(config=SimpleNamespace(metadata=SimpleNamespace(level=level)))
             maybe_raise_format(node, directory, store)
             entry = Entry(Index(index), Term(1), data=bytes(SIDELOADED_BYTES + 1))
             store.write([GroupUpdate(FIRST_SHARD_GROUP, None, [entry])], may_wait=True)

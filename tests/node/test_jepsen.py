@@ -97,7 +97,7 @@ def test_an_isolated_leader_cannot_remove_members() -> None:
     assert say(fleet, fleet[3].connect(), "GET k") == [b"shared"]
     fleet.heal()
     fleet.pass_time(3000)
-    assert sorted(fleet[3].node.config.table.nodes) == [1, 2, 3, 4, 5]
+    assert sorted(fleet[3].node.config.metadata.nodes) == [1, 2, 3, 4, 5]
 
 
 @pytest.mark.parametrize("seed", range(tries(2)))

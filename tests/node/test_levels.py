@@ -25,7 +25,7 @@ def upgrade(fleet: Fleet, node: int) -> None:
 
 
 def levels(fleet: Fleet) -> list[int]:
-    return [world.node.config.table.level for world in fleet.worlds.values()]
+    return [world.node.config.metadata.level for world in fleet.worlds.values()]
 
 
 def test_a_newer_command_is_refused_until_the_last_node_is_upgraded(fleet: Fleet) -> None:
@@ -117,7 +117,7 @@ def test_a_single_node_uses_its_newest_level_immediately() -> None:
         world.advance(50)
         world.node.raft_tick()
         world.tick()
-    assert world.node.config.table.level == NEWER
+    assert world.node.config.metadata.level == NEWER
     client = world.connect()
     client.ask("SETNEWER key 1")
     world.settle()

@@ -29,7 +29,7 @@ class SelectiveResponder(BusyResponder):
     def __init__(self, machine: Machine) -> None:
         node = machine.node
         super().__init__(
-            node.scripting.busy, node.peers, node.registry, node.table, node.clock_word, node.clients.gatherer
+            node.scripting.busy, node.peers, node.registry, node.table, node.clock_report, node.clients.gatherer
         )
         self._cluster = machine.cluster
 

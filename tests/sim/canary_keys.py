@@ -62,7 +62,7 @@ class CanaryKeys:
 
     def _maybe_write(self, number: int) -> None:
         cluster = self._cluster
-        tables = [machine.node.config.table for machine in cluster.up()]
+        tables = [machine.node.config.metadata for machine in cluster.up()]
         move = next((table.moves[number] for table in tables if number in table.moves), None)
         if self._is_idle() or move is None or number in self._written:
             return

@@ -521,7 +521,7 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
         identity, leader = machine.disk.identity, self._cluster.leader()
         if identity is None or machine.number not in identity.first_voters or not machine.running or leader is None:
             return False
-        record = leader.node.config.table.nodes.get(identity.node) if leader.up else None
+        record = leader.node.config.metadata.nodes.get(identity.node) if leader.up else None
         others = [each.disk for each in self._cluster.machines.values() if each is not machine and each.disk.identity]
         known = all(disk.met.get(identity.node) == identity.incarnation for disk in others)
         return known and record is not None and record.incarnation == identity.incarnation

@@ -162,7 +162,7 @@ class Cluster:
 
     def members(self) -> list[NodeId]:
         """Return the members according to the newest metadata on any node."""
-        tables = [machine.node.config.table for machine in self.up()]
+        tables = [machine.node.config.metadata for machine in self.up()]
         newest = max(tables, key=lambda table: table.version, default=None)
         if newest is None or not newest.version:
             return [machine.disk.identity.node for machine in self.machines.values() if machine.disk.identity]
@@ -210,7 +210,7 @@ class Cluster:
     def group_of(self, key: str) -> GroupId:
         """Return the shard that owns a key."""
         slot = key_slot(key.encode())
-        tables = [machine.node.config.table for machine in self.up()]
+        tables = [machine.node.config.metadata for machine in self.up()]
         newest = max(tables, key=lambda table: table.version, default=None)
         for group, shard in () if newest is None else newest.shards.items():
             if slot in in_ranges(shard.slots):
@@ -368,7 +368,7 @@ class Cluster:
         """Whether all migrations have finished and no replica holds keys outside its slots."""
         there = self._running_members()
         return bool(there) and not any(
-            machine.node.config.table.moves
+            machine.node.config.metadata.moves
             or any(shard_ctx.shard.keyspace.hidden() for shard_ctx in machine.node.shards)
             for machine in there
         )
@@ -414,8 +414,8 @@ class Cluster:
                 return False
             if any(len(machine.node.shards) < len(self.groups) - 1 for machine in there):
                 return False
-            versions = {machine.node.config.table.version for machine in there}
-            table = there[0].node.config.table
+            versions = {machine.node.config.metadata.version for machine in there}
+            table = there[0].node.config.metadata
             shards = [[machine.shard_ctx(group) for machine in there] for group in self.groups[1:]]
             if not (self._moves_are_over() and self._transactions_are_over()):
                 return False
@@ -435,7 +435,7 @@ class Cluster:
             # The metadata group may be idle and quiesced.
             config_leaders = {machine.node.config.raft.leader_id for machine in there}
             known = known and config_leaders == {machine.id for machine in there if machine.node.config.raft.leader}
-            leaving = any(machine.node.config.table.leaving() for machine in there)
+            leaving = any(machine.node.config.metadata.leaving() for machine in there)
             # Ignore former members: they may have lost state when they dropped the replica.
             amnesiac = any(
                 (raft.amnesiac and not raft.conf.is_unknown)

@@ -97,7 +97,9 @@ class CrossSlotWorkload:
 
     def _maybe_begin(self, number: int) -> None:
         cluster, random = self._cluster, self._random
-        table = next((each.node.config.table for each in cluster.up() if number in each.node.config.table.moves), None)
+        table = next(
+            (each.node.config.metadata for each in cluster.up() if number in each.node.config.metadata.moves), None
+        )
         is_silent = cluster.events.now_ns < self._clients.idle_until_ns
         if self._stopped or is_silent or table is None or not self._is_due(number, table.moves[number].source):
             return

@@ -53,7 +53,7 @@ class CutoverRaces:
 
     def _race(self, command: bytes, number: int) -> None:
         cluster = self._cluster
-        tables = [machine.node.config.table for machine in cluster.up()]
+        tables = [machine.node.config.metadata for machine in cluster.up()]
         move = next((table.moves[number] for table in tables if number in table.moves), None)
         if move is None:
             return

@@ -91,7 +91,7 @@ class DirectoryChaos:
         machine = self._pick_machine()
         if machine is None or self._changing or not self._can_be_spared(machine):
             return False
-        if any(each.node.config.table.leaving() for each in self._cluster.up()):
+        if any(each.node.config.metadata.leaving() for each in self._cluster.up()):
             return False  # three voters may be shrinking to two, which tolerate no failure
         node = machine.id
         self._missed_ns = self._cluster.events.now_ns + MISSED_NS
@@ -231,7 +231,7 @@ class DirectoryChaos:
             asked = [each for each in self._cluster.up() if each.running and each.id in members and each.id != node]
             if asked:
                 # If the node was replacing another, remove that one first.
-                places = asked[0].node.config.table.leaving().items()
+                places = asked[0].node.config.metadata.leaving().items()
                 first = next((leaving for leaving, successor in places if successor == node), node)
                 SingleRequest(self._cluster, self._random.choice(asked), ("REDRAFT", "REMOVE", first))
             self._cluster.events.after(ASK_AGAIN_NS, again)

@@ -70,7 +70,7 @@ class EvictedHashes:
         """On a migration command, modify hashes in its slots until the seal and evict them afterwards."""
         if self._stopped or not is_logged or word not in (b"RECEIVE", b"BULK", b"BRING", b"SEAL"):
             return
-        tables = [machine.node.config.table for machine in self._cluster.up()]
+        tables = [machine.node.config.metadata for machine in self._cluster.up()]
         move = next((table.moves[number] for table in tables if number in table.moves), None)
         if move is None:
             return

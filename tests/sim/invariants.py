@@ -177,7 +177,7 @@ class Invariants:
 
     def replica_dropped(self, machine: Machine, group: GroupId) -> None:
         """Check that a node may drop its replica of a shard, and reset the tracked state."""
-        record = machine.node.config.table.shards[group]
+        record = machine.node.config.metadata.shards[group]
         # The shard may be reassigned to the node while the drop is pending, provided it accepts no entries.
         holders = () if machine.shard_ctx(group).lifecycle.ignores_raft else (*record.replicas, *record.leaving)
         require(machine.id not in holders, f"node {machine.id} drops its replica of shard {group} while assigned to it")
@@ -199,7 +199,7 @@ class Invariants:
     def check_placement(self) -> None:
         """Check in a settled cluster that replica placement matches the metadata and the replication factor."""
         # A node removed while isolated has stale metadata.
-        table = max((machine.node.config.table for machine in self._cluster.up()), key=lambda table: table.version)
+        table = max((machine.node.config.metadata for machine in self._cluster.up()), key=lambda table: table.version)
         machines = [machine for machine in self._cluster.up() if machine.id in table.nodes]
         for group, record in table.shards.items():
             holding = {machine.id for machine in machines if machine.shard_ctx(group).shard.is_held}
@@ -227,7 +227,7 @@ class Invariants:
                 and (replica := machine.shard_ctx(group).lifecycle).drop_pending
                 and not replica.ignores_raft
             ):
-                record = machine.node.config.table.shards[group]
+                record = machine.node.config.metadata.shards[group]
                 require(
                     machine.id not in record.replicas, f"node {machine.id} accepts entries while dropping its replica"
                 )
@@ -361,7 +361,7 @@ class Invariants:
             )
 
     def _require_voters_stay(self, machine: Machine) -> None:
-        table = machine.node.config.table
+        table = machine.node.config.metadata
         for group, facts in self.groups.items():
             voters = (*facts.conf.voters, *facts.conf.outgoing)
             gone = [node for node in voters if node <= table.last_node and node not in table.nodes]

@@ -53,7 +53,7 @@ class LinkKeeper:
         node = self.machine.node
         # A peer's announced address applies only while it has an inbound link.
         heard = (*node.network.members.announced_addresses.items(), *node.network.inbound.linked_from())
-        seen = (node.config.table, *(raft.conf for _, raft in self.machine.rafts()))
+        seen = (node.config.metadata, *(raft.conf for _, raft in self.machine.rafts()))
         if self._seen[1:] == seen and self._seen[0] == heard:
             return
         self._seen = (heard, *seen)

@@ -474,7 +474,7 @@ class Machine:
             told = told or any(
                 self.shard_ctx(group).shard.raft.is_alone
                 or self.cluster.invariants.groups[group].conf_of_commit.voters == (self.id,)
-                or self.node.config.table.shards[group].replicas == (self.id,)
+                or self.node.config.metadata.shards[group].replicas == (self.id,)
                 for group in self._about_to_drop()
             )
         if not self.disk.fails and not told and not isinstance(error, DivergedError):

@@ -76,7 +76,7 @@ class MoveChaos:
                 cluster.events.after(int(delay_ns * random.random()), happen, number)
 
         def happen(number: int) -> None:
-            tables = [machine.node.config.table for machine in cluster.up()]
+            tables = [machine.node.config.metadata for machine in cluster.up()]
             moves = [pair for table in tables for pair in table.moves.items()]
             moves += [(each.end.move, each.move) for table in tables for each in table.ended]
             move = dict(moves).get(number)

@@ -41,7 +41,7 @@ class RollingUpgrade:
 
     def is_complete(self) -> bool:
         """Whether the cluster has reached the new feature level."""
-        return any(machine.node.config.table.level >= self.target_level for machine in self._cluster.up())
+        return any(machine.node.config.metadata.level >= self.target_level for machine in self._cluster.up())
 
     def _on_due(self, _: object) -> None:
         if self._chaos.copied is not None or self._upgrade_next():

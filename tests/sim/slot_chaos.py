@@ -57,7 +57,7 @@ class SlotChaos:
             last = min(SLOT_COUNT - 1, max(slot, first + size))
             shard = random.randrange(len(cluster.groups) - 1) + FIRST_SHARD_GROUP
             command: tuple[object, ...] = ("REDRAFT", "MOVE", f"{first}-{last}", shard)
-            moves = [number for machine in up for number in machine.node.config.table.moves]
+            moves = [number for machine in up for number in machine.node.config.metadata.moves]
             if moves and random.random() < 0.3:
                 command = ("REDRAFT", "CANCEL", random.choice(moves))
             elif random.random() < 0.1 + (len(cluster.groups) == 2) and len(cluster.groups) < MAX_GROUPS:
@@ -74,7 +74,7 @@ class SlotChaos:
 
     def _maybe_of_whole_shards(self, machine: Machine) -> tuple[str, list[tuple[object, ...]]] | None:
         """Occasionally return a merge, or all the migrations that `redraft rebalance` would request."""
-        shards, drawn = machine.node.config.table.shards, self._kinds.random()
+        shards, drawn = machine.node.config.metadata.shards, self._kinds.random()
         owned = {group: record.slots for group, record in shards.items() if record.slots}
         if len(owned) < 2 or drawn >= MERGING + REBALANCING:
             return None
@@ -86,7 +86,7 @@ class SlotChaos:
 
     def counts(self) -> dict[str, int]:
         """Return the request counts by kind, and the numbers of completed and cancelled migrations."""
-        tables = max((machine.node.config.tables for machine in self._cluster.up()), key=len, default=[])
+        tables = max((machine.node.config.versions for machine in self._cluster.up()), key=len, default=[])
         ends = {each.end.move: each.end.is_done for table in tables for each in table.ended}
         return {**self.asked, "done": sum(ends.values()), "cancelled": len(ends) - sum(ends.values())}
 

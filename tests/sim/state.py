@@ -148,7 +148,7 @@ def state(machine: Machine) -> dict[str, Any]:
     facts["keyspace"] = {**node.shards[0].shard.keyspace.statistics(), "keys": _keys(machine)}
     facts["log"] = {str(group): _entries(machine, group) for group in machine.disk.groups}
     facts["digest"] = digest_of(machine)
-    facts["table"] = msgspec.to_builtins(node.config.table, str_keys=True)
+    facts["table"] = msgspec.to_builtins(node.config.metadata, str_keys=True)
     return facts
 
 

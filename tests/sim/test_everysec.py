@@ -48,7 +48,7 @@ def test_a_joined_node_is_still_a_member_after_power_loss() -> None:
     cluster.run_until(lambda: not first.up, 5 * SECOND, "nobody is taken in")
     first.start()
     cluster.run(3 * SECOND)
-    assert sorted(first.node.config.table.nodes) == [1, 2]
+    assert sorted(first.node.config.metadata.nodes) == [1, 2]
     assert first.node.shards[0].shard.raft.conf.voters == (1, 2)
 
 

@@ -20,7 +20,7 @@ def test_a_confirmation_without_a_quorum_is_replicated_later() -> None:
         machine.level = NEWEST
         machine.start()
         cluster.run(3 * SECOND)
-    assert [(each.node.config.table.level, each.node.memory.eviction_hold.is_active) for each in machines] == [
+    assert [(each.node.config.metadata.level, each.node.memory.eviction_hold.is_active) for each in machines] == [
         (NEWEST, True)
     ] * 3
     for machine in others:

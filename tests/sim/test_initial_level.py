@@ -73,10 +73,10 @@ def test_a_member_that_fails_after_its_handshakes_does_not_lower_the_level() -> 
     cluster.run_until(
         lambda: not any(each.node.network.bootstrap.in_progress for each in cluster.up()), SECOND, "no handshake"
     )
-    assert not any(each.node.config.table.version for each in cluster.up())
+    assert not any(each.node.config.metadata.version for each in cluster.up())
     cluster.up()[-1].kill()
     assert eval_everywhere(cluster) == [1, 1]
-    assert [each.node.config.table.level for each in cluster.up()] == [NEWEST] * 2
+    assert [each.node.config.metadata.level for each in cluster.up()] == [NEWEST] * 2
 
 
 @pytest.mark.parametrize("oldest", [FIRST, HANDSHAKE_LEVELS - 1, NEWEST])
@@ -89,5 +89,5 @@ def test_mixed_versions_start_at_the_level_of_the_oldest(oldest: int) -> None:
     assert [str(each).partition(",")[0] for each in eval_everywhere(cluster)] == [expected] * 3
     cluster.run(SECOND)
     for machine in cluster.up():
-        assert machine.node.config.table.level == oldest
+        assert machine.node.config.metadata.level == oldest
         assert machine.node.memory.eviction_hold.is_active == (oldest == FIRST)

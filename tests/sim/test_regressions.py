@@ -134,7 +134,7 @@ def test_a_returning_node_responds_to_members_it_does_not_know() -> None:
     shell.line("start 3")
     shell.line("until reached 3")
     shell.line("until equal")
-    assert sorted(shell.cluster.machines[3].node.config.table.nodes) == [3, 4, 5]
+    assert sorted(shell.cluster.machines[3].node.config.metadata.nodes) == [3, 4, 5]
 
 
 def test_a_node_started_from_a_snapshot_tells_a_joiner_the_initial_members() -> None:
@@ -313,7 +313,7 @@ def test_a_returning_node_is_dialed_at_its_announced_address_not_that_of_its_clo
     cluster = shell.cluster
     (leader,) = [each for each in cluster.up() if each.node.config.raft.leader is not None]
     away = next(each for each in cluster.up() if each is not leader)
-    record = leader.node.config.table.nodes[away.id]
+    record = leader.node.config.metadata.nodes[away.id]
     away.kill()
     cluster.run(SECOND)
     by_its_copy = Announce(away.id, address_of(9), record.incarnation, record.level)
@@ -323,7 +323,7 @@ def test_a_returning_node_is_dialed_at_its_announced_address_not_that_of_its_clo
     away.start()
     cluster.settle(20 * SECOND)
     cluster.run(SECOND)
-    assert leader.node.config.table.nodes[away.id] == record
+    assert leader.node.config.metadata.nodes[away.id] == record
 
 
 @pytest.mark.parametrize("has_begun", [False, True])

@@ -33,7 +33,7 @@ def test_a_cluster_runs_at_the_released_level_and_then_at_a_higher_one(level: in
     run, seen = Run(1), set[int]()
 
     def sample(_: object) -> None:
-        seen.update(each.node.config.table.level for each in run.cluster.up() if each.node.config.table.version)
+        seen.update(each.node.config.metadata.level for each in run.cluster.up() if each.node.config.metadata.version)
         run.cluster.events.after(100 * MS, sample)
 
     sample(None)

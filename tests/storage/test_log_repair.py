@@ -83,12 +83,12 @@ def assert_whole(node: Any, open_node: Callable[..., Any], caplog: pytest.LogCap
     assert "is corrupt: " in said[0].message
     assert [path.name for path in node.path.glob("log*")] == ["log"]
     node.store.check()
-    term, tables = node.shard.raft.term, node.node.config.tables
+    term, tables = node.shard.raft.term, node.node.config.versions
     node.close()
     again = open_node()
     assert again.call(b"MGET", *VALUES) == [*VALUES.values()]
     assert again.shard.raft.term == term + 1
-    assert again.node.config.tables[: len(tables)] == tables
+    assert again.node.config.versions[: len(tables)] == tables
     return again
 
 

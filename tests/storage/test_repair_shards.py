@@ -58,7 +58,7 @@ def write(node: Any, keys: list[bytes]) -> None:
 
 
 def is_at_rest(node: Any) -> bool:
-    table, shards = node.node.config.table, node.node.shards
+    table, shards = node.node.config.metadata, node.node.shards
     return not (table.recovery or table.moves or any(shard_ctx.shard.keyspace.hidden() for shard_ctx in shards))
 
 
@@ -210,7 +210,7 @@ def test_an_unfinished_migration_leaves_the_keys_at_its_source(case: Case) -> No
     write(node, KEYS)
     node.execute([b"REDRAFT", b"MERGE", b"1", b"2"])
     until(node, lambda: (ownership := node.node.shards[0].shard.keyspace.ownership) and ownership.coming[1].next)
-    assert node.node.config.table.moves
+    assert node.node.config.metadata.moves
     case.kill()
     case.lose(1, b"RECEIVE")
     case.repair()

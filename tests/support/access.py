@@ -33,7 +33,7 @@ def settled(fleet: Fleet) -> Fleet:
     """Let time pass until the metadata group has a leader and the nodes have committed their files."""
     groups = [each.node.config for each in fleet.worlds.values()]
     for _ in range(100):
-        if all(each.raft.leader_id and each.table.level == NEWEST for each in groups):
+        if all(each.raft.leader_id and each.metadata.level == NEWEST for each in groups):
             break
         groups[0].raft.campaign()
         fleet.pass_time(100)

@@ -28,7 +28,7 @@ def spread_fleet() -> Fleet:
         shard_ctx.shard.raft.campaign()
         shard_ctx.activate()
     know_each_other(fleet)
-    assert {group: each.replicas for group, each in fleet[1].node.config.table.shards.items()} == PLACEMENT
+    assert {group: each.replicas for group, each in fleet[1].node.config.metadata.shards.items()} == PLACEMENT
     return fleet
 
 

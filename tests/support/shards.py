@@ -90,7 +90,7 @@ def know_each_other(fleet: Fleet) -> None:
     """Advance time until the cluster reaches its nodes' feature level."""
     for _ in range(30):
         fleet.pass_time(RAFT_TICK_MS)
-        if all(world.node.config.table.level == NEWEST for world in fleet.worlds.values()):
+        if all(world.node.config.metadata.level == NEWEST for world in fleet.worlds.values()):
             return
     raise AssertionError("the nodes do not agree on what they know")
 
@@ -111,7 +111,7 @@ def finish_moves(fleet: Fleet) -> None:
     """Run until all nodes see every migration as finished."""
     for _ in range(100):
         fleet.pass_time(RAFT_TICK_MS)
-        if not fleet[1].node.config.table.moves:
+        if not fleet[1].node.config.metadata.moves:
             fleet.pass_time(10 * RAFT_TICK_MS)
             return
     raise AssertionError("a move has no end")

@@ -72,7 +72,7 @@ class SlotMap:
         From level `TRANSACTIONS` these are the owners of slots. The first migration to any other shard brings its
         functions and scripts, and restarts if the source flushes or swaps a database.
         """
-        return self._owning if self._node.config.table.level >= TRANSACTIONS else range(len(self._node.shards))
+        return self._owning if self._node.config.metadata.level >= TRANSACTIONS else range(len(self._node.shards))
 
     def ranges(self) -> list[SlotRanges]:
         """The slot ranges of each shard. Cached, because computing them takes milliseconds."""
@@ -89,7 +89,7 @@ class SlotMap:
 
     def initial_slots(self, group: GroupId) -> SlotRanges:
         """A shard's initial slots. Works without the cluster metadata, which a leader may not have received yet."""
-        table = self._node.config.table
+        table = self._node.config.metadata
         return table.initial_slots(group) if table.shards else first_slots(group, self._initial_shards)
 
     def slots_by_log(self, shard: Shard) -> AbstractSet[int]:
@@ -117,7 +117,7 @@ class SlotMap:
         return has_changed
 
     def _refresh_listing(self) -> None:
-        node, table = self._node, self._node.config.table
+        node, table = self._node, self._node.config.metadata
         if table.level >= TRANSACTIONS:
             created = range(len(node.shards))
             node.default_index = self._first_serving if self._first_serving in created else 0
@@ -137,7 +137,7 @@ class SlotMap:
 
     def _refresh_indexes(self) -> bool:
         node = self._node
-        table = node.config.table
+        table = node.config.metadata
         if not table.shards:
             return self._refresh_without_table()
         self._epochs = {group: record.epoch for group, record in table.shards.items()}

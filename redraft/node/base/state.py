@@ -116,16 +116,16 @@ class NodeState(Generic[S_co]):
     def redis_version(self) -> RedisVersion:
         """Return the Redis version to report."""
         supported = self.config.supported_level  # newer commands wait for a level that is still unknown
-        level = supported if self.config.table.may_have_level(supported) else self.table.level
+        level = supported if self.config.metadata.may_have_level(supported) else self.table.level
         return reported_version(self.settings.redis_version, level)
 
     def extends_replies(self) -> bool:
         """Whether replies follow Redis 7.2 and later: appended fields, shortest doubles, blocking pops in scripts."""
-        return self._follows((7, 2), is_cluster_older=self.config.table.predates_redis_8)
+        return self._follows((7, 2), is_cluster_older=self.config.metadata.predates_redis_8)
 
     def has_redis_8_formats(self) -> bool:
         """Whether replies also have the fields, field order and error texts of Redis 8.6."""
-        return self._follows((8, 6), is_cluster_older=self.config.table.predates_redis_8_formats)
+        return self._follows((8, 6), is_cluster_older=self.config.metadata.predates_redis_8_formats)
 
     def _follows(self, version: tuple[int, int], *, is_cluster_older: bool) -> bool:
         """Clients may rely on the replies that their cluster began with, so those change only with `redis-version`."""

@@ -55,16 +55,16 @@ class LevelWait:
         """The `_progress` at the last timeout. Commands fail immediately until it changes."""
         self._data_level = max([each for each in LEVELS.values() if each <= self._config.supported_level], default=0)
         """The highest level that an option, a script or a payload may need."""
-        if self._config.table.level < self._data_level:
+        if self._config.metadata.level < self._data_level:
             checks.append(self._check_options)
 
     def expects(self, level: int) -> bool:
         """Whether the cluster has reached a feature level, or may turn out to have."""
-        return self._config.table.level >= level or self._config.table.may_have_level(level)
+        return self._config.metadata.level >= level or self._config.metadata.may_have_level(level)
 
     def check_may_wait(self, command: Command, level: int) -> None:
         """Raise CommandError unless a command above the local feature `level` should wait."""
-        table = self._config.table
+        table = self._config.metadata
         if not self._should_wait(command.level):
             raise errors.newer_command(command.name, command.level, level) if table.version else CommandError(NO_LEADER)
 
@@ -72,16 +72,16 @@ class LevelWait:
         """Raise LevelPendingError if a call may need a higher level and should wait for it."""
         if is_opaque(command):  # most need nothing, so they wait only in a new cluster whose level is about to be set
             level = self._data_level
-            may_need = self._config.table.may_have_level(level) and self._all_support(level)
+            may_need = self._config.metadata.may_have_level(level) and self._all_support(level)
         else:
             level = option_level(command, argv)
-            may_need = level > self._config.table.level
+            may_need = level > self._config.metadata.level
         if may_need and self._should_wait(level) and not self._node.loading:
             raise LevelPendingError(errors.newer_option(command.name, level).text)
 
     def _should_wait(self, level: int) -> bool:
         return (
-            self._config.table.may_have_level(level) or self._all_support(level)
+            self._config.metadata.may_have_level(level) or self._all_support(level)
         ) and self._timed_out_at != self._progress()
 
     def _all_support(self, level: int) -> bool:
@@ -91,8 +91,8 @@ class LevelWait:
         known = {**self._handshake_levels, self._node.id: config.supported_level}
         self._note_missing_leader()
         is_stale = self._clock.monotonic_ns() < self._stale_until_ns
-        return config.table.level < level and all(
-            known.get(node, level if is_stale else each.level) >= level for node, each in config.table.nodes.items()
+        return config.metadata.level < level and all(
+            known.get(node, level if is_stale else each.level) >= level for node, each in config.metadata.nodes.items()
         )
 
     def _note_missing_leader(self) -> None:
@@ -111,7 +111,7 @@ class LevelWait:
     def resume(self) -> None:
         """Retry the waiting commands."""
         self._note_missing_leader()
-        if self._config.table.level >= self._data_level and self._check_options in self._checks:
+        if self._config.metadata.level >= self._data_level and self._check_options in self._checks:
             self._checks.remove(self._check_options)
         sessions, self._sessions = self._sessions, {}
         for session in sessions:
@@ -123,4 +123,4 @@ class LevelWait:
             self.resume()
 
     def _progress(self) -> tuple[int, int]:
-        return self._config.table.version, self._config.raft.leader_id
+        return self._config.metadata.version, self._config.raft.leader_id

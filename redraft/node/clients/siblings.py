@@ -41,7 +41,7 @@ class Siblings:
     def nodes(self) -> list[NodeId]:
         """The sibling processes, whether running or not. Empty until the cluster supports queries between nodes."""
         node = self._node
-        addresses, table = node.settings.shared_port_nodes, node.config.table
+        addresses, table = node.settings.shared_port_nodes, node.config.metadata
         if not addresses or table.level < levels.PEER_QUERIES:
             return []
         if table is not self._table:
@@ -55,5 +55,5 @@ class Siblings:
 
     def owner_of(self, client_id: int) -> NodeId | None:
         """The cluster member that issues a client id, if any."""
-        members = (self._node.id, *sorted(self._node.config.table.nodes))
+        members = (self._node.id, *sorted(self._node.config.metadata.nodes))
         return next((each for each in members if is_issued_by(each, client_id)), None)

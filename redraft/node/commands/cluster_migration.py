@@ -50,7 +50,7 @@ def migration(context: SessionContext, argv: list[bytes]) -> Any:
     wanted = _parse_task_filter(argv[3:])
     if word == b"cancel":
         return _cancel(context, argv, wanted)
-    table = context.node.config.table
+    table = context.node.config.metadata
     tasks: list[tuple[int, SlotMove, EndMove | None]] = [(*each, None) for each in table.moves.items()]
     tasks += [(each.end.move, each.move, each.end) for each in table.ended]
     tasks.sort(key=lambda task: -task[0])
@@ -61,7 +61,7 @@ def _cancel(context: SessionContext, argv: list[bytes], wanted: bytes | None) ->
     node = context.node
 
     def numbers() -> list[int]:
-        return [number for number in node.config.table.moves if wanted in (None, _task_id(node, number))]
+        return [number for number in node.config.metadata.moves if wanted in (None, _task_id(node, number))]
 
     def plan() -> CancelMove | int:
         return CancelMove(found[-1]) if (found := numbers()) else 0
@@ -104,7 +104,7 @@ def _import(context: SessionContext, argv: list[bytes]) -> Any:
         raise CommandError("ERR this node leads no shard: connect to a leader, or use REDRAFT MOVE")
 
     def plan() -> MoveSlots:
-        sources = {group for group, shard in node.config.table.shards.items() if slots & in_ranges(shard.slots)}
+        sources = {group for group, shard in node.config.metadata.shards.items() if slots & in_ranges(shard.slots)}
         if sources == {to}:
             raise CommandError(_ALREADY_OWNER)
         if len(sources) > 1:
@@ -113,7 +113,7 @@ def _import(context: SessionContext, argv: list[bytes]) -> Any:
 
     def task_id() -> bytes | CommandError:
         """Return the id of the newest matching migration; there are several if some slots were already moving."""
-        table = node.config.table
+        table = node.config.metadata
         moves = {each.end.move: each.move for each in table.ended} | table.moves
         numbers = [number for number, move in moves.items() if move.to == to and slots & in_ranges(move.slots)]
         return _task_id(node, max(numbers)) if numbers else CommandError(_ALREADY_OWNER)

@@ -82,7 +82,7 @@ def replace(context: SessionContext, argv: list[bytes]) -> Any:
     traits="while_unconfirmed",
 )  # fmt: skip
 def table(context: SessionContext, argv: list[bytes]) -> Any:
-    tables = context.node.config.tables
+    tables = context.node.config.versions
     version = len(tables) - 1
     if len(argv) > 2:
         version = parse.integer_in(argv[2], 0, version, f"ERR version must be between 0 and {version}")
@@ -253,7 +253,7 @@ def reply_later(
 )  # fmt: skip
 def members(context: SessionContext, argv: list[bytes]) -> Any:
     node = context.node
-    if len(node.shards) == 1 and not node.config.table.copies:  # this leader knows everything
+    if len(node.shards) == 1 and not node.config.metadata.copies:  # this leader knows everything
         return _member_rows(member_statuses(node))
     return reply_later(
         context, partial(gather_view, node), lambda view: _member_rows(each.member for each in view.nodes)
@@ -339,15 +339,15 @@ def status(context: SessionContext, argv: list[bytes]) -> Any:
             (b"flushed-index", found.flushed_index),
             (b"serves", int(found.serves)),
             (b"version", __version__.encode()),
-            (b"feature-level", node.config.table.level),
+            (b"feature-level", node.config.metadata.level),
             (b"clock-offset-ms", node.network.clock_offsets.offset_ms),
             (b"eviction-hold", node.memory.eviction_hold.warning.encode()),
             (b"forgotten", node.network.state_loss.status().encode()),
             (b"disk-free-percent", int(node.process.disk_free_percent())),
             (b"archive-status", node.process.archive_status().encode()),
             (b"archive-trouble", node.process.archive_error().encode()),
-            (b"moves", len(node.config.table.moves)),
-            (b"last-move-pause-us", node.config.table.last_pause_us()),
+            (b"moves", len(node.config.metadata.moves)),
+            (b"last-move-pause-us", node.config.metadata.last_pause_us()),
             (b"corrupt", ", ".join(sorted(node.storage.integrity.unrepaired)).encode()),
             (b"corruptions-repaired", node.storage.integrity.repaired),
             (b"lost-values", node.storage.integrity.lost_values),

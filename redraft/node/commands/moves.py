@@ -72,7 +72,7 @@ def _propose_move(context: SessionContext, change: MoveSlots) -> Any:
         return each.source == change.emptied or bool(bits_of(each.slots) & bits_of(change.slots))
 
     def numbers() -> list[int]:
-        moves = context.node.config.table.moves
+        moves = context.node.config.metadata.moves
         inbound = {number: each for number, each in moves.items() if each.to == change.to and not each.is_cancelled}
         return [number for number, each in inbound.items() if is_requested(each)]
 
@@ -93,7 +93,7 @@ def moves(context: SessionContext, argv: list[bytes]) -> Any:
     """Each shard's leader reports the moves out of its shard, since it knows their progress. The first listed
     shard also reports those out of retired shards."""
     node = context.node
-    table, here = node.config.table, context.shard_ctx.shard.group
+    table, here = node.config.metadata, context.shard_ctx.shard.group
     listed = table.listed_shards()
     found = [
         _finished_row(each)
@@ -251,7 +251,7 @@ def split(context: SessionContext, argv: list[bytes]) -> Any:
         numbers = list(range(first, first + len(change.parts)))  # one per part, unless the split is rejected
         return node.placement.membership.change_moves(context.session, change, lambda: numbers)
 
-    return submit_plan(context, argv, lambda: _plan_split(node.config.tables, group, requested), ask)
+    return submit_plan(context, argv, lambda: _plan_split(node.config.versions, group, requested), ask)
 
 
 def _plan_split(tables: Sequence[ClusterMetadata], group: GroupId, requested: _SplitOptions) -> SplitShard | list[int]:
@@ -306,7 +306,7 @@ def merge(context: SessionContext, argv: list[bytes]) -> Any:
         raise CommandError(f"ERR shard {to} cannot be merged into itself")
 
     ask = partial(_propose_move, context)
-    return submit_plan(context, argv, lambda: _plan_merge(context.node.config.table, to, emptied), ask)
+    return submit_plan(context, argv, lambda: _plan_merge(context.node.config.metadata, to, emptied), ask)
 
 
 def _plan_merge(table: ClusterMetadata, to: GroupId, emptied: GroupId) -> MoveSlots | list[int]:

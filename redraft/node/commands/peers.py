@@ -31,7 +31,7 @@ def peer(context: SessionContext, argv: list[bytes]) -> Any:
     nonce = node.random.randbytes(NONCE_BYTES)
     if argv[3].decode("latin-1") != node.cluster.id:
         node.network.fencing.on_foreign_node(context.session, argv[3])
-    accepts_legacy = node.config.table.level < INTRODUCTIONS
+    accepts_legacy = node.config.metadata.level < INTRODUCTIONS
     own = Responder(
         node.cluster, node.id, node.network.members.incarnation, node.network.fencing.introduction, accepts_legacy
     )

@@ -63,7 +63,7 @@ def rebalance(context: SessionContext, argv: list[bytes]) -> Any:
         return context.node.placement.membership.rebalance(context.session)
     if len(argv) > 3 or argv[2].lower() != b"plan":
         raise CommandError("ERR usage: REDRAFT REBALANCE [PLAN]")
-    table = context.node.config.table
+    table = context.node.config.metadata
     return [
         Map([(b"id", placement.group), (b"from", list(before)), (b"to", list(placement.replicas))])
         for before, placement in plan(table, context.node.placement.reconciler.unreachable())

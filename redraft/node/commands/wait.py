@@ -33,7 +33,7 @@ def _wait(context: SessionContext, wanted: DurabilityTarget, timeout_ms: int) ->
     waits = context.shard_ctx.durability_waits
     if context.in_transaction and (context.node.is_sharded() or context.shard_ctx.shard.raft.leader is None):
         # Other leaders cannot be asked from here, but every acknowledged write is on a majority.
-        replicas = [len(record.replicas) for record in context.node.config.table.shards.values() if record.slots]
+        replicas = [len(record.replicas) for record in context.node.config.metadata.shards.values() if record.slots]
         return wanted.reply(Durable(1, min(replicas, default=1) // 2))
     if context.in_transaction:
         return wanted.reply(waits.durable(wanted.write_index))

@@ -83,7 +83,7 @@ class ShardFeed:
 
     def is_starting(self) -> bool:
         """Whether the feed was started recently and still awaits the first update of some shard."""
-        node, table = self._node, self._node.config.table
+        node, table = self._node, self._node.config.metadata
         if not self._cursors or node.steady_ms - self._started_ms >= START_TIMEOUT_MS:
             return False
         return (table.level >= SHARD_FEED or table.can_raise_level_to(SHARD_FEED)) and any(
@@ -119,7 +119,9 @@ class ShardFeed:
 
     def _refresh(self, kinds: str) -> None:
         node = self._node
-        may_need_peers = (self._bypasses_lag or bool(node.config.table.copies)) and len(node.config.table.nodes) > 1
+        may_need_peers = (self._bypasses_lag or bool(node.config.metadata.copies)) and len(
+            node.config.metadata.nodes
+        ) > 1
         reads_remotely = any(cursor.source not in (node.id, NO_NODE) for cursor in self._cursors.values())
         self._announce(Interest(kinds, may_need_peers or reads_remotely or not all(map(self._stays, node.shards))))
         for state in node.shards:
@@ -134,7 +136,7 @@ class ShardFeed:
 
     def _stays(self, state: ShardState) -> bool:
         """Whether the local replica is a voter that is not being removed. Any other may stop receiving entries."""
-        node, shard, table = self._node, state.shard, self._node.config.table
+        node, shard, table = self._node, state.shard, self._node.config.metadata
         record = table.shards.get(shard.group)
         is_assigned = record is None or (node.id in record.replicas and node.id not in table.leaving())
         return is_assigned and shard.is_held and shard.applied.conf.is_voter(node.id)

@@ -43,7 +43,7 @@ class BusyResponder:
         peers: Outbox,
         registry: SessionRegistry,
         table: CommandTable,
-        clock_word: Callable[[], ClockReport],
+        clock_report: Callable[[], ClockReport],
         gatherer: Gatherer,
     ) -> None:
         self._gatherer = gatherer
@@ -51,7 +51,7 @@ class BusyResponder:
         self._peers = peers
         self._registry = registry
         self._table = table
-        self._clock_word = clock_word
+        self._clock_report = clock_report
 
     def receive(self, link: IncomingLink, data: bytes) -> None:
         """Take bytes from a peer. After the script, the caller must call `link.receive`, even without new bytes."""
@@ -61,7 +61,7 @@ class BusyResponder:
         """The frames to send now, including the replies that were complete before the script began."""
         if not self._busy.is_read_only:  # a read-only script runs in the middle of its caller's request
             self._registry.answer_proxies()
-        return self._peers.take_busy_frames(self._clock_word, self._busy.refusal())
+        return self._peers.take_busy_frames(self._clock_report, self._busy.refusal())
 
     def _answer_frame(self, peer: NodeId, frame: Frame) -> Frame:
         """Answer the client requests of a frame, and return the rest of it."""

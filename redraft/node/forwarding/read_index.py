@@ -332,7 +332,7 @@ class ReadIndexReads:
     def on_read_index_request(self, sender: NodeId, number: int, epoch: int = 0) -> None:
         """Handle a read index request. `epoch` is the shard epoch known to the sender."""
         node = self._node
-        if 0 < epoch < node.config.table.epoch_of(self._shard.group):
+        if 0 < epoch < node.config.metadata.epoch_of(self._shard.group):
             self._peers.send_read_index(sender, ReadIndex(number, refused=True, group=self._shard.group))
         elif self._leadership.permit() is not None:  # the cached flag may be stale after quiescence
             self._answer(sender, number, self._shard.raft.commit_index)

@@ -151,7 +151,7 @@ class PeerInput:
         shard_ctx = self._find(group)
         if shard_ctx is not None and not shard_ctx.shard.raft.has_leader_hint(leader, term):
             shard_ctx.activate()
-            record = self._node.config.table.shards.get(shard_ctx.shard.group)
+            record = self._node.config.metadata.shards.get(shard_ctx.shard.group)
             shard_ctx.shard.raft.on_leader_hint(
                 leader, term, is_replica=record is not None and leader in record.replicas
             )
@@ -219,7 +219,7 @@ class PeerInput:
             shard_ctx.reads.on_raft_message(message)
         elif group != node.config.group:
             # A shard from newer metadata is created when that metadata arrives; Raft then retransmits.
-            table = node.config.table
+            table = node.config.metadata
             if table_version <= table.version and group not in table.shards:
                 text = "ignoring a Raft message from node %d for unknown shard %d"
                 node.log_throttle.warning(log, message.sender, text, message.sender, group)

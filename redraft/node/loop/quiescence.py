@@ -156,7 +156,7 @@ class Quiescence:
         """Take the next step toward quiescing an awake shard. Returns whether it is now quiesced."""
         raft = shard_ctx.shard.raft
         # A follower quiesces with its leader regardless of feature level, since its metadata may be stale.
-        may_begin = self._node.config.table.level >= (QUIESCENCE if shard_ctx.shard_index else FULL_QUIESCENCE)
+        may_begin = self._node.config.metadata.level >= (QUIESCENCE if shard_ctx.shard_index else FULL_QUIESCENCE)
         if raft.is_quiesced and (shard_ctx.idle_ticks == 1 or _needs_ticks(shard_ctx)):
             # Work arrived after quiescence was announced, or a pending timeout needs ticks.
             raft.wake(self._node.monotonic_ms(), 0)
@@ -251,7 +251,7 @@ class Quiescence:
         shard_ctx = node.shards[0]
         if not shard_ctx.idle_ticks or len(node.awake) > 1:
             return 1
-        raft, table = shard_ctx.shard.raft, node.config.table
+        raft, table = shard_ctx.shard.raft, node.config.metadata
         if (shard_ctx.idle_ticks <= self.idle_threshold_ticks and not raft.is_alone) or (
             raft.is_quiesced and not shard_ctx.is_quiesced
         ):

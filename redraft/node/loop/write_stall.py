@@ -75,13 +75,13 @@ class WriteStall:
 
     def _is_importing(self) -> bool:
         """Whether this node leads the destination of a migration, whose source alone can hold back the keys."""
-        groups = {move.to for move in self._node.config.table.moves.values()}
+        groups = {move.to for move in self._node.config.metadata.moves.values()}
         return any(each.is_ready_leader and each.shard.group in groups for each in self._node.awake)
 
     def _check_peers(self) -> None:
         node = self._node
         self._has_lagging_peer = any(
-            node.config.table.moves or (shard_ctx.shard.is_held and shard_ctx.shard.raft.conf.has(peer))
+            node.config.metadata.moves or (shard_ctx.shard.is_held and shard_ctx.shard.raft.conf.has(peer))
             for peer, watermark in node.network.state_loss.peer_watermarks.watermarks.items()
             if watermark.flush_lags and node.network.members.is_reachable(peer)
             for shard_ctx in node.shards

@@ -95,13 +95,13 @@ class MigrationManager:
         if not self.has_deferred_work:
             self._stepped_ms = node.steady_ms
             if prepares:  # a busy node does this once per Raft tick
-                self.unprepared = self._prepare(node.config.table.moves)
+                self.unprepared = self._prepare(node.config.metadata.moves)
                 self.has_deferred_work = bool(self.unprepared)
             may_step = self._may_step()
             for number, operation in list(self._operations.items()):
                 if (may_step or self.progress[number].urgency >= MAX_URGENCY) and not self._is_suspended(number):
                     operation.step()
-            for operation in list(self._clearing.values()) if may_step and not node.config.table.recovery else ():
+            for operation in list(self._clearing.values()) if may_step and not node.config.metadata.recovery else ():
                 operation.step()
 
     def _may_step(self) -> bool:
@@ -117,7 +117,7 @@ class MigrationManager:
         """Whether an unsealed migration must wait, because a local replica of one of its shards has a stalled
         transaction. Its cut-over would freeze the slots without being able to finish. A write stall suspends too."""
         node = self._node
-        move = node.config.table.moves.get(number)
+        move = node.config.metadata.moves.get(number)
         if move is None or move.is_cancelled:
             return False
         source, destination = node.shards[shard_index_of(move.source)], node.shards[shard_index_of(move.to)]
@@ -132,7 +132,7 @@ class MigrationManager:
     def tick(self) -> None:
         """Start ready migrations, and abandon those whose source has a new leader. Called on each Raft tick."""
         node = self._node
-        table = node.config.table
+        table = node.config.metadata
         self._peers.set_elision(self._payload_elision.elide if table.moves else None)
         if table.recovery:
             return  # slot ownership is being recovered
@@ -215,7 +215,7 @@ class MigrationManager:
         """Start deleting the leftovers of finished migrations on the shards that this node leads."""
         for group in [group for group, operation in self._clearing.items() if operation.is_over]:
             del self._clearing[group]
-        table = self._node.config.table
+        table = self._node.config.metadata
         for shard_ctx in self._round_robin.take(self._node.shards, self._node.awake):
             ownership = shard_ctx.shard.keyspace.ownership
             if ownership is None or shard_ctx.shard.raft.leader is None or shard_ctx.shard.group in self._clearing:

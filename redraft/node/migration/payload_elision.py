@@ -90,7 +90,7 @@ class PayloadElision:
 
     def elide(self, peer: NodeId, frame: Frame) -> Frame:
         """Return the frame without the payloads that `peer` should be able to rebuild."""
-        destinations, before = {move.to for move in self._node.config.table.moves.values()}, self.elided_bytes
+        destinations, before = {move.to for move in self._node.config.metadata.moves.values()}, self.elided_bytes
         raft = [
             (group, self._elide_append(group, each) if group in destinations and type(each) is Append else each)
             for group, each in frame.raft
@@ -120,7 +120,7 @@ class PayloadElision:
         if found is None or data.startswith(_NO_KEYS, found.end):
             return data
         origin, _, end = found
-        source = self._node.config.table.shards.get(origin.source)
+        source = self._node.config.metadata.shards.get(origin.source)
         if source is None or peer not in source.replicas:
             return data
         self.elided_bytes += len(data) - end

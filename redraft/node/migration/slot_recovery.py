@@ -49,7 +49,7 @@ class SlotRecovery:
     def tick(self) -> None:
         """Run the next step of a recovery in progress. Called on each Raft tick."""
         node = self._node
-        table = node.config.table
+        table = node.config.metadata
         if not table.recovery or self._proposals.pending() or table.level < SLOT_RECOVERY:
             return
         if len(node.shards) < len(table.shards) or not all(shard_ctx.is_ready_leader for shard_ctx in node.shards):
@@ -73,7 +73,7 @@ class SlotRecovery:
         return any(each.ownership or each.library.functions != functions for each in keyspaces)
 
     def _decision(self) -> RecoverSlots:
-        table = self._node.config.table
+        table = self._node.config.metadata
         held = {
             shard_ctx.shard.group: shard_ctx.shard.keyspace.ownership
             or Ownership(table.initial_slots(shard_ctx.shard.group))
@@ -92,7 +92,7 @@ class SlotRecovery:
 
     def _steps(self) -> Steps:
         """Log in each shard which slots it owns, and the libraries of functions that it lacks."""
-        table = self._node.config.table
+        table = self._node.config.metadata
         for group, record in table.shards.items():
             words = b"%d" % table.last_move, b"%d" % record.epoch, pack_slots(record.slots)
             answer = yield InternalCommand(group, [b"REDRAFT", b"SETTLE", *words])

@@ -220,7 +220,7 @@ class MigrationTask:
 
     def _initial_slots(self, group: GroupId) -> bytes:
         """Return a shard's initial slots, encoded; they apply until its first migration."""
-        return pack_slots(self._node.config.table.initial_slots(group))
+        return pack_slots(self._node.config.metadata.initial_slots(group))
 
     def steps(self) -> Steps:
         """Run the migration, resuming from the state recorded in the logs."""
@@ -338,7 +338,7 @@ class MigrationTask:
 
     def _share_generations(self) -> Steps:
         """In a split, copy the source's database generations to the destination, unless they are the defaults."""
-        table, generations = self._node.config.table, self._keyspace.generations
+        table, generations = self._node.config.metadata, self._keyspace.generations
         is_split = not table.shards[self._move.to].slots
         if is_split and table.level >= CHECKPOINTS and generations != [*range(len(generations))]:
             answer = yield InternalCommand(
@@ -348,7 +348,7 @@ class MigrationTask:
 
     def _clear_stale_library(self) -> Steps:
         """Make sure that a destination without slots ends up with exactly the library that OWN brings."""
-        table = self._node.config.table
+        table = self._node.config.metadata
         if table.level >= TRANSACTIONS and not table.shards[self._move.to].slots:
             expect((yield InternalCommand(self._move.to, [b"REDRAFT", b"CLEAR-LIBRARY"])))
 
@@ -356,7 +356,7 @@ class MigrationTask:
         progress = self.progress
         progress.phase, progress.percent, progress.keys, progress.size_bytes = COPIES, 0, 0, 0
         progress.is_stuck, progress.urgency = False, 0
-        splits_values, is_quiet = self._node.config.table.level >= CHUNKED_VALUES, self._throttle.is_quiet
+        splits_values, is_quiet = self._node.config.metadata.level >= CHUNKED_VALUES, self._throttle.is_quiet
         self._copy = copy = InitialCopy(
             self._keyspace, self._move.slots, self._changed, splits_values=splits_values, is_quiet=is_quiet
         )
@@ -365,7 +365,7 @@ class MigrationTask:
             progress.percent = copy.percent()
             yield (
                 self._bulk(recipe, found)
-                if self._node.config.table.level >= BULK_MIGRATION
+                if self._node.config.metadata.level >= BULK_MIGRATION
                 else self._bring(found.words())
             )
             yield from self._send_usage(self._usage.of_keys(found.database, found.all_keys()))
@@ -470,7 +470,7 @@ class MigrationTask:
         is_needed = self._node.settings.maxmemory_policy.endswith(("-lru", "-lfu"))
         return (
             self._shard_ctx.shard.executor.accesses.uses
-            if is_needed and self._node.config.table.level >= USAGE_HISTORY
+            if is_needed and self._node.config.metadata.level >= USAGE_HISTORY
             else None
         )
 
@@ -485,7 +485,7 @@ class MigrationTask:
             return False  # the other replicas would have to read from disk too
         if type(recipe) is Portion and type(self._keyspace.database(int(recipe.database)).stored(recipe.key)) is Cold:
             return False  # probably cold on the other replicas too
-        source, to = (self._node.config.table.shards[group].replicas for group in (self._move.source, self._move.to))
+        source, to = (self._node.config.metadata.shards[group].replicas for group in (self._move.source, self._move.to))
         return self._next_chunk >= self._unelided_until and not {*source}.isdisjoint(to)
 
     def _bring(self, chunk: list[bytes]) -> InternalCommand:
@@ -526,13 +526,16 @@ class MigrationTask:
 
     def _check_not_aborted(self) -> None:
         """Raise FailedError if the attempt was invalidated or the migration cancelled."""
-        move = self._node.config.table.moves.get(self._number)
+        move = self._node.config.metadata.moves.get(self._number)
         is_cancelled = move is None or (move.is_cancelled and not is_sealed(self._shard_ctx, self._number))
         if self._is_invalidated or is_cancelled or self._shard_ctx.shard.keyspace is not self._keyspace:
             raise OperationFailedError
 
     def _chunks(self, keys: Iterable[tuple[bytes, bytes]]) -> Iterator[list[bytes]]:
-        splits_values, now_ms = self._node.config.table.level >= CHUNKED_VALUES, self._shard_ctx.shard.applied.time_ms
+        splits_values, now_ms = (
+            self._node.config.metadata.level >= CHUNKED_VALUES,
+            self._shard_ctx.shard.applied.time_ms,
+        )
         return record_chunks(
             self._keyspace, keys, self._changed, now_ms, splits_values=splits_values, is_quiet=self._throttle.is_quiet
         )

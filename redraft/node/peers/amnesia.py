@@ -418,7 +418,7 @@ class StateLossDetector:
             # Nodes never catch up in shards that they do not hold, so only the metadata group shows who is intact.
             has_intact_peer = any(not report.amnesiac for report in self._reports(METADATA_GROUP).values())
         # With one replica per shard, this node may have become the sole voter without any other log recording it.
-        may_be_lost = quorum.majority_lost_state or (group != METADATA_GROUP and self._node.config.table.copies == 1)
+        may_be_lost = quorum.majority_lost_state or (group != METADATA_GROUP and self._node.config.metadata.copies == 1)
         had_entries = min_log != Position() or self._history.forgotten[group].position.index > 0
         if not raft.has_recovery_quorum and may_be_lost and had_entries:
             self._report_data_loss(group, min_log, has_intact_peer=has_intact_peer)
@@ -434,7 +434,7 @@ class StateLossDetector:
         # The lost state may include membership changes.
         gone = set(self._members.removed(MAX_REMOVED_NODES)).union(*(watermarks[peer].gone for peer in reports))
         of_config = [report.voters for peer, report in self._reports(METADATA_GROUP).items() if peer in reports]
-        nodes = voters_of(node.config.raft).union(node.config.table.nodes, *of_config)
+        nodes = voters_of(node.config.raft).union(node.config.metadata.nodes, *of_config)
         return RecoveryQuorum(raft, reports, is_new=self._history.forgotten[group] == NEW_LOG, gone=gone, nodes=nodes)
 
     def _has_waited(self, group: GroupId, raft: RaftNode, quorum: RecoveryQuorum) -> bool:
@@ -449,7 +449,7 @@ class StateLossDetector:
     def _is_served_by_nobody(self, group: GroupId, quorum: RecoveryQuorum) -> bool:
         """Whether the current metadata assigns a shard to this node, and the absent replicas are too few to serve
         it."""
-        node, table = self._node, self._node.config.table
+        node, table = self._node, self._node.config.metadata
         if not self._has_current_table():
             return False
         if not table.copies:

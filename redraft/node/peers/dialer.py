@@ -60,7 +60,7 @@ class DialerIdentity(Protocol):
     def address(self) -> str: ...
 
     @property
-    def meets_older(self) -> bool:
+    def may_have_legacy_peers(self) -> bool:
         """Whether the cluster may contain versions that do not support introductions."""
 
     def refusal(self, peer: NodeId, incarnation: str, run_id: str) -> str:
@@ -100,8 +100,8 @@ class NodeDialer:
         return self._members.address(self.id)
 
     @property
-    def meets_older(self) -> bool:
-        return self._node.config.table.level < INTRODUCTIONS
+    def may_have_legacy_peers(self) -> bool:
+        return self._node.config.metadata.level < INTRODUCTIONS
 
     def refusal(self, peer: NodeId, incarnation: str, run_id: str) -> str:
         return self._members.rejection_reason(peer, incarnation) or self._fencing.duplicate_reason(peer, run_id)
@@ -138,7 +138,7 @@ class OutboundHandshake:
             raise kind(f"node {self._peer} says: {text.partition(FENCED)[2]}")
         if (
             LEGACY_ARITY_ERROR in text
-            and self._dialer.meets_older
+            and self._dialer.may_have_legacy_peers
             and self._introduction is not None
             and not self._proven
         ):

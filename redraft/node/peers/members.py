@@ -58,7 +58,7 @@ class Members:
         if node == self._node.id and self.own_address and not is_wildcard(self.own_address):
             return self.own_address
         announced = self.announced_addresses.get(node, "")
-        record = self._node.config.table.nodes.get(node)
+        record = self._node.config.metadata.nodes.get(node)
         known = record.address if record is not None else announced or self.initial_addresses.get(node, "")
         if node in self._inbound.linked_from():
             known = announced or known  # the local metadata may be stale
@@ -73,7 +73,7 @@ class Members:
         """
         node = self._node
         members = self.group_members()
-        members.update(node.config.table.nodes if node.config.table.version else self.initial_addresses)
+        members.update(node.config.metadata.nodes if node.config.metadata.version else self.initial_addresses)
         members.update(self._inbound.linked_from())
         return {each: address for each in sorted(members) if each != node.id and (address := self.address(each))}
 
@@ -88,7 +88,7 @@ class Members:
     def status_group(self) -> tuple[GroupId, RaftNode]:
         """The group that determines node status: the default shard if all nodes hold it, else the metadata group."""
         node = self._node
-        copies = node.config.table.copies if node.config.table.nodes else self.initial_replicas
+        copies = node.config.metadata.copies if node.config.metadata.nodes else self.initial_replicas
         source = node.config if copies else node.default_shard.shard
         return source.group, source.raft
 
@@ -101,7 +101,7 @@ class Members:
         return [node for node in self.status_group()[1].conf.voters if not self.is_reachable(node)]
 
     def role(self, node: NodeId) -> str:
-        raft, table = self.status_group()[1], self._node.config.table
+        raft, table = self.status_group()[1], self._node.config.metadata
         conf = raft.conf
         if node == raft.leader_id:
             return "leader"
@@ -115,7 +115,7 @@ class Members:
         """A node's recorded incarnation; empty if unknown."""
         if node == self._node.id:
             return self.incarnation
-        record = self._node.config.table.nodes.get(node)
+        record = self._node.config.metadata.nodes.get(node)
         return (record.incarnation if record is not None else "") or self.incarnations.get(node, "")
 
     def rejection_reason(self, peer: NodeId, incarnation: str) -> str:
@@ -142,7 +142,7 @@ class Members:
         it, this node may be behind and must accept unknown peers, one of which may be the leader."""
         config = self._node.config
         leader = config.raft.leader_id
-        known = {*config.table.nodes, *self.group_members(), leader}
+        known = {*config.metadata.nodes, *self.group_members(), leader}
         return (
             peer not in known
             and not self.is_removed(peer)
@@ -158,19 +158,19 @@ class Members:
         before the join, and no other node has the writes that it has acknowledged since it started.
         """
         config = self._node.config
-        if config.raft.is_alone and config.raft.leader is not None and 0 < config.table.last_node < newcomer:
+        if config.raft.is_alone and config.raft.leader is not None and 0 < config.metadata.last_node < newcomer:
             log.error("node %d belongs to the cluster but is missing from this node's metadata", newcomer)
             self.mark_outdated()
             raise OldCopyError(OLD_COPY)
 
     def of_shard(self, shard: Shard) -> Collection[NodeId]:
         """The members of a shard's group; if this node is not one of them, the intended members."""
-        record = self._node.config.table.shards.get(shard.group)
+        record = self._node.config.metadata.shards.get(shard.group)
         return shard.raft.conf.members() or (() if record is None else record.replicas)
 
     def non_replicas(self, group: GroupId) -> Collection[NodeId]:
         """The nodes without a replica of a shard, according to the metadata; empty if every node holds every shard."""
-        table = self._node.config.table
+        table = self._node.config.metadata
         shard = table.shards.get(group)
         if shard is None or not table.copies:
             return ()
@@ -187,12 +187,12 @@ class Members:
 
     def is_removed(self, node: NodeId) -> bool:
         """Whether the local metadata shows that a node was removed."""
-        table = self._node.config.table
+        table = self._node.config.metadata
         return 0 < node <= table.last_node and node not in table.nodes
 
     def removed(self, most: int) -> tuple[NodeId, ...]:
         """The last nodes that were removed from the cluster."""
-        table = self._node.config.table
+        table = self._node.config.metadata
         if self._removed[0] != table.version:
             nodes = map(NodeId, range(1, table.last_node + 1))
             self._removed = table.version, tuple(node for node in nodes if self.is_removed(node))

@@ -46,7 +46,7 @@ class MetadataProposals:
         self._peers = peers
         self._clock = clock
         self._random = random
-        peers.table_version = config.table.version
+        peers.table_version = config.metadata.version
         self._undecided: dict[int, _PendingProposal] = {}
         self._ticks = 0
         self._leader = NO_NODE
@@ -79,7 +79,7 @@ class MetadataProposals:
             ready = raft.ready()
             self._peers.send_raft(config.group, ready.urgent)
             for decided in config.apply_committed(ready):
-                self._peers.table_version = config.table.version
+                self._peers.table_version = config.metadata.version
                 self._on_decided(decided)
                 self.applied.emit()
             if ready.must_sync:

@@ -133,7 +133,7 @@ class PeerWatermarks:
             if updates:
                 report.ticks = 0
                 report.groups.update((each.group, each) for each in updates)
-                if self._node.config.table.level < QUIESCENCE:
+                if self._node.config.metadata.level < QUIESCENCE:
                     updates = self._of_groups(peer, active_groups(self._node), history_view)
                 self._peers.send_watermark(peer, structs.replace(head, groups=tuple(updates)))
             elif report.ticks > RESEND_TICKS:
@@ -146,7 +146,7 @@ class PeerWatermarks:
         known = [self._records.get(peer, {}).get(group) for peer in self._peers.linked_to()]
         inputs = (
             raft.term, raft.watermark(), raft.log_end(), raft.conf, raft.applied_conf, raft.amnesiac,
-            {**raft.peer_watermarks()}, frozenset(raft.amnesiac_peers), known, self._node.config.table.version,
+            {**raft.peer_watermarks()}, frozenset(raft.amnesiac_peers), known, self._node.config.metadata.version,
         )  # fmt: skip
         if self._inputs.get(group) == inputs:
             return False

@@ -58,7 +58,7 @@ class AutoSplit:
 
     def tick(self) -> None:
         """Periodically check whether a locally led shard should be split. Called on each Raft tick."""
-        node, table = self._node, self._node.config.table
+        node, table = self._node, self._node.config.metadata
         self._ticks = (self._ticks + 1) % CHECK_INTERVAL_TICKS
         if self._ticks:
             return

@@ -52,7 +52,7 @@ class LeaderBalancer:
 
     def preferred_leaders(self, without: NodeId = NO_NODE) -> dict[GroupId, NodeId]:
         """Return each shard's preferred leader, excluding the node `without`."""
-        table = self._node.config.table
+        table = self._node.config.metadata
         if self._preferred_leaders[0] != table.version:
             self._preferred_leaders = table.version, {}
         if without not in self._preferred_leaders[1]:
@@ -66,7 +66,7 @@ class LeaderBalancer:
         if self._ticks or not self._node.is_sharded():
             return
         now_ns = self._node.clock.monotonic_ns()
-        moving = {group for move in self._node.config.table.moves.values() for group in (move.source, move.to)}
+        moving = {group for move in self._node.config.metadata.moves.values() for group in (move.source, move.to)}
         for shard_ctx in self._round_robin.take(self._node.shards, self._node.awake):
             group, raft = shard_ctx.shard.group, shard_ctx.shard.raft
             if raft.leader is None and raft.leader_id != NO_NODE:

@@ -66,7 +66,7 @@ class LeaderTransfers:
             respond(answers.get(target, _unconfirmed(group, target)))
 
         self._cancelled.discard((group, target))
-        if target not in self._node.config.table.nodes:
+        if target not in self._node.config.metadata.nodes:
             respond(f"ERR {NOT_A_MEMBER.message(target)}")
         elif not self._queries.can_reach(target):
             respond(f"ERR node {target} is unreachable")
@@ -129,7 +129,7 @@ class LeaderTransfers:
     def _announce_election(self, shard_ctx: ShardContext) -> None:
         """Links are ordered, so this arrives before any news that this node leads."""
         raft = shard_ctx.shard.raft
-        others = [each for each in self._node.config.table.nodes if not raft.conf.is_voter(each)]
+        others = [each for each in self._node.config.metadata.nodes if not raft.conf.is_voter(each)]
         self._queries.tell(PLANNED_ELECTION, (shard_ctx.shard.group, raft.term), others)
 
     # At the other nodes.

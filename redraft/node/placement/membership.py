@@ -72,7 +72,7 @@ class Membership:
         self._proposals = proposals
         self._registry = registry
         self._members = members
-        self._placing = reconciler
+        self._reconciler = reconciler
         self._pending_changes: list[_PendingChange] = []
 
     def join(self, session: Session, address: str, incarnation: str, level: int) -> Reply:
@@ -85,7 +85,7 @@ class Membership:
             )
 
         def reply() -> Reply:
-            table = node.config.table
+            table = node.config.metadata
             number = table.find(incarnation)
             if number is None:  # this node stalled, then applied the admission and the removal together
                 return CommandError("ERR the new node was removed from the cluster before it finished joining")
@@ -107,13 +107,13 @@ class Membership:
         """Remove a node, which need not be running. `successor`, if given, replaces it."""
         node = self._node
         self._check_majority()
-        record = node.config.table.nodes.get(number)
+        record = node.config.metadata.nodes.get(number)
         if record is not None and successor == NO_NODE:
             self._check_not_replacement(number)
             self._check_majority_without(number)
         # A node that just joined may be missing from the local metadata; membership is checked when the change is
         # applied.
-        done = lambda: number not in node.config.table.nodes  # noqa: E731
+        done = lambda: number not in node.config.metadata.nodes  # noqa: E731
         description = f"node {number}{f' at {record.address}' if record is not None else ''} is leaving"
         return self._change(
             session, Retire(number, successor), done, lambda: OK, description, lambda: self._describe_leaderless(number)
@@ -125,7 +125,7 @@ class Membership:
         stuck = [
             group
             for shard_ctx in node.shards
-            if (group := shard_ctx.shard.group) in node.config.table.shards_of(leaving)
+            if (group := shard_ctx.shard.group) in node.config.metadata.shards_of(leaving)
             and shard_ctx.redirect.reachable_leader() == NO_NODE
         ]
         return ", " + SHARD_LEADERLESS.message(shards=", ".join(map(str, stuck))) if stuck else ""
@@ -134,7 +134,7 @@ class Membership:
         """Set a shard's replicas to exactly `nodes`."""
 
         def is_done() -> bool:
-            record = self._node.config.table.shards[group]
+            record = self._node.config.metadata.shards[group]
             return record.replicas != nodes or not record.leaving
 
         description = f"{group_name(group)} is moving to node {_listed([*nodes])}"
@@ -147,17 +147,17 @@ class Membership:
     def catch_up(self, session: Session, reply: Callable[[], Reply]) -> Reply:
         """Reply once the local metadata includes all earlier changes. Proposes the current feature level as a no-op and
         waits until it is applied."""
-        change = RaiseLevel(self._node.config.table.level)
+        change = RaiseLevel(self._node.config.metadata.level)
         return self._change(session, change, lambda: True, reply, "this node is catching up with the cluster metadata")
 
     def rebalance(self, session: Session) -> Reply:
         """Move replicas until they are evenly distributed. After a timeout, repeating the command resumes the work."""
-        reconciler = self._placing
+        reconciler = self._reconciler
         return self._block_until(session, reconciler.rebalance_step, lambda: OK, "replicas are being moved")
 
     def _check_not_replacement(self, successor: NodeId) -> None:
         """Raise CommandError if the node is the pending replacement of another."""
-        for leaving, expected in self._node.config.table.leaving().items():
+        for leaving, expected in self._node.config.metadata.leaving().items():
             if expected == successor:
                 raise CommandError(
                     f"ERR node {successor} is replacing node {leaving}: if it cannot finish, run redraft replace "
@@ -188,7 +188,7 @@ class Membership:
             raise CommandError(f"ERR {ALREADY_VOTER.message(number)}")
         try:
             change = ConfChange((MemberChange(ChangeKind.ADD_VOTER, number),))
-            index = self._placing.change_members(self._node.default_shard, raft, change)
+            index = self._reconciler.change_members(self._node.default_shard, raft, change)
         except NotLeaderError as error:
             raise CommandError(f"CLUSTERDOWN {error}") from error
         except RaftError as error:
@@ -280,19 +280,19 @@ class Membership:
 
     def on_metadata_changed(self) -> None:
         """Update the feature level, routing and reconciliation after a possible metadata change."""
-        level = self._node.config.table.level
+        level = self._node.config.metadata.level
         if level != self._node.table.level:
             self._node.table.allow(level)
             for shard_ctx in self._node.shards:
                 shard_ctx.leadership.refresh_thresholds()
         self._node.slots_changed.emit()
-        self._placing.reconcile_soon()
+        self._reconciler.reconcile_soon()
         self.step()
 
     def tick(self) -> None:
         """Check pending changes and run the reconciler. Called on each Raft tick."""
         self.step()
-        self._placing.tick()
+        self._reconciler.tick()
 
 
 def _listed(nodes: list[NodeId]) -> str:

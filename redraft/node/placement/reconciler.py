@@ -126,11 +126,11 @@ class Reconciler:
         for peer in self._departing:
             self._announce_to_departing(peer)
         leads = self._node.config.is_ready_leader()
-        if leads and not self._node.config.table.version:
+        if leads and not self._node.config.metadata.version:
             self._bootstrap()
-        if self._version != self._node.config.table.version:
+        if self._version != self._node.config.metadata.version:
             # React immediately, so that a new cluster reaches its common feature level quickly.
-            self._version = self._node.config.table.version
+            self._version = self._node.config.metadata.version
             self._announce()
             if leads:
                 self._raise_feature_level()
@@ -139,20 +139,20 @@ class Reconciler:
             return
         self._next_pass_at = now + CHECK_INTERVAL_TICKS
         self._close_stale_links()
-        table = self._node.config.table
+        table = self._node.config.metadata
         self._departing = [*filter(self._members.is_removed, self._gone), *(() if table.copies else table.leaving())]
         if leads:
             self._remove_departed()
             self._raise_feature_level()
             self._auto_rebalance()
-        if self._node.config.table.version:
+        if self._node.config.metadata.version:
             self._announce()
             self._reconcile_groups()
             self._drop_replicas()
 
     def unreachable(self) -> list[NodeId]:
         """Return the unreachable nodes."""
-        return [node for node in self._node.config.table.nodes if not self._members.is_reachable(node)]
+        return [node for node in self._node.config.metadata.nodes if not self._members.is_reachable(node)]
 
     def rebalance_step(self, gone: Collection[NodeId] = ()) -> bool:
         """Start the next replica move, subject to the concurrency limit. Returns whether placement is balanced."""
@@ -166,7 +166,7 @@ class Reconciler:
 
     def _next_replica_move(self, gone: Collection[NodeId]) -> Place | None:
         """Return the next replica move. It is cached, because computing it scans all shards."""
-        table, unreachable = self._node.config.table, self.unreachable()
+        table, unreachable = self._node.config.metadata, self.unreachable()
         cache_key = table.version, frozenset(gone), unreachable
         if self._plan[0] != cache_key:
             self._plan = cache_key, next_placement(table, gone, unreachable)
@@ -179,7 +179,7 @@ class Reconciler:
         return {
             shard_ctx.shard.group
             for shard_ctx in node.shards
-            if (record := node.config.table.shards.get(shard_ctx.shard.group)) is not None
+            if (record := node.config.metadata.shards.get(shard_ctx.shard.group)) is not None
             and record.leaving
             and self._members.is_reachable(shard_ctx.shard.raft.leader_id)
         }
@@ -190,7 +190,7 @@ class Reconciler:
         now_ns = node.clock.monotonic_ns()
         self._silent_since_ns = {each: self._silent_since_ns.get(each, now_ns) for each in self.unreachable()}
         timeout_ns = node.settings.node_gone_after * 1_000_000_000
-        if node.config.table.copies and node.settings.auto_rebalance:
+        if node.config.metadata.copies and node.settings.auto_rebalance:
             gone = {each for each, since_ns in self._silent_since_ns.items() if 0 < timeout_ns <= now_ns - since_ns}
             if self._next_replica_move(gone) is not None:
                 self.rebalance_step(gone)
@@ -207,12 +207,12 @@ class Reconciler:
 
     def _announce(self) -> None:
         node = self._node
-        record = node.config.table.nodes.get(node.id)
+        record = node.config.metadata.nodes.get(node.id)
         if record is None or self._is_announcing:
             return
         # A standalone node without a port has no address.
         address = self._members.address(node.id)
-        zone = node.settings.zone if node.config.table.level >= REPLICAS else ""
+        zone = node.settings.zone if node.config.metadata.level >= REPLICAS else ""
         announcement = Announce(node.id, address, self._members.incarnation, node.config.supported_level, zone)
         known = (record.address, record.incarnation, record.level, record.zone)
         if known != (announcement.address, announcement.incarnation, announcement.level, announcement.zone):
@@ -255,7 +255,7 @@ class Reconciler:
         A node stops as soon as it learns of its removal, so it is demoted to learner first. Otherwise the metadata
         group could wait forever for its vote to commit the removal or earlier entries.
         """
-        table, raft = self._node.config.table, self._node.config.raft
+        table, raft = self._node.config.metadata, self._node.config.raft
         for leaving in table.leaving():
             if table.shards_of(leaving) or leaving == raft.id:
                 continue
@@ -270,7 +270,7 @@ class Reconciler:
     def _raise_feature_level(self) -> None:
         """On the metadata leader, raise the feature level to the highest that all nodes support. Waits while a removed
         node still receives the metadata log, because an unknown level would stop it."""
-        table = self._node.config.table
+        table = self._node.config.metadata
         if self._has_gone_member():
             return
         if table.common_level() > table.level and not self._proposals.pending():
@@ -285,7 +285,7 @@ class Reconciler:
         """Announce the shards that this node leads to non-members. Receivers remember this, but it is repeated
         occasionally because older versions discard announcements for unknown shards. A removed member that may not know
         of its removal is told on every tick, to keep it from campaigning."""
-        node, table = self._node, self._node.config.table
+        node, table = self._node, self._node.config.metadata
         if not table.copies:
             return
         ticked: Sequence[ShardContext] = ()
@@ -321,7 +321,7 @@ class Reconciler:
 
     def _drop_replicas(self) -> None:
         """Drop the replicas that this node was removed from, and report them as dropped."""
-        node, version = self._node, self._node.config.table.version
+        node, version = self._node, self._node.config.metadata.version
         shards = (
             self._drop_round_robin.take(node.shards, node.awake)
             if self._drop_checked_version == version
@@ -330,7 +330,7 @@ class Reconciler:
         self._drop_checked_version = version
         for shard_ctx in shards:
             group = shard_ctx.shard.group
-            record = node.config.table.shards.get(group)
+            record = node.config.metadata.shards.get(group)
             if record is None or group in self._dropping:
                 continue
             if shard_ctx.lifecycle.drop_pending:
@@ -345,7 +345,7 @@ class Reconciler:
         """Whether this node has a replica that its metadata does not assign to it. Unless the metadata records the
         removal, the shard's leader must confirm it: a leader with older metadata may just have added this node."""
         raft = shard_ctx.shard.raft
-        if raft.conf.is_unknown or not self._node.config.table.copies:
+        if raft.conf.is_unknown or not self._node.config.metadata.copies:
             return False
         if self._node.id not in record.left and not raft.is_reported_non_member:
             return False
@@ -363,7 +363,7 @@ class Reconciler:
         """Continue dropping a replica if the refreshed metadata still requires it."""
         node, group = self._node, shard_ctx.shard.group
         self._dropping.discard(group)
-        record = node.config.table.shards.get(group)
+        record = node.config.metadata.shards.get(group)
         if error is not None or record is None or not self._has_unassigned_replica(shard_ctx, record):
             shard_ctx.lifecycle.ignores_raft = False
         elif node.id in record.left or shard_ctx.lifecycle.ignores_raft:
@@ -375,7 +375,7 @@ class Reconciler:
     def _reconcile_groups(self) -> None:
         """Take the next membership step in each group that this node leads."""
         node = self._node
-        table = node.config.table
+        table = node.config.metadata
         shards = node.awake if self._reconciled_version == table.version else node.shards
         self._reconciled_version = table.version
         self._leaving_since = {each: self._leaving_since.get(each, table.version) for each in table.leaving()}
@@ -400,14 +400,14 @@ class Reconciler:
         responsible. False for a future voter, which may become leader and quiesce before the next pass."""
         if not raft.conf.is_voter(raft.id):
             return raft.id not in record.replicas and raft.id not in record.leaving
-        leaving = {*record.leaving}.union(self._node.config.table.leaving().keys() & record.replicas)
+        leaving = {*record.leaving}.union(self._node.config.metadata.leaving().keys() & record.replicas)
         return not leaving and raft.conf == ConfState(voters=record.replicas)
 
     def _knows_all_changes(self, shard_ctx: ShardContext) -> bool:
         """Whether the local metadata is at least as new as any version that a leader used to change the shard's
         members. Acting on older metadata would undo those changes."""
         applied, leader = shard_ctx.shard.applied, shard_ctx.shard.raft.leader
-        return self._node.config.table.version >= applied.table_version and (
+        return self._node.config.metadata.version >= applied.table_version and (
             leader is None or applied.index >= leader.first_index
         )
 
@@ -423,7 +423,7 @@ class Reconciler:
         applied, newest = shard_ctx.shard.applied.conf, shard_ctx.shard.raft.conf
         if shard_ctx.shard.raft.leader is None or applied.outgoing or newest.outgoing:
             return
-        for leaving in record.leaving or self._node.config.table.leaving():
+        for leaving in record.leaving or self._node.config.metadata.leaving():
             is_reported = leaving not in record.replicas and leaving not in record.leaving
             if is_reported or leaving in {*applied.members(), *newest.members()}:
                 continue
@@ -470,7 +470,7 @@ class Reconciler:
         """Take the next step for a shard that only some nodes hold."""
         raft = shard_ctx.shard.raft
         if raft.leader is not None:
-            leaving, members = self._node.config.table.leaving(), self._members
+            leaving, members = self._node.config.metadata.leaving(), self._members
             # An amnesiac node waits for all voters, including one that will never return.
             lost = [each for each in leaving if not members.is_reachable(each)] if raft.amnesiac_peers else []
             step = next_step_of_shard(raft.conf, record.replicas, self._caught_up(raft), raft.id, lost)
@@ -486,23 +486,23 @@ class Reconciler:
             and progress.match
             and self._peers.linked(node)
             and node not in raft.amnesiac_peers
-            and node not in self._node.config.table.leaving()
+            and node not in self._node.config.metadata.leaving()
         ]
 
     def change_members(self, shard_ctx: ShardContext, raft: RaftNode, change: ConfChange) -> Index:
         """Propose a membership change tagged with the metadata version. Returns its log index. Raises RaftError."""
-        table = self._node.config.table
+        table = self._node.config.metadata
         if table.level >= JOINT_PROMOTION:
             change = joint_if_needed(raft.conf, change)
-        elif self._waits_for_witnesses() and joint_if_needed(raft.conf, change) != change:
+        elif self._awaits_level_announcements() and joint_if_needed(raft.conf, change) != change:
             raise ChangeInProgressError("cannot add a voter until all nodes have announced their versions")
         version = max(table.version, shard_ctx.shard.applied.table_version)
         return raft.change_members(structs.replace(change, context=b"%d" % version))
 
-    def _waits_for_witnesses(self) -> bool:
+    def _awaits_level_announcements(self) -> bool:
         """Whether feature level `JOINT_PROMOTION` only awaits the initial members' version announcements. False while a
         node is leaving, since the level may not rise until it is gone."""
-        table = self._node.config.table
+        table = self._node.config.metadata
         return table.can_raise_level_to(JOINT_PROMOTION) and not table.leaving() and not self._has_gone_member()
 
     def _has_gone_member(self) -> bool:

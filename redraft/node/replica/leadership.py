@@ -249,7 +249,7 @@ class Leadership:
         leader = raft.leader
         if leader is None:
             return []
-        table = self._node.config.table
+        table = self._node.config.metadata
         record = table.shards.get(self._shard.group)
         leaving = {*table.leaving()}
         if record is not None and raft is self._shard.raft:
@@ -319,7 +319,7 @@ class Leadership:
             self._shard.add_write(None, command, argv, 0)
 
     def _thresholds(self) -> list[int]:
-        return [getattr(self._node.settings, name) for name in fields_at(self._node.config.table.level)]
+        return [getattr(self._node.settings, name) for name in fields_at(self._node.config.metadata.level)]
 
     def _replicate_databases(self) -> None:
         """Replicate this leader's `databases` setting if it differs from the keyspace's."""

@@ -108,7 +108,7 @@ class NodeEviction:
         """Publish this node's status. Called on each Raft tick."""
         node, status = self._node, NO_EVICTION
         self._hold.recount.tick()
-        if self._is_enabled() and len(node.config.table.nodes) > 1:
+        if self._is_enabled() and len(node.config.metadata.nodes) > 1:
             held = [each for each in node.shards if each.shard.is_held]
             led = {
                 each.shard.group: (

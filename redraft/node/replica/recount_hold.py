@@ -49,7 +49,7 @@ class RecountHold(UpgradeHold):
 
     def measure(self) -> None:
         """Compare the keys with the limit. Must precede each decision to evict."""
-        node, table, limit = self._node, self._config.table, self._settings.maxmemory
+        node, table, limit = self._node, self._config.metadata, self._settings.maxmemory
         if not self._is_held(table) or node.loading:
             return
         leads_all = all(each.is_ready_leader for each in node.shards)
@@ -66,7 +66,7 @@ class RecountHold(UpgradeHold):
 
     def tick(self) -> None:
         """Report to the cluster once this node has no keys to protect."""
-        table = self._config.table
+        table = self._config.metadata
         if not self._is_held(table) or table.level < EXACT_SIZES or self._node.loading:
             return
         self.measure()

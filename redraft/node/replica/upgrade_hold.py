@@ -77,7 +77,7 @@ class UpgradeHold(ABC):
 
     def refresh(self) -> None:
         """Update the hold after a change to the cluster metadata or the settings."""
-        table = self._config.table
+        table = self._config.metadata
         is_held = self._is_held(table)
         applies = (is_held and self._applies_here()) or self._presumes_hold(table)
         was_active, self.is_active = self.is_active, applies and not self._is_confirmed

@@ -36,7 +36,7 @@ class RoutingComponents:
         node = self._node
         ownership = node.shards[0].shard.keyspace.ownership  # the metadata may be stale
         has_lost_slots = ownership is not None and ownership.slots != ((0, SLOT_COUNT - 1),)
-        if self.router is None and (len(node.config.table.shards) > 1 or has_lost_slots):
+        if self.router is None and (len(node.config.metadata.shards) > 1 or has_lost_slots):
             self.enable()
         node.feeds.events.refresh()
         node.feeds.keys.refresh()

@@ -102,7 +102,7 @@ class TopologyReader:
         """Return the topology for the clients of the announced ports, or of the `secondary` ones."""
         node, master, has_quorum = self._node, self.master(), self.has_quorum()
         self._last_master = master or self._last_master
-        members = sorted({node.id, *filter(self._members.address, [*node.config.table.nodes, master])})
+        members = sorted({node.id, *filter(self._members.address, [*node.config.metadata.nodes, master])})
         addresses = {member: self._address(member, secondary=secondary) for member in members}
         instances: dict[Address, Instance] = {}
         for member, address in addresses.items():

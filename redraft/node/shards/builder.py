@@ -66,8 +66,8 @@ class ShardBuilder:
 def _first_conf(config: MetadataGroup, group: GroupId) -> ConfState:
     """Return the initial members of a shard added after bootstrap: those that the metadata named at that time, whoever
     has joined or left since. The only remaining node of a cluster starts the shard alone."""
-    if [*config.table.nodes] == [config.raft.id]:
+    if [*config.metadata.nodes] == [config.raft.id]:
         return ConfState(voters=(config.raft.id,))
-    first = next(table for table in config.tables if group in table.shards)
+    first = next(table for table in config.versions if group in table.shards)
     voters = first.shards[group].replicas
     return ConfState(voters=voters) if config.raft.id in voters or not first.copies else NON_MEMBER

@@ -40,7 +40,7 @@ class MemoryComponents:
         self.prefetcher = Prefetcher(self.value_cache, jobs)
         self.guard.reset()
         self.quotas: list[MemoryQuota] = []
-        self.duplicates = DuplicateKeys(node.config.tables, self._find_shard)
+        self.duplicates = DuplicateKeys(node.config.versions, self._find_shard)
         self.eviction_hold = EvictionHold(
             PolicyHold(node.settings, node.config, proposals, self._refresh_quotas),
             RecountHold(node, proposals, self._counted_bytes, self._refresh_quotas),

@@ -65,7 +65,7 @@ class ReplicaLifecycle:
     def _detect_split(self) -> None:
         """If a migration gave this empty shard its first slots, tell the flusher which shard they came from."""
         node, ownership = self._node, self._shard.keyspace.ownership
-        table = node.config.table
+        table = node.config.metadata
         for move in (*table.moves.values(), *(each.move for each in reversed(table.ended))):
             if ownership is not None and (move.to, move.slots) == (self._shard.group, ownership.slots):
                 if shard_index_of(move.source) < len(node.shards):

@@ -51,12 +51,12 @@ class ClusterActivity:
     def gather(self, on_done: Callable[[Activity], object]) -> None:
         """Query all members, and call `on_done` with the result."""
         node = self._node
-        members = sorted({node.id, *node.config.table.nodes})
+        members = sorted({node.id, *node.config.metadata.nodes})
         known = {member: interval for interval in sorted(self._samples) for member in self._samples[interval]}
         node.network.queries.ask(ACTIVITY, known, members, lambda reports: on_done(self._merge(members, reports)))
 
     def _report(self, sender: NodeId, known: dict[NodeId, int]) -> Report:
-        node, moves = self._node, self._node.config.table.moves
+        node, moves = self._node, self._node.config.metadata.moves
         return Report(
             self._history.after(known.get(node.id, 0)),
             [
@@ -89,7 +89,7 @@ class ClusterActivity:
             del self._samples[interval], self._points[interval]
 
     def _merge_migrations(self, reports: Iterable[Report]) -> list[Migration]:
-        table = self._node.config.table
+        table = self._node.config.metadata
         found = {number: _migration(number, move, "waiting") for number, move in table.moves.items()}
         found |= {each.id: each for report in reports for each in report.migrations}
         for ended in table.ended:

@@ -45,7 +45,7 @@ def gather_view(node: Node, on_done: Callable[[ClusterView], object]) -> None:
 
 def node_report(node: Node) -> NodeReport:
     """Describe this node, its replicas, and what it knows about the others."""
-    table, process, slots = node.config.table, node.process, node.slot_map.ranges()
+    table, process, slots = node.config.metadata, node.process, node.slot_map.ranges()
     shards = {}
     for shard_ctx in node.listed_shards():
         group, raft = shard_ctx.shard.group, shard_ctx.shard.raft

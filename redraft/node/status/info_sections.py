@@ -26,7 +26,7 @@ def raft(node: Node) -> dict[str, Any]:
         "raft_shards_led": status.shards_led,
         "raft_pulses": len(node.network.inbound.keepalive_peers()),
         "raft_forgetful": int(node.network.state_loss.is_amnesiac(node.id)),
-        "cluster_feature_level": node.config.table.level,
+        "cluster_feature_level": node.config.metadata.level,
         "clock_offset_ms": node.network.clock_offsets.offset_ms,
         "clock_is_wrong": int(node.network.clock_offsets.is_skewed),
         "state_clock_offset_ms": max((each.clocks.state_offset_ms for each in totals.local_replicas(node)), key=abs),
@@ -39,7 +39,7 @@ def shards(node: Node) -> dict[str, Any]:
         "shards": len(node.listed_shards()),
         "shards_at_rest": sum([shard_ctx.is_quiesced for shard_ctx in node.listed_shards()]),
     }
-    table = node.config.table
+    table = node.config.metadata
     lines["slot_moves"] = len(table.moves)
     lines["slot_move_last_pause_usec"] = table.last_pause_us()
     lines["slot_move_longest_pause_usec"] = max(table.pauses_us(), default=0)

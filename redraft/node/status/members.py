@@ -14,7 +14,7 @@ def member_statuses(local: Node) -> list[MemberStatus]:
     leader = raft.leader
     shard_lags = _shard_lags(local)
     found = []
-    for node in sorted({*raft.conf.members(), *local.config.table.nodes}):
+    for node in sorted({*raft.conf.members(), *local.config.metadata.nodes}):
         if node in raft.conf.learners and local.network.members.is_removed(node):
             continue  # it remains a learner only to learn of its removal
         progress = leader.followers.get(node) if leader is not None else None

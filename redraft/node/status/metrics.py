@@ -69,7 +69,7 @@ def _nodes_up(node: Node) -> Samples:
 
 
 def _last_pause_seconds(node: Node) -> float:
-    return node.config.table.last_pause_us() / 1e6
+    return node.config.metadata.last_pause_us() / 1e6
 
 
 NODE_METRICS: tuple[tuple[Metric, Callable[[Node], Samples]], ...] = (
@@ -173,8 +173,8 @@ NODE_METRICS: tuple[tuple[Metric, Callable[[Node], Samples]], ...] = (
     _scalar("redraft_clock_offset_seconds", GAUGE, "How far this node's clock is ahead of the majority's.",
         lambda node: node.network.clock_offsets.offset_ms / 1000),
     _scalar("redraft_feature_level", GAUGE, "Cluster feature level; rises once all nodes are upgraded.",
-        lambda node: node.config.table.level),
-    _scalar("redraft_slot_moves", GAUGE, "Slot migrations in progress.", lambda node: len(node.config.table.moves)),
+        lambda node: node.config.metadata.level),
+    _scalar("redraft_slot_moves", GAUGE, "Slot migrations in progress.", lambda node: len(node.config.metadata.moves)),
     _scalar("redraft_slot_move_pause_seconds", GAUGE, "How long the last migration paused access to its slots.",
         _last_pause_seconds),
 

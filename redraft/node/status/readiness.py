@@ -54,7 +54,7 @@ def reaches_leader(node: Node, shard_ctx: ShardContext) -> bool:
     also requires that it reaches a quorum itself; while replicas move, of the new ones or of all.
     """
     leader, shard = shard_ctx.redirect.reachable_leader(), shard_ctx.shard
-    record = node.config.table.shards.get(shard.group)
+    record = node.config.metadata.shards.get(shard.group)
     if leader == NO_NODE or record is None or shard.raft.conf.has(node.id):
         return leader != NO_NODE
     holders = (*record.replicas, *record.leaving)

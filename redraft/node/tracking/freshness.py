@@ -67,7 +67,9 @@ class Freshness:
         poll = _Poll(node.clock.monotonic_ns(), {})
         self._polls = [*self._polls[-MAX_LAG_NS // INTERVAL_NS :], poll]
         on_done = partial(self._on_answer, poll)
-        for member in sorted({node.id, *node.config.table.nodes}):  # separately, so that a silent one delays no other
+        for member in sorted(
+            {node.id, *node.config.metadata.nodes}
+        ):  # separately, so that a silent one delays no other
             self._queries.ask(PROGRESS, None, [member], on_done, timeout_ms=MAX_LAG_NS // 1_000_000)
 
     def is_lagging(self, shard_index: int) -> bool:
@@ -77,7 +79,7 @@ class Freshness:
         for asked_ns, targets in self._polls:
             if asked_ns > complete_ns and shard_index in targets:
                 commit, version = targets[shard_index]
-                if self.has_delivered(shard_index, commit) and self._node.config.table.version >= version:
+                if self.has_delivered(shard_index, commit) and self._node.config.metadata.version >= version:
                     complete_ns = self._complete_ns[shard_index] = asked_ns
         return now_ns - complete_ns > MAX_LAG_NS
 
@@ -89,4 +91,4 @@ class Freshness:
     def _progress(self, _sender: NodeId, _question: None) -> Progress:
         led = [each for each in self._node.shards if each.is_effective_leader()]
         commits: dict[int, int] = {each.shard_index: each.shard.raft.commit_index for each in led}
-        return Progress(self._node.config.table.version, commits)
+        return Progress(self._node.config.metadata.version, commits)

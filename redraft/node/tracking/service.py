@@ -121,7 +121,7 @@ class TrackingService:
     def _tick(self) -> None:
         self._schedule_tick()
         self._freshness.poll()
-        destinations = [shard_index_of(move.to) for move in self._node.config.table.moves.values()]
+        destinations = [shard_index_of(move.to) for move in self._node.config.metadata.moves.values()]
         if lagging := set(filter(self._freshness.is_lagging, [*self._node.slot_map.all_shards(), *destinations])):
             self._invalidate_shards(lagging)
         self.redirects.tick()
@@ -162,7 +162,7 @@ class TrackingService:
     def _invalidate_shards(self, shards: set[int]) -> None:
         """Empty the caches that may have keys of these shards, including keys that are migrating to them."""
         self._recent.add_unknown()
-        moves = self._node.config.table.moves.values()
+        moves = self._node.config.metadata.moves.values()
         shards = shards | {shard_index_of(move.source) for move in moves if shard_index_of(move.to) in shards}
         for client in self.clients.values():
             is_starting = client.group is not None and client.group.starts_tracking

@@ -44,7 +44,11 @@ class Availability:
 
     def leader_of(self, shard: int) -> NodeId:
         """The node to ask for a shard's lock; NO_NODE if there is none."""
-        if shard >= len(self._node.shards) or self._node.config.table.recovery or self._node.table.level < TRANSACTIONS:
+        if (
+            shard >= len(self._node.shards)
+            or self._node.config.metadata.recovery
+            or self._node.table.level < TRANSACTIONS
+        ):
             return NO_NODE
         leader = self._messenger.leader_of(shard)
         return NO_NODE if self._messenger.busy_error(leader) else leader

@@ -70,7 +70,7 @@ class PeerQueries:
 
     def is_available(self) -> bool:
         """Whether the cluster's feature level allows queries between nodes."""
-        return self._node.config.table.level >= PEER_QUERIES
+        return self._node.config.metadata.level >= PEER_QUERIES
 
     def can_reach(self, node: NodeId) -> bool:
         """Whether a query would be sent to a node."""

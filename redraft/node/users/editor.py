@@ -121,7 +121,7 @@ class UserEditor:
         """Start an attempt. Returns whether the request has finished already."""
         if self._clock.monotonic_ns() >= request.deadline_ns:
             self._finish(CommandError(NOT_CHANGED))
-        elif self._replica.is_behind or self._config.table.level < USERS or not self._config.raft.leader_id:
+        elif self._replica.is_behind or self._config.metadata.level < USERS or not self._config.raft.leader_id:
             self._retry_later()
         else:
             try:
@@ -135,7 +135,7 @@ class UserEditor:
     def _commit(self, request: _Request, wanted: dict[bytes, Rules | None]) -> None:
         self._is_waiting, request.names = True, tuple(wanted)
         changed = {name: rules for name, rules in wanted.items() if self._differs(name, rules)}
-        declared = request.declares() if self._config.table.level >= DECLARED_USERS else {}
+        declared = request.declares() if self._config.metadata.level >= DECLARED_USERS else {}
         if changed or declared:
             reads_all = request.reads_all or changed != wanted
             change = ChangeUsers(changed, self._config.users.index, self._clock.now_ms(), reads_all, declared)

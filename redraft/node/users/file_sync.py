@@ -61,7 +61,7 @@ class FileSync:
     def step(self, *, goes_first: bool = True) -> None:
         """Start committing, as soon as the feature level allows it. The edits hold here already, so they go before
         the clients' changes, which they would otherwise undo."""
-        if self._is_due and self._node.config.table.level >= USERS:
+        if self._is_due and self._node.config.metadata.level >= USERS:
             self._is_due = False
             self._editor.submit(
                 self._changes,
@@ -80,7 +80,7 @@ class FileSync:
         state, before = self._store.state, self.known(origin)
         state.declared = (state.declared or {}) | {origin: users}
         self._store.save()
-        if len(self._node.config.table.nodes) > 1 and self._node.config.table.level >= USERS:
+        if len(self._node.config.metadata.nodes) > 1 and self._node.config.metadata.level >= USERS:
             logged, was_idle = self._node.config.users.declared, not self._unannounced
             for name in {**logged, **before, **users}:
                 rules = users.get(name)

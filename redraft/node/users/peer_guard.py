@@ -44,4 +44,4 @@ class PeerGuard:
 
     def cuts_off_peers(self, default: User) -> bool:
         """Whether this node has peers that it would reject with this default user."""
-        return len(self._node.config.table.nodes) > 1 and not (self._node.settings.peer_key or is_open(default))
+        return len(self._node.config.metadata.nodes) > 1 and not (self._node.settings.peer_key or is_open(default))

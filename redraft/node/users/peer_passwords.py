@@ -116,7 +116,7 @@ class PeerPasswords:
         more_open = self._more_open()
         for node in more_open:
             if node not in self._reported:
-                address = self._node.config.table.nodes[node].address
+                address = self._node.config.metadata.nodes[node].address
                 log.warning(
                     "node %d at %s accepts clients without a password, unlike other nodes; %s", node, address, _ADVICE
                 )
@@ -127,7 +127,7 @@ class PeerPasswords:
         self.step()
 
     def _others(self) -> list[NodeId]:
-        return sorted(self._node.config.table.nodes.keys() - {self._node.id})
+        return sorted(self._node.config.metadata.nodes.keys() - {self._node.id})
 
     def _peers(self) -> dict[NodeId, DefaultLogin]:
         heard, own = self._heard, self._own
@@ -136,11 +136,11 @@ class PeerPasswords:
         }
 
     def _has_heard_all(self) -> bool:
-        return self._node.id in self._node.config.table.nodes and len(self._peers()) == len(self._others())
+        return self._node.id in self._node.config.metadata.nodes and len(self._peers()) == len(self._others())
 
     def _more_open(self) -> list[NodeId]:
         logins = self._peers()
-        if self._own is not None and self._node.id in self._node.config.table.nodes:
+        if self._own is not None and self._node.id in self._node.config.metadata.nodes:
             logins[self._node.id] = self._own
         anonymous = sorted(node for node, each in logins.items() if each.is_anonymous)
         return anonymous if len(anonymous) < len(logins) else []
@@ -148,7 +148,7 @@ class PeerPasswords:
     def _follow_peers(self) -> None:
         peers, config = self._peers(), self._node.config
         record = config.users.records.get(DEFAULT_USER)
-        is_current = self._node.id in config.table.nodes  # not replaying what preceded its join
+        is_current = self._node.id in config.metadata.nodes  # not replaying what preceded its join
         if is_current and record and record.rules and not parse_user(DEFAULT_USER, record.rules).nopass:
             self._inherit(None)  # the cluster's definition protects this node from now on
             return

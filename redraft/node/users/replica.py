@@ -88,7 +88,7 @@ class UserReplica:
         """Call `on_done` once the applied records of these users are in effect on all reachable nodes."""
         records = self._config.users.records
         changed = {name: records[name] for name in names if name in records}
-        self._queries.ask(CHANGED_USERS, changed, self._config.table.nodes, lambda _: on_done())
+        self._queries.ask(CHANGED_USERS, changed, self._config.metadata.nodes, lambda _: on_done())
 
     def on_applied(self) -> None:
         """Follow the metadata log."""

@@ -86,7 +86,9 @@ class StartupGate:
     def _depends_on_peers(self) -> bool:
         config = self._node.config
         return (
-            bool(self._node.settings.peer_key) and not config.raft.is_alone and config.table.can_raise_level_to(USERS)
+            bool(self._node.settings.peer_key)
+            and not config.raft.is_alone
+            and config.metadata.can_raise_level_to(USERS)
         )
 
     def _why_unconfirmed(self) -> str:
@@ -122,7 +124,7 @@ class StartupGate:
     def _poll(self) -> None:
         node, now_ns = self._node, self._node.clock.monotonic_ns()
         raft, is_late = node.config.raft, now_ns >= self._deadline_ns
-        is_joining = node.id not in raft.first_conf.voters and node.id not in node.config.table.nodes
+        is_joining = node.id not in raft.first_conf.voters and node.id not in node.config.metadata.nodes
         is_current = bool(raft.leader_id) and node.config.applied_term == raft.term
         self._is_catching_up = not is_current
         if is_current or (is_late and not is_joining):

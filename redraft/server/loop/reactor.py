@@ -109,7 +109,7 @@ class Reactor:
         self.writer = Writer(node, self._epoll, self.close, self.wake)
         node.scripting.busy.poll_sockets = self._serve_while_busy
         self._busy_responder = BusyResponder(
-            node.scripting.busy, node.peers, node.registry, node.table, node.clock_word, node.clients.gatherer
+            node.scripting.busy, node.peers, node.registry, node.table, node.clock_report, node.clients.gatherer
         )
         self._intercepted: set[Session] = set()
         """Peer sessions that were read during a script, and may have deferred frames."""

@@ -44,7 +44,7 @@ def keepalive_config(node: Node) -> KeepaliveConfig:
     settings, caller = node.settings, node.network.dialer
     return KeepaliveConfig(
         caller.id, caller.cluster.id, caller.cluster.secret, caller.cluster.password, caller.incarnation,
-        caller.introduction, caller.address, caller.meets_older, node.network.members.peer_addresses(),
+        caller.introduction, caller.address, caller.may_have_legacy_peers, node.network.members.peer_addresses(),
         peer_options(settings) if settings.tls_cluster else {},
     )  # fmt: skip
 

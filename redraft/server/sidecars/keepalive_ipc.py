@@ -26,7 +26,7 @@ class KeepaliveConfig(msgspec.Struct, frozen=True):
     incarnation: str
     introduction: Introduction
     address: str
-    meets_older: bool
+    may_have_legacy_peers: bool = msgspec.field(name="meets_older")
     peers: dict[NodeId, str]
     """The addresses of the other nodes."""
     tls: dict[str, Any] = {}

@@ -251,7 +251,7 @@ class CheckpointExporter:
         return point.keyspace.ownership or Ownership(self._node.slot_map.initial_slots(group))
 
     def _require_no_migration(self) -> None:
-        if self._node.config.table.moves:
+        if self._node.config.metadata.moves:
             raise StorageError(_MIGRATING)
 
     async def _require_all_slots(

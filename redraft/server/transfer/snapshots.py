@@ -292,7 +292,7 @@ class SnapshotReceiver:
     def _cache_share_bytes(self) -> int:
         """This shard's share of the unused value cache. All of a new node's snapshots may be loaded at once."""
         node, cache = self._node, self._node.memory.value_cache
-        replicas = sum(node.id in shard.replicas for shard in node.config.table.shards.values())
+        replicas = sum(node.id in shard.replicas for shard in node.config.metadata.shards.values())
         return max(0, cache.limit_bytes - cache.resident_bytes) // (replicas or len(node.shards))
 
     def _prepare(self, cache_bytes: int) -> None:

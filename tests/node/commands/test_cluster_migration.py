@@ -102,7 +102,7 @@ def test_metadata_changes_are_rejected_in_transactions_and_scripts(fleet: Fleet,
     assert replies == [b"OK", b"QUEUED", [refusal], b"PONG"]
     script = f"EVAL return(redis.pcall(unpack(ARGV))) 0 CLUSTER MIGRATION {words}"
     assert say(fleet, client, script) == [refusal]
-    assert not fleet[1].node.config.table.last_move
+    assert not fleet[1].node.config.metadata.last_move
 
 
 def test_an_empty_id_matches_no_task(fleet: Fleet) -> None:
@@ -124,7 +124,7 @@ def test_a_task_covers_only_slots_that_are_not_already_migrating(fleet: Fleet) -
 
 def test_a_task_is_reported_before_its_new_shard_exists_locally(fleet: Fleet) -> None:
     config = fleet[3].node.config
-    config.tables.append(config.table.after(SplitShard(GroupId(1), (((0, 99),),), 0)))
+    config.versions.append(config.metadata.after(SplitShard(GroupId(1), (((0, 99),),), 0)))
     client = fleet[3].connect()
     client.ask("CLUSTER MIGRATION STATUS ALL")
     with mock.patch.object(fleet[3], "_check"):
@@ -141,7 +141,7 @@ def test_a_node_with_stale_metadata_does_not_claim_migrated_slots(fleet: Fleet) 
         client.ask("CLUSTER MIGRATION IMPORT 5000 5000")
         fleet.settle()
     fleet.pass_time(40 * RAFT_TICK_MS)
-    assert fleet[1].node.config.table.shards[GroupId(2)].slots == ((4096, 8191),)
+    assert fleet[1].node.config.metadata.shards[GroupId(2)].slots == ((4096, 8191),)
     assert client.replies() == [tasks(fleet, 2, "ALL")[0]["id"]]
 
 

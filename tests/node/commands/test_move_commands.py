@@ -103,13 +103,13 @@ def test_a_split_at_a_slot_is_idempotent_during_and_after_the_split(fleet: Fleet
     assert [ask(fleet, "REDRAFT SPLIT 2 AT 5000") for _ in range(2)] == [[1], [1]]
     finish_moves(fleet)
     assert ask(fleet, "REDRAFT SPLIT 2 AT 5000") == []
-    assert len(fleet[3].node.config.table.shards) == 5
+    assert len(fleet[3].node.config.metadata.shards) == 5
 
 
 @pytest.mark.parametrize(("line", "numbers"), [("REDRAFT SPLIT 2", [1]), ("REDRAFT SPLIT 2 INTO 4", [1, 2, 3])])
 def test_a_split_into_parts_is_repeated_only_with_the_again_option(fleet: Fleet, line: str, numbers: list[int]) -> None:
     assert ask(fleet, line) == numbers
-    while fleet[3].node.config.table.moves:
+    while fleet[3].node.config.metadata.moves:
         assert ask(fleet, line) == numbers
         fleet.pass_time(RAFT_TICK_MS)
     ask(fleet, "REDRAFT MOVE 9000 1")  # what other shards do makes no difference
@@ -119,7 +119,7 @@ def test_a_split_into_parts_is_repeated_only_with_the_again_option(fleet: Fleet,
     fleet.pass_time(40 * RAFT_TICK_MS)
     for node in (1, 2, 3):
         assert str(ask(fleet, line, node)).startswith("ERR shard 2 is divided so already: to split it again, add")
-    assert len(fleet[3].node.config.table.shards) == 4 + len(numbers)
+    assert len(fleet[3].node.config.metadata.shards) == 4 + len(numbers)
     assert ask(fleet, f"{line} AGAIN") == [number + len(numbers) + 1 for number in numbers]
 
 
@@ -135,7 +135,7 @@ def test_a_split_is_new_if_the_shard_has_changed_since_the_last_one(fleet: Fleet
     for line in before:
         ask(fleet, f"REDRAFT {line}")
         finish_moves(fleet)
-    last_move = fleet[3].node.config.table.last_move
+    last_move = fleet[3].node.config.metadata.last_move
     assert ask(fleet, "REDRAFT SPLIT 2") == [last_move + 1]
 
 
@@ -180,7 +180,7 @@ def test_migrations_of_one_shard_queue_while_disjoint_pairs_run_concurrently(fle
     fleet[2].node.raft_tick()
     assert [*fleet[2].node.migration.manager.progress] == [1, 3]
     finish_moves(fleet)
-    ends = [(each.end.move, each.end.is_done) for each in fleet[3].node.config.table.ended]
+    ends = [(each.end.move, each.end.is_done) for each in fleet[3].node.config.metadata.ended]
     assert ends[-1] == (2, True)
     assert sorted(ends) == [(1, True), (2, True), (3, True)]
 
@@ -249,7 +249,7 @@ def test_a_merge_uses_current_slots_despite_stale_metadata(fleet: Fleet, missed:
         finish_moves(fleet)
         assert say(fleet, client, "REDRAFT MERGE 1 2") == []
     finish_moves(fleet)
-    shards = fleet[1].node.config.table.shards
+    shards = fleet[1].node.config.metadata.shards
     assert not shards[GroupId(2)].slots
     assert [group for slot in (5000, 9000) for group in shards if slot in in_ranges(shards[group].slots)] == owners
 
@@ -279,4 +279,4 @@ def test_a_split_is_not_planned_from_metadata_that_lacks_a_finished_migration(fl
     assert str(*client.replies()).endswith("[STALE_SPLIT]")
     assert ask(fleet, "REDRAFT SPLIT 2 AT 5000") == [2]
     finish_moves(fleet)
-    assert fleet[1].node.config.table.shards[GroupId(2)].slots == ((4096, 4999),)
+    assert fleet[1].node.config.metadata.shards[GroupId(2)].slots == ((4096, 4999),)

@@ -71,7 +71,7 @@ def test_every_node_gets_each_change_once_while_the_cluster_is_rearranged(layout
     listeners = [listen(fleet, node) for node in fleet.worlds]
     logs = [record_keys(fleet, node) for node in fleet.worlds]
     keys = write_during(fleet, *commands, rounds=120 if "REPLICAS" in commands[0] else 30)
-    table = fleet[1].node.config.table
+    table = fleet[1].node.config.metadata
     assert not table.moves
     assert not any(record.leaving for record in table.shards.values())
     assert [*map(keys_of, listeners)] == [*map(sorted, logs)] == [keys] * 3

@@ -251,7 +251,7 @@ def test_a_peer_restart_is_persisted_once_for_all_shards() -> None:
 
 
 def test_the_metadata_cost_of_a_split_is_linear_in_its_parts() -> None:
-    table = founded(1)[1].node.config.table
+    table = founded(1)[1].node.config.metadata
 
     def cost(parts: int) -> float:
         change = SplitShard(FIRST_SHARD_GROUP, tuple(((slot, slot),) for slot in range(parts)), 0)

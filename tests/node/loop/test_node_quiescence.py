@@ -114,7 +114,7 @@ def test_metadata_can_change_on_a_quiesced_cluster(fleet: Fleet, node: int) -> N
     client = fleet[node].connect()
     client.ask("REDRAFT REMOVE 3")
     fleet.settle()
-    assert all(3 in world.node.config.table.leaving() for world in fleet.worlds.values())
+    assert all(3 in world.node.config.metadata.leaving() for world in fleet.worlds.values())
     live(fleet, 10 * SECOND)
     assert client.replies() == [b"OK"]
 
@@ -142,7 +142,7 @@ def test_an_older_peer_disables_node_quiescence() -> None:
     fleet.start(3)
     fleet.elect()
     live(fleet, 2 * ALL_REST)
-    assert fleet[1].node.config.table.level == FULL_QUIESCENCE - 1
+    assert fleet[1].node.config.metadata.level == FULL_QUIESCENCE - 1
     assert not any(
         world.node.shards[0].shard.raft.is_quiesced or world.node.config.raft.is_quiesced
         for world in fleet.worlds.values()

@@ -209,7 +209,7 @@ def test_slots_can_migrate_from_a_quiesced_shard(fleet: Fleet) -> None:
     assert not leader.holds_lease
     fleet[3].node.network.proposals.propose(MoveSlots(((4096, 8191),), GroupId(3)), lambda _: None)
     fleet.pass_time(ALL_REST)
-    assert not fleet[3].node.config.table.moves
+    assert not fleet[3].node.config.metadata.moves
     assert say(fleet, client, *[f"GET {key}" for key in KEYS]) == [b"v"] * 4
     fleet.pass_time(2 * ALL_REST)
     assert resting(fleet)[1] == [1, 2, 3]

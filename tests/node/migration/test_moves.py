@@ -176,7 +176,7 @@ def test_a_cancelled_migration_changes_nothing(fleet: Fleet) -> None:
     fleet[3].node.network.proposals.propose(MoveSlots(slots, GroupId(1)), lambda _: None)
     fleet[3].node.network.proposals.propose(CancelMove(1), lambda _: None)
     finish_moves(fleet)
-    (ended,) = fleet[1].node.config.table.ended
+    (ended,) = fleet[1].node.config.metadata.ended
     assert not ended.end.is_done
     assert say(fleet, client, *[f"GET {key}" for key in KEYS], "DBSIZE") == [b"v"] * len(KEYS) + [len(KEYS)]
     assert [holders(fleet, 3, key) for key in moved] == [[1]] * len(moved)
@@ -211,7 +211,7 @@ def test_internal_replies_from_two_shards_are_not_sent_to_a_socket(fleet: Fleet)
         fleet[2].frames += fleet[2].node.take_frames()
         assert registry.take_outgoing().keys().isdisjoint(registry.sub_sessions.values())
     assert most == 2
-    assert not fleet[2].node.config.table.moves
+    assert not fleet[2].node.config.metadata.moves
 
 
 def test_a_migration_spans_several_ticks_when_one_node_leads_both_shards() -> None:
@@ -226,7 +226,7 @@ def test_a_migration_spans_several_ticks_when_one_node_leads_both_shards() -> No
     node.network.proposals.propose(MoveSlots(ranges_of({key_slot(name.encode())}), GroupId(4)), lambda _: None)
     fleet[1].clock.look_ns = 1_000_000
     brought = [0]
-    while node.config.table.last_move == 0 or node.config.table.moves:
+    while node.config.metadata.last_move == 0 or node.config.metadata.moves:
         node.raft_tick()
         fleet.tick_all()
         brought.append(len(node.shards[3].shard.keyspace.databases[0]))
@@ -278,7 +278,7 @@ def test_leftover_source_keys_are_neither_counted_nor_iterated(fleet: Fleet, mon
     client, tag = fleet[2].connect(), "{" + keys_at(fleet, 1)[0] + "}"
     say(fleet, client, *(f"SET {tag}{number} v" for number in range(60)))
     ask_to_move(fleet, [tag], 2)
-    while fleet[1].node.config.table.moves:
+    while fleet[1].node.config.metadata.moves:
         fleet.pass_time(RAFT_TICK_MS)
     assert fleet[2].node.shards[1].shard.keyspace.databases[0].size > 50
     monkeypatch.setattr("redraft.keyspace.slot_counts.slots_of", None)
@@ -296,7 +296,7 @@ def test_source_cleanup_emits_no_keyspace_events(fleet: Fleet, monkeypatch: pyte
     tag = "{" + keys_at(fleet, 1)[0] + "}"
     say(fleet, client, *(f"SET {tag}{number} v PX 2000" for number in range(60)))
     ask_to_move(fleet, [tag], 0)
-    while fleet[1].node.config.table.moves:
+    while fleet[1].node.config.metadata.moves:
         fleet.pass_time(RAFT_TICK_MS)
     say(fleet, client, *(f"PERSIST {tag}{number}" for number in range(60)))
     fleet.pass_time(RAFT_TICK_MS)
@@ -338,7 +338,7 @@ def test_slots_can_migrate_back_as_soon_as_cleanup_finishes(fleet: Fleet) -> Non
     for to in (2, 1):
         began_ns = fleet[2].clock.ns
         ask_to_move(fleet, [key], to)
-        while fleet[1].node.config.table.moves:
+        while fleet[1].node.config.metadata.moves:
             fleet.pass_time(RAFT_TICK_MS)
         times_ms.append((fleet[2].clock.ns - began_ns) // 1_000_000)
     assert max(times_ms) <= 400
@@ -349,7 +349,7 @@ def test_a_node_without_metadata_serves_no_commands_for_the_initial_slots(fleet:
     ask_to_move(fleet, keys_at(fleet, 1), 2)
     finish_moves(fleet)
     node = fleet[2].node
-    node.config.tables[1:] = []
+    node.config.versions[1:] = []
     slot_map = SlotMap(node, 4)
     assert slot_map.refresh()
     assert slot_map.shard_indexes == [FROZEN] * SLOT_COUNT
@@ -360,12 +360,12 @@ def test_a_leader_without_metadata_lets_scripts_use_the_initial_slots_of_its_sha
     ask_to_move(fleet, keys_at(fleet, 1), 2)
     finish_moves(fleet)
     node, key, other = fleet[2].node, keys_at(fleet, 3)[0], keys_at(fleet, 0)[0]
-    node.config.tables[1:] = []
+    node.config.versions[1:] = []
     node.slot_map.refresh()
     client, call = fleet[1].connect(), "EVAL return(redis.call(unpack(ARGV)))"
     assert say(fleet, client, "MULTI", f"{call} 1 {key} INCR {key}", f"INCR {key}", "EXEC")[-1] == [1, 2]
     assert say(fleet, client, f"{call} 1 {key} INCR {other}", f"GET {other}") == [1, b"1"]
-    assert not node.config.table.shards
+    assert not node.config.metadata.shards
 
 
 def test_slots_transferred_to_a_shard_that_does_not_exist_locally_are_frozen(fleet: Fleet) -> None:
@@ -373,7 +373,7 @@ def test_slots_transferred_to_a_shard_that_does_not_exist_locally_are_frozen(fle
     keys = keys_at(fleet, 0)
     ask_to_move(fleet, keys, 3)
     node = fleet[2].node
-    [number] = node.config.table.moves
+    [number] = node.config.metadata.moves
     slot_map = SlotMap(cast(Any, SimpleNamespace(config=node.config, shards=node.shards[:3])), 4)
     slot_map.completed_moves = {number}
     assert slot_map.refresh()
@@ -407,9 +407,9 @@ def test_waiting_for_destination_cleanup_does_not_count_as_an_attempt(
         fleet.pass_time(20 * RAFT_TICK_MS)
         ask_to_move(fleet, moved, 0)
         fleet.pass_time(40 * RAFT_TICK_MS)
-        assert fleet[1].node.config.table.moves
+        assert fleet[1].node.config.metadata.moves
     finish_moves(fleet)
-    assert [each.end.attempts for each in fleet[1].node.config.table.ended] == [1, 1]
+    assert [each.end.attempts for each in fleet[1].node.config.metadata.ended] == [1, 1]
 
 
 @pytest.mark.parametrize("is_source", [True, False])

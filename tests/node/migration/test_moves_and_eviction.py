@@ -54,7 +54,7 @@ def fill(fleet: Fleet, policy: str = "allkeys-lru") -> int:
 def finish(fleet: Fleet) -> None:
     finish_moves(fleet)
     fleet.pass_time(5 * RAFT_TICK_MS)
-    assert fleet[1].node.config.table.last_move
+    assert fleet[1].node.config.metadata.last_move
     assert [world.node.memory.duplicates.total_bytes() for world in fleet.worlds.values()] == [0, 0, 0]
 
 
@@ -128,7 +128,7 @@ def test_a_cancelled_move_evicts_nothing(fleet: Fleet, monkeypatch: pytest.Monke
 
     fill(fleet)
     move_with(fleet, monkeypatch, cancel)
-    assert fleet[1].node.config.table.shards[GroupId(2)].slots
+    assert fleet[1].node.config.metadata.shards[GroupId(2)].slots
     assert ask(fleet, "DBSIZE") == [len(KEYS)]
 
 

@@ -50,7 +50,7 @@ def test_a_library_is_on_all_shards_or_on_none(fleet: Fleet, is_deleted: bool, s
     fleet[1].node.network.proposals.propose(MoveSlots(((5000, 5100),), GroupId(1)), lambda _: None)
     for _ in range(20):
         fleet.pass_time(RAFT_TICK_MS)
-    assert not fleet[1].node.config.table.moves
+    assert not fleet[1].node.config.metadata.moves
     assert client.replies() == []
     fleet.heal()
     fleet.pass_time(10 * RAFT_TICK_MS)

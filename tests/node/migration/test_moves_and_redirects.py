@@ -75,7 +75,7 @@ def test_no_command_sees_a_partly_migrated_slot(
     asked = dict.fromkeys(clients, 0)
     parted = rounds_after = 0
     while rounds_after < 100:  # until every node knows of the migration
-        rounds_after += not any(world.node.config.table.moves for world in fleet.worlds.values()) and parted > 0
+        rounds_after += not any(world.node.config.metadata.moves for world in fleet.worlds.values()) and parted > 0
         parted += 0 < sum(there.peek(key.encode()) is not None for key in keys) < len(keys)
         for node, client in clients.items():
             told[node] += client.replies()

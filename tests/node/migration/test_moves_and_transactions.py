@@ -39,7 +39,7 @@ def start_move(fleet, to):
 def wait_for_owner(fleet, to):
     for _ in range(100):
         fleet.pass_time(RAFT_TICK_MS)
-        if not fleet[1].node.config.table.moves:
+        if not fleet[1].node.config.metadata.moves:
             break
     fleet.pass_time(2 * RAFT_TICK_MS)
     assert fleet[1].node.slot_map.shard_indexes[SLOT] == to - 1
@@ -88,9 +88,9 @@ def test_a_migration_finishes_under_constant_cross_shard_load(layout):
         answers = {client: [each for each in client.replies() if not isinstance(each, bytes)] for client in clients}
         idle = [client for client in clients if answers[client]]
         results += [answers[client][0] for client in idle]
-        if fleet[1].node.config.table.ended:
+        if fleet[1].node.config.metadata.ended:
             break
-    assert fleet[1].node.config.table.ended[0].end.attempts == 1
+    assert fleet[1].node.config.metadata.ended[0].end.attempts == 1
     fleet.pass_time(3 * RAFT_TICK_MS)
     results += [client.replies()[-1] for client in clients if client not in idle]
     assert sorted(results) == [[number + 1] * 4 for number in range(len(results))]

@@ -40,7 +40,7 @@ def test_a_watched_key_that_was_changed_elsewhere_makes_the_transaction_fail(fle
         for _ in range(10):
             tick()
         fleet[2].node.raft_tick()
-    assert not fleet[1].node.config.table.moves
+    assert not fleet[1].node.config.metadata.moves
     other.ask(f"SET {WATCHED} changed")
     for _ in range(5):
         tick()

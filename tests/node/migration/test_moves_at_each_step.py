@@ -66,7 +66,7 @@ STEPS: dict[str, Callable[[Fleet], object]] = {
     "sealed": leaving,
     "owned": lambda fleet: getattr(coming(fleet), "is_owned", False),
     "given": lambda fleet: getattr(leaving(fleet), "is_transferred", False),
-    "ended": lambda fleet: fleet[CONFIG].node.config.table.ended,
+    "ended": lambda fleet: fleet[CONFIG].node.config.metadata.ended,
 }
 """For each step, a predicate for whether the migration has reached it."""
 
@@ -132,7 +132,7 @@ def test_a_migration_cancelled_at_any_step_is_rolled_back_or_completed(fleet: Fl
     move_until(fleet, step, lambda: client.ask("INCR k"))
     fleet[CONFIG].node.network.proposals.propose(CancelMove(1), lambda _: None)
     finish_moves(fleet)
-    (ended,) = fleet[CONFIG].node.config.table.ended
+    (ended,) = fleet[CONFIG].node.config.metadata.ended
     assert_only_in(fleet, DESTINATION if ended.end.is_done else SOURCE)
     assert not ended.end.is_done or step not in ("asked", "received")
     assert ended.end.is_done or step not in ("owned", "given", "ended")
@@ -207,7 +207,7 @@ def test_a_migration_completes_only_once_a_destination_quorum_has_it(fleet: Flee
     move_until(fleet, "closed", lambda: client.ask("INCR k"))
     with deaf(shard_ctx(fleet, DESTINATION, CONFIG).shard.raft), deaf(shard_ctx(fleet, DESTINATION, SOURCE).shard.raft):
         fleet.pass_time(4 * RAFT_TICK_MS)
-        assert not fleet[CONFIG].node.config.table.ended
+        assert not fleet[CONFIG].node.config.metadata.ended
         fleet.kill(DESTINATION)
     fleet.pass_time(40 * RAFT_TICK_MS)
     assert_only_in(fleet, DESTINATION)
@@ -235,6 +235,6 @@ def test_the_first_and_the_last_slot_move_like_any_other(fleet: Fleet) -> None:
     client = fleet[CONFIG].connect()
     say(fleet, client, *[f"SET {key} v" for key in keys.values()], f"REDRAFT MOVE 0-{SLOT_COUNT - 1} {SOURCE}")
     finish_moves(fleet)
-    assert fleet[CONFIG].node.config.table.shards[GroupId(SOURCE)].slots == ((0, SLOT_COUNT - 1),)
+    assert fleet[CONFIG].node.config.metadata.shards[GroupId(SOURCE)].slots == ((0, SLOT_COUNT - 1),)
     assert [each.shard.keyspace.databases[0].size for each in fleet[CONFIG].node.shards] == [0, len(KEYS) + 2, 0, 0]
     assert say(fleet, client, *[f"GET {key}" for key in keys.values()]) == [b"v", b"v"]

@@ -62,7 +62,7 @@ def test_a_large_collection_arrives_unchanged(fleet: Fleet, monkeypatch: pytest.
     (left_ms,) = say(fleet, client, f"PTTL {TAG}hash")
     assert 90_000 < int(left_ms) <= 100_000  # type: ignore[call-overload]
     assert max(sizes) <= 8
-    assert fleet[1].node.config.table.ended[-1].end.keys == KEYS
+    assert fleet[1].node.config.metadata.ended[-1].end.keys == KEYS
     for world in fleet.worlds.values():
         world.node.shards[0].shard.keyspace.check()
 

@@ -54,7 +54,7 @@ def test_keys_stay_at_the_source_while_the_destination_is_out_of_memory(fleet: F
     assert say(fleet, client, f"SET {KEYS[0]} new", "SET a v") == [b"OK", b"OK"]
     leader.settings.maxmemory = 0
     fleet.pass_time(120 * RAFT_TICK_MS)
-    assert not leader.config.table.moves
+    assert not leader.config.metadata.moves
     assert keys_here(fleet) >= len(KEYS)
     assert say(fleet, client, f"GET {KEYS[0]}") == [b"new"]
 
@@ -67,7 +67,7 @@ def test_a_migration_proceeds_if_the_destination_can_evict(fleet: Fleet) -> None
     leader.settings.maxmemory_policy = "allkeys-lru"
     leader.shards[0].evictor.candidates.apply_policy()
     begin_move(fleet)
-    assert not leader.config.table.moves
+    assert not leader.config.metadata.moves
 
 
 def test_an_oversized_key_is_reported_and_the_migration_can_be_cancelled(
@@ -86,7 +86,7 @@ def test_an_oversized_key_is_reported_and_the_migration_can_be_cancelled(
     assert b"too large" in told["problem"]
     fleet[3].node.network.proposals.propose(CancelMove(1), lambda _: None)
     fleet.pass_time(20 * RAFT_TICK_MS)
-    assert not fleet[1].node.config.table.moves
+    assert not fleet[1].node.config.metadata.moves
     assert keys_here(fleet) == 0
     assert say(fleet, client, f"STRLEN {KEYS[30]}") == [5000]
 
@@ -100,5 +100,5 @@ def test_a_migration_reports_why_its_keys_were_rejected(fleet: Fleet, monkeypatc
     assert told["state"] == b"is stuck"
     assert b"ERR" in told["problem"]
     fleet.pass_time(120 * RAFT_TICK_MS)
-    assert not fleet[1].node.config.table.moves
+    assert not fleet[1].node.config.metadata.moves
     assert say(fleet, client, f"GET {KEYS[0]}") == [b"v"]

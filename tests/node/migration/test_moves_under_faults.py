@@ -111,7 +111,7 @@ def test_a_source_that_lost_its_seal_gives_up_slots_that_the_destination_owns(fl
     if is_cancelled:
         leader.network.proposals.propose(CancelMove(1), lambda _: None)
     finish_moves(fleet)
-    (ended,) = leader.config.table.ended
+    (ended,) = leader.config.metadata.ended
     assert ended.end.is_done
     assert say(fleet, client, f"GET {key}", f"SET {key} new", f"GET {key}", "DBSIZE") == [None, b"OK", b"new", 1]
 
@@ -199,7 +199,7 @@ def test_a_leader_with_stale_metadata_rejects_writes_to_slots_that_migrated_agai
     shard 3 owns the slot."""
     key, behind = key_of_second_shard(), fleet[2].node
     ask_to_move(fleet, key, 1)
-    assert behind.config.table.moves
+    assert behind.config.metadata.moves
     with deaf(behind.config.raft):
         finish_moves(fleet)
         ask_to_move(fleet, key, 3)

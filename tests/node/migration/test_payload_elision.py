@@ -62,7 +62,7 @@ def log_of(fleet: Fleet, node: int, group: int = 1) -> list[Entry]:
 
 def expect_moved_at_once(fleet: Fleet) -> None:
     """Assert that the first attempt delivered all keys to every replica of the first shard."""
-    assert fleet[1].node.config.table.ended[-1].end.attempts == 1
+    assert fleet[1].node.config.metadata.ended[-1].end.attempts == 1
     assert log_of(fleet, 1) == log_of(fleet, 2) == log_of(fleet, 3)
     for world in fleet.worlds.values():
         assert [world.node.shards[0].shard.keyspace.databases[0].peek(key.encode()) for key in KEYS] == [
@@ -174,7 +174,7 @@ def test_only_a_node_that_does_not_hold_the_source_is_sent_the_keys(monkeypatch:
     fleet.pass_time(40 * RAFT_TICK_MS)
     know_each_other(fleet)
     filled(fleet)
-    shards = fleet[1].node.config.table.shards
+    shards = fleet[1].node.config.metadata.shards
     (stranger,) = {*shards[GroupId(1)].replicas} - {*shards[GroupId(2)].replicas}
     sent = listen(fleet, monkeypatch)
     move(fleet)
@@ -222,7 +222,7 @@ def test_a_key_changed_before_the_copy_reaches_it_is_sent_once(monkeypatch: pyte
     move(fleet)
     finish_moves(fleet)
     assert client.replies() == [len(TEXT)]
-    assert fleet[1].node.config.table.ended[-1].end.keys == len(KEYS)
+    assert fleet[1].node.config.metadata.ended[-1].end.keys == len(KEYS)
 
 
 def test_a_cluster_with_an_older_node_uses_the_old_migration_format() -> None:

@@ -78,7 +78,7 @@ def test_clients_do_not_notice_an_outage_of_retired_shards(merges):
     watcher = fleet[3].connect()
     assert say(fleet, watcher, f"WATCH {A}") == [b"OK"]
     reshard(fleet, *(f"MERGE {each}" for each in merges))
-    assert plan(fleet[1].node.config.table) == []
+    assert plan(fleet[1].node.config.metadata) == []
     fleet.kill(1)
     assert say(fleet, watcher, "MULTI", f"SET {A} x", "EXEC") == [b"OK", b"QUEUED", None]
     for node in (2, 3):

@@ -143,7 +143,7 @@ def test_a_survivor_resolves_a_slot_with_two_owners_when_leases_are_disabled() -
     assert world.node.settings.max_clock_drift == world.node.settings.election_timeout
     assert [shard_ctx.shard.keyspace.database(0).size for shard_ctx in world.node.shards] == [1, 1]
     fleet.pass_time(40 * RAFT_TICK_MS)
-    assert world.node.config.table.recovery is Recovery.NONE
+    assert world.node.config.metadata.recovery is Recovery.NONE
     assert say(fleet, world.connect(), "GET a", "DBSIZE") == [b"new", 1]
     assert [shard_ctx.shard.keyspace.database(0).size for shard_ctx in world.node.shards] == [1, 0]
 
@@ -181,7 +181,7 @@ def test_writes_before_the_earliest_log_end_survive(seed: int, monkeypatch: pyte
     earliest = held.survive(random)
     fleet.start(1)
     fleet.pass_time(60 * RAFT_TICK_MS)
-    table = fleet[1].node.config.table
+    table = fleet[1].node.config.metadata
     assert (table.recovery, table.moves) == (Recovery.NONE, {})
     fleet[1].node.config.check()
     after = fleet[1].connect()

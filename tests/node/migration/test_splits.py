@@ -44,14 +44,14 @@ def finish(fleet: Fleet) -> None:
         hidden = [
             shard_ctx.shard.keyspace.hidden() for world in fleet.worlds.values() for shard_ctx in world.node.shards
         ]
-        if not fleet[1].node.config.table.moves and not any(hidden):
+        if not fleet[1].node.config.metadata.moves and not any(hidden):
             return
     raise AssertionError("a move has no end")
 
 
 def owners(fleet: Fleet) -> list[int]:
     """How many slots each shard has."""
-    shards = fleet[1].node.config.table.shards.values()
+    shards = fleet[1].node.config.metadata.shards.values()
     return [sum(last + 1 - first for first, last in shard.slots) for shard in shards]
 
 
@@ -163,7 +163,7 @@ def test_commands_received_before_a_node_learns_of_a_split_are_routed_correctly(
 def finish_without(fleet: Fleet, gone: int) -> None:
     for _ in range(200):
         fleet.pass_time(RAFT_TICK_MS)
-        if not fleet[1].node.config.table.moves:
+        if not fleet[1].node.config.metadata.moves:
             fleet.pass_time(10 * RAFT_TICK_MS)
             return
     raise AssertionError(f"a move has no end without node {gone}")
@@ -238,8 +238,8 @@ def test_the_last_node_of_a_cluster_bootstraps_a_new_shard_alone(fleet: Fleet) -
     fleet.kill(2)
     fleet.kill(3)
     node = fleet[1].node
-    table = node.config.table.after(SplitShard(GroupId(1), (((0, 99),),), 0)).after(ForceNewCluster(node.id))
-    node.config.tables.append(table)
+    table = node.config.metadata.after(SplitShard(GroupId(1), (((0, 99),),), 0)).after(ForceNewCluster(node.id))
+    node.config.versions.append(table)
     node.routing.refresh()
     fleet.pass_time(2 * RAFT_TICK_MS)
     assert node.shards[1].shard.raft.leader is not None

@@ -77,10 +77,12 @@ def test_a_migration_speeds_up_until_it_outpaces_client_writes(
                 world.node.raft_tick()
         fleet.tick_all()
         hastes |= {each.urgency for each in moving.progress.values() if each.phase == "follows"}
-        if fleet[2].node.config.table.ended:
+        if fleet[2].node.config.metadata.ended:
             break
     assert hastes >= {0, 1, 2}
-    assert fleet[2].node.config.table.ended[-1].end.keys < 8 * len(keys)  # without the speed-up, 20 times the key count
+    assert fleet[2].node.config.metadata.ended[-1].end.keys < 8 * len(
+        keys
+    )  # without the speed-up, 20 times the key count
 
 
 def test_a_node_that_was_idle_for_an_hour_is_busy_as_soon_as_clients_come() -> None:
@@ -136,4 +138,4 @@ def test_a_sealed_or_cancelled_migration_does_not_wait_for_the_key_count(
     fleet.pass_time(10 * RAFT_TICK_MS)
     key = next(key for key in map(str, range(99)) if key_slot(key.encode()) // 4096 == 1)
     assert say(fleet, fleet[2].connect(), f"SET {key} v") == [b"OK"]
-    assert bool(fleet[2].node.config.table.moves) is is_sealed
+    assert bool(fleet[2].node.config.metadata.moves) is is_sealed

@@ -484,12 +484,12 @@ def test_a_leader_rolled_back_just_after_a_removal_does_not_wait_for_that_node()
     fleet.kill(3)
     fleet[1].connect().ask("REDRAFT REMOVE 3")
     for _ in range(200):
-        if 3 not in fleet[1].node.config.table.nodes:
+        if 3 not in fleet[1].node.config.metadata.nodes:
             break
         fleet[1].node.raft_tick()
         fleet.tick_all()
     fleet.frames.clear()
-    assert [3 in fleet[node].node.config.table.nodes for node in (1, 2)] == [False, True]
+    assert [3 in fleet[node].node.config.metadata.nodes for node in (1, 2)] == [False, True]
     fleet.kill(1)
     put_back()
     fleet.start(1)
@@ -646,7 +646,7 @@ def test_adding_a_voter_needs_witnesses_while_an_initial_member_version_is_unkno
     with deaf(fleet[2].node.config.raft):
         fleet.elect(1)
         fleet.pass_time(500)
-        assert fleet[1].node.config.table.level < JOINT_PROMOTION
+        assert fleet[1].node.config.metadata.level < JOINT_PROMOTION
         raft.change_members(ConfChange((MemberChange(ChangeKind.ADD_LEARNER, NodeId(3)),), b"0"))
         fleet.pass_time(2000)
         assert raft.conf.learners == (3,)
@@ -690,11 +690,11 @@ def test_a_promotion_waiting_for_an_initial_member_does_not_block_removals() -> 
 def test_a_node_joining_just_after_an_absent_initial_member_is_removed_is_promoted() -> None:
     fleet = fleet_without_a_founder()
     change_table(fleet, Retire(NodeId(3)))
-    while 3 in fleet[1].node.config.table.nodes:
+    while 3 in fleet[1].node.config.metadata.nodes:
         fleet.pass_time(50)
     admit(fleet, 4)
     assert fleet[1].node.config.raft.conf.voters == (1, 2, 4)
-    assert fleet[1].node.config.table.level == NEWEST
+    assert fleet[1].node.config.metadata.level == NEWEST
 
 
 def test_a_node_that_lost_its_vote_for_an_unknown_voter_does_not_vote_in_that_term() -> None:

@@ -345,7 +345,7 @@ def test_a_single_node_contacted_by_a_later_member_stops_as_a_stale_copy() -> No
     alone.node.config.raft.campaign()
     alone.settle()
     pass_ticks(alone, 1000)
-    assert alone.node.config.table.last_node == 1
+    assert alone.node.config.metadata.last_node == 1
     with pytest.raises(OldCopyError, match="an old copy"):
         greet(node(2, "x", "came later"), alone)
     assert kept == [True]
@@ -466,7 +466,7 @@ def test_an_older_version_is_admitted_until_the_feature_level_rises(fleet: Fleet
 
 def test_a_dialer_falls_back_to_the_old_handshake() -> None:
     fleet, caller = Fleet(), node(2, "first")
-    caller.node.config.tables[:] = caller.node.config.tables[:1]
+    caller.node.config.versions[:] = caller.node.config.versions[:1]
     call = OutboundHandshake(caller.node.network.dialer, NodeId(1), b"FRAMES", b"n" * NONCE_BYTES)
     assert len(call.hello_command()) == 8
     words = call.on_refused("ERR wrong number of arguments for 'redraft|peer' command")

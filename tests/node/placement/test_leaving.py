@@ -124,4 +124,4 @@ def test_a_removed_node_limits_the_feature_level_during_its_grace_period() -> No
     assert fleet[3].node.network.members.was_removed()
     link.hang_up()
     fleet.pass_time(2000)
-    assert fleet[1].node.config.table.level == NEWER
+    assert fleet[1].node.config.metadata.level == NEWER

@@ -36,12 +36,12 @@ def say(fleet: Fleet, client: Client, line: str, *, wait_ms: int = 0) -> object:
 
 
 def nodes_known_to(fleet: Fleet, node: int) -> list[int]:
-    return sorted(fleet[node].node.config.table.nodes)
+    return sorted(fleet[node].node.config.metadata.nodes)
 
 
 def test_all_nodes_have_the_same_metadata(fleet: Fleet) -> None:
     fleet.pass_time(1000)
-    first, *others = [fleet[n].node.config.table for n in (1, 2, 3)]
+    first, *others = [fleet[n].node.config.metadata for n in (1, 2, 3)]
     assert first.version
     assert others == [first, first]
     assert nodes_known_to(fleet, 3) == [1, 2, 3]
@@ -74,16 +74,16 @@ def test_peers_relay_the_address_of_a_node_that_cannot_reach_the_metadata_leader
     members.own_address = "10.0.0.33:7000"
     fleet[3].node.placement.reconciler.reconcile_soon()
     fleet.pass_time(1000)
-    assert fleet[1].node.config.table.nodes[NodeId(3)].address == members.own_address
+    assert fleet[1].node.config.metadata.nodes[NodeId(3)].address == members.own_address
 
 
 def test_a_wildcard_bind_without_an_advertised_address_keeps_the_old_address(fleet: Fleet) -> None:
-    before = fleet[1].node.config.table
+    before = fleet[1].node.config.metadata
     members = fleet[3].node.network.members
     members.configured, members.own_address = {}, "0.0.0.0:7000"
     fleet[3].node.placement.reconciler.reconcile_soon()
     fleet.pass_time(1000)
-    assert fleet[1].node.config.table == before
+    assert fleet[1].node.config.metadata == before
     assert members.address(NodeId(3)) == "10.0.0.3:7000"
 
 
@@ -132,7 +132,7 @@ def test_a_new_node_can_be_removed_through_a_node_that_does_not_know_it_yet(flee
     client = fleet[3].connect()
     fleet.cut(3)
     node = fleet[1].node
-    node.network.proposals.propose(Admit("10.0.0.4:7000", "fourth", node.config.table.level), lambda error: None)
+    node.network.proposals.propose(Admit("10.0.0.4:7000", "fourth", node.config.metadata.level), lambda error: None)
     fleet.settle()
     assert (nodes_known_to(fleet, 1), nodes_known_to(fleet, 3)) == ([1, 2, 3, 4], [1, 2, 3])
     client.ask("REDRAFT REMOVE 4")
@@ -186,7 +186,7 @@ def test_earlier_metadata_versions_can_be_queried(fleet: Fleet) -> None:
     client = fleet[2].connect()
     nothing = [b"nodes", [], b"shards", [], b"moves", [], b"last-move", 0]
     assert say(fleet, client, "REDRAFT TABLE 0") == [b"version", 0, b"level", 1, *nothing]
-    newest = fleet[2].node.config.table.version
+    newest = fleet[2].node.config.metadata.version
     assert str(say(fleet, client, f"REDRAFT TABLE {newest}")) != str(say(fleet, client, "REDRAFT TABLE 0"))
     assert str(say(fleet, client, f"REDRAFT TABLE {newest + 1}")) == f"ERR version must be between 0 and {newest}"
 
@@ -206,7 +206,7 @@ def test_a_node_is_dropped_only_after_the_shard_leader_confirms_that_it_left(
         patched.setattr(fleet[1].node.placement.reconciler, "_reconcile_group", lambda *_: None)
         fleet[1].connect().ask("REDRAFT REMOVE 3")
         fleet.pass_time(3000)
-        assert fleet[2].node.config.table.leaving() == {3: 0}
+        assert fleet[2].node.config.metadata.leaving() == {3: 0}
         assert fleet[1].node.shards[0].shard.raft.conf.voters == (1, 2, 3)
     fleet.pass_time(3000)
     assert nodes_known_to(fleet, 2) == [1, 2]
@@ -216,12 +216,12 @@ def test_a_node_is_dropped_only_after_the_shard_leader_confirms_that_it_left(
 def test_a_leader_with_stale_metadata_changes_no_members(fleet: Fleet) -> None:
     """It would undo an earlier leader's change, and a removed node would vote again."""
     shard = fleet[1].node.shards[0].shard
-    newer = fleet[1].node.config.table.version + 2
+    newer = fleet[1].node.config.metadata.version + 2
     shard.applied = structs.replace(shard.applied, table_version=newer)
     client = fleet[1].connect()
     client.ask("REDRAFT REMOVE 3")
     fleet.pass_time(2000)
-    assert fleet[1].node.config.table.version == newer - 1
+    assert fleet[1].node.config.metadata.version == newer - 1
     assert shard.raft.conf.voters == (1, 2, 3)
     shard.applied = structs.replace(shard.applied, table_version=newer - 1)
     fleet.pass_time(2000)
@@ -230,7 +230,7 @@ def test_a_leader_with_stale_metadata_changes_no_members(fleet: Fleet) -> None:
 
 
 def test_every_replica_knows_the_metadata_version_of_the_last_membership_change(fleet: Fleet) -> None:
-    before = fleet[1].node.config.table.version
+    before = fleet[1].node.config.metadata.version
     assert fleet[1].node.shards[0].shard.applied.table_version == 0
     say(fleet, fleet[1].connect(), "REDRAFT REMOVE 3", wait_ms=2000)
     applied = [fleet[node].node.shards[0].shard.applied for node in (1, 2)]
@@ -292,10 +292,10 @@ def test_a_stalled_node_handles_a_join_and_a_removal_learned_together(fleet: Fle
     fleet.tick_all()
     fleet.down.add(held_up.id)
     fleet.settle()
-    assert [*fleet[1].node.config.table.nodes] == [1, 2, 3, 4]
+    assert [*fleet[1].node.config.metadata.nodes] == [1, 2, 3, 4]
     fleet[1].connect().ask("REDRAFT REMOVE 4")
     fleet.pass_time(3000)
-    assert [*fleet[1].node.config.table.nodes] == [1, 2, 3]
+    assert [*fleet[1].node.config.metadata.nodes] == [1, 2, 3]
     fleet.down.clear()
     fleet.pass_time(1000, paused=(3,))
     assert str(joining.replies()[0]).startswith("ERR the new node was removed")
@@ -319,7 +319,7 @@ def test_a_leader_with_stale_metadata_does_not_promote_a_removed_node(fleet: Fle
     leader knows only that it has joined."""
     first, behind, fourth = fleet[1].node, fleet[2].node, NodeId(4)
     with mock.patch.object(first.placement.reconciler, "_reconcile_groups"):
-        first.network.proposals.propose(Admit("10.0.0.4:7000", "fourth", first.config.table.level), lambda _: None)
+        first.network.proposals.propose(Admit("10.0.0.4:7000", "fourth", first.config.metadata.level), lambda _: None)
         fleet.settle()
         fleet.add(fourth)
         fleet.pass_time(100)

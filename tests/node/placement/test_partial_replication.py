@@ -53,7 +53,7 @@ def fleet() -> Fleet:
         leader.shard.raft.campaign()
         leader.activate()
     run(fleet, 10 * RAFT_TICK_MS)
-    assert [shard.replicas for shard in fleet[4].node.config.table.shards.values()] == [(1, 2), (3, 4)] * 2
+    assert [shard.replicas for shard in fleet[4].node.config.metadata.shards.values()] == [(1, 2), (3, 4)] * 2
     return fleet
 
 
@@ -354,7 +354,7 @@ def test_a_rolled_back_node_drops_its_stale_replica_again(fleet: Fleet) -> None:
     put_back = fleet[3].copy()
     assert move(fleet, 2, 1, 4) == b"OK"
     run(fleet, 3000)
-    assert fleet[1].node.config.table.shards[GroupId(2)].left == ()
+    assert fleet[1].node.config.metadata.shards[GroupId(2)].left == ()
     assert holders(fleet, 1) == [1, 4]
     fleet.kill(3)
     put_back()
@@ -408,7 +408,7 @@ def test_a_shard_moves_to_other_nodes_and_the_old_replicas_are_dropped(fleet: Fl
         world.settings.auto_rebalance = False
     assert move(fleet, 1, 3, 4) == b"OK"
     run(fleet, 1000)
-    record = fleet[1].node.config.table.shards[FIRST_SHARD_GROUP]
+    record = fleet[1].node.config.metadata.shards[FIRST_SHARD_GROUP]
     assert (record.replicas, record.leaving, record.left) == ((3, 4), (), ())
     assert holders(fleet, 0) == [3, 4]
     for node in (1, 2):
@@ -435,7 +435,7 @@ def test_a_replica_is_not_dropped_while_a_thread_reads_its_snapshot(fleet: Fleet
     shard_ctx.reads_snapshot = False
     run(fleet, 1000)
     assert shard_ctx.shard.raft.conf.is_unknown
-    assert fleet[1].node.config.table.shards[FIRST_SHARD_GROUP].left == ()
+    assert fleet[1].node.config.metadata.shards[FIRST_SHARD_GROUP].left == ()
 
 
 def test_a_client_stays_blocked_when_its_node_drops_the_replica(fleet: Fleet) -> None:
@@ -471,12 +471,12 @@ def test_a_node_with_stale_metadata_keeps_a_reassigned_replica(fleet: Fleet) -> 
     fleet.kill(1)
     fleet.cut(1)
     removed = next(
-        table.version for table in world.node.config.tables[1:] if NodeId(1) in table.shards[FIRST_SHARD_GROUP].left
+        table.version for table in world.node.config.versions[1:] if NodeId(1) in table.shards[FIRST_SHARD_GROUP].left
     )
     forget_commits(world.config_log, index_of_table(world.config_log, removed))
     forget_commits(world.log, world.log.start.index)
     fleet.start(1)
-    assert NodeId(1) in world.node.config.table.shards[FIRST_SHARD_GROUP].left
+    assert NodeId(1) in world.node.config.metadata.shards[FIRST_SHARD_GROUP].left
     run(fleet, 1000)
     assert holders(fleet, 0) == [1, 4]
     fleet.heal()
@@ -500,12 +500,12 @@ def test_a_leader_with_stale_metadata_does_not_add_a_node_that_has_left(fleet: F
         first.network.proposals.propose(Place(FIRST_SHARD_GROUP, (NodeId(1), NodeId(2))), lambda _: None)
         fleet.settle()
         run(fleet, 40 * RAFT_TICK_MS)
-        assert first.config.table.shards[FIRST_SHARD_GROUP].left == (3,)
+        assert first.config.metadata.shards[FIRST_SHARD_GROUP].left == (3,)
         shard_ctx.leadership.transfer_leadership(shard_ctx.shard.raft, behind.id)
         shard_ctx.activate()
         run(fleet, 40 * RAFT_TICK_MS)
         assert behind.shards[0].shard.raft.leader is not None
-        assert behind.config.table.shards[FIRST_SHARD_GROUP].replicas == (2, 3)
+        assert behind.config.metadata.shards[FIRST_SHARD_GROUP].replicas == (2, 3)
         assert behind.shards[0].shard.raft.conf == ConfState(voters=(NodeId(1), NodeId(2)))
 
 
@@ -536,7 +536,7 @@ def test_acknowledgements_for_a_new_replica_belong_to_the_current_boot_epoch(
     """Otherwise the node would be considered amnesiac."""
     node = fleet[1].node
     assert node.network.state_loss.peer_watermarks.known(NodeId(3), FIRST_SHARD_GROUP) == RecordedWatermark()
-    node.config.tables.append(node.config.table.after(Place(FIRST_SHARD_GROUP, (NodeId(1), NodeId(3)))))
+    node.config.versions.append(node.config.metadata.after(Place(FIRST_SHARD_GROUP, (NodeId(1), NodeId(3)))))
     assert node.network.state_loss.peer_watermarks.known(NodeId(3), FIRST_SHARD_GROUP).token == fleet[3].node.run_id
 
 
@@ -562,7 +562,7 @@ def test_a_node_transfers_all_its_replicas_before_removal(fleet: Fleet) -> None:
     leaving = fleet[3].connect()
     say(fleet, leaving, "REDRAFT REMOVE 1")
     assert answers(fleet, leaving) == [b"OK"]
-    table = fleet[2].node.config.table
+    table = fleet[2].node.config.metadata
     assert sorted(table.nodes) == [2, 3, 4]
     assert all(len(shard.replicas) == 2 and 1 not in shard.replicas for shard in table.shards.values())
     fleet.kill(1)
@@ -592,13 +592,13 @@ def test_shards_that_cannot_move_do_not_hold_up_those_that_can(fleet: Fleet) -> 
     for shard in (1, 3):
         say(fleet, fleet[2].connect(), f"REDRAFT REPLICAS {shard} 1 4")
     run(fleet, 1000)
-    shards = fleet[1].node.config.table.shards
+    shards = fleet[1].node.config.metadata.shards
     assert [(shards[shard].replicas, shards[shard].leaving) for shard in (1, 3)] == [((1, 4), (2,))] * 2
     for world in fleet.worlds.values():
         world.settings.auto_rebalance = True
         world.settings.node_gone_after = 1
     run(fleet, 10_000)
-    shards = fleet[1].node.config.table.shards
+    shards = fleet[1].node.config.metadata.shards
     assert all(4 not in shard.replicas for shard in shards.values())
     assert [shards[shard].replicas for shard in (1, 3)] == [(1, 2)] * 2
 
@@ -620,7 +620,7 @@ def test_leadership_is_not_transferred_to_a_departing_member(fleet: Fleet) -> No
     assert [
         transferee for _, transferee in node.shards[0].leadership.transfer_candidates(node.shards[0].shard.raft)
     ] == [2]
-    node.config.tables.append(node.config.table.after(Place(FIRST_SHARD_GROUP, (NodeId(1), NodeId(3)))))
+    node.config.versions.append(node.config.metadata.after(Place(FIRST_SHARD_GROUP, (NodeId(1), NodeId(3)))))
     assert node.shards[0].leadership.transfer_candidates(node.shards[0].shard.raft) == []
 
 
@@ -669,7 +669,7 @@ def test_a_remote_blocked_stream_read_is_unaffected_by_other_slots_migrating(fle
     slot = key_slot(moved.encode())
     fleet[4].node.network.proposals.propose(MoveSlots(((slot, slot),), GroupId(3)), lambda _: None)
     run(fleet, 40 * RAFT_TICK_MS)
-    assert fleet[4].node.config.table.ended
+    assert fleet[4].node.config.metadata.ended
     assert client.replies() == []
     assert say(fleet, fleet[1].connect(), f"XADD {stream} 1-1 f v") == [b"1-1"]
     assert client.replies() == [[[stream.encode(), [[b"1-1", [b"f", b"v"]]]]]]
@@ -803,7 +803,7 @@ def test_a_quiesced_shard_reports_a_departure_once_the_metadata_group_is_back(fl
     for node in (1, 2):
         fleet.kill(node)
     run(fleet, 20_000)
-    shard_ctx, tables = fleet[3].node.shards[1], fleet[3].node.config.tables
+    shard_ctx, tables = fleet[3].node.shards[1], fleet[3].node.config.versions
     assert (
         shard_ctx.is_quiesced,
         shard_ctx.shard.raft.conf.voters,
@@ -939,7 +939,7 @@ def test_the_first_leader_of_a_shard_sets_its_time_by_the_clocks_of_all_nodes() 
     shard_ctx.shard.raft.campaign()
     fleet.settle()
     assert shard_ctx.shard.raft.leader is not None
-    assert not fleet[2].node.config.table.nodes
+    assert not fleet[2].node.config.metadata.nodes
     assert shard_ctx.clocks.now_ms() == fleet[2].clock.now_ms()
 
 
@@ -1085,7 +1085,7 @@ def fleet_of_singles(size: int = 3) -> Fleet:
     fleet.start(2)
     fleet[1].node.config.raft.campaign()
     run(fleet, 1000)
-    assert fleet[1].node.config.table.shards[GroupId(2)].replicas == (2,)
+    assert fleet[1].node.config.metadata.shards[GroupId(2)].replicas == (2,)
     assert say(fleet, fleet[3].connect(), "SET a 1") == [b"OK"]
     return fleet
 
@@ -1112,7 +1112,7 @@ def test_a_non_member_learns_the_leader_after_the_replicas_roll_back_their_term(
     fleet = Fleet(5, world=PartiallyReplicatedWorld, heartbeat_interval=RAFT_TICK_MS, auto_rebalance=False)
     fleet[1].node.config.raft.campaign()
     run(fleet, 3000)
-    holding = fleet[1].node.config.table.shards[GroupId(2)].replicas
+    holding = fleet[1].node.config.metadata.shards[GroupId(2)].replicas
     assert holding == (3, 4)
     key = next(key for key in KEYS if place(fleet, key) == 1)
     assert say(fleet, fleet[1].connect(), f"SET {key} 1") == [b"OK"]
@@ -1201,7 +1201,7 @@ def test_a_node_rolled_back_to_before_a_shard_existed_does_not_lead_it_empty() -
     assert say(fleet, fleet[2].connect(), "REDRAFT SPLIT 2") == [[1]]
     run(fleet, 8000)
     group = GroupId(3)
-    assert fleet[1].node.config.table.shards[group].replicas == (2,)
+    assert fleet[1].node.config.metadata.shards[group].replicas == (2,)
     assert move(fleet, group, 3) == b"OK"
     run(fleet, 2000)
     fleet.kill(2)
@@ -1420,9 +1420,9 @@ def test_a_new_leader_that_quiesces_before_reconciling_still_reports_departures(
             run(fleet, 1000)
     assert transferee.shards[1].shard.raft.leader is not None
     assert transferee.shards[1].is_quiesced
-    assert transferee.config.table.shards[GroupId(2)].leaving == (4,)
+    assert transferee.config.metadata.shards[GroupId(2)].leaving == (4,)
     run(fleet, 3000)
-    assert transferee.config.table.shards[GroupId(2)].leaving == ()
+    assert transferee.config.metadata.shards[GroupId(2)].leaving == ()
 
 
 def name_a_second_voter_unheard(fleet: Fleet) -> None:
@@ -1505,7 +1505,7 @@ def test_a_former_holder_waits_for_a_sole_voter_that_is_gaining_two_more() -> No
     fleet.cut(3)
     fleet[1].node.network.proposals.propose(Place(GroupId(2), (NodeId(2), NodeId(3), NodeId(4))), lambda _: None)
     run(fleet, 500)
-    assert fleet[1].node.config.table.shards[GroupId(2)].replicas == (2, 3, 4)
+    assert fleet[1].node.config.metadata.shards[GroupId(2)].replicas == (2, 3, 4)
     fleet.start(2)
     fleet[2].settings.node_gone_after = 2
     run(fleet, 8000)
@@ -1566,7 +1566,7 @@ def test_a_former_holder_waits_for_a_successor_not_yet_recorded_in_the_metadata(
     if is_given_back:
         fleet[1].node.network.proposals.propose(Place(GroupId(2), (NodeId(2),)), lambda _: None)
         run(fleet, 500)
-        assert fleet[1].node.config.table.shards[GroupId(2)].replicas == (2,)
+        assert fleet[1].node.config.metadata.shards[GroupId(2)].replicas == (2,)
     put_back()
     fleet[2].born_ns += 1
     fleet.start(2)

@@ -134,7 +134,7 @@ def upgrade(fleet: Fleet, *nodes: int, limit_bytes: int = KEYS * 500) -> None:
 
 def is_held(fleet: Fleet) -> bool:
     fleet.pass_time(1000)
-    return any(world.node.config.table.recount_hold for world in fleet.worlds.values())
+    return any(world.node.config.metadata.recount_hold for world in fleet.worlds.values())
 
 
 def test_keys_that_were_undercounted_survive_until_the_policy_is_set(cache: Fleet) -> None:

@@ -117,7 +117,7 @@ def test_a_new_cluster_refuses_writes_before_it_has_metadata() -> None:
     fleet = Fleet(min_replicas_to_write=3)
     fleet[1].node.shards[0].shard.raft.campaign()
     fleet.settle()
-    assert not fleet[1].node.config.table.version
+    assert not fleet[1].node.config.metadata.version
     assert is_refused(ask(fleet, 1, "SET a 1"))
 
 

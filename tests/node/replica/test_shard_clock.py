@@ -191,7 +191,7 @@ def test_an_even_split_of_four_clocks_causes_no_slewing() -> None:
 def test_a_clock_message_advances_the_time_only_if_it_is_ahead(settled: Fleet) -> None:
     clocks = settled[2].node.shards[0].clocks
     before = clocks.now_ms()
-    word = settled[1].node.clock_word()
+    word = settled[1].node.clock_report()
     clocks.on_leader_report(
         ClockReport(word.wall_ms - 3000, word.steady_ms - 3000, word.state_ms - 3000, epoch=word.epoch)
     )
@@ -344,7 +344,7 @@ def test_a_possibly_stale_message_does_not_initialize_the_clock(settled: Fleet) 
 
 def test_a_possibly_stale_leader_message_does_not_fix_the_clock(settled: Fleet) -> None:
     """A stalled node reads a message that is seconds old, and then the leader dies."""
-    clocks, word = settled[3].node.shards[0].clocks, settled[1].node.clock_word()
+    clocks, word = settled[3].node.shards[0].clocks, settled[1].node.clock_report()
     old = ClockReport(word.wall_ms - 2400, word.steady_ms - 2400, word.state_ms - 2400, epoch=word.epoch)
     clocks.state.is_set = False
     clocks.on_leader_report(old, is_late=True)

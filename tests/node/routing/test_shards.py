@@ -31,7 +31,7 @@ def led_by_two(world: type[ShardedWorld], **settings: object) -> Fleet:
     fleet.settle()
     for _ in range(30):
         fleet.pass_time(RAFT_TICK_MS)
-        if all(each.node.config.table.level == each.level for each in fleet.worlds.values()):
+        if all(each.node.config.metadata.level == each.level for each in fleet.worlds.values()):
             break
     assert [shard_ctx.holds_lease for shard_ctx in fleet[2].node.shards] == [False] + [True] * (world.shards - 1)
     return fleet

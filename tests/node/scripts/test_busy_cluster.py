@@ -29,7 +29,7 @@ class Blocked:
         self._fleet, self._world = fleet, fleet[busy]
         node = self._world.node
         self._responder = BusyResponder(
-            node.scripting.busy, node.peers, node.registry, node.table, node.clock_word, node.clients.gatherer
+            node.scripting.busy, node.peers, node.registry, node.table, node.clock_report, node.clients.gatherer
         )
         self._links = {peer: frame_link(node, peer) for peer in fleet.worlds if peer != busy}
 

@@ -39,5 +39,5 @@ def test_removing_a_shards_only_node_does_not_hide_the_loss() -> None:
     assert "--slots 10923-16383" in steps[2]
     say(fleet, fleet[1].connect(), "REDRAFT REMOVE 3")
     run_with_jobs(fleet, 500)
-    assert 3 not in [*fleet[1].node.config.table.shards.values()][2].replicas
+    assert 3 not in [*fleet[1].node.config.metadata.shards.values()][2].replicas
     assert advise(view_at(fleet, 1)) == steps

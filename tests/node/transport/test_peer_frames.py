@@ -130,7 +130,7 @@ def test_a_request_for_an_unknown_shard_is_rejected_without_closing_the_link(fle
 def test_frames_carry_the_metadata_version_of_their_sender(fleet: Fleet) -> None:
     know_each_other(fleet)
     versions = {decode_frame(data).table_version for data in real_frames(fleet)}
-    assert versions == {fleet[1].node.config.table.version} != {0}
+    assert versions == {fleet[1].node.config.metadata.version} != {0}
 
 
 @pytest.mark.parametrize("is_later", [False, True])
@@ -138,7 +138,7 @@ def test_a_message_for_a_shard_in_newer_metadata_logs_no_warning(
     fleet: Fleet, caplog: pytest.LogCaptureFixture, is_later: bool
 ) -> None:
     node, heartbeat = fleet[1].node, Heartbeat(NodeId(2), NodeId(1), Term(9), Index(0), 1)
-    frame = Frame(raft=[(7, heartbeat)], table_version=node.config.table.version + is_later)
+    frame = Frame(raft=[(7, heartbeat)], table_version=node.config.metadata.version + is_later)
     node.peer_input.receive_frame(NodeId(2), frame)
     assert ("unknown shard 7" in caplog.text) != is_later
 
@@ -153,9 +153,9 @@ def test_requests_from_an_older_version_target_the_first_shard(fleet: Fleet) -> 
 def test_a_stale_epoch_request_for_migrated_slots_is_rejected_and_keeps_the_link(fleet: Fleet) -> None:
     leader = fleet[1].node
     leader.shards[0].shard.keyspace.ownership = Ownership(((0, key_slot(b"k") - 1),), epoch=3)
-    table = leader.config.table
+    table = leader.config.metadata
     shards = {group: structs.replace(record, epoch=3) for group, record in table.shards.items()}
-    leader.config.tables.append(structs.replace(table, version=table.version + 1, shards=shards))
+    leader.config.versions.append(structs.replace(table, version=table.version + 1, shards=shards))
     leader.slot_map.refresh()
     link = frame_link(leader, NodeId(2))
     commands = pack((b"SET", b"k", b"v"))

@@ -66,11 +66,11 @@ def test_concurrent_changes_to_one_user_all_take_effect(fleet: Fleet) -> None:
 
 def test_the_log_has_only_hashes_and_effective_changes(fleet: Fleet) -> None:
     config = fleet[1].node.config
-    index, version = config.raft.last_index, config.table.version
+    index, version = config.raft.last_index, config.metadata.version
     for node in (1, 2, 3):
         assert run(fleet, node, "ACL SETUSER app on >hunter2", "ACL DELUSER nobody") == [b"OK", 0]
     assert "Syntax error" in str(run(fleet, 2, "ACL SETUSER app off nonsense"))
-    assert (config.raft.last_index, config.table.version) == (index + 1, version)
+    assert (config.raft.last_index, config.metadata.version) == (index + 1, version)
     (entry,) = fleet[1].config_log.entries(Index(index + 1), Index(index + 2), 1 << 20)
     assert hash_password(b"hunter2") in entry.data
     assert b"hunter2" not in entry.data

@@ -63,7 +63,7 @@ class Receiver:
             prepared_snapshot=None, reads_snapshot=False, registry=SimpleNamespace(outgoing={}),
             shutdown_requested=None,
             memory=SimpleNamespace(value_cache=SimpleNamespace(limit_bytes=1000, resident_bytes=400)),
-            config=SimpleNamespace(table=SimpleNamespace(shards={})), shards=[None, None],
+            config=SimpleNamespace(metadata=SimpleNamespace(shards={})), shards=[None, None],
             jobs=SimpleNamespace(add=lambda run, done: self.jobs.append((run, done))),
             shard=SimpleNamespace(raft=SimpleNamespace(has_pending_snapshot=False), flushed=0, group=FIRST_SHARD_GROUP),
         )  # fmt: skip
