@@ -125,7 +125,7 @@ class Node(NodeServices[ShardContext]):
 
         self.tracking = TrackingService(self)
         self.input = ClientInput(self, self.tracking.gate)
-        self.busy_input = BusyInput(self, self.scripting.busy, self.registry, self.shards[0])
+        self.busy_input = BusyInput(self)
         self.receive = self.input.receive
         self.user_service = UserService(self)
         self.startup_gate = StartupGate(self, self.registry, self.policy.access, self.network.members, self.receive)

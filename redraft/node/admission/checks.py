@@ -35,19 +35,12 @@ RequestCheck = Callable[[Session, Command, list[bytes]], None]
 
 
 class Admission:
-    """Classifies commands and decides which ones a node rejects."""
+    """Classifies commands and decides which ones a node rejects. A `quota` is that of the command's shard."""
 
-    def __init__(
-        self,
-        node: NodeState[ShardState],
-        memory_quota: MemoryQuota,
-        access: AccessControl,
-        checks: Sequence[RequestCheck],
-    ) -> None:
+    def __init__(self, node: NodeState[ShardState], access: AccessControl, checks: Sequence[RequestCheck]) -> None:
         self.access = access
         self._node = node
         self._known_calls = node.table.calls
-        self._memory_quota = memory_quota
         self._checks = checks
 
     def admit_run(self, session: Session, commands: list[list[bytes]]) -> Command | None:
@@ -93,9 +86,9 @@ class Admission:
                     break
         return mixed if mixed.commands else None
 
-    def admit_in_multi(self, session: Session, argv: list[bytes]) -> Command | None:
+    def admit_in_multi(self, session: Session, argv: list[bytes], quota: MemoryQuota) -> Command | None:
         """Like `admit_run`, for a call in an open transaction whose command has a `role`."""
-        if not (self._node.fast_path and session.is_only_queuing()) or self._checks or self._memory_quota.may_be_full():
+        if not (self._node.fast_path and session.is_only_queuing()) or self._checks or quota.may_be_full():
             return None
         command = self._known_calls.get((argv[0], len(argv))) or self._node.table.lookup_run([argv])
         if command is None or command.role is None:
@@ -112,7 +105,7 @@ class Admission:
             return False
         return session.permissions is None or session.permissions.check(command, argv) is None
 
-    def admit(self, session: Session, command: Command, argv: list[bytes]) -> None:
+    def admit(self, session: Session, command: Command, argv: list[bytes], quota: MemoryQuota) -> None:
         """Raise CommandError if a command may not run now, checking in the order of Redis's processCommand."""
         flags = command.flags
         if session.is_over_limit and FROM_NODES not in command.traits:
@@ -131,10 +124,10 @@ class Admission:
             for check in self._checks:
                 check(session, command, argv)
         queued = [each for each, _ in session.multi or ()] if EXECUTES_QUEUE in command.traits else []
-        if session.multi is not None and NOT_QUEUED not in command.traits and self._memory_quota.is_memory_full():
+        if session.multi is not None and NOT_QUEUED not in command.traits and quota.is_memory_full():
             raise CommandError(errors.OUT_OF_MEMORY)  # queuing any command takes memory
         if command.denies_oom or queued:
-            self.admit_queue([command, *queued])
+            self.admit_queue([command, *queued], quota)
         if session.is_resp2_subscriber and WHILE_SUBSCRIBED not in command.traits:
             raise CommandError(errors.SUBSCRIBER_MODE.format(name=command.name))
         if self._node.loading and "loading" not in flags:
@@ -144,10 +137,10 @@ class Admission:
         if command.blocking or command.name in READS_ALL_KEYS:
             session.waiting_call = command, argv
 
-    def admit_queue(self, commands: Sequence[Command]) -> None:
+    def admit_queue(self, commands: Sequence[Command], quota: MemoryQuota) -> None:
         """Raise CommandError if any of these commands needs space and the quota is exhausted."""
-        if any(each.denies_oom for each in commands) and self._memory_quota.is_full():
-            raise CommandError(self._memory_quota.refusal)
+        if any(each.denies_oom for each in commands) and quota.is_full():
+            raise CommandError(quota.refusal)
 
     def _is_enabled(self, session: Session, option: str) -> bool:
         """Whether a session may call the commands that an option restricts."""

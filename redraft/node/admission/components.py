@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from redraft.node.admission.access_control import AccessControl
-from redraft.node.admission.checks import RequestCheck
+from redraft.node.admission.checks import Admission, RequestCheck
 from redraft.node.admission.denials import Denials
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.level_wait import LevelWait
@@ -31,5 +31,6 @@ class PolicyComponents:
         self.request_checks: list[RequestCheck] = []
         """Checks that every client command must pass, on any shard and path (`checks`)."""
         self.access = AccessControl(node, registry, Denials(node, registry, network.queries, recorder.acl_log))
+        self.admission = Admission(node, self.access, self.request_checks)
         self.level_wait = LevelWait(node, registry, network.members.supported_levels, self.request_checks)
         self.min_replicas = MinReplicas(node, peers, network.liveness, network.proposals, on_refusal_changed)

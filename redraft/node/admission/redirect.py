@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from redraft.commands.command import Command
 from redraft.common.addresses import is_wildcard
+from redraft.config.settings import Settings
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE, NodeId, Slot
 from redraft.node.base.state import NodeState, ShardState
@@ -25,15 +26,6 @@ class Redirect:
         self._shard = state.shard
         self._members = members
         self._peers = peers
-
-    def applies_to(self, session: Session) -> bool:
-        """Whether a session gets redirects instead of having its commands forwarded."""
-        return (session.redirect or self._node.settings.redirect) == "moved"
-
-    @property
-    def mode(self) -> str:
-        """The server mode reported by HELLO and INFO."""
-        return server_mode(self._node)
 
     def leader(self) -> NodeId:
         """The leader, if it is known, has an address and can be reached; else NO_NODE."""
@@ -56,6 +48,11 @@ class Redirect:
             return None
         host, port = host_and_port(self._members.address(leader))
         return CommandError(f"MOVED {slot} {host}:{port}")
+
+
+def gets_redirects(session: Session, settings: Settings) -> bool:
+    """Whether a session gets redirects instead of having its commands forwarded."""
+    return (session.redirect or settings.redirect) == "moved"
 
 
 def server_mode(node: NodeState[ShardState]) -> str:

@@ -277,7 +277,7 @@ class Dispatcher:
         """Dispatch MULTI, a queued data command or EXEC if nothing can reject or delay it. Returns whether it did.
         `command` is the result of `admit_run`."""
         if session.multi is not None:
-            command = self._admit_in_multi(session, argv)
+            command = self._admit_in_multi(session, argv, self._memory_quota)
         if command is None or command.role is None:
             return False
         session.last_command = command

@@ -37,7 +37,7 @@ from redraft.errors import CommandError
 from redraft.ids import NO_NODE
 from redraft.levels import PEER_QUERIES
 from redraft.node.admission.checks import Admission
-from redraft.node.admission.redirect import Redirect
+from redraft.node.admission.redirect import Redirect, gets_redirects
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.level_wait import LevelPendingError, LevelWait
@@ -128,7 +128,7 @@ class Resolver:
             # Renamed commands and feature levels are checked on the client's node, not again after forwarding.
             command = node.table.lookup_forwarded(argv) if session.is_internal else node.table.lookup_any_level(argv)
             session.last_command = command
-            self._admission.admit(session, command, argv)
+            self._admission.admit(session, command, argv, self._memory_quota)
             if command.level > node.table.level and not session.is_internal:
                 self._level_wait.check_may_wait(command, node.table.level)
                 return LATER if session.segments else Resolved(Destination.LEVEL_UNKNOWN, command)
@@ -210,11 +210,12 @@ class Resolver:
     def maybe_moved(self, session: Session, command: Command, argv: list[bytes]) -> CommandError | None:
         """Return the redirect for a command, or None if this node handles it. Internal sessions are never
         redirected."""
-        redirect = self._redirect
         is_clients_own = session.parent is None and not session.is_internal
-        if not (redirect.applies_to(session) and is_clients_own) or self._may_read_stale(session, command, argv):
+        if not (gets_redirects(session, self._node.settings) and is_clients_own) or self._may_read_stale(
+            session, command, argv
+        ):
             return None
-        error = redirect.maybe_error(command, argv)
+        error = self._redirect.maybe_error(command, argv)
         if error is not None:
             session.redirected_ms = self._node.steady_ms
         return error

@@ -11,7 +11,7 @@ from __future__ import annotations
 from redraft.commands.command import Command, Kind
 from redraft.commands.traits import STATELESS, UNWATCHES, WATCHES
 from redraft.node.admission.checks import Admission
-from redraft.node.admission.redirect import Redirect
+from redraft.node.admission.redirect import gets_redirects
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.scheduler import CHECK_INTERVAL_NS, Scheduler, walk_ns
 from redraft.node.clients.session import ReplyMode, Session
@@ -52,7 +52,6 @@ class FollowerDispatch:
         forwarder: Forwarder,
         peers: Outbox,
         reads: ReadIndexReads,
-        redirect: Redirect,
         resolver: Resolver,
         dispatcher: Dispatcher,
         script_cache: ReceivedScripts,
@@ -66,7 +65,6 @@ class FollowerDispatch:
         self._forwarder = forwarder
         self._peers = peers
         self._reads = reads
-        self._redirect = redirect
         self._resolver = resolver
         self._dispatcher = dispatcher
         self._script_cache = script_cache
@@ -84,7 +82,7 @@ class FollowerDispatch:
 
     def _route_chunk(self, session: Session, commands: list[list[bytes]], packed: bytes | None) -> bool:
         """Route ordinary data commands as a unit, without resolving or encoding each. Returns whether it did."""
-        if self._shard.raft.leader is not None or self._redirect.applies_to(session):
+        if self._shard.raft.leader is not None or gets_redirects(session, self._node.settings):
             return False
         if (run := self._admission.admit_run(session, commands)) is not None:
             if run.is_unbatched:
@@ -158,7 +156,7 @@ class FollowerDispatch:
     def _transaction_step(self, session: Session, argv: list[bytes]) -> bool:
         """Queue a data command or start EXEC without the resolver, unless it may be redirected. Returns whether it
         did."""
-        if session.multi is None or self._redirect.applies_to(session):
+        if session.multi is None or gets_redirects(session, self._node.settings):
             return False
         return self._dispatcher.transaction_step(session, None, argv, None)
 

@@ -36,7 +36,7 @@ from redraft.commands.traits import ALONE, MAY_WAIT, URGENT
 from redraft.error_codes import NO_LEADER, UNKNOWN_OUTCOME
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE, NodeId, Term
-from redraft.node.admission.redirect import Redirect
+from redraft.node.admission.redirect import Redirect, gets_redirects
 from redraft.node.base.events import Event
 from redraft.node.base.read_permit import ReadPermit
 from redraft.node.base.slot_map import SlotMap
@@ -254,7 +254,11 @@ class Forwarder:
         for request in list(self.held.values()):
             if self.held.get(request.session.id) is not request:
                 continue
-            if not request.is_internal and self._redirect.applies_to(request.session) and self._answer_moved(request):
+            if (
+                not request.is_internal
+                and gets_redirects(request.session, self._node.settings)
+                and self._answer_moved(request)
+            ):
                 continue
             if self._has_lost_watches(request, leader):
                 self._abort(request)
@@ -377,7 +381,7 @@ class Forwarder:
                 session.protocol if request.split is None else request.split.protocol, packed,
                 request.split is not None,
                 session.written.get(group, 0), request.token, term if request.token or request.watches else 0,
-                group, request.began_ms, epoch, request.is_internal, self._redirect.applies_to(session),
+                group, request.began_ms, epoch, request.is_internal, gets_redirects(session, self._node.settings),
                 session.user, permissions, session.reports_reads, self._node.table.log_level,
                 is_no_touch=NO_TOUCH_FLAG in session.flags,
             ),

@@ -34,6 +34,7 @@ from redraft.node.forwarding.forwarded_rights import adopt_rights
 from redraft.node.forwarding.forwarder import Forwarder
 from redraft.node.replica.blocking import Blocking, end_early
 from redraft.node.replica.leadership import Leadership
+from redraft.node.replica.memory_quota import MemoryQuota
 from redraft.node.replica.proxy_sessions import NO_LIMITS, ProxySessions
 from redraft.node.replica.watches import Watches
 from redraft.node.transport.framing import FrameError
@@ -67,6 +68,7 @@ class RequestHandler:
         node: NodeState[ShardState],
         state: ShardState,
         admission: Admission,
+        memory_quota: MemoryQuota,
         blocking: Blocking,
         registry: SessionRegistry,
         exec: Transactions,
@@ -83,6 +85,7 @@ class RequestHandler:
         self._node = node
         self._shard = state.shard
         self._admission = admission
+        self._memory_quota = memory_quota
         self._blocking = blocking
         self._registry = registry
         self._exec = exec
@@ -145,7 +148,7 @@ class RequestHandler:
             try:
                 # The sender may have learned of a new feature level before this node.
                 queued = [(_checked_forwarded(self._node.table.lookup_forwarded(argv)), argv) for argv in commands]
-                self._admission.admit_queue([command for command, _ in queued])
+                self._admission.admit_queue([command for command, _ in queued], self._memory_quota)
             except CommandError as error:
                 self._watches.unwatch(proxy)
                 proxy.reply(errors.exec_aborted_by(error))

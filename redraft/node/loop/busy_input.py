@@ -5,23 +5,19 @@ from __future__ import annotations
 from redraft.commands.command import Command
 from redraft.commands.traits import EXECUTES_QUEUE, NOT_QUEUED, SAVES_FIRST, WATCHES
 from redraft.errors import CommandError
-from redraft.node.base.state import NodeState
-from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import Session
-from redraft.node.scripts.busy_script import BusyScript
 from redraft.node.shards.context import ShardContext
+from redraft.node.shards.services import NodeServices
 
 
 class BusyInput:
     """Replaces `ClientInput` while a script is running."""
 
-    def __init__(
-        self, node: NodeState[ShardContext], busy: BusyScript, registry: SessionRegistry, first: ShardContext
-    ) -> None:
+    def __init__(self, node: NodeServices[ShardContext]) -> None:
         self._node = node
-        self._busy = busy
-        self._registry = registry
-        self._first = first
+        self._busy = node.scripting.busy
+        self._registry = node.registry
+        self._first = node.shards[0]
 
     def receive(self, session: Session, data: bytes) -> None:
         """Answer a client's commands while the script runs. Requires `may_read`."""
@@ -50,7 +46,7 @@ class BusyInput:
         node = self._node
         try:
             command = node.table.lookup(argv)
-            self._first.admission.admit(session, command, argv)
+            node.policy.admission.admit(session, command, argv, self._first.memory_quota)
             if not self._is_allowed(session, command, argv):
                 raise CommandError(self._busy.refusal())
         except CommandError as error:

@@ -48,7 +48,7 @@ class RoutingComponents:
         node = self._node
         self.router = ShardRouter(
             node,
-            node.shards[0].admission,
+            node.policy.admission,
             node.registry,
             self.pipeline_batcher,
             node.scripting.cache,

@@ -14,8 +14,9 @@ from collections.abc import Callable
 from typing import Any
 
 from redraft.commands.command import Command, Reply
+from redraft.config.settings import Settings
 from redraft.levels import TRANSACTIONS
-from redraft.node.admission.redirect import Redirect
+from redraft.node.admission.redirect import gets_redirects
 from redraft.node.clients.level_wait import LevelWait
 from redraft.node.clients.registry import HELD, SessionRegistry
 from redraft.node.clients.session import NO_REPLY, Segment, Session
@@ -37,12 +38,12 @@ class Handover:
     """Hands over the scripts of one shard."""
 
     def __init__(
-        self, shard: Shard, level: LevelWait, registry: SessionRegistry, redirect: Redirect, access: ShardAccess
+        self, shard: Shard, level: LevelWait, registry: SessionRegistry, settings: Settings, access: ShardAccess
     ) -> None:
         self._shard = shard
         self._level = level
         self._registry = registry
-        self._redirect = redirect
+        self._settings = settings
         self._access = access
         self.submit: Callable[[Session, list[WithdrawnCall], Finish], None] | None = None
         """Submits calls to the coordinator; None while there is one shard."""
@@ -51,7 +52,11 @@ class Handover:
 
     def serves(self, session: Session) -> bool:
         """Whether a session's scripts may use other shards."""
-        return self.submit is not None and self._level.expects(TRANSACTIONS) and not self._redirect.applies_to(session)
+        return (
+            self.submit is not None
+            and self._level.expects(TRANSACTIONS)
+            and not gets_redirects(session, self._settings)
+        )
 
     def leave(self) -> None:
         """Raise LeftShard if the running script may use other shards."""

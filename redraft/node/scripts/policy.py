@@ -16,7 +16,7 @@ from redraft.commands.traits import BLOCKS_BY_OPTION, MAY_WAIT, PICKS
 from redraft.errors import CommandError
 from redraft.levels import REDIS_8
 from redraft.node.admission.access_control import AccessControl
-from redraft.node.admission.redirect import Redirect
+from redraft.node.admission.redirect import server_mode
 from redraft.node.admission.session_commands import SessionCommands
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.internal_sessions import new_internal_session
@@ -49,7 +49,6 @@ class CallPolicy:
     handover: Handover
     _node: NodeState[ShardState]
     _access: AccessControl
-    _redirect: Redirect
     _min_replicas: MinReplicas
     _registry: SessionRegistry
     _session_commands: SessionCommands
@@ -81,7 +80,7 @@ class CallPolicy:
     def admit(self, flags: frozenset[str]) -> None:
         """Check a script's flags before it starts. Raises CommandError for `no-cluster` in cluster mode, or for a
         script that may write while the quota is exceeded or replicas are lacking."""
-        if "no-cluster" in flags and self._redirect.mode == "cluster":
+        if "no-cluster" in flags and server_mode(self._node) == "cluster":
             raise CommandError(NO_CLUSTER)
         if self._min_replicas.refusing and "no-writes" not in flags:
             self.site.check_replicas()

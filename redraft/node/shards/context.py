@@ -12,7 +12,6 @@ from typing import NamedTuple
 
 from redraft.ids import NodeId
 from redraft.keyspace.keyspace import Keyspace
-from redraft.node.admission.checks import Admission
 from redraft.node.admission.redirect import Redirect
 from redraft.node.admission.session_commands import CallContext, SessionCommands
 from redraft.node.base.events import Event
@@ -131,12 +130,11 @@ class ShardContext(ShardState):
         )
 
         # Local execution.
-        self.admission = Admission(node, self.memory_quota, node.policy.access, node.policy.request_checks)
         self.redirect = Redirect(node, self, node.network.members, node.peers)
         self.session_commands = SessionCommands(
             node, node.stats.recorder, node.clients.incremental, node.stats.counters, new_context(self)
         )
-        self.handover = Handover(self.shard, node.policy.level_wait, node.registry, self.redirect, self.access)
+        self.handover = Handover(self.shard, node.policy.level_wait, node.registry, node.settings, self.access)
         site = ShardSite(
             shard,
             self.clocks,
@@ -150,7 +148,7 @@ class ShardContext(ShardState):
         self.resolver = Resolver(
             node,
             self,
-            self.admission,
+            node.policy.admission,
             node.network.bootstrap,
             node.policy.level_wait,
             node.clients.pause,
@@ -166,7 +164,7 @@ class ShardContext(ShardState):
             node,
             self,
             self.access,
-            self.admission,
+            node.policy.admission,
             self.blocking,
             node.scripting.busy,
             self.read_batcher,
@@ -174,7 +172,7 @@ class ShardContext(ShardState):
             node.stats.recorder,
             node.policy.level_wait,
             MixedDispatch(
-                self.shard, self.access, self.admission, self.memory_quota, self.quota, node.clients.scheduler
+                self.shard, self.access, node.policy.admission, self.memory_quota, self.quota, node.clients.scheduler
             ),
             node.clients.pause,
             self.quota,
@@ -242,12 +240,11 @@ class ShardContext(ShardState):
         self.follower_dispatch = FollowerDispatch(
             node,
             self,
-            self.admission,
+            node.policy.admission,
             self.write_batcher,
             self.forwarder,
             node.peers,
             self.reads,
-            self.redirect,
             self.resolver,
             self.dispatcher,
             node.scripting.cache,
@@ -257,7 +254,8 @@ class ShardContext(ShardState):
         self.request_handler = RequestHandler(
             node,
             self,
-            self.admission,
+            node.policy.admission,
+            self.memory_quota,
             self.blocking,
             node.registry,
             self.exec,
@@ -337,7 +335,6 @@ class ShardContext(ShardState):
             self.handover,
             node,
             node.policy.access,
-            self.redirect,
             node.policy.min_replicas,
             node.registry,
             self.session_commands,

@@ -144,7 +144,7 @@ def test_scripts_are_not_forwarded_while_a_leader_may_ignore_permissions() -> No
 def test_a_restricted_user_stays_on_the_batched_paths() -> None:
     place = Place("one node")
     place.set_users(app=f"{APP} -@dangerous")
-    session, admission = place.connect("app").session, place.world.node.shards[0].admission
+    session, admission = place.connect("app").session, place.world.node.policy.admission
     calls = [line.split() for line in (b"GET ok1", b"GET ok2", b"MULTI", b"MSET ok1 a ok2 b", b"EXEC")]
     assert admission.admit_run(session, calls[:2]).name == "get"
     assert len(admission.admit_prefix(session, calls, 1 << 60).commands) == len(calls)
