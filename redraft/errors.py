@@ -12,6 +12,22 @@ Client protocol errors are in `resp.parser`, and Raft's errors in `raft.errors`.
 
 from __future__ import annotations
 
+EXIT_OK = 0
+EXIT_FAILURE = 1
+EXIT_USAGE = 2
+"""The arguments or options are invalid."""
+EXIT_UNREACHABLE = 3
+"""No node is reachable."""
+EXIT_IN_USE = 3
+"""A command that needs a stopped node found it running."""
+EXIT_REFUSED = 4
+"""A server refused the request, or its state does not allow it."""
+EXIT_UNKNOWN_OUTCOME = 5
+"""A change was not confirmed in time and may still take effect."""
+
+MESSAGE_SEPARATOR = "\nredraft: "
+"""Joins independent messages in one `UserError`, so that each is printed with the program's name."""
+
 
 class RedraftError(Exception):
     """Base class of redraft's own errors."""
@@ -68,11 +84,15 @@ class DirectoryInUseError(StorageError):
 
 
 class UserError(RedraftError):
-    """Invalid user input. `str(error)` is the complete message and `exit_code` the process's exit status."""
+    """Invalid user input. The message is printed after `redraft: `, and `exit_code` is the process's exit status."""
 
-    def __init__(self, message: str, exit_code: int = 1) -> None:
+    def __init__(self, message: str, exit_code: int = EXIT_FAILURE) -> None:
         super().__init__(message)
         self.exit_code = exit_code
+
+
+class UsageError(UserError):
+    """A usage text that already names the program, and is printed as it is."""
 
 
 def reason_of(error: BaseException) -> str:

@@ -14,7 +14,7 @@ from importlib import import_module
 from redraft import __version__
 from redraft.cli.commands import MODULES
 from redraft.cli.common.redaction import redact_arguments
-from redraft.errors import RedraftError, UserError
+from redraft.errors import EXIT_FAILURE, EXIT_USAGE, RedraftError, UsageError, UserError
 
 USAGE = """\
 usage: redraft COMMAND [ARGUMENT ...]
@@ -54,6 +54,8 @@ usage: redraft COMMAND [ARGUMENT ...]
 HELP = ("-h", "--help", "help")
 LISTINGS = ("log", "image", "changes", "completion", "status", "members", "shards", "table", "diff", "moves")
 """Subcommands whose only job is to print, so that a reader may stop early."""
+EXIT_INTERRUPTED = 130
+"""The exit status after Ctrl-C, as for SIGINT."""
 BROKEN_PIPE = 141
 """The exit status of any other subcommand whose output is closed: it may not have finished. As for SIGPIPE."""
 VERSION = ("-v", "--version", "version")
@@ -73,18 +75,16 @@ def main(argv: list[str] | None = None) -> int:
         status = _run(words)
         sys.stdout.flush()
         return status
-    except UserError as error:
-        print(redact_arguments(str(error), words), file=sys.stderr)
-        return error.exit_code
     except RedraftError as error:
-        print(redact_arguments(f"redraft: {error}", words), file=sys.stderr)
-        return 1
+        text = str(error) if isinstance(error, UsageError) else f"redraft: {error}"
+        print(redact_arguments(text, words), file=sys.stderr)
+        return error.exit_code if isinstance(error, UserError) else EXIT_FAILURE
     except KeyboardInterrupt:
-        return 130
+        return EXIT_INTERRUPTED
     except BaseExceptionGroup as group:
         if group.split(KeyboardInterrupt)[1] is not None:
             raise
-        return 130  # Ctrl-C interrupted trio tasks
+        return EXIT_INTERRUPTED  # Ctrl-C interrupted trio tasks
     except BrokenPipeError:
         # The reader (head, less) closed the pipe. Redirect the output, or the flush at exit would fail again.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
@@ -107,7 +107,7 @@ def _run(words: list[str]) -> int:
 
     if words[0] in cluster.COMMANDS:
         return cluster.run(words[0], words[1:])
-    raise UserError(f"redraft: unknown command '{words[0]}'; see redraft --help", exit_code=2)
+    raise UserError(f"unknown command '{words[0]}'; see redraft --help", exit_code=EXIT_USAGE)
 
 
 if __name__ == "__main__":

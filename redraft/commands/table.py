@@ -94,9 +94,9 @@ class CommandTable:
         for name, other in names:
             declared = self._commands.get(name)
             if declared is None or name in self._hidden:
-                raise UserError(f"redraft: rename-command {name}: No such command in rename-command")
+                raise UserError(f"rename-command {name}: No such command in rename-command")
             if other in self._commands or other.encode() in self._renamed:
-                raise UserError(f"redraft: rename-command {name} {other}: Target command name already exists")
+                raise UserError(f"rename-command {name} {other}: Target command name already exists")
             self._hidden.add(name)
             del self.by_name[name.encode()], self.by_name[name.upper().encode()]
             self.calls.clear()

@@ -24,7 +24,7 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from redraft.config.redaction import redact_line
-from redraft.errors import UserError
+from redraft.errors import EXIT_FAILURE, UserError
 
 ENCODING = "utf-8"
 MAX_INCLUDE_DEPTH = 16
@@ -49,14 +49,14 @@ class Line(NamedTuple):
     name: str
     words: tuple[str, ...]
     location: str
-    exit_code: int = 1
+    exit_code: int = EXIT_FAILURE
     """The process exit code if this line is invalid."""
     file: str = ""
     """The file that contains the line; empty for the command line."""
 
     def error(self, reason: object) -> UserError:
         """Build the error that rejects this line."""
-        return UserError(f"redraft: {self.location}: {reason}", self.exit_code)
+        return UserError(f"{self.location}: {reason}", self.exit_code)
 
 
 def split_line(text: str) -> list[str] | None:
@@ -129,13 +129,13 @@ def read_text(path: str, kind: str = "config file") -> str:
             with open(path, "rb") as file:
                 data = file.read()
     except OSError as error:
-        raise UserError(f"redraft: can't open {kind} '{path}': {error.strerror}") from None
+        raise UserError(f"can't open {kind} '{path}': {error.strerror}") from None
     encoding = next((name for marks, name in _WIDE_ENCODINGS.items() if data.startswith(marks)), ENCODING)
     with contextlib.suppress(UnicodeDecodeError):
         text = data.decode(encoding, "surrogateescape" if encoding == ENCODING else "strict")
         if "\0" not in text:  # A file that a crash left full of zeros must not pass for an empty configuration.
             return text
-    raise UserError(f"redraft: {kind} '{path}' is not a text file; check the path, or save it as UTF-8")
+    raise UserError(f"{kind} '{path}' is not a text file; check the path, or save it as UTF-8")
 
 
 def split_lines(text: str) -> list[str]:
@@ -158,14 +158,12 @@ def parse_text(text: str, name: str, depth: int = 0, *, quoting: bool = True) ->
         location = f"{name}, line {number}: '{redact_line(typed[0], typed[1:])}'"
         words = split_line(stripped) if quoting else typed
         if words is None:
-            raise UserError(f"redraft: {location}: Unbalanced quotes in configuration line")
+            raise UserError(f"{location}: Unbalanced quotes in configuration line")
         if words[0].lower() != "include":
             yield Line(words[0].lower(), tuple(map(_for_locale, words[1:])), location, file=name)
             continue
         if len(words) != 2 or depth >= MAX_INCLUDE_DEPTH:
-            raise UserError(
-                f"redraft: {location}: {'includes too deep' if len(words) == 2 else 'wrong number of arguments'}"
-            )
+            raise UserError(f"{location}: {'includes too deep' if len(words) == 2 else 'wrong number of arguments'}")
         for path in sorted(glob.glob(words[1])) if glob.has_magic(words[1]) else [words[1]]:
             yield from parse_text(read_text(path), path, depth + 1)
 

@@ -30,11 +30,11 @@ class StoppedDirectory(LockedDirectory):
         super().__init__(path)
         try:
             if not path.is_dir():
-                raise UserError(f"redraft: {path} is not a directory")
+                raise UserError(f"{path} is not a directory")
             self._acquire()
             identity = read_identity(path)
             if identity is None:
-                raise UserError(f"redraft: {path} is not a node's directory: it has no node.json")
+                raise UserError(f"{path} is not a node's directory: it has no node.json")
             self.identity = identity
         except OSError as error:
             self.close()

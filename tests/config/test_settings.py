@@ -107,9 +107,7 @@ def test_include_reads_other_files_inline(tmp_path: Path) -> None:
 def test_a_missing_include_is_an_error(tmp_path: Path) -> None:
     path = tmp_path / "c"
     path.write_text(f"include {tmp_path}/absent.conf\n")
-    assert mistake(str(path)) == (
-        f"redraft: can't open config file '{tmp_path}/absent.conf': No such file or directory"
-    )
+    assert mistake(str(path)) == (f"can't open config file '{tmp_path}/absent.conf': No such file or directory")
 
 
 def test_a_recursive_include_is_detected(tmp_path: Path) -> None:
@@ -135,7 +133,7 @@ def test_a_recursive_include_is_detected(tmp_path: Path) -> None:
 def test_an_invalid_line_is_reported_with_its_location(tmp_path: Path, line: str, told: str) -> None:
     path = tmp_path / "c"
     path.write_text(f"hz 10\n  {line}\n")
-    assert mistake(str(path)) == f"redraft: {path}, line 2: '{line}': {told}"
+    assert mistake(str(path)) == f"{path}, line 2: '{line}': {told}"
 
 
 def test_unsupported_security_options_are_rejected() -> None:
@@ -146,14 +144,14 @@ def test_unsupported_security_options_are_rejected() -> None:
 @pytest.mark.parametrize(
     ("words", "told"),
     [
-        (["--port", "x"], "redraft: '--port x': argument couldn't be parsed into an integer"),
-        (["--port=x"], "redraft: '--port=x': argument couldn't be parsed into an integer"),
-        (["--port"], "redraft: '--port': wrong number of arguments"),
-        (["--maxmemry", "1gb"], "redraft: '--maxmemry 1gb': Bad directive or wrong number of arguments"
+        (["--port", "x"], "'--port x': argument couldn't be parsed into an integer"),
+        (["--port=x"], "'--port=x': argument couldn't be parsed into an integer"),
+        (["--port"], "'--port': wrong number of arguments"),
+        (["--maxmemry", "1gb"], "'--maxmemry 1gb': Bad directive or wrong number of arguments"
          " (did you mean 'maxmemory'?)"),
-        (["-p", "1"], "redraft: '-p': an option was expected, as in --port 6379"),
+        (["-p", "1"], "'-p': an option was expected, as in --port 6379"),
         (["/absent/redraft.conf"],
-         "redraft: can't open config file '/absent/redraft.conf': No such file or directory"),
+         "can't open config file '/absent/redraft.conf': No such file or directory"),
     ],
 )  # fmt: skip
 def test_an_invalid_command_line_is_reported(words: list[str], told: str) -> None:

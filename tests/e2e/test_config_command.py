@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from redraft.cli.common.client import EXIT_UNREACHABLE, NodeClient
-from redraft.errors import UserError
+from redraft.cli.common.client import NodeClient
+from redraft.errors import EXIT_UNREACHABLE, UserError
 from support.command_line import redraft, told
 from support.processes import Server, free_port
 from support.real_cluster import RealCluster

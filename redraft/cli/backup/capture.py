@@ -57,7 +57,7 @@ class BackupWriter:
         stored = self._store.objects.sizes(FILES)
         for shard, file in backup.all_files():
             if stored.get(key := file_key(shard, file)) != file.size:
-                raise StoreError(f"redraft: {key} disappeared from {self._store.name} during the backup")
+                raise StoreError(f"{key} disappeared from {self._store.name} during the backup")
         return self._store.publish(backup)
 
     def _require_history(self, head: Head, copies: list[ShardCopy]) -> None:

@@ -159,7 +159,7 @@ class BackupScheduler:
         newest = self._store.newest(cluster)
         if newest is None and self._had_backups:
             raise StoreError(
-                f"redraft: the backups in {self._store.name} have disappeared: mount the volume again, or start a new"
+                f"the backups in {self._store.name} have disappeared: mount the volume again, or start a new"
                 " archive there with redraft backup --to"
             )
         self._lock.enter_context(self._store.objects.lock("follow", waits=False))
@@ -182,7 +182,7 @@ class BackupScheduler:
             head = self._store.head(newest.chain)
             if head is None:
                 self._broken.add(newest.chain)
-                self._abandon(f"redraft: {head_key(newest.chain)} is missing or corrupt")
+                self._abandon(f"{head_key(newest.chain)} is missing or corrupt")
         follower = Follower(self._source, self._store, head or start_chain(self._source, self._store))
         return _Chain(follower, newest if head else None)
 
@@ -234,14 +234,14 @@ class BackupScheduler:
         self._task_due = self._clock() + max(AUDIT_SECONDS, (self._clock() - began) / AUDIT_DUTY)
         if newest is None:
             chain.covered = None
-            raise GapError(f"redraft: the backups in {self._store.name} have disappeared")
+            raise GapError(f"the backups in {self._store.name} have disappeared")
         if newest.chain != head.chain:  # another process has started a chain: continue that one
             chain.covered, chain.is_abandoned = None, True
         elif chain.needs_scan or newest != chain.backup:
             (covered,) = coverage(self._store, [newest])
             chain.backup, chain.covered, chain.needs_scan = newest, None if covered.problems else covered, False
             if covered.problems:
-                raise GapError(f"redraft: backup {newest.name} is corrupt: {covered.problems[0]}")
+                raise GapError(f"backup {newest.name} is corrupt: {covered.problems[0]}")
 
     def _take(self, chain: _Chain | None) -> Backup:
         """Take a backup. It is finished even if its chain breaks meanwhile: the images alone can be restored."""

@@ -9,8 +9,8 @@ from contextlib import ExitStack, contextmanager
 from typing import NamedTuple, TypeVar
 
 from redraft.cli.backup.records import Checkpoint
-from redraft.cli.common.client import EXIT_UNREACHABLE, Connector, NodeClient, pairs
-from redraft.errors import UserError
+from redraft.cli.common.client import Connector, NodeClient, pairs
+from redraft.errors import EXIT_REFUSED, EXIT_UNREACHABLE, UserError
 from redraft.node.clients.sync_request import CUT_MISSED, MAX_CUT_ATTEMPTS
 
 FLUSH_SECONDS = 600.0
@@ -37,7 +37,7 @@ class Replica(NamedTuple):
                     stack.pop_all()
                     client.wait(FLUSH_SECONDS)
                     return client
-        raise UserError(f"redraft: node {self.node} no longer answers at {self.address}", exit_code=EXIT_UNREACHABLE)
+        raise UserError(f"node {self.node} no longer answers at {self.address}", exit_code=EXIT_UNREACHABLE)
 
 
 class PinnedCut(NamedTuple):
@@ -69,7 +69,7 @@ def pinned(connector: Connector, coordinator: Replica, replicas: Mapping[int, Re
         with coordinator.connect(connector) as node:
             checkpoint = make_cut(node, token)
         if new := checkpoint.indexes.keys() - replicas.keys():
-            raise UserError(f"redraft: the new shard {min(new)} {CUT_MISSED}", exit_code=4)
+            raise UserError(f"the new shard {min(new)} {CUT_MISSED}", exit_code=EXIT_REFUSED)
         yield PinnedCut(token, checkpoint, replicas)
 
 

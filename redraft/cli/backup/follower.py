@@ -130,7 +130,7 @@ class Follower:
             if not (found := self._source.read(shard, position)):
                 self._source.wait_for(shard, end)
                 if not (found := self._source.read(shard, position)):
-                    raise UserError(f"redraft: entry {position.index + 1} of shard {shard} is unreadable at its node")
+                    raise UserError(f"entry {position.index + 1} of shard {shard} is unreadable at its node")
             entries += found[: end - position.index]
             size += sum(len(entry.data) for entry in found)
             position = Position.of(entries[-1])
@@ -143,7 +143,7 @@ class Follower:
             each for each in self._pending if all(positions[shard].index >= end for shard, end in each.indexes.items())
         ]
         if key not in self._store.objects.sizes(key):
-            raise StoreError(f"redraft: {key} has disappeared from {self._store.name}")
+            raise StoreError(f"{key} has disappeared from {self._store.name}")
         checkpoint = reached[-1] if reached else self.head.checkpoint
         head = Head(self.head.cluster, self.head.chain, positions, checkpoint, self._config)
         self._store.write_head(head)

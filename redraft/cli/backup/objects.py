@@ -69,7 +69,7 @@ class Directory(Objects):
             with explained(path):
                 make_directory(path)
         elif not path.is_dir():
-            raise StoreError(f"redraft: there is no directory {path}")
+            raise StoreError(f"there is no directory {path}")
         self._attached = self._identity()
 
     def reattach(self) -> None:
@@ -101,7 +101,7 @@ class Directory(Objects):
     def append(self, key: str, offset: int, data: bytes) -> None:
         with self._access(key) as path, path.open("r+b") as file:
             if file.seek(0, os.SEEK_END) != offset:
-                raise StoreError(f"redraft: {path} was changed by another program")
+                raise StoreError(f"{path} was changed by another program")
             file.write(data)
             file.flush()
             os.fsync(file.fileno())
@@ -120,7 +120,7 @@ class Directory(Objects):
                 try:
                     fcntl.flock(file, fcntl.LOCK_EX | (0 if waits else fcntl.LOCK_NB))
                 except BlockingIOError as error:
-                    raise InUseError(f"redraft: another process is already archiving to {self.name}") from error
+                    raise InUseError(f"another process is already archiving to {self.name}") from error
             yield
 
     def _identity(self) -> tuple[int, int]:
@@ -130,7 +130,7 @@ class Directory(Objects):
 
     def _require_attached(self) -> None:
         if self._identity() != self._attached:
-            raise StoreError(f"redraft: {self.name} was unmounted or replaced")
+            raise StoreError(f"{self.name} was unmounted or replaced")
 
     @contextmanager
     def _access(self, key: str) -> Iterator[Path]:
@@ -159,4 +159,4 @@ def explained(path: Path, missing: type[StoreError] = MissingError) -> Iterator[
         yield
     except OSError as error:
         kind = missing if isinstance(error, FileNotFoundError) else StoreError
-        raise kind(f"redraft: {path}: {reason_of(error)}") from error
+        raise kind(f"{path}: {reason_of(error)}") from error

@@ -48,9 +48,9 @@ def plan_restore(store: Store, name: str = "", at_ms: int | None = None, *, part
     newest_key = f"{named[-1].name}.json" if named else ""
     unreadable = [key for key in corrupt if key > newest_key and name in ("", key.removesuffix(".json"))]
     if unreadable and (not named or (at_ms is None and not partial)):
-        raise UserError(f"redraft: the manifest {unreadable[-1]} is corrupt: choose another backup with --backup")
+        raise UserError(f"the manifest {unreadable[-1]} is corrupt: choose another backup with --backup")
     if not named:
-        raise UserError(f"redraft: there is no backup {name or 'yet'} in {store.name}")
+        raise UserError(f"there is no backup {name or 'yet'} in {store.name}")
     usable = [each for each in named if at_ms is None or each.time_ms() <= at_ms]
     rejected: list[Coverage] = []
     for covered in _coverage_of(store, backups, usable, at_ms, checksums=True):
@@ -70,7 +70,7 @@ def plan_restore(store: Store, name: str = "", at_ms: int | None = None, *, part
     lines += [f"backup {each.backup.name} is corrupt: {'; '.join(each.problems)}" for each in rejected if each.problems]
     ruined = [each.backup for each in rejected if each.corrupt_files]
     lines += _nearest(list(_coverage_of(store, backups, [each for each in named if each not in ruined])), at_ms)
-    raise UserError("redraft: " + "\n".join(lines + [PARTIAL_ADVICE] * bool(salvage)))
+    raise UserError("\n".join(lines + [PARTIAL_ADVICE] * bool(salvage)))
 
 
 def _coverage_of(

@@ -34,7 +34,7 @@ class Bucket(Objects):
             from botocore.config import Config
             from botocore.exceptions import BotoCoreError, ClientError
         except ImportError as error:
-            raise UserError("redraft: for s3:// install boto3 too: pip install 'redraft[s3]'") from error
+            raise UserError("for s3:// install boto3 too: pip install 'redraft[s3]'") from error
         self.name = f"s3://{url.bucket}/{url.prefix}".rstrip("/")
         self._bucket, self._prefix = url.bucket, f"{url.prefix}/" if url.prefix else ""
         self._scratch, self._keep_downloads = scratch, keep_downloads
@@ -77,7 +77,7 @@ class Bucket(Objects):
                 self._client.download_file(self._bucket, self._prefix + key, str(path))
         except StoreError as error:
             if key not in self.sizes(key):
-                raise MissingError(f"redraft: {self.name}/{key} does not exist") from error
+                raise MissingError(f"{self.name}/{key} does not exist") from error
             raise
         return path
 
@@ -92,7 +92,7 @@ class Bucket(Objects):
             path.unlink(missing_ok=True)
 
     def append(self, key: str, offset: int, data: bytes) -> None:
-        raise StoreError(f"redraft: {self.name}: S3 objects cannot be appended to")
+        raise StoreError(f"{self.name}: S3 objects cannot be appended to")
 
     def delete(self, key: str) -> None:
         with self._explained():
@@ -111,4 +111,4 @@ class Bucket(Objects):
             with explained(self._scratch, missing=StoreError):
                 yield
         except self._errors as error:
-            raise StoreError(f"redraft: {self.name}: {error}") from error
+            raise StoreError(f"{self.name}: {error}") from error

@@ -13,10 +13,10 @@ import msgspec
 
 from redraft.cli.backup.cut import PinnedCut, Replica, make_cut, pinned
 from redraft.cli.backup.records import Checkpoint, MetadataLog, Position, ShardCopy
-from redraft.cli.common.client import EXIT_UNREACHABLE, Connector, NodeClient, RefusedError, maps, pairs
+from redraft.cli.common.client import Connector, NodeClient, RefusedError, maps, pairs
 from redraft.cli.common.versions import read_all_shards
 from redraft.cluster.metadata_group import user_changes
-from redraft.errors import UserError
+from redraft.errors import EXIT_UNREACHABLE, UserError
 from redraft.levels import TRANSACTIONS
 from redraft.raft.messages import ConfState, Entry
 from redraft.server.store.snapshot_files import File
@@ -42,7 +42,7 @@ class CompactedError(GapError):
     """The nodes have discarded entries that were not archived yet."""
 
     def __init__(self, shard: int) -> None:
-        super().__init__(f"redraft: the nodes discarded entries of shard {shard} before they were archived")
+        super().__init__(f"the nodes discarded entries of shard {shard} before they were archived")
 
 
 class DivergedError(GapError):
@@ -50,7 +50,7 @@ class DivergedError(GapError):
 
     def __init__(self, shard: int) -> None:
         super().__init__(
-            f"redraft: the nodes have lost the last entries of shard {shard} that were archived (a power failure"
+            f"the nodes have lost the last entries of shard {shard} that were archived (a power failure"
             " without appendfsync always, or disks rolled back)"
         )
 
@@ -67,7 +67,7 @@ class NoLeaderError(NoCheckpointError):
     """A shard has no leader."""
 
     def __init__(self, shard: int, indexes: dict[int, int]) -> None:
-        super().__init__(f"redraft: shard {shard} has no leader", indexes)
+        super().__init__(f"shard {shard} has no leader", indexes)
 
 
 class Source:
@@ -327,7 +327,7 @@ def _view(node: NodeClient) -> View:
 
 
 def _unavailable(reason: str) -> UserError:
-    return UserError(f"redraft: {reason}", exit_code=EXIT_UNREACHABLE)
+    return UserError(reason, exit_code=EXIT_UNREACHABLE)
 
 
 def _pieces(node: NodeClient, file: File) -> Iterator[bytes]:
@@ -335,6 +335,6 @@ def _pieces(node: NodeClient, file: File) -> Iterator[bytes]:
     while offset < file.size:
         piece: bytes = node("REDRAFT", "IMAGE-READ", file.name, str(offset), str(PIECE_BYTES))
         if not piece:
-            raise UserError(f"redraft: the file {file.name} at {node.address} is truncated")
+            raise UserError(f"the file {file.name} at {node.address} is truncated")
         offset += len(piece)
         yield piece

@@ -30,7 +30,7 @@ from redraft.cli.backup.s3 import Bucket
 from redraft.cli.common.temp_dir import scratch
 from redraft.config.archive_location import parse_location
 from redraft.config.scalar_types import OptionError
-from redraft.errors import CorruptDataError, UserError
+from redraft.errors import EXIT_USAGE, CorruptDataError, UserError
 from redraft.server.store.snapshot_files import File, crc_of
 
 FILES, LOG, CHAINS = "files/", "log/", "chains/"
@@ -130,7 +130,7 @@ class Store:
         try:
             version = msgspec.json.decode(data, type=_Versioned).format
             if version > FORMAT and _MANIFEST.fullmatch(key):
-                raise IncompatibleError(f"redraft: {self.name}/{key} has format {version}: it needs a newer version")
+                raise IncompatibleError(f"{self.name}/{key} has format {version}: it needs a newer version")
             backup = msgspec.json.decode(data, type=Backup)
         except (msgspec.MsgspecError, UnicodeDecodeError):
             return None
@@ -142,7 +142,7 @@ class Store:
         for backup in self.catalog().backups[-1:]:
             if backup.cluster != cluster:
                 raise IncompatibleError(
-                    f"redraft: {self.name} has backups of another cluster, {backup.cluster}: use another location"
+                    f"{self.name} has backups of another cluster, {backup.cluster}: use another location"
                 )
             return backup
         return None
@@ -199,7 +199,7 @@ def opened(location: str, *, create: bool = False, keep_downloads: bool = False)
     try:
         parsed = parse_location(location)
     except OptionError as error:
-        raise UserError(f"redraft: {error}", exit_code=2) from None
+        raise UserError(str(error), exit_code=EXIT_USAGE) from None
     if isinstance(parsed, Path):
         path = parsed if os.path.exists(parsed) else Path(os.path.expanduser(parsed))  # shells leave --to=~/x alone
         yield Store(Directory(path, create=create))

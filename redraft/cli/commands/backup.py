@@ -89,7 +89,7 @@ def run(words: list[str]) -> int:
             else:
                 scheduler.take()
         except BrokenPipeError:
-            raise UserError("redraft: stopped, because standard output was closed") from None
+            raise UserError("stopped, because standard output was closed") from None
         finally:
             reporter.line.clear()
     return 0
@@ -125,7 +125,7 @@ class _Reporter(Reporter):
 
     def on_waiting(self, message: str) -> None:
         if message and message != self._last_trouble:
-            self.line.say(message)
+            self.line.say(f"redraft: {message}")
         self._last_trouble = message
 
 
@@ -213,7 +213,7 @@ def _verify(words: list[str]) -> int:
     options = build_verb_parser("verify").parse_args(words)
     found, corrupt = _inspect(options.dir, checksums=True)
     if not found:
-        raise UserError(f"redraft: there is no backup in {options.dir}")
+        raise UserError(f"there is no backup in {options.dir}")
     for covered in found:
         name = covered.backup.name
         if options.json:

@@ -17,7 +17,6 @@ from typing import Any
 
 from redraft.cli.common.argument_types import non_negative
 from redraft.cli.common.client import (
-    EXIT_UNREACHABLE,
     Connector,
     NodeClient,
     RefusedError,
@@ -30,7 +29,7 @@ from redraft.cli.common.client import (
 from redraft.cli.common.offline import format_time, json_bytes, print_json, words
 from redraft.cli.common.parser import Parser
 from redraft.cli.common.read_barrier import catch_up, shard_status
-from redraft.errors import UserError
+from redraft.errors import EXIT_REFUSED, EXIT_UNREACHABLE, UserError
 
 BLOCK_MS = 5000
 RETRY_DELAY_SECONDS = 0.5
@@ -110,9 +109,9 @@ def _start(connector: Connector, node: NodeClient, shard: int, first: int, *, fo
         catch_up(connector, node, shard)
         if first > (end := _end(node, shard)):
             raise UserError(
-                f"redraft: --from {first} is beyond the log of shard {shard}, which ends at entry {end - 1}; the index"
+                f"--from {first} is beyond the log of shard {shard}, which ends at entry {end - 1}; the index"
                 " may be from another shard or from before a restore",
-                exit_code=4,
+                exit_code=EXIT_REFUSED,
             )
     return str(first)
 
@@ -128,7 +127,7 @@ def _has_change(node: NodeClient, shard: int, last: list[Any]) -> bool:
         raise
     if found and found[0] != last:
         raise UserError(
-            f"redraft: the cluster lost entry {last[0]}, which was already printed, and has reused its index; "
+            f"the cluster lost entry {last[0]}, which was already printed, and has reused its index; "
             "resynchronize from a full copy (redraft backup, redraft export)"
         )
     return bool(found)

@@ -14,7 +14,6 @@ import uuid
 
 from redraft.cli.common.argument_types import duration
 from redraft.cli.common.client import (
-    EXIT_UNREACHABLE,
     TIMEOUT_SECONDS,
     Connector,
     add_node_options,
@@ -24,7 +23,7 @@ from redraft.cli.common.client import (
 from redraft.cli.common.parser import Parser
 from redraft.cli.common.survey import read_overview
 from redraft.cluster.view_assembly import describe_unavailable
-from redraft.errors import UserError
+from redraft.errors import EXIT_UNREACHABLE, UserError
 from redraft.resp.client import ErrorReply
 from redraft.shard.entry import pack
 
@@ -59,7 +58,7 @@ def run(words: list[str]) -> int:
         view = read_overview(node)
     if view is not None and any(shard.slots and not shard.has_quorum for shard in view.shards):
         # The random keys could miss these shards.
-        raise UserError(f"redraft: {'; '.join(describe_unavailable(view.shards))}; see redraft status")
+        raise UserError(f"{'; '.join(describe_unavailable(view.shards))}; see redraft status")
     one = _writes(connector, 1, min(1.0, options.seconds / 3))
     many = _writes(connector, options.clients, options.seconds)
     alone_ms, p50_ms = statistics.median(one), statistics.median(many)
@@ -98,14 +97,12 @@ def _writes(connector: Connector, clients: int, seconds: float) -> list[float]:
             end, in_flight = time.monotonic() + seconds, clients
             while in_flight:
                 if not (ready := selector.select(TIMEOUT_SECONDS)):
-                    raise UserError(
-                        f"redraft: no write was answered for {TIMEOUT_SECONDS:.0f} s", exit_code=EXIT_UNREACHABLE
-                    )
+                    raise UserError(f"no write was answered for {TIMEOUT_SECONDS:.0f} s", exit_code=EXIT_UNREACHABLE)
                 for key, _ in ready:
                     number = key.data
                     reply = nodes[number].read()
                     if isinstance(reply, ErrorReply):
-                        raise UserError(f"redraft: a write was refused: {reply}")
+                        raise UserError(f"a write was refused: {reply}")
                     now = time.monotonic()
                     latencies_ms.append((now - sent_at[number]) * 1000)
                     if now < end:

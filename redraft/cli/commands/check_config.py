@@ -12,7 +12,7 @@ from redraft.cli.commands.local import check_directory_mode
 from redraft.cli.commands.processes import check as check_processes
 from redraft.commands.table import CommandTable
 from redraft.config.settings import Settings
-from redraft.errors import UserError
+from redraft.errors import EXIT_USAGE, UserError
 from redraft.node.commands.all import TABLE
 from redraft.node.users.definitions import is_open
 from redraft.node.users.peer_guard import NEEDS_SECRET
@@ -40,9 +40,9 @@ def report(settings: Settings) -> None:
     Certificates(settings)
     _check_ports(settings)
     if os.path.lexists(settings.dir) and not os.path.isdir(settings.dir):
-        raise UserError(f"redraft: dir {settings.dir} is not a directory")
+        raise UserError(f"dir {settings.dir} is not a directory")
     if os.path.isdir(settings.logfile):
-        raise UserError(f"redraft: logfile {settings.logfile} is a directory")
+        raise UserError(f"logfile {settings.logfile} is a directory")
     # The service may run as another user, so missing permissions do not make the configuration invalid.
     unwritable = list(_unwritable(settings))
     if not unwritable:
@@ -68,7 +68,7 @@ def _check_users(settings: Settings) -> None:
     has_peers = members > 1 or (members and settings.processes != 1) or settings.join or settings.await_cluster
     default = configured_users(settings, TABLE).get(DEFAULT_USER)
     if has_peers and default is not None and not (is_open(default) or settings.peer_key or _runs_alone(settings)):
-        raise UserError(f"redraft: {NEEDS_SECRET}, or anyone could connect as a node", exit_code=2)
+        raise UserError(f"{NEEDS_SECRET}, or anyone could connect as a node", exit_code=EXIT_USAGE)
 
 
 def _runs_alone(settings: Settings) -> bool:
@@ -89,7 +89,7 @@ def _check_ports(settings: Settings) -> None:
     for name, first, count in ranges:
         for port in range(first, first + count) if first > 0 else ():
             if owners.setdefault(port, name) != name:
-                raise UserError(f"redraft: {owners[port]} and {name} both need port {port}", exit_code=2)
+                raise UserError(f"{owners[port]} and {name} both need port {port}", exit_code=EXIT_USAGE)
 
 
 def _check_first_start(settings: Settings) -> None:

@@ -38,7 +38,6 @@ from redraft.cli.commands.slots import (
     wait,
 )
 from redraft.cli.common.client import (
-    EXIT_UNREACHABLE,
     PROBE_TIMEOUT_SECONDS,
     Connector,
     FailoverClient,
@@ -73,7 +72,7 @@ from redraft.cli.common.versions import (
 from redraft.cluster.advice import advise
 from redraft.cluster.view import name_shards
 from redraft.error_codes import NO_QUORUM
-from redraft.errors import UserError
+from redraft.errors import EXIT_UNKNOWN_OUTCOME, EXIT_UNREACHABLE, MESSAGE_SEPARATOR, UserError
 
 STATUS_HEADER_FIELDS = (
     "cluster-id", "node-id", "leader-id", "term", "commit-index", "applied-index", "last-index", "feature-level",
@@ -376,7 +375,7 @@ def _health(options: argparse.Namespace, tls: Tls | None) -> int:
     except UserError as error:
         if error.exit_code != EXIT_UNREACHABLE:
             raise
-        nodes, state, problems = [], NO_LEADER, str(error).replace("redraft: ", "").splitlines()
+        nodes, state, problems = [], NO_LEADER, str(error).replace(MESSAGE_SEPARATOR, "\n").splitlines()
         line, warnings, leader = f"{state}: {'; '.join(problems)}", (), None
     if options.json:
         answer = len([row for row in nodes if row["answers"]])
@@ -391,7 +390,7 @@ def _explained(error: RefusedError) -> UserError:
     """Add advice or a more specific exit status to an error reply."""
     text = str(error)
     if "UNKNOWN" in text:
-        return UserError(text, exit_code=5)
+        return UserError(text, exit_code=EXIT_UNKNOWN_OUTCOME)
     if "CLUSTERDOWN" in text and not NO_QUORUM.matches(error):
         text += "\nredraft status shows which nodes are down; if a majority is permanently lost, see redraft recover"
     return UserError(text, error.exit_code)

@@ -22,7 +22,7 @@ from redraft.common.addresses import REDACTED, redact
 from redraft.config.file import quote
 from redraft.config.options import BY_NAME
 from redraft.config.scalar_types import Secret
-from redraft.errors import UserError
+from redraft.errors import EXIT_REFUSED, UserError
 
 EXIT_INCOMPLETE = 1
 PER_NODE = frozenset({
@@ -101,7 +101,7 @@ def _get(members: list[Member], options: argparse.Namespace) -> int:
     by_node = _read(members, options.patterns or ["*"])
     names = sorted({*chain.from_iterable(by_node.values())})
     if not names:
-        raise UserError(f"redraft: no setting matches {' '.join(options.patterns)}", exit_code=4)
+        raise UserError(f"no setting matches {' '.join(options.patterns)}", exit_code=EXIT_REFUSED)
     settings: list[dict[str, Any]] = []
     for name in names:
         groups: dict[str | None, list[int]] = {}
@@ -156,7 +156,7 @@ def _set(members: list[Member], options: argparse.Namespace) -> int:
         outcomes |= _apply(targets, options.changes, previous)
         if options.rewrite and not any(member.error for member in targets):
             outcomes |= {member.id: Outcome.SAVED for member in targets if member.call("CONFIG", "REWRITE")}
-        status = 4 if {*outcomes.values()} <= {Outcome.UNCHANGED, Outcome.REVERTED} else EXIT_INCOMPLETE
+        status = EXIT_REFUSED if {*outcomes.values()} <= {Outcome.UNCHANGED, Outcome.REVERTED} else EXIT_INCOMPLETE
     if options.json:
         print(json.dumps({"nodes": [{**_describe(member), "result": outcomes[member.id]} for member in members]}))
     else:
@@ -184,7 +184,7 @@ def _apply(members: list[Member], changes: list[str], previous: dict[int, dict[s
 
 
 def _describe(member: Member) -> dict[str, Any]:
-    error = None if member.error is None else str(member.error).removeprefix("redraft: ")
+    error = None if member.error is None else str(member.error)
     return {"id": member.id, "address": member.address, "error": error}
 
 

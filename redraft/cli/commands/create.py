@@ -11,7 +11,6 @@ import sys
 import time
 
 from redraft.cli.common.client import (
-    EXIT_UNREACHABLE,
     PROBE_TIMEOUT_SECONDS,
     Credentials,
     MismatchError,
@@ -31,7 +30,7 @@ from redraft.cli.common.progress import ProgressLine
 from redraft.cluster.invitation import MAX_REPLICAS, SHARED_PORT
 from redraft.common.addresses import is_loopback, split_address
 from redraft.common.plural import counted
-from redraft.errors import UserError
+from redraft.errors import EXIT_REFUSED, EXIT_UNKNOWN_OUTCOME, EXIT_UNREACHABLE, UserError
 from redraft.ids import MAX_SHARDS
 
 DEFAULT_REPLICAS = 3
@@ -122,7 +121,7 @@ def create(addresses: list[str], shards: int, replicas: int, credentials: Creden
             try:
                 node("REDRAFT", "FOUND", str(number), members, str(shards), str(replicas))
             except RefusedError as error:
-                raise UserError(f"{error} ({address})", exit_code=4) from error
+                raise UserError(f"{error} ({address})", exit_code=EXIT_REFUSED) from error
     finally:
         for node in nodes:
             node.close()
@@ -135,7 +134,7 @@ def _refuse_shared_port(node: NodeClient, address: str) -> None:
         node("REDRAFT", "FOUND")
     except RefusedError as error:
         if SHARED_PORT in str(error).split():
-            raise UserError(f"{error} ({address})", exit_code=4) from error
+            raise UserError(f"{error} ({address})", exit_code=EXIT_REFUSED) from error
 
 
 def _wait_for_node(address: str, credentials: Credentials | str, tls: Tls | None) -> NodeClient:
@@ -147,7 +146,7 @@ def _wait_for_node(address: str, credentials: Credentials | str, tls: Tls | None
         except UserError as error:
             if error.exit_code != EXIT_UNREACHABLE or isinstance(error, MismatchError) or time.monotonic() > deadline:
                 raise
-            line.say(f"{error}; waiting up to {STARTING_SECONDS:.0f} s for it to start")
+            line.say(f"redraft: {error}; waiting up to {STARTING_SECONDS:.0f} s for it to start")
         time.sleep(0.2)
 
 
@@ -165,7 +164,10 @@ def _wait_for_leaders(address: str, credentials: Credentials | str, tls: Tls | N
         except UserError as error:
             problem = str(error)
         else:
-            problem = "redraft: not every Raft group has a leader yet"
+            problem = "not every Raft group has a leader yet"
         if time.monotonic() > deadline:
-            raise UserError(f"{problem}; bootstrap will complete once all nodes can reach each other", exit_code=5)
+            raise UserError(
+                f"{problem}; bootstrap will complete once all nodes can reach each other",
+                exit_code=EXIT_UNKNOWN_OUTCOME,
+            )
         time.sleep(0.2)

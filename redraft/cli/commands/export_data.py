@@ -15,7 +15,6 @@ from typing import Any, NamedTuple
 from redraft.cli.backup.cut import PinnedCut, retrying
 from redraft.cli.backup.source import Source
 from redraft.cli.common.client import (
-    EXIT_UNREACHABLE,
     PROBE_TIMEOUT_SECONDS,
     Connector,
     NodeClient,
@@ -37,7 +36,7 @@ from redraft.cli.transfer.rdb_source import RdbSource
 from redraft.cli.transfer.selection import Selection
 from redraft.cli.transfer.shards import Shards, feature_level
 from redraft.common.plural import counted
-from redraft.errors import UserError
+from redraft.errors import EXIT_REFUSED, EXIT_UNREACHABLE, UserError
 from redraft.levels import REDIS_8
 from redraft.node.clients.sync_request import NEEDS_FORMAT
 from redraft.rdb import file_writer
@@ -49,8 +48,7 @@ LINE_MAX = 1 << 10
 READ_TIMEOUT_SECONDS = 600.0
 """The read timeout. A node may have to flush a large memtable before it sends anything."""
 _MOVED = (
-    "redraft: slots migrated during the export, or the queried node has stale metadata; retry, if necessary through "
-    "another node"
+    "slots migrated during the export, or the queried node has stale metadata; retry, if necessary through another node"
 )
 _OMISSIONS: dict[str, str] = {
     Feature.ACTIVE_TIMES: "consumers' active times, which become their seen times",
@@ -104,17 +102,17 @@ def run(words: list[str]) -> int:
         is_lossy = options.release and feature_level(node) >= REDIS_8  # below, all formats hold the data
     request = _Request(FORMATS.get(options.release, REDIS_7_0), ("LOSSY-FORMAT", options.release) if is_lossy else ())
     if table["moves"]:  # their keys might be missed, or be exported twice
-        raise UserError("redraft: cannot export during a slot migration; see redraft moves", exit_code=4)
+        raise UserError("cannot export during a slot migration; see redraft moves", exit_code=EXIT_REFUSED)
     line = ProgressLine(prints_when_piped=True)
     began = time.monotonic()
     try:
         with replacing(path) as part:
             rdb_format = retrying(lambda: _write(part, request, connector, cluster_id, line))
             if _have_slots_moved(connector, table, tls):
-                raise UserError(_MOVED, exit_code=4)
+                raise UserError(_MOVED, exit_code=EXIT_REFUSED)
             found = RdbSource(part, Selection((), ())).validate(lambda done: line.show(f"verifying {100 * done:.0f} %"))
     except OSError as error:
-        raise UserError(f"redraft: {path}: {error.strerror or error}") from error
+        raise UserError(f"{path}: {error.strerror or error}") from error
     finally:
         line.clear()
     header = {"source": options.rdb, **report.snapshot_fields(found), "seconds": round(time.monotonic() - began, 1)}
@@ -161,9 +159,9 @@ def _write_shards(
         with cut.replicas[number].connect(connector) if cut else shards.connect(index) as node:
             if _cluster_id(node) != cluster_id:  # behind a tunnel, the leader's address may mean another machine
                 raise UserError(
-                    f"redraft: {node.address} should lead shard {number}, but belongs to another cluster; "
+                    f"{node.address} should lead shard {number}, but belongs to another cluster; "
                     "run the export where the nodes' own addresses are reachable",
-                    exit_code=4,
+                    exit_code=EXIT_REFUSED,
                 )
             require_sharding(node, "export")
             arguments = [*(cut.arguments(number) if cut else ()), *request.arguments]
@@ -185,7 +183,7 @@ def _have_slots_moved(connector: Connector, first: dict[str, Any], tls: Tls | No
             with NodeClient(member["address"], node.credentials, tls, PROBE_TIMEOUT_SECONDS) as other:
                 table = _table(other)
         except UserError as error:
-            print(f"{error}; cannot check that node for slot migrations", file=sys.stderr)
+            print(f"redraft: {error}; cannot check that node for slot migrations", file=sys.stderr)
             continue
         # Behind a tunnel the address may be that of another cluster.
         if member["incarnation"] in [each["incarnation"] for each in maps(table["nodes"])]:
@@ -213,7 +211,7 @@ def _export_shard(
         head = b""
         while b"\n" not in head:
             if len(head) > LINE_MAX:
-                raise UserError("redraft: invalid reply to REDRAFT EXPORT; check the node's address", exit_code=4)
+                raise UserError("invalid reply to REDRAFT EXPORT; check the node's address", exit_code=EXIT_REFUSED)
             head += _received(connection.recv(READ_BYTES))
         header, _, data = head.partition(b"\n")
         if required := FORMATS.get(header.decode("latin-1").partition(NEEDS_FORMAT)[2].strip()):
@@ -225,7 +223,7 @@ def _export_shard(
             line.show(f"shard {number}: {size(end.taken)}")
     except (TimeoutError, ConnectionError) as error:
         raise UserError(
-            f"redraft: the export of shard {number} was interrupted: {error}; see the node's log",
+            f"the export of shard {number} was interrupted: {error}; see the node's log",
             exit_code=EXIT_UNREACHABLE,
         ) from error
 

@@ -90,7 +90,7 @@ class _Dump:
         groups = [group for group in sorted({*present, *logs}) if self._options.group in (None, group)]
         print_node(self._directory, as_json=self._options.json)
         if not groups and self._options.group is not None:
-            raise UserError(f"redraft: there is no shard {self._options.group} in {self._directory.path}")
+            raise UserError(f"there is no shard {self._options.group} in {self._directory.path}")
         for group in groups:
             if self._directory.installs_snapshot(group):
                 self._print_installation(group)

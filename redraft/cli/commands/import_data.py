@@ -198,9 +198,7 @@ def _import_live(
     line: ProgressLine,
 ) -> dict[str, Any]:
     if options.existing == KEEP and not options.scan:
-        raise UserError(
-            "redraft: --existing keep needs an RDB file or --scan: replicated writes would modify the kept keys"
-        )
+        raise UserError("--existing keep needs an RDB file or --scan: replicated writes would modify the kept keys")
     with scratch("import", options.spool) as directory:
         live = LiveImport(connect, connector, selection, line, directory)
         if options.scan:

@@ -9,7 +9,7 @@ from typing import NamedTuple
 from redraft.cli.common.client import CommandSender, RefusedError, pairs
 from redraft.cli.common.versions import read_shards, read_table
 from redraft.cluster.replica_placement import preferred_leaders
-from redraft.errors import UserError
+from redraft.errors import EXIT_UNKNOWN_OUTCOME, UserError
 from redraft.ids import GroupId, NodeId
 
 TRANSFER_SECONDS = 10.0
@@ -27,7 +27,7 @@ def transfer_leader(node: CommandSender, target: int) -> None:
     deadline = time.monotonic() + TRANSFER_SECONDS
     while pairs(node("REDRAFT", "STATUS"))["leader-id"] != target:
         if time.monotonic() >= deadline:
-            raise UserError("redraft: leadership transfer timed out; see redraft members", exit_code=5)
+            raise UserError("leadership transfer timed out; see redraft members", exit_code=EXIT_UNKNOWN_OUTCOME)
         time.sleep(POLL_SECONDS)
 
 
@@ -40,7 +40,9 @@ def balance_leaders(node: CommandSender) -> None:
             fewest, deadline = len(pending), time.monotonic() + TRANSFER_SECONDS
         if time.monotonic() >= deadline:
             listed = ", ".join(f"shard {shard} to node {target}" for shard, target in pending.items())
-            raise UserError(f"redraft: leadership did not move in time: {listed}; see redraft status", exit_code=5)
+            raise UserError(
+                f"leadership did not move in time: {listed}; see redraft status", exit_code=EXIT_UNKNOWN_OUTCOME
+            )
         time.sleep(POLL_SECONDS)
         with suppress(RefusedError):  # a shard is between leaders
             node("REDRAFT", "BALANCE-LEADERS")  # a leader skips the transfer while the target lags

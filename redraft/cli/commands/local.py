@@ -19,7 +19,7 @@ from redraft.cli.common.argument_types import local_directory
 from redraft.cli.common.parser import Parser
 from redraft.common.plural import counted
 from redraft.config.settings import Settings
-from redraft.errors import StorageError, UserError
+from redraft.errors import EXIT_USAGE, StorageError, UserError
 from redraft.server.net.listeners import check_ports
 from redraft.server.processes.local_cluster import Child, LocalCluster
 from redraft.server.processes.supervisor_lock import supervisor_lock
@@ -109,17 +109,17 @@ def _children(path: Path, plan: Plan, settings: Settings, words: list[str]) -> l
 def _settings(words: list[str]) -> Settings:
     """Parse the options that all nodes get. Raises UserError, also for an option in `PER_NODE_OPTIONS`."""
     if words and not words[0].startswith("--"):
-        raise UserError("redraft: only server options may follow --, not a config file", exit_code=2)
+        raise UserError("only server options may follow --, not a config file", exit_code=EXIT_USAGE)
     for name in (word.partition("=")[0].removeprefix("--").lower() for word in words if word.startswith("--")):
         if name in PER_NODE_OPTIONS:
-            raise UserError(f"redraft: {name} is set per node; remove it from the options after --", exit_code=2)
+            raise UserError(f"{name} is set per node; remove it from the options after --", exit_code=EXIT_USAGE)
     return Settings.from_command_line(words)
 
 
 def _check_complete(path: Path, nodes: int | None) -> None:
     """Raise UserError if the plan was lost, and a new one might leave out existing nodes."""
     if nodes is None and not (path / FILE).exists() and any(path.glob("n*/node.json")):
-        raise UserError(f"redraft: {path} has node directories but no {FILE}; give its size with --nodes")
+        raise UserError(f"{path} has node directories but no {FILE}; give its size with --nodes")
 
 
 def _http_port(settings: Settings, number: int) -> int:
@@ -132,9 +132,9 @@ def check_directory_mode(path: Path, file: str = "") -> None:
     identifies the current mode: `FILE`, `PROCESSES_FILE`, or empty for a single node."""
     for other, mode in DIRECTORY_MODES.items():
         if other != file and os.path.exists(path / other):  # Path.exists may raise PermissionError
-            raise UserError(f"redraft: {path} belongs to {mode}")
+            raise UserError(f"{path} belongs to {mode}")
     if file and read_identity(path) is not None:
-        raise UserError(f"redraft: {path} belongs to a single node; start that node alone, or use another directory")
+        raise UserError(f"{path} belongs to a single node; start that node alone, or use another directory")
 
 
 def make_plan(
@@ -145,11 +145,11 @@ def make_plan(
     known = _read(path)
     count = nodes if nodes is not None else len(known.ports) if known is not None else 3
     if not 1 <= count <= MAX_NODES:
-        raise UserError(f"redraft: --nodes must be from 1 to {MAX_NODES}", exit_code=2)
+        raise UserError(f"--nodes must be from 1 to {MAX_NODES}", exit_code=EXIT_USAGE)
     if known is not None and len(known.ports) != count:
         raise UserError(
-            f"redraft: {path.parent} has a cluster of {counted(len(known.ports), 'node', grouped=False)}, not {count}",
-            exit_code=2,
+            f"{path.parent} has a cluster of {counted(len(known.ports), 'node', grouped=False)}, not {count}",
+            exit_code=EXIT_USAGE,
         )
     if port is None:
         ports = known.ports if known is not None else _consecutive_ports(FIRST_PORT, count)
@@ -179,7 +179,7 @@ def _read(path: Path) -> Plan | None:
 
 def _consecutive_ports(first: int, count: int) -> list[int]:
     if not 1 <= first <= 65536 - count:
-        raise UserError(f"redraft: {count} ports starting at {first} do not fit in the range 1-65535", exit_code=2)
+        raise UserError(f"{count} ports starting at {first} do not fit in the range 1-65535", exit_code=EXIT_USAGE)
     return list(range(first, first + count))
 
 

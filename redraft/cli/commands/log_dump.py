@@ -116,7 +116,7 @@ class _Dump:
                 print(f"damaged: {sentence}")
         wanted = [state for state in states if self._options.group in (None, state.group)]
         if not wanted and self._options.group is not None:
-            raise UserError(f"redraft: there is no group {self._options.group} in {self._directory.path}")
+            raise UserError(f"there is no group {self._options.group} in {self._directory.path}")
         for state in wanted:
             self._show_state(state)
             self._show_entries(state)

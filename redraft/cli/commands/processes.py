@@ -22,7 +22,7 @@ from redraft.common.addresses import LAST_PORT, split_address
 from redraft.config.file import quote
 from redraft.config.options import MAX_PROCESSES, OPTIONS
 from redraft.config.settings import Settings
-from redraft.errors import StorageError, UserError
+from redraft.errors import EXIT_USAGE, StorageError, UserError
 from redraft.ids import NodeId
 from redraft.server.net.certificates import Certificates
 from redraft.server.net.listeners import borrowed_ports, check_ports
@@ -49,12 +49,11 @@ def check(settings: Settings) -> None:
     machines = parse_initial_members(settings)
     if machines and not settings.processes:
         raise UserError(
-            "redraft: initial-cluster needs the same process count on all machines; set processes to a number, not "
-            "auto",
-            exit_code=2,
+            "initial-cluster needs the same process count on all machines; set processes to a number, not auto",
+            exit_code=EXIT_USAGE,
         )
     if max(port + 1, settings.http_port) + settings.processes - 1 > LAST_PORT:
-        raise UserError(f"redraft: the ports of {settings.processes} processes would exceed {LAST_PORT}", exit_code=2)
+        raise UserError(f"the ports of {settings.processes} processes would exceed {LAST_PORT}", exit_code=EXIT_USAGE)
     check_directory_mode(Path(settings.dir), PROCESSES_FILE)
     _machine(settings, port, machines)
 
@@ -106,10 +105,10 @@ def _probe_for_members(settings: Settings, ports: list[int], initial_members: Co
 def _port(settings: Settings) -> int:
     """The port that all processes share: `port` or `tls-port`. Raises UserError."""
     if bool(settings.port) == bool(settings.tls_port):
-        raise UserError("redraft: processes share one port; set port or tls-port, and the other to 0", exit_code=2)
+        raise UserError("processes share one port; set port or tls-port, and the other to 0", exit_code=EXIT_USAGE)
     if settings.tls_port and not settings.tls_cluster:
         raise UserError(
-            "redraft: processes reach each other by the tls-port as well: set tls-cluster to yes", exit_code=2
+            "processes reach each other by the tls-port as well: set tls-cluster to yes", exit_code=EXIT_USAGE
         )
     return settings.port or settings.tls_port
 
@@ -120,7 +119,7 @@ def _machine(settings: Settings, port: int, machines: dict[NodeId, str]) -> tupl
     machine = initial_member_id(settings, machines, here) if machines else NodeId(1)
     here = machines.get(machine, here)
     if split_address(here)[0] in ANY_HOST:
-        raise UserError("redraft: other nodes cannot connect to a wildcard address; set --announce-address")
+        raise UserError("other nodes cannot connect to a wildcard address; set --announce-address")
     return machine, here
 
 
@@ -192,7 +191,7 @@ def _joined(path: Path, initial_members: list[int]) -> list[int]:
         return []
     if None in settled:
         raise UserError(
-            f"redraft: {path / f'p{settled.index(None) + 1}'} has no data, but the other processes belong to a "
+            f"{path / f'p{settled.index(None) + 1}'} has no data, but the other processes belong to a "
             "cluster; use --join HOST:PORT with a member's address"
         )
     return [each.node_id for each in settled if each is not None]

@@ -16,7 +16,7 @@ from redraft.cli.common.offline import child_nodes, confirm, members, refuse_par
 from redraft.cli.common.parser import Parser
 from redraft.cluster.advice import RECOVER, after_recovery
 from redraft.cluster.table import ClusterMetadata
-from redraft.errors import DirectoryInUseError, UserError
+from redraft.errors import EXIT_IN_USE, DirectoryInUseError, UserError
 from redraft.ids import METADATA_GROUP, GroupId, Index
 from redraft.raft.messages import EntryKind
 from redraft.server.recovery import merge_survivors
@@ -89,13 +89,13 @@ def run(arguments: list[str]) -> int:
     for path in paths:
         refuse_parent_directory(path)
         if (identity := read_identity(path)) is None:
-            raise UserError(f"redraft: {path} is not a node's directory: it has no node.json")
+            raise UserError(f"{path} is not a node's directory: it has no node.json")
         if identity.removed or identity.outdated:
             print(f"warning: {path} is stale: its cluster continued without it, so it lacks the later writes")
     try:
         return _merge(paths, Path(options.to), yes=options.yes) if options.to else _recover(path, yes=options.yes)
     except DirectoryInUseError as error:
-        raise UserError(f"redraft: {error}: stop the node first", exit_code=3) from error
+        raise UserError(f"{error}: stop the node first", exit_code=EXIT_IN_USE) from error
 
 
 def _merge(paths: list[Path], new: Path, *, yes: bool) -> int:
@@ -169,9 +169,9 @@ def _recover(path: Path, *, yes: bool) -> int:
         else:
             survivor = read_survivor(directory, store, images)
             if not survivor.last:
-                raise UserError(f"redraft: the log of {path} is empty: there is nothing to recover")
+                raise UserError(f"the log of {path} is empty: there is nothing to recover")
             if survivor.is_alone and not (directory.identity.outdated or elsewhere):
-                raise UserError(f"redraft: node {survivor.node} is the only member of its cluster already: start it")
+                raise UserError(f"node {survivor.node} is the only member of its cluster already: start it")
             print(_warning(survivor, path, elsewhere, damaged), end="")
             for line in resolve_transactions(directory, store, images).report:
                 print(line)

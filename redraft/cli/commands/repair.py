@@ -69,14 +69,14 @@ def run(arguments: list[str]) -> int:
         new, scratch = target.with_name(target.name + ".repaired"), target.with_name(target.name + ".scratch")
         for left in (new, scratch):
             if left.exists():
-                raise UserError(f"redraft: {left} already exists, possibly from an interrupted repair; remove it")
+                raise UserError(f"{left} already exists, possibly from an interrupted repair; remove it")
         try:
             found = _rebuild(directory, new, scratch, MAX_DOUBT[options.outdated])
             if found.is_whole:
                 print(f"no corruption found in {path}: start the node")
                 return 0
             if target.is_mount():
-                raise UserError(f"redraft: {path} is corrupt, but a mount point cannot be replaced. {ELSEWHERE}")
+                raise UserError(f"{path} is corrupt, but a mount point cannot be replaced. {ELSEWHERE}")
             if found.names_keys:
                 write_keys(new, found.images)
             print(_report(directory, found), end="")
@@ -90,13 +90,9 @@ def run(arguments: list[str]) -> int:
                 new.rename(target)
             sync_directory(target.parent)
         except DiskFullError as error:
-            raise UserError(
-                f"redraft: {target.parent} has no room for the repaired copy of {path}. {ELSEWHERE}"
-            ) from error
+            raise UserError(f"{target.parent} has no room for the repaired copy of {path}. {ELSEWHERE}") from error
         except OSError as error:
-            raise UserError(
-                f"redraft: repairing {path} failed at {error.filename or path}: {reason_of(error)}"
-            ) from error
+            raise UserError(f"repairing {path} failed at {error.filename or path}: {reason_of(error)}") from error
         finally:
             for left in (new, scratch):
                 shutil.rmtree(left, ignore_errors=True)
@@ -112,7 +108,7 @@ def _target(path: Path, to: str | None) -> Path:
         return path
     target = Path(to).resolve()
     if target.exists() or path in target.parents:
-        raise UserError(f"redraft: --to must name a new directory outside {path}")
+        raise UserError(f"--to must name a new directory outside {path}")
     return target
 
 
@@ -125,7 +121,7 @@ def _require_startable(directory: StoppedDirectory) -> None:
         (identity.outdated, OLD_COPY),
     ):
         if applies:
-            raise UserError(f"redraft: {directory.path} cannot be repaired: {reason}")
+            raise UserError(f"{directory.path} cannot be repaired: {reason}")
 
 
 def _copy_access(old: Path, new: Path) -> None:
@@ -148,7 +144,7 @@ def _replace(path: Path, new: Path, kept: Path) -> None:
             if not path.exists():
                 kept.rename(path)
     except OSError as error:
-        raise UserError(f"redraft: {path} cannot be replaced: {reason_of(error)}. {ELSEWHERE}") from error
+        raise UserError(f"{path} cannot be replaced: {reason_of(error)}. {ELSEWHERE}") from error
 
 
 def _rebuild(directory: StoppedDirectory, new: Path, scratch: Path, max_doubt: Doubt) -> RepairResult:
@@ -156,7 +152,7 @@ def _rebuild(directory: StoppedDirectory, new: Path, scratch: Path, max_doubt: D
     path, node = directory.path, directory.identity.node_id
     if any(map(directory.has_obsolete_log, shard_groups(directory.identity))):
         raise UserError(
-            f"redraft: {path} was installing a snapshot or dropping a replica, so its cluster has other members. "
+            f"{path} was installing a snapshot or dropping a replica, so its cluster has other members. "
             "Delete it, and join again"
         )
     members = members_of(directory, scratch)
@@ -166,7 +162,7 @@ def _rebuild(directory: StoppedDirectory, new: Path, scratch: Path, max_doubt: D
     if (found := rebuild_member(directory, new, max_doubt)) is None:
         names = " ".join(map(str, sorted(members)))
         raise UserError(
-            f"redraft: node {node} is one of the members {names}, so it must not drop entries that it "
+            f"node {node} is one of the members {names}, so it must not drop entries that it "
             "acknowledged.\n  The other members have its data. Start a new node with --join in an empty directory, "
             f"and run\n  redraft replace {node} NEW. If a majority is permanently lost, see redraft recover."
         )

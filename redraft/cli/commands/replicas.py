@@ -8,7 +8,6 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from redraft.cli.common.client import (
-    EXIT_UNREACHABLE,
     CommandSender,
     FailoverClient,
     NodeClient,
@@ -20,7 +19,7 @@ from redraft.cli.common.progress import ProgressLine, bar
 from redraft.cli.common.tables import format_cell
 from redraft.common.plural import counted
 from redraft.error_codes import ALREADY_VOTER, CHANGE_IN_PROGRESS, CHANGE_TIMED_OUT, NOT_A_MEMBER, SHARD_LEADERLESS
-from redraft.errors import UserError
+from redraft.errors import EXIT_UNKNOWN_OUTCOME, EXIT_UNREACHABLE, EXIT_USAGE, UserError
 
 RETRY_DELAY_SECONDS = 0.5
 STUCK_SECONDS = 600
@@ -30,7 +29,7 @@ STUCK_SECONDS = 600
 def replicas(node: CommandSender, shard: int, nodes: list[int]) -> dict[str, Any]:
     """Place a shard's replicas on exactly `nodes`, and wait for completion. Raises UserError."""
     if len({*nodes}) < len(nodes):
-        raise UserError("redraft: a node is given twice; it can hold only one replica of a shard", exit_code=2)
+        raise UserError("a node is given twice; it can hold only one replica of a shard", exit_code=EXIT_USAGE)
     _retry_while_progressing(node, ("REPLICAS", str(shard), *map(str, nodes)), lambda _: None)
     return {"shard": shard, "nodes": sorted({*nodes})}
 
@@ -106,7 +105,7 @@ def remove_node(
         for each in maps(table.get("nodes", [])):
             if each["id"] == number and each["leaving"] and each["successor"] != successor:
                 other = f"node {each['successor']}" if each["successor"] else "no other node"
-                raise UserError(f"redraft: a concurrent request has chosen {other} to replace node {number}")
+                raise UserError(f"a concurrent request has chosen {other} to replace node {number}")
         if is_new:
             print(f"draining node {number}", file=sys.stderr)
 
@@ -129,7 +128,7 @@ def remove_node(
         except UserError as error:
             if is_announced and words == ("LEAVE",):
                 advice = f"node {number} may still be a member; check redraft members before deleting its data"
-                raise UserError(f"{error}; {advice}", exit_code=5) from error
+                raise UserError(f"{error}; {advice}", exit_code=EXIT_UNKNOWN_OUTCOME) from error
             raise
         if all(each["id"] != number for each in maps(pairs(node("REDRAFT", "TABLE"))["nodes"])):
             return None

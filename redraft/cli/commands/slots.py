@@ -11,7 +11,7 @@ from collections.abc import Collection
 from contextlib import suppress
 from typing import Any
 
-from redraft.cli.common.client import EXIT_UNREACHABLE, CommandSender, RefusedError, maps, pairs, read_ranges
+from redraft.cli.common.client import CommandSender, RefusedError, maps, pairs, read_ranges
 from redraft.cli.common.progress import ProgressLine, bar
 from redraft.cli.common.slot_weights import LOAD_TOLERANCE, Connect, load_by_slot, weights_by_slot
 from redraft.cli.common.tables import size
@@ -19,7 +19,7 @@ from redraft.cluster.descriptions import format_slots
 from redraft.cluster.even_slots import SlotPlan, plan
 from redraft.common.plural import counted
 from redraft.error_codes import ALREADY_SPLIT, MOVE_FINISHED, STALE_SPLIT
-from redraft.errors import UserError
+from redraft.errors import EXIT_REFUSED, EXIT_UNKNOWN_OUTCOME, EXIT_UNREACHABLE, MESSAGE_SEPARATOR, UserError
 from redraft.ids import GroupId
 from redraft.slots import bits_of, in_ranges, ranges_of
 
@@ -89,8 +89,8 @@ def cancel(node: CommandSender, numbers: Collection[int] | None) -> list[dict[st
     lines = [f"move {number} has ended with an unknown outcome" for number in numbers if number not in known]
     is_late = any(each["state"] == "done" for each in finished)
     if is_late or lines:
-        text = "\n".join(f"redraft: {line}" for line in (*map(format_cancellation, finished), *lines))
-        raise UserError(text, exit_code=4 if is_late else 5)
+        text = MESSAGE_SEPARATOR.join([*map(format_cancellation, finished), *lines])
+        raise UserError(text, exit_code=EXIT_REFUSED if is_late else EXIT_UNKNOWN_OUTCOME)
     return finished
 
 
@@ -117,7 +117,7 @@ def require_completed(finished: list[dict[str, Any]]) -> list[dict[str, Any]]:
     """Return the finished moves `finished` as they are. Raises UserError if one was cancelled."""
     for each in finished:
         if each["state"] == "cancelled":
-            raise UserError(f"redraft: {format_cancellation(each)}", exit_code=4)
+            raise UserError(format_cancellation(each), exit_code=EXIT_REFUSED)
     return finished
 
 

@@ -18,7 +18,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple, Protocol
 
 from redraft.common.addresses import is_url, parse_endpoints, split_address, with_port
-from redraft.errors import UserError
+from redraft.errors import EXIT_REFUSED, EXIT_UNREACHABLE, EXIT_USAGE, MESSAGE_SEPARATOR, UserError
 from redraft.node.transport.login import LOGIN, login_proof
 from redraft.resp.client import NOTHING, BadReplyError, ErrorReply, ReplyReader
 from redraft.shard.entry import pack
@@ -36,10 +36,6 @@ PASSWORD_VARIABLE = "REDISCLI_AUTH"
 USER_VARIABLE = "REDRAFT_USER"
 USER_HINT = f"for a named user, set {USER_VARIABLE} or use --user"
 PASSWORD_HINT = f"unlike in redis-cli, -a names a node; for a password, set {PASSWORD_VARIABLE} or use --password"
-
-
-EXIT_UNREACHABLE = 3
-"""The exit status if no node is reachable."""
 
 
 class RefusedError(UserError):
@@ -61,7 +57,7 @@ def hide_unresolved() -> Iterator[None]:
         yield
     except UnresolvedError as error:
         raise UserError(
-            f"redraft: no node answers: the host name cannot be resolved ({PASSWORD_HINT})", exit_code=error.exit_code
+            f"no node answers: the host name cannot be resolved ({PASSWORD_HINT})", exit_code=error.exit_code
         ) from None
 
 
@@ -100,7 +96,7 @@ class Tls(NamedTuple):
         except OSError as error:
             names = " ".join(filter(None, self))
             raise UserError(
-                f"redraft: {names}: cannot be used for TLS: {error.strerror or error}", exit_code=2
+                f"{names}: cannot be used for TLS: {error.strerror or error}", exit_code=EXIT_USAGE
             ) from error
         return context
 
@@ -145,7 +141,7 @@ class NodeClient:
         try:
             host, port = split_address(address)
         except ValueError as error:
-            raise UserError(f"redraft: {error}", exit_code=2) from None
+            raise UserError(str(error), exit_code=EXIT_USAGE) from None
         self.address = address
         """The address that this client connected to."""
         self._reader = ReplyReader()
@@ -156,11 +152,9 @@ class NodeClient:
             if context is not None:
                 self._socket = context.wrap_socket(self._socket, server_hostname=host)
         except UnicodeError as error:
-            raise UnresolvedError(f"redraft: '{host}' is not a valid host name", exit_code=2) from error
+            raise UnresolvedError(f"'{host}' is not a valid host name", exit_code=EXIT_USAGE) from error
         except OSError as error:
-            raise _unreachable_error(
-                f"redraft: no node answers at {address}: {error.strerror or error}", error
-            ) from error
+            raise _unreachable_error(f"no node answers at {address}: {error.strerror or error}", error) from error
         self.credentials = Credentials.of(credentials)
         """They are valid at all nodes of the cluster."""
         try:
@@ -193,7 +187,7 @@ class NodeClient:
             on_wait()
         reply = self.read()
         if isinstance(reply, ErrorReply):
-            raise RefusedError(f"redraft: {reply}", exit_code=4)
+            raise RefusedError(str(reply), exit_code=EXIT_REFUSED)
         return reply
 
     def send(self, data: bytes) -> None:
@@ -210,9 +204,7 @@ class NodeClient:
                 data = self._socket.recv(1 << 16)
                 if not data:
                     hint = "" if self._is_answered or self._is_encrypted else "; if that is a tls-port, use --tls"
-                    raise UserError(
-                        f"redraft: {self.address} has closed the connection{hint}", exit_code=EXIT_UNREACHABLE
-                    )
+                    raise UserError(f"{self.address} has closed the connection{hint}", exit_code=EXIT_UNREACHABLE)
                 self._is_answered = True
                 self._reader.feed(data)
         except (OSError, BadReplyError) as error:
@@ -220,7 +212,7 @@ class NodeClient:
         return reply
 
     def _connection_error(self, error: Exception) -> UserError:
-        return _unreachable_error(f"redraft: {self.address} does not answer: {error}", error)
+        return _unreachable_error(f"{self.address} does not answer: {error}", error)
 
     def wait(self, seconds: float) -> None:
         """Set the timeout for subsequent replies."""
@@ -254,9 +246,9 @@ class NodeAddresses(argparse.Action):
         except ValueError as error:
             if flag == "-a" and not any(map(is_url, values.split(","))):
                 raise UserError(
-                    f"redraft: the value of -a is not HOST:PORT or a redis:// URL ({PASSWORD_HINT})", exit_code=2
+                    f"the value of -a is not HOST:PORT or a redis:// URL ({PASSWORD_HINT})", exit_code=EXIT_USAGE
                 ) from None
-            raise UserError(f"redraft: {error}", exit_code=2) from None
+            raise UserError(str(error), exit_code=EXIT_USAGE) from None
 
     def _store(self, options: argparse.Namespace, words: list[str]) -> None:
         endpoints = [endpoint for word in words for endpoint in parse_endpoints(word)]
@@ -348,12 +340,12 @@ def connect_any(
         reported = set() if reported is None else reported
         for text in map(str, dead):
             if text not in reported:
-                print(text, file=sys.stderr)
+                print(f"redraft: {text}", file=sys.stderr)
         reported |= {*map(str, dead)}
         node.wait(TIMEOUT_SECONDS)
         return node
     kind = UnresolvedError if all(isinstance(error, UnresolvedError) for error in dead) else UserError
-    raise kind("\n".join(map(str, dead)), exit_code=EXIT_UNREACHABLE)
+    raise kind(MESSAGE_SEPARATOR.join(map(str, dead)), exit_code=EXIT_UNREACHABLE)
 
 
 class Connector:
@@ -410,7 +402,7 @@ class FailoverClient:
                 lost += 1
                 if error.exit_code != EXIT_UNREACHABLE or lost == MAX_FAILOVERS:
                     raise
-                print(f"{error}; retrying on another node", file=sys.stderr)
+                print(f"redraft: {error}; retrying on another node", file=sys.stderr)
             self.has_retried = True
             self._node.close()
             self._node = self._connector()
@@ -433,7 +425,7 @@ def _handshake(node: NodeClient, credentials: Credentials) -> None:
         _authenticate(node, error)
     while refusal := _login_required(node):
         if node.credentials.password:  # AUTH reported that the default user has no password, so it must be off
-            raise RefusedError(f"{refusal} The default user is disabled; {USER_HINT}", exit_code=4)
+            raise RefusedError(f"{refusal} The default user is disabled; {USER_HINT}", exit_code=EXIT_REFUSED)
         _authenticate(node, refusal)
     with suppress(RefusedError):  # unsupported by Redis and older releases
         node("CLIENT", "REDIRECT", "PROXY")
@@ -456,7 +448,9 @@ def _authenticate(node: NodeClient, error: RefusedError) -> None:
         password = ""
     if not password:
         hint = "" if node.credentials.user else f"; {USER_HINT}"
-        raise RefusedError(f"{error} Set {PASSWORD_VARIABLE}, or use --password{hint}", exit_code=4) from error
+        raise RefusedError(
+            f"{error} Set {PASSWORD_VARIABLE}, or use --password{hint}", exit_code=EXIT_REFUSED
+        ) from error
     node.credentials = replace(node.credentials, password=password)
     node.log_in()
 

@@ -51,7 +51,7 @@ def is_scaled_down(stateful_set: StatefulSet, pod: str) -> bool:
     """
     number = pod.rpartition("-")[2]
     if not number.isdecimal():
-        raise UserError(f"redraft: {pod} is not a StatefulSet pod")
+        raise UserError(f"{pod} is not a StatefulSet pod")
     spec = stateful_set.spec
     return not stateful_set.metadata.deletion and 0 < spec.replicas <= int(number) - spec.ordinals.start
 
@@ -60,7 +60,7 @@ def ask(name: str) -> StatefulSet:
     """Fetch the desired state of the StatefulSet `name`. Raises UserError."""
     host, port = (os.environ.get(f"KUBERNETES_SERVICE_{part}", "") for part in ("HOST", "PORT"))
     if not host:
-        raise UserError("redraft: not running in a Kubernetes pod")
+        raise UserError("not running in a Kubernetes pod")
     try:
         namespace, token = ((ACCOUNT / each).read_text().strip() for each in ("namespace", "token"))
         address = f"https://{f'[{host}]' if ':' in host else host}:{port}"
@@ -72,6 +72,6 @@ def ask(name: str) -> StatefulSet:
         with urlopen(request, timeout=RETRY_TIMEOUT_SECONDS, context=context) as reply:
             return msgspec.json.decode(reply.read(), type=StatefulSet)
     except HTTPError as error:
-        raise UserError(f"redraft: Kubernetes rejected the request for StatefulSet {name}: {error}") from error
+        raise UserError(f"Kubernetes rejected the request for StatefulSet {name}: {error}") from error
     except (OSError, msgspec.MsgspecError) as error:
-        raise UserError(f"redraft: cannot fetch StatefulSet {name} from Kubernetes: {reason_of(error)}") from error
+        raise UserError(f"cannot fetch StatefulSet {name} from Kubernetes: {reason_of(error)}") from error

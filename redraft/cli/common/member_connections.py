@@ -9,7 +9,6 @@ from dataclasses import dataclass
 from typing import Any
 
 from redraft.cli.common.client import (
-    EXIT_UNREACHABLE,
     PROBE_TIMEOUT_SECONDS,
     TIMEOUT_SECONDS,
     Connector,
@@ -18,7 +17,7 @@ from redraft.cli.common.client import (
     pairs,
 )
 from redraft.cli.common.versions import read_table
-from redraft.errors import UserError
+from redraft.errors import EXIT_REFUSED, EXIT_UNREACHABLE, UserError
 
 
 @dataclass
@@ -50,7 +49,7 @@ def connect_members(connector: Connector, tls: TlsProvider | None) -> Iterator[l
         here = pairs(first("REDRAFT", "STATUS"))
         members = {each["id"]: Member(each["id"], each["address"]) for each in read_table(first)["nodes"]}
         if here["node-id"] not in members:
-            raise UserError(f"redraft: {first.address} is not a member of a cluster yet; try again", exit_code=4)
+            raise UserError(f"{first.address} is not a member of a cluster yet; try again", exit_code=EXIT_REFUSED)
         members[here["node-id"]].client = first
 
         def attach(address: str) -> None:
@@ -70,7 +69,7 @@ def connect_members(connector: Connector, tls: TlsProvider | None) -> Iterator[l
                 attach(member.address)
             except UserError as error:
                 return error
-            return UserError(f"redraft: a different node answers at {member.address}", exit_code=EXIT_UNREACHABLE)
+            return UserError(f"a different node answers at {member.address}", exit_code=EXIT_UNREACHABLE)
 
         with ThreadPoolExecutor(len(members)) as pool:
             if "," in connector.addresses:

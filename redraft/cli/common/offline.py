@@ -15,7 +15,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
-from redraft.errors import DirectoryInUseError, UserError
+from redraft.errors import EXIT_IN_USE, EXIT_USAGE, DirectoryInUseError, UserError
 from redraft.raft.messages import ConfState
 from redraft.resp.quoting import quoted
 from redraft.storage.stopped import StoppedDirectory
@@ -32,13 +32,13 @@ def child_nodes(path: Path) -> list[Path]:
 def refuse_parent_directory(path: Path) -> None:
     """Raise UserError, naming the nodes' directories, if `path` holds nodes."""
     if nodes := child_nodes(path):
-        raise UserError(f"redraft: {path} is not a node's directory, but these are: {', '.join(map(str, nodes))}")
+        raise UserError(f"{path} is not a node's directory, but these are: {', '.join(map(str, nodes))}")
 
 
 def refuse_unfinished(directory: StoppedDirectory) -> None:
     """Raise UserError if the directory was left by an interrupted restore."""
     if directory.identity.unfinished:
-        raise UserError(f"redraft: {directory.path} is incomplete, because its restore was interrupted")
+        raise UserError(f"{directory.path} is incomplete, because its restore was interrupted")
 
 
 @contextmanager
@@ -48,7 +48,7 @@ def opened(path: str) -> Iterator[StoppedDirectory]:
     try:
         directory = StoppedDirectory(Path(path))
     except DirectoryInUseError as error:
-        raise UserError(f"redraft: {error}", exit_code=3) from error
+        raise UserError(str(error), exit_code=EXIT_IN_USE) from error
     with directory:
         yield directory
 
@@ -58,10 +58,10 @@ def confirm(word: str, *, yes: bool) -> None:
     if yes:
         return
     if not sys.stdin.isatty():
-        raise UserError("redraft: nothing was changed: use --yes to confirm", exit_code=2)
+        raise UserError("nothing was changed: use --yes to confirm", exit_code=EXIT_USAGE)
     print(f'Type "{word}" to confirm: ', end="", flush=True)
     if sys.stdin.readline().strip() != word:
-        raise UserError("redraft: nothing was changed", exit_code=2)
+        raise UserError("nothing was changed", exit_code=EXIT_USAGE)
 
 
 def print_node(directory: StoppedDirectory, *, as_json: bool) -> None:

@@ -9,18 +9,18 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from redraft.errors import UserError
+from redraft.errors import EXIT_USAGE, UserError
 from redraft.storage.directory import sync_directory
 
 
 def output_path(name: str) -> Path:
     """The regular file that `name` designates, with symbolic links resolved. Raises UserError."""
     if name == "-" or "://" in name:
-        raise UserError("redraft: the output must be a local file, not a URL or standard output", exit_code=2)
+        raise UserError("the output must be a local file, not a URL or standard output", exit_code=EXIT_USAGE)
     path = Path(os.path.realpath(name))
     is_special = any(os.path.exists(each) and not os.path.isfile(each) for each in (name, path))
     if is_special or name.endswith("/") or os.path.isfile(path.parent):
-        raise UserError(f"redraft: {name} is not a valid output path: name a regular file in an existing directory")
+        raise UserError(f"{name} is not a valid output path: name a regular file in an existing directory")
     return path
 
 

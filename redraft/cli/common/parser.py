@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 from typing import Any, NoReturn
 
-from redraft.errors import UserError
+from redraft.errors import EXIT_USAGE, UsageError
 
 
 class Parser(argparse.ArgumentParser):
@@ -17,7 +17,7 @@ class Parser(argparse.ArgumentParser):
 
     def error(self, message: str) -> NoReturn:
         """Raise a usage error. `main` prints it, after removing any password that it quotes."""
-        raise UserError(f"{self.format_usage()}{self.prog}: error: {message}", exit_code=2)
+        raise UsageError(f"{self.format_usage()}{self.prog}: error: {message}", exit_code=EXIT_USAGE)
 
     def format_help(self) -> str:
         """The help text, followed by one unwrapped example per line."""

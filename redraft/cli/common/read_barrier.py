@@ -13,7 +13,7 @@ from typing import Any
 
 from redraft.cli.common.client import Connector, NodeClient, maps, pairs, read_ranges
 from redraft.cli.common.versions import read_all_shards, upgrade_needed
-from redraft.errors import UserError
+from redraft.errors import EXIT_REFUSED, UserError
 from redraft.slots import in_ranges, key_slot
 
 CATCH_UP_SECONDS = 10.0
@@ -24,9 +24,9 @@ def shard_status(node: NodeClient, shard: int) -> dict[str, Any]:
     """A shard's row of REDRAFT SHARDS. Raises UserError."""
     rows = {row["id"]: row for row in read_all_shards(node)}
     if not rows:
-        raise upgrade_needed(node, f"redraft: the version at {node.address} does not support changes")
+        raise upgrade_needed(node, f"the version at {node.address} does not support changes")
     if shard not in rows:
-        raise UserError(f"redraft: there is no shard {shard}; the shards are 1 to {len(rows)}", exit_code=4)
+        raise UserError(f"there is no shard {shard}; the shards are 1 to {len(rows)}", exit_code=EXIT_REFUSED)
     return rows[shard]
 
 
@@ -37,7 +37,7 @@ def catch_up(connector: Connector, node: NodeClient, shard: int) -> None:
         deadline = time.monotonic() + CATCH_UP_SECONDS
         while (own := shard_status(node, shard)["commit-index"]) < target:
             if time.monotonic() > deadline:
-                raise UserError(f"redraft: the node is at entry {own}, its leader at {target}", exit_code=4)
+                raise UserError(f"the node is at entry {own}, its leader at {target}", exit_code=EXIT_REFUSED)
             time.sleep(POLL_SECONDS)
     except UserError as error:
         raise UserError(
@@ -53,16 +53,16 @@ def _read_index(connector: Connector, node: NodeClient, shard: int) -> int:
         return int(own["commit-index"])
     addresses = {row["id"]: row["address"] for row in maps(pairs(node("REDRAFT", "TABLE"))["nodes"])}
     if not (address := addresses.get(own["leader-id"])):
-        raise UserError(f"redraft: shard {shard} has no leader", exit_code=4)
+        raise UserError(f"shard {shard} has no leader", exit_code=EXIT_REFUSED)
     try:
         with connector(address) as leader:
             if pairs(leader("REDRAFT", "STATUS"))["cluster-id"] != identity["cluster-id"]:
-                raise UserError(f"redraft: {address} belongs to another cluster", exit_code=4)
+                raise UserError(f"{address} belongs to another cluster", exit_code=EXIT_REFUSED)
             return int(shard_status(leader, shard)["commit-index"])
     except UserError as error:  # For example, behind a tunnel.
         if b"stale" in node("CONFIG", "GET", "read-consistency"):
-            raise UserError(str(error), exit_code=4) from error
-        print(f"{error}; cannot check whether {node.address} lags behind its leader", file=sys.stderr)
+            raise UserError(str(error), exit_code=EXIT_REFUSED) from error
+        print(f"redraft: {error}; cannot check whether {node.address} lags behind its leader", file=sys.stderr)
         return int(own["commit-index"])
 
 

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager
 
 from redraft.cli.common.client import CommandSender, maps, pairs
-from redraft.errors import UserError
+from redraft.errors import EXIT_REFUSED, UserError
 from redraft.ids import SLOT_COUNT
 
 BATCH_SLOTS = 512
@@ -48,7 +48,7 @@ def load_by_slot(node: CommandSender, connector: Connect) -> Counter[int]:
     if load.total() < MIN_LOAD_US:
         spent = f"{load.total() / 1000:.0f} ms in {LOAD_SECONDS:.0f} s"
         raise UserError(
-            f"redraft: commands took {spent}, too little load to measure; use --by keys or bytes", exit_code=4
+            f"commands took {spent}, too little load to measure; use --by keys or bytes", exit_code=EXIT_REFUSED
         )
     return load
 
@@ -60,5 +60,5 @@ def _spent_us(address: str, connector: Connect) -> Counter[int]:
         }
     if any("cpu-usec" not in row for row in stats.values()):
         advice = "run CONFIG SET cluster-slot-stats-enabled yes on every node"
-        raise UserError(f"redraft: slot statistics are disabled at {address}; {advice}", exit_code=4)
+        raise UserError(f"slot statistics are disabled at {address}; {advice}", exit_code=EXIT_REFUSED)
     return Counter({slot: row["cpu-usec"] for slot, row in stats.items()})

@@ -100,8 +100,7 @@ def _probe(member: MemberStatus, here: Row, connect: Connect) -> Probe:
             if (status["cluster-id"], status["node-id"]) == (here["cluster-id"], member.id):
                 return Probe(status, read_report(other, status))
     except RefusedError as error:
-        reason = str(error).removeprefix("redraft: ")
-        return Probe({}, failure=f"rejected the status query ({reason})", is_refused=True)
+        return Probe({}, failure=f"rejected the status query ({error})", is_refused=True)
     except UserError as error:
         return Probe({}, failure=f"does not answer ({str(error).rpartition(': ')[2]})")
     stranger = f"node {status['node-id']}" if status["cluster-id"] == here["cluster-id"] else "of another cluster"

@@ -28,7 +28,7 @@ def _create(name: str, where: str | None) -> TemporaryDirectory[str]:
     try:
         return TemporaryDirectory(prefix=f"redraft-{name}-", dir=where)
     except OSError as error:
-        raise UserError(f"redraft: {where or 'the directory for temporary files'}: {reason_of(error)}") from error
+        raise UserError(f"{where or 'the directory for temporary files'}: {reason_of(error)}") from error
 
 
 def _interrupt(_number: int, _frame: FrameType | None) -> None:

@@ -12,7 +12,7 @@ from typing import Any
 
 from redraft.cli.common.client import CommandSender, RefusedError, maps, pairs
 from redraft.error_codes import LEVEL_TOO_LOW
-from redraft.errors import UserError
+from redraft.errors import EXIT_REFUSED, UserError
 from redraft.levels import NEWEST, USAGE_HISTORY
 
 Row = dict[str, Any]
@@ -76,14 +76,14 @@ def require_sharding(node: CommandSender, subcommand: str) -> None:
     """Raise UserError if the node predates sharding."""
     if "moves" not in pairs(node("REDRAFT", "TABLE")):
         number = pairs(node("REDRAFT", "STATUS"))["node-id"]
-        raise upgrade_needed(node, f"redraft: the version of node {number} does not support {subcommand}")
+        raise upgrade_needed(node, f"the version of node {number} does not support {subcommand}")
 
 
 def upgrade_needed(node: CommandSender, problem: str) -> UserError:
     """An error that states `problem` and names the nodes that run an older version."""
     nodes = read_table(node)["nodes"]
     older = ", ".join(f"node {each['id']} at {each['address']}" for each in nodes if each["level"] < NEWEST)
-    return UserError(f"{problem}; upgrade {older}" if older else problem, exit_code=4)
+    return UserError(f"{problem}; upgrade {older}" if older else problem, exit_code=EXIT_REFUSED)
 
 
 def warn_of_eviction(node: CommandSender) -> None:
@@ -93,8 +93,8 @@ def warn_of_eviction(node: CommandSender) -> None:
             return
         config = pairs(node("CONFIG", "GET", "maxmemory*"))
         if config["maxmemory"] != "0" and config["maxmemory-policy"] != "noeviction":
-            problem = "redraft: warning: older versions count migrating keys twice and may evict keys"
-            print(upgrade_needed(node, problem), file=sys.stderr)
+            problem = "warning: older versions count migrating keys twice and may evict keys"
+            print(f"redraft: {upgrade_needed(node, problem)}", file=sys.stderr)
 
 
 def _read_if_supported(node: CommandSender, subcommand: str) -> list[Row] | None:

@@ -34,7 +34,7 @@ def difference(selection: Selection, progress: Callable[[float], None], aof: lis
             _summary(FileSource(files, selection, progress, keeps_expired=True), now_ms) for files in (aof, [dump])
         )
     except (UserError, PayloadError, CommandError) as error:
-        return f"they cannot be compared: {str(error).removeprefix('redraft: ')}"
+        return f"they cannot be compared: {error}"
     matches = selection.matches
     for database, key in sorted(key for key, _ in keys.items() ^ dumped_keys.items()):
         if selection.database(database) is not None and (matches is None or matches(key)):

@@ -25,7 +25,7 @@ def begins_with_rdb(path: Path) -> bool:
         with path.open("rb") as file:
             return file.read(HEADER_BYTES).startswith(tuple(VERSIONS))
     except OSError as error:
-        raise UserError(f"redraft: {path}: {error.strerror}") from error
+        raise UserError(f"{path}: {error.strerror}") from error
 
 
 class AppendOnlyFile:
@@ -65,15 +65,13 @@ class AppendOnlyFile:
                     if change is not None:
                         yield change
         except OSError as error:
-            raise UserError(f"redraft: {self.path}: {error.strerror}") from error
+            raise UserError(f"{self.path}: {error.strerror}") from error
         except BadStreamError as error:
-            raise UserError(f"redraft: {self.path}: {error}") from error
+            raise UserError(f"{self.path}: {error}") from error
         if _COMMAND_START.search(stream.incomplete):
             raise UserError(
-                f"redraft: {self.path}: at byte {stream.offset}: other commands follow an incomplete one, so the file"
+                f"{self.path}: at byte {stream.offset}: other commands follow an incomplete one, so the file"
                 " is corrupt; redis-check-aof --fix truncates it there"
             )
         if (stream.left or changes.is_in_transaction) and not self._is_last:
-            raise UserError(
-                f"redraft: {self.path}: at byte {stream.offset}: the file ends early, and is not the last one"
-            )
+            raise UserError(f"{self.path}: at byte {stream.offset}: the file ends early, and is not the last one")

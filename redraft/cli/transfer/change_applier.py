@@ -180,7 +180,7 @@ class ChangeApplier:
         except CommandError as error:
             self._on_refused(argv, error.text)
         except RefusedError as error:
-            self._on_refused(argv, str(error).removeprefix("redraft: "))
+            self._on_refused(argv, str(error))
 
     def track_deadlines(self, database: int, keys: dict[bytes, int], fields: FieldDeadlines) -> None:
         """Watch keys and fields that are about to get real deadlines. The markers record the earliest first. Raises
@@ -311,7 +311,7 @@ class ChangeApplier:
                         if self._watch is not None:
                             self._watch.record_keyless(position, call)
                     except RefusedError as error:
-                        self._on_refused(argv, str(error).removeprefix("redraft: "))
+                        self._on_refused(argv, str(error))
             self.commands += 1
 
     def _require_database(self, database: int) -> None:

@@ -9,7 +9,7 @@ from threading import Event, Thread
 
 from redraft.cli.common.client import RefusedError
 from redraft.cli.transfer.source import Source
-from redraft.errors import UserError
+from redraft.errors import EXIT_REFUSED, UserError
 
 RENEWALS_PER_PAUSE = 4
 
@@ -18,7 +18,7 @@ class CutOverError(UserError):
     """The cut-over failed, so clients must stay on the source."""
 
     def __init__(self, reason: str) -> None:
-        super().__init__(f"redraft: no cut-over, keep clients on the source: {reason}", exit_code=4)
+        super().__init__(f"no cut-over, keep clients on the source: {reason}", exit_code=EXIT_REFUSED)
 
 
 class WritePause:
@@ -79,5 +79,4 @@ class WritePause:
             try:
                 node("CLIENT", "PAUSE", str(seconds * 1000), "WRITE")
             except RefusedError as error:
-                reason = str(error).removeprefix("redraft: ")
-                raise CutOverError(f"the source refuses CLIENT PAUSE WRITE: {reason}") from error
+                raise CutOverError(f"the source refuses CLIENT PAUSE WRITE: {error}") from error

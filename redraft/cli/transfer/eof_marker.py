@@ -5,7 +5,7 @@ The header is either `$<length>`, or `$EOF:` and 40 bytes that are repeated afte
 
 from __future__ import annotations
 
-from redraft.errors import UserError
+from redraft.errors import EXIT_REFUSED, UserError
 
 MARK_BYTES = 40
 _MARKED = b"$EOF:"
@@ -19,7 +19,7 @@ class RdbTransfer:
         self._mark = head[len(_MARKED) :] if head.startswith(_MARKED) else b""
         if len(self._mark) != MARK_BYTES and not (head[:1] == b"$" and head[1:].isdigit()):
             raise UserError(
-                f"redraft: the server sent no snapshot: {head.decode(errors='replace').lstrip('-')}", exit_code=4
+                f"the server sent no snapshot: {head.decode(errors='replace').lstrip('-')}", exit_code=EXIT_REFUSED
             )
         self.size = 0 if self._mark else int(head[1:])
         """The payload's length in bytes; 0 if unknown."""

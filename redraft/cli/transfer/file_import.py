@@ -19,7 +19,7 @@ from redraft.cli.transfer.target_checks import EvictionWatch, occupied_databases
 from redraft.cli.transfer.target_features import target_features
 from redraft.cli.transfer.translation import translate_change
 from redraft.common.plural import counted
-from redraft.errors import UserError
+from redraft.errors import EXIT_REFUSED, UserError
 
 PROGRESS_CHANGES = 1000
 """The number of changes between two progress updates."""
@@ -38,7 +38,7 @@ class FileImport:
         """Write everything to the target, and return the report. Raises UserError."""
         saved = self._saved
         if saved.commands and existing == KEEP:
-            raise UserError("redraft: --existing keep needs an RDB file: the AOF's commands would modify the kept keys")
+            raise UserError("--existing keep needs an RDB file: the AOF's commands would modify the kept keys")
         check_target(self._connector, existing, saved.databases, can_keep=not saved.commands)
         shards = Shards(self._connector)
         evictions = EvictionWatch(shards)
@@ -93,7 +93,7 @@ class FileImport:
         deleting.finish()
         deleting.close()
         if deleting.failed_count:
-            raise UserError(f"redraft: existing keys could not be replaced: {deleting.errors[0]}", exit_code=4)
+            raise UserError(f"existing keys could not be replaced: {deleting.errors[0]}", exit_code=EXIT_REFUSED)
 
     def _notify(self, sentence: str) -> None:
         self._line.say(f"redraft: {sentence}")

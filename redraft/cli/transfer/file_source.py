@@ -38,7 +38,7 @@ class FileSource:
                 self.logs.append(log)
         self.commands = sum(log.commands for log in self.logs)
         if self._rdb is None and self.logs and not self.commands:
-            raise UserError(f"redraft: {self.logs[0].path}: at byte 0: neither RDB data nor a complete command")
+            raise UserError(f"{self.logs[0].path}: at byte 0: neither RDB data nor a complete command")
         if self._rdb is not None and self.commands and self.found.expired:
             self._rdb.keeps_expired = True
             self.found = self._rdb.validate(progress)

@@ -44,7 +44,7 @@ def stream_chunks(name: bytes, parts: Iterable[Content]) -> Iterator[list[Comman
                 entries = marshal.loads(spool.read(size))
                 yield [(b"XADD", name, format_id(number), *fields) for number, fields in entries]
     except OSError as error:
-        raise UserError(f"redraft: cannot buffer a stream: {error.strerror or error}; set TMPDIR") from error
+        raise UserError(f"cannot buffer a stream: {error.strerror or error}; set TMPDIR") from error
     for group in stream.groups:
         yield from ([claim] for claim in _claims(name, replace(group, pending=group.pending[limit:])))
     max_deleted_id = min(stream.max_deleted_id, stream.last_id)  # XSETID rejects a higher one

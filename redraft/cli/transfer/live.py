@@ -234,7 +234,7 @@ class LiveImport:
                 applier.close()  # the import must start over
             if not isinstance(error, CutOverError):
                 raise
-            self._line.say(str(error))
+            self._line.say(f"redraft: {error}")
             return self._outcome(state.evictions) | {"cut-over": False}
         applier.close()
         return self._outcome(state.evictions)

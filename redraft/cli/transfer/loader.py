@@ -15,7 +15,7 @@ from redraft.cli.transfer.shards import Shards, select_database
 from redraft.cli.transfer.target import Target
 from redraft.cli.transfer.target_features import Features
 from redraft.common.plural import counted
-from redraft.errors import UserError
+from redraft.errors import EXIT_REFUSED, EXIT_USAGE, UserError
 from redraft.rdb.errors import PayloadError
 from redraft.rdb.file import Key, LargeKey, Library
 from redraft.resp.quoting import quoted
@@ -87,7 +87,7 @@ class Loader:
                 try:
                     self._writer.put(database, key)
                 except PayloadError as error:
-                    raise UserError(f"redraft: the key {quoted(record.name)} cannot be read: {error}") from error
+                    raise UserError(f"the key {quoted(record.name)} cannot be read: {error}") from error
             self.target.finish()
         except KeyboardInterrupt:
             self._notify(f"interrupted after {counted(self.keys, 'key')}; empty the target before you retry")
@@ -103,7 +103,7 @@ class Loader:
             self._control("FUNCTION", "LOAD", "REPLACE", library.code)
         except RefusedError as error:
             self.refused += 1
-            self.errors.append(f"function library: {str(error).removeprefix('redraft: ')}")
+            self.errors.append(f"function library: {error}")
 
     def on_done(self, batch: Batch) -> None:
         """Count the results of a completed batch. Raises UserError on a fatal error reply."""
@@ -112,8 +112,8 @@ class Loader:
             if text.startswith(FATAL_ERRORS):
                 written = counted(self.keys, "key", grouped=False)
                 raise UserError(
-                    f"redraft: the target stopped accepting writes after {written}: {text}",
-                    exit_code=4,
+                    f"the target stopped accepting writes after {written}: {text}",
+                    exit_code=EXIT_REFUSED,
                 )
             if text.startswith(BUSY):
                 self.kept += 1
@@ -161,9 +161,9 @@ def check_target(connector: Connector, existing: str, databases: Collection[int]
     if existing == REFUSE and found:
         or_keep = ", or --existing keep to keep them" if can_keep else ""
         raise UserError(
-            f"redraft: nothing was written: the target has {', '.join(found)}. Use --existing replace to overwrite "
+            f"nothing was written: the target has {', '.join(found)}. Use --existing replace to overwrite "
             f"keys of the same name{or_keep}",
-            exit_code=2,
+            exit_code=EXIT_USAGE,
         )
 
 

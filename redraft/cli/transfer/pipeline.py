@@ -14,8 +14,7 @@ from collections.abc import Callable
 from socket import socket
 from typing import Protocol
 
-from redraft.cli.common.client import EXIT_UNREACHABLE
-from redraft.errors import UserError
+from redraft.errors import EXIT_REFUSED, EXIT_UNREACHABLE, UserError
 from redraft.resp.client import NOTHING, BadReplyError, ErrorReply, ReplyReader
 from redraft.shard.entry import pack
 
@@ -32,7 +31,7 @@ FATAL_ERRORS = ("OOM", "NOPERM", "NOAUTH", "READONLY", "MISCONF", "NOREPLICAS")
 
 def is_transient(error: UserError) -> bool:
     """Whether an error is transient: a connection failure or a retryable error reply."""
-    return error.exit_code == EXIT_UNREACHABLE or str(error).removeprefix("redraft: ").startswith(RETRYABLE_ERRORS)
+    return error.exit_code == EXIT_UNREACHABLE or str(error).startswith(RETRYABLE_ERRORS)
 
 
 class BrokenPipelineError(Exception):
@@ -210,7 +209,7 @@ class Pipeline:
                     if text.startswith(RETRYABLE_ERRORS):
                         raise BrokenPipelineError(text)
                     if batch is None:
-                        raise UserError(f"redraft: the target rejected a command: {text}", exit_code=4)
+                        raise UserError(f"the target rejected a command: {text}", exit_code=EXIT_REFUSED)
                     batch.errors.append((batch.names[batch.answered], text))
                 elif reply is None and batch is not None:
                     batch.nil_replies += 1

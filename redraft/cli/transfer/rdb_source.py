@@ -98,9 +98,9 @@ class RdbSource:
 
                 yield FileReader(read)
         except OSError as error:
-            raise UserError(f"redraft: {self.path}: {error.strerror or error}") from error
+            raise UserError(f"{self.path}: {error.strerror or error}") from error
         except FileError as error:
-            raise UserError(f"redraft: {self.path}: {error}") from error
+            raise UserError(f"{self.path}: {error}") from error
 
     def validate(self, progress: Callable[[float], None]) -> SourceSummary:
         """Validate the file and summarize it. `progress` receives the fraction read. Raises UserError."""

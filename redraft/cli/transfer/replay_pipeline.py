@@ -10,14 +10,14 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 
-from redraft.cli.common.client import EXIT_UNREACHABLE, NodeClient, RefusedError
+from redraft.cli.common.client import NodeClient, RefusedError
 from redraft.cli.transfer.command_keys import Command
 from redraft.cli.transfer.deadlines import keeps_key_alive
 from redraft.cli.transfer.early_expiry import ExpiryWatch, Step
 from redraft.cli.transfer.pipeline import FATAL_ERRORS, RETRYABLE_ERRORS, is_transient
 from redraft.cli.transfer.resume_offset import PARTIAL, expiry_fields
 from redraft.cli.transfer.target import RETRY_DELAY_SECONDS, RETRY_TIMEOUT_SECONDS
-from redraft.errors import UserError
+from redraft.errors import EXIT_REFUSED, EXIT_UNREACHABLE, UserError
 from redraft.resp.client import ErrorReply
 from redraft.shard.entry import EXEC, MULTI, pack
 
@@ -85,7 +85,7 @@ class ReplayPipeline:
                     node("SELECT", str(database))
                     replies[id(argv)] = node(*argv)
                 except RefusedError as error:
-                    self._on_refused(argv, str(error).removeprefix("redraft: "))
+                    self._on_refused(argv, str(error))
         self._on_executed(replies)
         self.save_marker(position)
 
@@ -177,7 +177,7 @@ class ReplayPipeline:
         if not is_transient(error):
             raise error
         if self._node is not None:
-            self._notify(f"reconnecting to the target: {str(error).removeprefix('redraft: ')}")
+            self._notify(f"reconnecting to the target: {error}")
             self._node.close()
             self._node = None
 
@@ -220,18 +220,18 @@ class ReplayPipeline:
         for reply in (begun, *queued, done):
             text = str(reply) if isinstance(reply, ErrorReply) else ""
             if text.startswith(RETRYABLE_ERRORS):
-                raise UserError(f"redraft: {text}", exit_code=EXIT_UNREACHABLE)
+                raise UserError(text, exit_code=EXIT_UNREACHABLE)
             if text.startswith(FATAL_ERRORS):
-                raise UserError(f"redraft: the target stopped accepting writes: {text}", exit_code=4)
+                raise UserError(f"the target stopped accepting writes: {text}", exit_code=EXIT_REFUSED)
         if done is None:
-            raise UserError("redraft: the shard's leader has changed", exit_code=EXIT_UNREACHABLE)
+            raise UserError("the shard's leader has changed", exit_code=EXIT_UNREACHABLE)
         refused = {at for at, reply in enumerate(queued) if isinstance(reply, ErrorReply)}
         if isinstance(done, ErrorReply) and not refused:
-            raise UserError(f"redraft: the target refuses a transaction: {done}", exit_code=4)
+            raise UserError(f"the target refuses a transaction: {done}", exit_code=EXIT_REFUSED)
         for owner, reply in zip(owners, queued if refused else done, strict=True):
             if isinstance(reply, ErrorReply):
                 if owner is None:
-                    raise UserError(f"redraft: the target refuses a transaction: {reply}", exit_code=4)
+                    raise UserError(f"the target refuses a transaction: {reply}", exit_code=EXIT_REFUSED)
                 self._on_refused(owner, str(reply))
             elif reply == 0 and self._position and owner is not None and keeps_key_alive(owner):
                 self._on_refused(owner, "the key expired at the target, or was deleted there, before this arrived")

@@ -23,12 +23,12 @@ from pathlib import Path
 from socket import socket
 from threading import Event, Thread
 
-from redraft.cli.common.client import EXIT_UNREACHABLE, NodeClient, RefusedError
+from redraft.cli.common.client import NodeClient, RefusedError
 from redraft.cli.transfer.eof_marker import RdbTransfer
 from redraft.cli.transfer.resume_offset import StreamPosition
 from redraft.cli.transfer.spool import Spool
 from redraft.error_codes import NO_REPLICAS
-from redraft.errors import UserError
+from redraft.errors import EXIT_REFUSED, EXIT_UNREACHABLE, UserError
 from redraft.shard.entry import pack
 
 READ_BYTES = 1 << 18
@@ -113,13 +113,13 @@ class ReplicaLink(Thread):
         if isinstance(error, UserError) and error.exit_code != EXIT_UNREACHABLE:
             raise error
         if time.monotonic() - self._heard_at > RETRY_TIMEOUT_SECONDS:
-            raise UserError(f"redraft: the source is unreachable: {error}", exit_code=EXIT_UNREACHABLE) from error
+            raise UserError(f"the source is unreachable: {error}", exit_code=EXIT_UNREACHABLE) from error
         if self._transfers >= MAX_TRANSFERS and not self.has_snapshot.is_set():
             raise UserError(
-                f"redraft: the source aborted {MAX_TRANSFERS} snapshot transfers; check its log, or use --scan",
-                exit_code=4,
+                f"the source aborted {MAX_TRANSFERS} snapshot transfers; check its log, or use --scan",
+                exit_code=EXIT_REFUSED,
             )
-        self._notify(f"reconnecting to the source: {str(error).removeprefix('redraft: ')}")
+        self._notify(f"reconnecting to the source: {error}")
         time.sleep(RETRY_DELAY_SECONDS)
 
     def _sync(self) -> None:
@@ -130,7 +130,7 @@ class ReplicaLink(Thread):
         try:
             node("REPLCONF", "capa", "eof", "capa", "psync2")
         except RefusedError as error:
-            raise UserError(f"redraft: the source refuses replication: {error}; see --scan", exit_code=4) from error
+            raise UserError(f"the source refuses replication: {error}; see --scan", exit_code=EXIT_REFUSED) from error
         with suppress(RefusedError):  # Valkey 9 omits no data for a replica of its version; others reject this
             node("REPLCONF", "version", "9.1.0")
         self._socket = node.detach()
@@ -145,13 +145,13 @@ class ReplicaLink(Thread):
             text = b" ".join(answer).decode(errors="replace").lstrip("-")
             is_busy = text.startswith(("LOADING", "NOMASTERLINK")) and text != NO_REPLICAS
             advice = "" if is_busy else "; see --scan"
-            code = EXIT_UNREACHABLE if is_busy else 4
-            raise UserError(f"redraft: the source rejected PSYNC: {text}{advice}", exit_code=code)
+            code = EXIT_UNREACHABLE if is_busy else EXIT_REFUSED
+            raise UserError(f"the source rejected PSYNC: {text}{advice}", exit_code=code)
         elif self.has_snapshot.is_set():
             raise BacklogLostError(
-                "redraft: the source's backlog no longer has the writes made while the link was down; increase its "
+                "the source's backlog no longer has the writes made while the link was down; increase its "
                 "repl-backlog-size and start over",
-                exit_code=4,
+                exit_code=EXIT_REFUSED,
             )
         else:
             self.id, self.began_at = answer[1], int(answer[2])
@@ -183,7 +183,9 @@ class ReplicaLink(Thread):
             found, newline, self._buffer = (line.lstrip() + self._receive()).partition(b"\n")
             line = found + newline
             if len(line) > LINE_MAX:
-                raise UserError("redraft: invalid reply to PSYNC; check that the source is a Redis server", exit_code=4)
+                raise UserError(
+                    "invalid reply to PSYNC; check that the source is a Redis server", exit_code=EXIT_REFUSED
+                )
         return line
 
     def _receive_snapshot(self) -> None:

@@ -13,7 +13,7 @@ from typing import NamedTuple
 from redraft.cli.common.client import Connector
 from redraft.cli.transfer.shards import Shards
 from redraft.commands.postponed_deadlines import FAR_MS
-from redraft.errors import UserError
+from redraft.errors import EXIT_REFUSED, EXIT_USAGE, UserError
 
 MARKER_INTERVAL_SECONDS = 2.0
 """How often the markers of all shards are set to the import's position."""
@@ -67,15 +67,15 @@ def find(shards: Shards, name: bytes) -> list[StreamPosition]:
         words = (each or b"").split()[1:]
         if words[3:4] != [b"%d" % shards.layout]:
             raise UserError(
-                "redraft: the earlier import cannot be resumed because the target's slots have moved; empty the "
+                "the earlier import cannot be resumed because the target's slots have moved; empty the "
                 "target and start over",
-                exit_code=4,
+                exit_code=EXIT_REFUSED,
             )
         if PARTIAL in words:
             raise UserError(
-                "redraft: the earlier import stopped in the middle of a cross-shard command and cannot be resumed;"
+                "the earlier import stopped in the middle of a cross-shard command and cannot be resumed;"
                 " empty the target and start over",
-                exit_code=4,
+                exit_code=EXIT_REFUSED,
             )
         fields = dict(word.partition(b"=")[::2] for word in words[4:])
         numbers = (int(fields.get(name, 0)) for name in (b"failures", b"timed-hashes", b"earliest", b"suspects"))
@@ -89,7 +89,7 @@ def require_not_running(shards: Shards, name: bytes) -> None:
     before = _read(shards, name)
     time.sleep(SILENT_SECONDS)
     if _read(shards, name) != before:
-        raise UserError("redraft: another process is running the same import", exit_code=2)
+        raise UserError("another process is running the same import", exit_code=EXIT_USAGE)
 
 
 def _read(shards: Shards, name: bytes) -> list[bytes | None]:

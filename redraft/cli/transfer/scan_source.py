@@ -14,7 +14,7 @@ from redraft.cli.transfer.rdb_source import SourceSummary, unsupported_key
 from redraft.cli.transfer.selection import Selection
 from redraft.cli.transfer.source import read_info
 from redraft.error_codes import VALUE_LOST
-from redraft.errors import UserError
+from redraft.errors import EXIT_REFUSED, UserError
 from redraft.rdb import functions, newer, payload, types
 from redraft.rdb.errors import PayloadError
 from redraft.rdb.file import LARGE_BYTES, Key, LargeKey, Library
@@ -66,10 +66,10 @@ class ScanSource:
             if not int(read_info(node, "memory").get("number_of_libraries", 0)):
                 return []
             raise UserError(
-                f"{error}; FUNCTION DUMP is needed to import the source's functions", exit_code=4
+                f"{error}; FUNCTION DUMP is needed to import the source's functions", exit_code=EXIT_REFUSED
             ) from error
         except PayloadError as error:
-            raise UserError(f"redraft: the source's functions cannot be read: {error}", exit_code=4) from error
+            raise UserError(f"the source's functions cannot be read: {error}", exit_code=EXIT_REFUSED) from error
         self.found.libraries = len(codes)
         return list(map(Library, codes))
 
@@ -96,7 +96,7 @@ class ScanSource:
                     continue
                 for reply in (dumped, end_ms):
                     if isinstance(reply, ErrorReply):
-                        raise UserError(f"redraft: the source refuses to read {quoted(name)}: {reply}", exit_code=4)
+                        raise UserError(f"the source refuses to read {quoted(name)}: {reply}", exit_code=EXIT_REFUSED)
                 if dumped is not None and end_ms != MISSING_KEY:
                     yield self._key(name, None if end_ms < 0 else since_ms + end_ms, dumped[: -payload.FOOTER_BYTES])
             if cursor == b"0":
@@ -106,7 +106,7 @@ class ScanSource:
         body = without_key_metadata(body)
         kind = body[0]
         if kind not in types.NAMES:
-            raise UserError(f"redraft: {unsupported_key(name, unsupported_type_name(body))}", exit_code=4)
+            raise UserError(unsupported_key(name, unsupported_type_name(body)), exit_code=EXIT_REFUSED)
         self.found.kinds[types.NAMES[kind]] += 1
         self.found.timed_hashes += kind in types.WITH_FIELD_TTLS
         if len(body) <= LARGE_BYTES:

@@ -6,7 +6,7 @@ import argparse
 from collections.abc import Callable, Sequence
 
 from redraft.common import glob
-from redraft.errors import UserError
+from redraft.errors import EXIT_USAGE, UserError
 from redraft.slots import SlotRanges, in_ranges, key_slot
 
 
@@ -29,7 +29,7 @@ class Selection:
         Raises UserError if a database has two destinations."""
         self._databases = dict(databases)
         if len(self._databases) != len(set(databases)):
-            raise UserError("redraft: --db gives one database two destinations", exit_code=2)
+            raise UserError("--db gives one database two destinations", exit_code=EXIT_USAGE)
         self.drops_field_ttls = drops_field_ttls
         """Whether the user wants hash fields imported without their TTLs."""
         self._slots = in_ranges(slots)

@@ -7,7 +7,7 @@ from typing import Any
 from zlib import crc32
 
 from redraft.cli.common.client import Connector, NodeClient, RefusedError, maps, pairs, read_ranges
-from redraft.errors import UserError
+from redraft.errors import EXIT_USAGE, UserError
 from redraft.ids import SLOT_COUNT
 from redraft.levels import TRANSACTIONS
 from redraft.slots import in_ranges, key_slot
@@ -101,7 +101,7 @@ def select_database(node: NodeClient, database: int) -> None:
         if "out of range" not in str(error):
             raise
         raise UserError(
-            f"redraft: the target has no database {database}. Increase its databases option, or remap the database, "
+            f"the target has no database {database}. Increase its databases option, or remap the database, "
             f"as in --db {database}:1",
-            exit_code=2,
+            exit_code=EXIT_USAGE,
         ) from error

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from redraft.cli.common.client import Credentials, NodeClient, RefusedError, Tls
 from redraft.common.addresses import REDACTED
-from redraft.errors import UserError
+from redraft.errors import EXIT_REFUSED, UserError
 
 
 class KeyCount(NamedTuple):
@@ -24,10 +24,10 @@ def connect_source(address: str, tls: Tls | None, user: str, password: str) -> N
     try:
         return NodeClient(address, Credentials(user, password), tls)
     except RefusedError as error:
-        reason = str(error).removeprefix("redraft: ")
+        reason = str(error)
         if "unknown command" in reason:  # this reply quotes the arguments
             reason = f"ERR unknown command 'AUTH {REDACTED}'"
-        raise RefusedError(f"redraft: authentication at the source failed: {reason}", exit_code=4) from None
+        raise RefusedError(f"authentication at the source failed: {reason}", exit_code=EXIT_REFUSED) from None
 
 
 def read_info(node: NodeClient, section: str) -> dict[str, str]:
@@ -48,8 +48,7 @@ class Source:
             try:
                 return read_info(node, section)
             except RefusedError as error:
-                reason = str(error).removeprefix("redraft: ")
-                raise UserError(f"redraft: the source refuses INFO: {reason}", exit_code=4) from error
+                raise UserError(f"the source refuses INFO: {error}", exit_code=EXIT_REFUSED) from error
 
     def check(self, warn: Callable[[str], None]) -> None:
         """Refuse a server that has no data set or an outdated one; warn if it has only part of one."""
@@ -59,16 +58,16 @@ class Source:
         mode = info.get("redis_mode") or info.get("server_mode")
         if mode == "sentinel":
             raise UserError(
-                "redraft: the source is a Sentinel; import from the master (SENTINEL GET-MASTER-ADDR-BY-NAME)",
-                exit_code=4,
+                "the source is a Sentinel; import from the master (SENTINEL GET-MASTER-ADDR-BY-NAME)",
+                exit_code=EXIT_REFUSED,
             )
         if info.get("loading") == "1":
-            raise UserError("redraft: the source is still loading its data; try again later", exit_code=4)
+            raise UserError("the source is still loading its data; try again later", exit_code=EXIT_REFUSED)
         if info.get("master_link_status") == "down":
             raise UserError(
-                "redraft: the source is a replica without a link to its master, so its data may be stale; import from"
+                "the source is a replica without a link to its master, so its data may be stale; import from"
                 " the master, or promote the replica with REPLICAOF NO ONE",
-                exit_code=4,
+                exit_code=EXIT_REFUSED,
             )
         if mode == "cluster":
             warn("the source is one node of a cluster: import from every master before you switch clients")

@@ -45,7 +45,7 @@ def resolve(path: Path, warn: Callable[[str], None], compare: Compare) -> list[P
     except OSError as error:
         is_address = re.fullmatch(r"[^/]+:\d+(/\d+)?", str(path))
         hint = "; name a running server as redis://HOST:PORT" if is_address else ""
-        raise UserError(f"redraft: {error.filename or path}: {error.strerror}{hint}") from error
+        raise UserError(f"{error.filename or path}: {error.strerror}{hint}") from error
     return files
 
 
@@ -62,9 +62,7 @@ def _choose(directory: Path, warn: Callable[[str], None], compare: Compare) -> P
             if _modified_ns(other) < _modified_ns(manifest):
                 warn(f"importing {manifest}, not the older {other}")
             elif difference := compare(parts, other):
-                raise UserError(
-                    f"redraft: {other} is at least as new as {manifest}, and {difference}; name the one to import"
-                )
+                raise UserError(f"{other} is at least as new as {manifest}, and {difference}; name the one to import")
         return manifest
     if not manifests and sorted(other.suffix for other in others) == [".aof", ".rdb"]:
         aof, dump = sorted(others, key=lambda other: other.suffix)
@@ -72,10 +70,10 @@ def _choose(directory: Path, warn: Callable[[str], None], compare: Compare) -> P
             return aof
     candidates = manifests or others
     if not candidates:
-        raise UserError(f"redraft: {directory}: the directory has no RDB file, AOF or AOF manifest")
+        raise UserError(f"{directory}: the directory has no RDB file, AOF or AOF manifest")
     if len(candidates) > 1:
         names = ", ".join(str(each.relative_to(directory)) for each in candidates)
-        raise UserError(f"redraft: {directory} has several sources, {names}: name the one to import")
+        raise UserError(f"{directory} has several sources, {names}: name the one to import")
     return candidates[0]
 
 
@@ -109,27 +107,26 @@ def _files(source: Path) -> list[Path]:
             if words and fields.get("type") != HISTORY:
                 files.insert(0 if fields.get("type") == BASE else len(files), source.parent / fields["file"])
     except (ValueError, KeyError) as error:
-        raise UserError(f"redraft: {source}: not a valid AOF manifest: {error}") from error
+        raise UserError(f"{source}: not a valid AOF manifest: {error}") from error
     if not files:
-        raise UserError(f"redraft: {source}: the manifest names no file")
+        raise UserError(f"{source}: the manifest names no file")
     return files
 
 
 def _check_readable(file: Path) -> None:
     if not stat.S_ISREG(file.stat().st_mode):
-        raise UserError(f"redraft: {file}: not a regular file; the source is read twice, so save it to a file first")
+        raise UserError(f"{file}: not a regular file; the source is read twice, so save it to a file first")
     with file.open("rb") as opened:
         if opened.read(8).startswith(COMPRESSED):
-            raise UserError(f"redraft: {file}: the file is compressed; decompress it first")
+            raise UserError(f"{file}: the file is compressed; decompress it first")
 
 
 def _check_complete(file: Path) -> None:
     if not file.stat().st_size:
-        raise UserError(f"redraft: {file}: the file is empty")
+        raise UserError(f"{file}: the file is empty")
     part = _AOF_PART.fullmatch(file.name)
     manifest = file.with_name(part[1] + MANIFEST) if part else None
     if manifest and manifest.exists() and any(other != file and other.stat().st_size for other in _files(manifest)):
         raise UserError(
-            f"redraft: {file} is only one part of an AOF: import {manifest}, or copy the file elsewhere to import it"
-            " alone"
+            f"{file} is only one part of an AOF: import {manifest}, or copy the file elsewhere to import it alone"
         )

@@ -11,10 +11,9 @@ from collections.abc import Callable
 from functools import partial
 from socket import socket
 
-from redraft.cli.common.client import EXIT_UNREACHABLE
 from redraft.cli.transfer.pipeline import BrokenPipelineError, Listener, Pipeline
 from redraft.cli.transfer.shards import Shards
-from redraft.errors import UserError
+from redraft.errors import EXIT_UNREACHABLE, UserError
 
 READ_TIMEOUT_SECONDS = 60.0
 """A connection is reopened if no reply arrives for this long."""
@@ -87,13 +86,13 @@ class Target:
         except (OSError, UserError) as error:
             if isinstance(error, UserError) and error.exit_code != EXIT_UNREACHABLE:
                 raise
-            self._on_lost(pipeline, str(error).removeprefix("redraft: "))
+            self._on_lost(pipeline, str(error))
 
     def _on_lost(self, pipeline: Pipeline, why: str) -> None:
         """Close a failed connection and pause before the retry. Raises UserError after `RETRY_TIMEOUT_SECONDS` without
         progress."""
         pipeline.disconnect()
         if time.monotonic() - pipeline.advanced_at > RETRY_TIMEOUT_SECONDS:
-            raise UserError(f"redraft: the target is unreachable: {why}", exit_code=EXIT_UNREACHABLE)
+            raise UserError(f"the target is unreachable: {why}", exit_code=EXIT_UNREACHABLE)
         self._notify(f"reconnecting to the target: {why}")
         time.sleep(RETRY_DELAY_SECONDS)

@@ -10,7 +10,7 @@ from redraft.cli.common.client import Connector, NodeClient, RefusedError
 from redraft.cli.transfer.field_commands import fields_clause
 from redraft.cli.transfer.pipeline import is_transient
 from redraft.cli.transfer.target import RETRY_DELAY_SECONDS, RETRY_TIMEOUT_SECONDS
-from redraft.errors import UserError
+from redraft.errors import EXIT_REFUSED, UserError
 from redraft.resp.client import ErrorReply
 from redraft.shard.entry import pack
 
@@ -101,5 +101,5 @@ def _pipelined(node: NodeClient, commands: list[tuple[bytes, ...]]) -> list[Any]
     replies = [node.read() for _ in commands]
     for reply in replies:
         if isinstance(reply, ErrorReply) and not str(reply).startswith("WRONGTYPE"):
-            raise RefusedError(f"redraft: {reply}", exit_code=4)
+            raise RefusedError(str(reply), exit_code=EXIT_REFUSED)
     return [None if isinstance(reply, ErrorReply) else reply for reply in replies]

@@ -60,4 +60,4 @@ def _address(printed: Iterator[str]) -> str:
     for line in printed:
         if found := _READY.search(line):
             return found[1]
-    raise UserError(f"redraft: cannot start a server on the restored data: {line.strip()}")
+    raise UserError(f"cannot start a server on the restored data: {line.strip()}")

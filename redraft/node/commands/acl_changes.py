@@ -90,7 +90,7 @@ def load(context: SessionContext, argv: list[bytes]) -> Any:
         lines = read_acl_file(_acl_path(context))
         loaded = users_in_file(lines, node.settings, TABLE)
     except UserError as error:
-        reason = str(error).removeprefix("redraft: ").encode(errors="replace").decode("latin-1")
+        reason = str(error).encode(errors="replace").decode("latin-1")
         raise CommandError(f"ERR {reason}. {_NOT_LOADED}") from None
     has_password = any(clear_password(line.words, all_channels=node.settings.grants_all_channels) for line in lines)
 

@@ -57,7 +57,7 @@ class UserService:
         self.replica.start()
         self.sync.step()
         for line in settings.user_sources.duplicates():
-            log.warning("%s; keep only one of its lines", str(duplicate_error(line)).removeprefix("redraft: "))
+            log.warning("%s; keep only one of its lines", duplicate_error(line))
         if settings.acl_recovery_password:
             log.warning("acl-recovery-password is set: the user 'recovery' has all rights on this node")
         if settings.requirepass and self._node.users.default != default_user(settings.requirepass):

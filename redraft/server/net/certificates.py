@@ -82,12 +82,12 @@ class Certificates:
 def _read(settings: Settings) -> Contexts | None:
     """Build the contexts, or return None if TLS is off. Raises UserError."""
     if settings.tls_cluster and not settings.tls_port:
-        raise UserError("redraft: tls-cluster needs a tls-port to accept connections from peers")
+        raise UserError("tls-cluster needs a tls-port to accept connections from peers")
     if not settings.tls_port and not (settings.http_tls and settings.http_port >= 0):
         return None
     has_others = bool(settings.initial_cluster or settings.join or settings.rejoin)
     if settings.tls_port and not settings.port and not settings.tls_cluster and has_others:
-        raise UserError("redraft: with port 0, peers can only connect over TLS: set tls-cluster to yes on all nodes")
+        raise UserError("with port 0, peers can only connect over TLS: set tls-cluster to yes on all nodes")
     return Contexts(_server(settings), peer_context(settings) if settings.tls_cluster else None)
 
 
@@ -140,11 +140,11 @@ def peer_context_of(options: dict[str, Any]) -> ssl.SSLContext:
 def _choose_protocols(context: ssl.SSLContext, settings: Settings) -> None:
     words = (settings.tls_protocols or _DEFAULT_PROTOCOLS).lower().split()
     if not words or not set(words) <= _VERSIONS.keys():
-        raise UserError("redraft: tls-protocols: use a combination of 'TLSv1', 'TLSv1.1', 'TLSv1.2' and 'TLSv1.3'")
+        raise UserError("tls-protocols: use a combination of 'TLSv1', 'TLSv1.1', 'TLSv1.2' and 'TLSv1.3'")
     order = list(_VERSIONS)
     chosen = sorted(map(order.index, set(words)))
     if chosen[-1] - chosen[0] >= len(chosen):
-        raise UserError(f"redraft: tls-protocols: '{settings.tls_protocols}' is not a contiguous range of versions")
+        raise UserError(f"tls-protocols: '{settings.tls_protocols}' is not a contiguous range of versions")
     context.minimum_version = _VERSIONS[order[chosen[0]]]
     context.maximum_version = _VERSIONS[order[chosen[-1]]]
     context.options |= ssl.OP_NO_RENEGOTIATION | ssl.OP_NO_COMPRESSION
@@ -152,7 +152,7 @@ def _choose_protocols(context: ssl.SSLContext, settings: Settings) -> None:
         try:
             context.set_ciphers(settings.tls_ciphers)
         except ssl.SSLError as error:
-            raise UserError(f"redraft: tls-ciphers: OpenSSL finds no cipher in '{settings.tls_ciphers}'") from error
+            raise UserError(f"tls-ciphers: OpenSSL finds no cipher in '{settings.tls_ciphers}'") from error
 
 
 def _load_pair(context: ssl.SSLContext, settings: Settings, certificate: str, key: str) -> None:
@@ -160,7 +160,7 @@ def _load_pair(context: ssl.SSLContext, settings: Settings, certificate: str, ke
     certificate_path, key_path = _text(settings, certificate), _text(settings, key)
     for name, path in ((certificate, certificate_path), (key, key_path)):
         if not path:
-            raise UserError(f"redraft: TLS needs a {name}")
+            raise UserError(f"TLS needs a {name}")
         _check_readable(name, path)
     password = getattr(settings, f"{key}-pass".replace("-", "_"))
     try:
@@ -168,11 +168,9 @@ def _load_pair(context: ssl.SSLContext, settings: Settings, certificate: str, ke
         context.load_cert_chain(certificate_path, key_path, lambda: password)
     except ssl.SSLError as error:
         if error.reason == "KEY_VALUES_MISMATCH":
-            raise UserError(
-                f"redraft: {key}: '{key_path}' is not the key of the certificate in '{certificate_path}'"
-            ) from error
+            raise UserError(f"{key}: '{key_path}' is not the key of the certificate in '{certificate_path}'") from error
         raise UserError(
-            f"redraft: {certificate} '{certificate_path}' and {key} '{key_path}' are not a certificate and its key "
+            f"{certificate} '{certificate_path}' and {key} '{key_path}' are not a certificate and its key "
             f"in PEM, or the password is wrong ({_reason(error)})"
         ) from error
     except (OSError, ValueError) as error:
@@ -182,11 +180,11 @@ def _load_pair(context: ssl.SSLContext, settings: Settings, certificate: str, ke
 def _load_cas(context: ssl.SSLContext, settings: Settings, when: str) -> None:
     file, directory = settings.tls_ca_cert_file, settings.tls_ca_cert_dir
     if not (file or directory):
-        raise UserError(f"redraft: TLS needs a tls-ca-cert-file or a tls-ca-cert-dir {when}")
+        raise UserError(f"TLS needs a tls-ca-cert-file or a tls-ca-cert-dir {when}")
     if file:
         _check_readable("tls-ca-cert-file", file)
     if directory and not Path(directory).is_dir():
-        raise UserError(f"redraft: tls-ca-cert-dir: '{directory}' is not a directory")
+        raise UserError(f"tls-ca-cert-dir: '{directory}' is not a directory")
     try:
         context.load_verify_locations(file or None, directory or None)
     except OSError as error:
@@ -198,7 +196,7 @@ def _check_readable(name: str, path: str) -> None:
     try:
         Path(path).read_bytes()
     except (OSError, ValueError) as error:
-        raise UserError(f"redraft: {name}: '{path}' cannot be read: {_reason(error)}") from error
+        raise UserError(f"{name}: '{path}' cannot be read: {_reason(error)}") from error
 
 
 def _text(settings: Settings, name: str) -> str:
@@ -206,7 +204,7 @@ def _text(settings: Settings, name: str) -> str:
 
 
 def _load_error(name: str, path: str, wanted: str, error: Exception) -> UserError:
-    return UserError(f"redraft: {name}: cannot load {wanted} from '{path}' ({_reason(error)})")
+    return UserError(f"{name}: cannot load {wanted} from '{path}' ({_reason(error)})")
 
 
 def _reason(error: Exception) -> str:

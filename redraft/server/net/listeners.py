@@ -104,7 +104,7 @@ def _bind_addresses(
         except OSError as error:
             if optional and error.errno in (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT):
                 continue
-            raise UserError(f"redraft: cannot listen on {host} port {port}: {error.strerror or error}") from error
+            raise UserError(f"cannot listen on {host} port {port}: {error.strerror or error}") from error
         # With port 0 the first address chooses the port for all.
         port = port or _port_of(listeners[0])
 
@@ -149,7 +149,7 @@ def _bind_port(settings: Settings, port: int, *, shared: bool) -> list[Listener]
                 continue
             for listener in listeners:
                 listener.socket.close()
-            text = f"redraft: cannot listen on {host} port {port}: {error.strerror or error}"
+            text = f"cannot listen on {host} port {port}: {error.strerror or error}"
             raise UserError(text) from error
         listeners.append(Listener(sock, unix=False, tls=not settings.port and bool(settings.tls_port), shared=shared))
     return listeners
@@ -201,7 +201,7 @@ def _bind_unix(settings: Settings) -> socket.socket:
         sock.setblocking(False)
     except (OSError, ValueError, LookupError) as error:
         sock.close()
-        raise UserError(f"redraft: cannot listen on the Unix socket {path}: {error}") from error
+        raise UserError(f"cannot listen on the Unix socket {path}: {error}") from error
     return sock
 
 

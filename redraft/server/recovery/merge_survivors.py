@@ -119,11 +119,9 @@ def choose(survivors: Sequence[SurvivorData]) -> dict[GroupId, SurvivorData]:
     first = survivors[0].directory
     for each in survivors:
         if each.directory.identity.cluster_id != first.identity.cluster_id:
-            raise UserError(f"redraft: {first.path} and {each.directory.path} belong to different clusters")
+            raise UserError(f"{first.path} and {each.directory.path} belong to different clusters")
         if each.directory.identity.recovering:
-            raise UserError(
-                f"redraft: {each.directory.path} has an unfinished recovery: run redraft recover on it alone"
-            )
+            raise UserError(f"{each.directory.path} has an unfinished recovery: run redraft recover on it alone")
     groups = sorted(set[GroupId]().union(*(each.groups() for each in survivors)))
     return {
         group: max((each for each in survivors if group in each.groups()), key=lambda each: each.end(group))
@@ -155,7 +153,7 @@ def _choose_image(group: GroupId, best: SurvivorData, survivors: Sequence[Surviv
         return ChosenImage(None)
     if group not in best.images or best.images[group].is_discarded():
         raise UserError(
-            f"redraft: the image of shard {group} in {best.directory.path} cannot be opened, and no other survivor "
+            f"the image of shard {group} in {best.directory.path} cannot be opened, and no other survivor "
             "has a substitute. Omit that directory, losing the writes that only it has, or restore a backup"
         )
     return ChosenImage(best, is_whole=False)

@@ -122,6 +122,6 @@ def _slots(argv: list[bytes]) -> list[int]:
 
 def _refuse(group: GroupId, reason: str) -> NoReturn:
     raise UserError(
-        f"redraft: cannot determine which slots shard {group} owns: {reason}.\n  A repair could drop readable keys, "
+        f"cannot determine which slots shard {group} owns: {reason}.\n  A repair could drop readable keys, "
         "so nothing was changed. Restore a backup."
     )

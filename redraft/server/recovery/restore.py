@@ -62,9 +62,9 @@ def require_empty(path: Path) -> None:
     try:
         is_used = path.exists() and any(each.name != "lost+found" for each in path.iterdir())
     except OSError as error:
-        raise UserError(f"redraft: {path}: {reason_of(error)}") from error
+        raise UserError(f"{path}: {reason_of(error)}") from error
     if is_used:
-        raise UserError(f"redraft: {path} is not empty")
+        raise UserError(f"{path} is not empty")
 
 
 def restore(
@@ -126,7 +126,7 @@ def _image_position(directory: DataDirectory, group: GroupId) -> SnapshotMeta:
     meta = image.meta()
     image.close()
     if meta is None:
-        raise UserError(f"redraft: the image of shard {group} is empty")
+        raise UserError(f"the image of shard {group} is empty")
     applied = point_of(image.path, meta).applied
     return SnapshotMeta(applied.index, applied.term, applied.conf)
 

@@ -183,7 +183,6 @@ class Archive:
 
     def _report_error(self, message: str) -> None:
         """Record and log an archiving error, unless it repeats the previous one."""
-        message = message.removeprefix("redraft: ")
         if message != self.trouble:
             log.warning("archive-log: %s", message)
             self.trouble = message

@@ -18,7 +18,7 @@ from redraft.cluster.invitation import Invitation, new_cluster_id, read_members
 from redraft.common.addresses import split_address
 from redraft.common.plural import counted
 from redraft.config.settings import Settings
-from redraft.errors import UserError
+from redraft.errors import EXIT_OK, EXIT_USAGE, UserError
 from redraft.ids import NodeId
 from redraft.server.net.certificates import Certificates
 from redraft.server.net.connection import Listener
@@ -34,14 +34,14 @@ def parse_initial_members(settings: Settings) -> dict[NodeId, str]:
     try:
         members = read_members(settings.initial_cluster) if settings.initial_cluster else {}
     except ValueError as error:
-        raise UserError(f"redraft: initial-cluster: {error}", exit_code=2) from None
+        raise UserError(f"initial-cluster: {error}", exit_code=EXIT_USAGE) from None
     if [bool(members), bool(settings.join), settings.bootstrap, settings.await_cluster].count(True) > 1:
         raise UserError(
-            "redraft: initial-cluster, await-cluster, bootstrap and join are mutually exclusive: set only one of them",
-            exit_code=2,
+            "initial-cluster, await-cluster, bootstrap and join are mutually exclusive: set only one of them",
+            exit_code=EXIT_USAGE,
         )
     if settings.rejoin and settings.node_id:
-        raise UserError("redraft: rejoin assigns a new node id and cannot be combined with node-id", exit_code=2)
+        raise UserError("rejoin assigns a new node id and cannot be combined with node-id", exit_code=EXIT_USAGE)
     for name, address in (
         ("join", settings.join), ("rejoin", settings.rejoin), ("announce-address", settings.announce_address),
     ):  # fmt: skip
@@ -49,7 +49,7 @@ def parse_initial_members(settings: Settings) -> dict[NodeId, str]:
             if address:
                 split_address(address)
         except ValueError as error:
-            raise UserError(f"redraft: {name}: {error}", exit_code=2) from None
+            raise UserError(f"{name}: {error}", exit_code=EXIT_USAGE) from None
     return members
 
 
@@ -78,7 +78,7 @@ def check_may_bootstrap(settings: Settings) -> None:
     """Enforce `require-bootstrap` before an empty directory starts a cluster on its own. Raises UserError."""
     if _needs_bootstrap_flag(settings):
         raise UserError(
-            f"redraft: {settings.dir} has no data: use --bootstrap to start a new cluster, or --join HOST:PORT to "
+            f"{settings.dir} has no data: use --bootstrap to start a new cluster, or --join HOST:PORT to "
             "join one. If this node was a member and lost its data, join again and remove its old id with redraft "
             "remove"
         )
@@ -115,9 +115,9 @@ def open_directory(
     if first is None and directory.identity.removed:
         directory.close()
         raise UserError(
-            f"redraft: {settings.dir} belongs to node {directory.identity.node_id}, which was removed from its "
+            f"{settings.dir} belongs to node {directory.identity.node_id}, which was removed from its "
             "cluster: use --rejoin HOST:PORT to delete its data and join again",
-            exit_code=0,  # as for a removal at run time, so that supervisors do not restart it
+            exit_code=EXIT_OK,  # as for a removal at run time, so that supervisors do not restart it
         )
     if known is not None and first is None and settings.join:
         log.warning("%s already belongs to a cluster: ignoring --join %s", settings.dir, settings.join)
@@ -128,7 +128,7 @@ def open_directory(
         )  # fmt: skip
     if settings.node_id and directory.identity.node_id != settings.node_id:
         directory.close()
-        raise UserError(f"redraft: {settings.dir} belongs to node {directory.identity.node_id}, not {settings.node_id}")
+        raise UserError(f"{settings.dir} belongs to node {directory.identity.node_id}, not {settings.node_id}")
     default_shards = len(members) if settings.shared_port else 1  # With --processes, one per process.
     if (
         known is not None
@@ -151,9 +151,9 @@ def _new_identity(
     """Create the identity of a node without data, or return None to keep the existing one. Raises UserError."""
     if settings.node_id and not members and (known is None or settings.join):
         raise UserError(
-            f"redraft: {settings.dir} has no data, and without initial-cluster node ids are assigned automatically: "
+            f"{settings.dir} has no data, and without initial-cluster node ids are assigned automatically: "
             "remove node-id",
-            exit_code=2,
+            exit_code=EXIT_USAGE,
         )
     if settings.join:
         return trio.run(join_cluster, settings, address, certificates.peer, listeners)
@@ -200,11 +200,11 @@ def initial_member_id(settings: Settings, members: dict[NodeId, str], address: s
     """Find this node in `initial-cluster`, by id or else by address or port. Raises UserError."""
     if settings.node_id:
         if NodeId(settings.node_id) not in members:
-            raise UserError(f"redraft: initial-cluster has no node {settings.node_id}", exit_code=2)
+            raise UserError(f"initial-cluster has no node {settings.node_id}", exit_code=EXIT_USAGE)
         return NodeId(settings.node_id)
     here = [node for node, each in members.items() if each == address] or [
         node for node, each in members.items() if split_address(each)[1] == split_address(address)[1]
     ]
     if len(here) != 1:
-        raise UserError("redraft: cannot identify this node in initial-cluster: set --node-id", exit_code=2)
+        raise UserError("cannot identify this node in initial-cluster: set --node-id", exit_code=EXIT_USAGE)
     return here[0]

@@ -17,7 +17,7 @@ from redraft.common.addresses import is_loopback, is_wildcard, split_address
 from redraft.common.log_throttle import LogThrottle
 from redraft.config.settings import Settings
 from redraft.error_codes import NOT_BOOTSTRAPPED
-from redraft.errors import UserError, reason_of
+from redraft.errors import EXIT_USAGE, UserError, reason_of
 from redraft.levels import NEWEST
 from redraft.node.transport.handshake import HandshakeError, join_proof
 from redraft.node.users.access_state import AccessState
@@ -39,7 +39,7 @@ RETRYABLE_PREFIXES = ("CLUSTERDOWN", "UNKNOWN", "LOADING")
 def check_reachable(address: str) -> None:
     """Raise UserError if peers could not dial `address` because it is empty or a wildcard."""
     if not address or is_wildcard(address):
-        raise UserError("redraft: this node has no address that peers can connect to: set --announce-address")
+        raise UserError("this node has no address that peers can connect to: set --announce-address")
 
 
 async def _is_own_address(address: str, listeners: Sequence[Listener]) -> bool:
@@ -67,8 +67,8 @@ async def join_cluster(
     check_reachable(address)
     if settings.join == address or await _is_own_address(settings.join, listeners):
         raise UserError(
-            f"redraft: {settings.join} is this node itself: --join needs the address of an existing member",
-            exit_code=2,
+            f"{settings.join} is this node itself: --join needs the address of an existing member",
+            exit_code=EXIT_USAGE,
         )
     directory = Path(settings.dir)
     is_new = not directory.exists()
@@ -88,7 +88,7 @@ async def join_cluster(
                     if is_new:
                         with suppress(OSError):
                             directory.rmdir()
-                    raise UserError(f"redraft: cannot join the cluster at {settings.join}: {text}") from error
+                    raise UserError(f"cannot join the cluster at {settings.join}: {text}") from error
                 if context is None and isinstance(error, PeerClosedError):
                     text += "; if that is a tls-port, this node needs tls-cluster, too"
                 what, why = f"cannot join the cluster at {settings.join}", text
@@ -98,7 +98,7 @@ async def join_cluster(
                 what, why = f"cannot reach {settings.join}", "timed out"
             log_throttle.warning(log, "", "%s yet: %s", what, why)
             await trio.sleep(PAUSE_SECONDS)
-    raise UserError(f"redraft: {what}: {why}")
+    raise UserError(f"{what}: {why}")
 
 
 async def _check_addresses(stream: Stream, address: str) -> None:
@@ -111,7 +111,7 @@ async def _check_addresses(stream: Stream, address: str) -> None:
     for who, each in (("this node", address), ("the --join target", there.decode("latin-1"))):
         if is_loopback(each.rpartition(":")[0].strip("[]")):
             raise UserError(
-                f"redraft: other machines cannot reach {who} at {each}: list a reachable address first in its bind "
+                f"other machines cannot reach {who} at {each}: list a reachable address first in its bind "
                 "option, or set --announce-address HOST:PORT"
             )
 

@@ -138,7 +138,7 @@ def _peek(caller: _Inbound, initial_members: Collection[int]) -> bytes | None:
         return b""
     if (handshake := PEER_HANDSHAKE.match(first)) and int(handshake[1]) not in initial_members:
         raise UserError(
-            f"redraft: refusing to bootstrap: the directory has no data, but a node at {caller.peer[0]} considers "
+            f"refusing to bootstrap: the directory has no data, but a node at {caller.peer[0]} considers "
             "this address a member of its cluster. Remove the old member with redraft remove, then start this node "
             "with --join HOST:PORT. To create a new cluster instead, stop the old cluster's nodes first"
         )

@@ -183,4 +183,4 @@ def _target(settings: Settings) -> logging.Handler:
             path, maxBytes=settings.log_rotate_size, backupCount=settings.log_rotate_keep, encoding="utf-8"
         )
     except OSError as error:
-        raise UserError(f"redraft: the log file {path} cannot be written: {error.strerror}") from error
+        raise UserError(f"the log file {path} cannot be written: {error.strerror}") from error

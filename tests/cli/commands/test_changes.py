@@ -9,8 +9,8 @@ from unittest.mock import MagicMock
 import pytest
 
 from redraft.cli.commands import changes
-from redraft.cli.common.client import EXIT_UNREACHABLE, RefusedError
-from redraft.errors import UserError
+from redraft.cli.common.client import RefusedError
+from redraft.errors import EXIT_UNREACHABLE, UserError
 
 
 class Node:
@@ -26,7 +26,7 @@ class Node:
         assert verb == "CHANGES"
         later = [each for each in self.found if each[0] >= int(first)]
         if not later:
-            raise UserError("redraft: it has closed the connection", exit_code=EXIT_UNREACHABLE)
+            raise UserError("it has closed the connection", exit_code=EXIT_UNREACHABLE)
         return later[:1] if "COUNT" in options else later
 
     def __enter__(self) -> Node:
@@ -49,7 +49,7 @@ def follow(redraft: Callable[..., Any], monkeypatch: pytest.MonkeyPatch) -> Call
 
         def reach() -> Node:
             if (node := next(left, None)) is None:
-                raise UserError("redraft: that was the last one")
+                raise UserError("that was the last one")
             return node
 
         monkeypatch.setattr(changes, "Connector", lambda *_: reach)
@@ -87,7 +87,7 @@ def test_a_replica_is_found_and_must_be_up_to_date(
 
     def isolated_replica(*words: str) -> Any:
         if words[0] == "EXISTS":
-            raise RefusedError("redraft: CLUSTERDOWN", exit_code=4)
+            raise RefusedError("CLUSTERDOWN", exit_code=4)
         if words[1] == "SHARDS":
             return [[b"id", 1, b"applied-index", 3, b"slots", b"0-99"]]
         return [change(3, b"1")] if words[4] == "-" else []

@@ -7,8 +7,8 @@ from unittest.mock import MagicMock, Mock
 import pytest
 
 from redraft.cli.commands import check
-from redraft.cli.common.client import EXIT_UNREACHABLE, NodeClient
-from redraft.errors import UserError
+from redraft.cli.common.client import NodeClient
+from redraft.errors import EXIT_UNREACHABLE, UserError
 
 
 def test_a_node_that_closes_the_connection_ends_the_check(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -10,9 +10,9 @@ from unittest.mock import MagicMock, Mock
 import pytest
 
 from redraft.cli.commands import create
-from redraft.cli.common.client import EXIT_UNREACHABLE, Tls
+from redraft.cli.common.client import Tls
 from redraft.cli.common.health_check import DEGRADED, HEALTHY, NO_LEADER
-from redraft.errors import UserError
+from redraft.errors import EXIT_UNREACHABLE, UserError
 
 
 @pytest.mark.parametrize(
@@ -37,7 +37,7 @@ def test_a_starting_node_is_awaited_until_a_timeout(monkeypatch: pytest.MonkeyPa
     waited: list[float] = []
     monkeypatch.setattr(create, "time", Mock(sleep=waited.append, monotonic=lambda: sum(waited)))
     monkeypatch.setattr(create, "_wait_for_leaders", Mock())
-    refused, node = UserError("redraft: no node answers at a:1", exit_code=EXIT_UNREACHABLE), Mock(password="")
+    refused, node = UserError("no node answers at a:1", exit_code=EXIT_UNREACHABLE), Mock(password="")
     monkeypatch.setattr(create, "connect_any", Mock(side_effect=[refused, refused, node]))
     create.create(["a:1"], 1, 3, "", None)
     node.assert_called_with("REDRAFT", "FOUND", "1", "1=a:1", "1", "3")

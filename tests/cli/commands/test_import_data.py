@@ -61,7 +61,7 @@ def test_an_aborted_import_warns_that_its_keys_do_not_expire(
 ) -> None:
     path = tmp_path / "appendonly.aof"
     path.write_bytes(pack((b"SET", b"session", b"1", b"PXAT", b"%d" % FUTURE_MS)))
-    for ending, expected in (KeyboardInterrupt(), 130), (UserError("redraft: out of memory", exit_code=4), 4):
+    for ending, expected in (KeyboardInterrupt(), 130), (UserError("out of memory", exit_code=4), 4):
 
         def end(_: object, ending: BaseException = ending) -> None:
             raise ending

@@ -16,14 +16,14 @@ from redraft.cli.commands.replicas import (
     remove_node,
     replicas,
 )
-from redraft.cli.common.client import EXIT_UNREACHABLE, Connector, FailoverClient, NodeClient, RefusedError
+from redraft.cli.common.client import Connector, FailoverClient, NodeClient, RefusedError
 from redraft.cli.common.progress import ProgressLine
-from redraft.errors import UserError
+from redraft.errors import EXIT_UNREACHABLE, UserError
 
 MOVE = [b"id", 3, b"from", [1, 2], b"to", [1, 4]]
 
 
-LATE = RefusedError("redraft: UNKNOWN it was not done in time: node 2 is leaving")
+LATE = RefusedError("UNKNOWN it was not done in time: node 2 is leaving")
 
 
 class Node:
@@ -79,7 +79,7 @@ def test_a_dry_run_moves_nothing(capsys: pytest.CaptureFixture[str]) -> None:
 
 
 def test_a_rejected_request_is_reported() -> None:
-    node = Node(RefusedError("redraft: ERR node 9 is not a member"), [b"version", 7])
+    node = Node(RefusedError("ERR node 9 is not a member"), [b"version", 7])
     with pytest.raises(RefusedError, match="node 9"):
         replicas(cast(NodeClient, node), 1, [9])
 
@@ -98,14 +98,14 @@ def test_diff_describes_the_changes_between_two_metadata_versions() -> None:
 
 def nobody() -> NodeClient:
     """There is no other node."""
-    raise UserError("redraft: no node answers at b:1: Connection refused", exit_code=EXIT_UNREACHABLE)
+    raise UserError("no node answers at b:1: Connection refused", exit_code=EXIT_UNREACHABLE)
 
 
 def test_node_removal_waits_while_replicas_are_being_transferred(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Transferring a large shard is a single step, during which the metadata does not change."""
-    gone = RefusedError("redraft: ERR node 2 is not a member")
+    gone = RefusedError("ERR node 2 is not a member")
     node = Node(LATE, [b"version", 7], *[LATE, [b"version", 8]] * 9, gone, [b"version", 9])
     remove_node(cast(NodeClient, node), nobody, 2, "REMOVE", "2")
     assert node.asked == ["REMOVE 2", "TABLE"] * 11
@@ -146,7 +146,7 @@ def test_node_removal_yields_to_a_later_conflicting_request() -> None:
 )
 def test_completion_is_checked_on_another_node_if_the_queried_node_dies(words: tuple[str, ...], then: str) -> None:
     """After a false success, an operator would delete the data of a node that is still a member."""
-    dead = UserError("redraft: a:1 has closed the connection", exit_code=EXIT_UNREACHABLE)
+    dead = UserError("a:1 has closed the connection", exit_code=EXIT_UNREACHABLE)
     here, gone = ([b"version", 8, b"nodes", [[b"id", each, b"leaving", 0]]] for each in (2, 1))
     other = Node(here, b"OK")
     remove_node(cast(NodeClient, Node(LATE, [b"version", 7], dead)), lambda: cast(NodeClient, other), 2, *words)
@@ -158,8 +158,8 @@ def test_completion_is_checked_on_another_node_if_the_queried_node_dies(words: t
 
 
 def test_a_promotion_is_reported_even_if_the_node_that_made_it_is_lost() -> None:
-    dead = UserError("redraft: a:1 has closed the connection", exit_code=EXIT_UNREACHABLE)
-    already = RefusedError("redraft: ERR node 4 is a voter already")
+    dead = UserError("a:1 has closed the connection", exit_code=EXIT_UNREACHABLE)
+    already = RefusedError("ERR node 4 is a voter already")
 
     def cluster(*answers: Any) -> FailoverClient:
         nodes = iter([Node(answer) for answer in answers])

@@ -12,10 +12,10 @@ from redraft.cli.commands import cluster as command_line
 from redraft.cli.commands import slots as slots_module
 from redraft.cli.commands.slots import cancel, format_completed, move, rebalance_slots, status_line, table_rows
 from redraft.cli.common import slot_weights
-from redraft.cli.common.client import EXIT_UNREACHABLE, CommandSender, NodeClient, RefusedError
+from redraft.cli.common.client import CommandSender, NodeClient, RefusedError
 from redraft.cli.common.tables import size
 from redraft.error_codes import ALREADY_SPLIT, STALE_SPLIT
-from redraft.errors import UserError
+from redraft.errors import EXIT_UNREACHABLE, UserError
 
 HALVES = {1: [b"0-8191"], 2: [b"8192-16383"]}
 
@@ -88,7 +88,7 @@ def _at_once(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_a_migration_is_awaited_while_its_leader_is_stale_or_down() -> None:
-    down = RefusedError("redraft: CLUSTERDOWN no leader was found in time")
+    down = RefusedError("CLUSTERDOWN no leader was found in time")
     cluster = Cluster(
         ([3], []), ([3], [row(3, "copies")]), ([3], down), ([3], [row(3, "done")]), ([], [row(3, "done")])
     )
@@ -97,7 +97,7 @@ def test_a_migration_is_awaited_while_its_leader_is_stale_or_down() -> None:
 
 
 def test_losing_the_connection_reports_that_the_migration_continues() -> None:
-    lost = UserError("redraft: a:1 has closed the connection", exit_code=EXIT_UNREACHABLE)
+    lost = UserError("a:1 has closed the connection", exit_code=EXIT_UNREACHABLE)
     cluster = Cluster(([3], [row(3, "copies")]), ([3], lost))
     with pytest.raises(UserError, match="a:1 has closed the connection; move 3 is still running; see redraft moves"):
         move(cast(NodeClient, cluster), "0-4095", 2, waits=True)
@@ -126,7 +126,7 @@ def test_a_migration_cancelled_by_another_client_is_an_error() -> None:
 def test_cancel_reports_whether_it_was_in_time_even_on_retry() -> None:
     cluster = Cluster(([3], [row(3, "is cancelled")]), ([], [row(3, "cancelled")]))
     assert cancel(cast(NodeClient, cluster), [3]) == [row(3, "cancelled")]
-    cluster.refusals["CANCEL"] = RefusedError("redraft: ERR move 3 is over")
+    cluster.refusals["CANCEL"] = RefusedError("ERR move 3 is over")
     assert cancel(cast(NodeClient, cluster), [3]) == [row(3, "cancelled")]
     cluster.states = [([], [row(3, "done")])]
     with pytest.raises(UserError, match=r"it is too late for move 3: shard 2 has the slots 0-4095$"):
@@ -163,7 +163,7 @@ def test_slot_ownership_gives_the_outcome_of_a_cancelled_migration_not_in_the_hi
     cluster.once_asked = [([], [])]
     with pytest.raises(UserError) as raised:
         cancel(cast(NodeClient, cluster), [3, 4])
-    assert str(raised.value).splitlines() == [
+    assert f"redraft: {raised.value}".splitlines() == [
         "redraft: it is too late for move 3: shard 2 has the slots 9000",
         "redraft: move 4 was cancelled: the slots 0-4095 were not migrated",
     ]
@@ -171,13 +171,13 @@ def test_slot_ownership_gives_the_outcome_of_a_cancelled_migration_not_in_the_hi
 
 def test_repeating_a_completed_split_is_not_an_error() -> None:
     cluster = Cluster(([], []))
-    cluster.refusals["SPLIT"] = RefusedError(f"redraft: ERR {ALREADY_SPLIT.message(1)}")
+    cluster.refusals["SPLIT"] = RefusedError(f"ERR {ALREADY_SPLIT.message(1)}")
     assert slots_module.split(cast(NodeClient, cluster), 1, "INTO", "2") == []
 
 
 def test_a_split_does_not_mistake_another_migration_for_its_own() -> None:
     cluster = Cluster(([], [row(3, "done")]))
-    cluster.refusals["SPLIT"] = RefusedError(f"redraft: ERR {STALE_SPLIT.message()}")
+    cluster.refusals["SPLIT"] = RefusedError(f"ERR {STALE_SPLIT.message()}")
     with pytest.raises(RefusedError, match=STALE_SPLIT.name):
         slots_module.split(cast(NodeClient, cluster), 1, "INTO", "2")
     assert cluster.asked == ["SPLIT 1 INTO 2 AFTER 2"] * 2
@@ -229,7 +229,7 @@ def test_low_or_unmeasured_load_triggers_no_migration() -> None:
 
 
 def test_an_empty_plan_does_not_wait_for_a_leader() -> None:
-    cluster = Cluster(([], RefusedError("redraft: ERR there is none")), slots={1: [b"0-16383"]})
+    cluster = Cluster(([], RefusedError("ERR there is none")), slots={1: [b"0-16383"]})
     assert rebalance_slots(cast(NodeClient, cluster), "keys", cluster.reach, dry_run=True) == []
 
 

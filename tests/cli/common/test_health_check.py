@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from redraft.cli.common.client import EXIT_UNREACHABLE, NodeClient, RefusedError
+from redraft.cli.common.client import NodeClient, RefusedError
 from redraft.cli.common.health_check import NO_LEADER, check_cluster, check_node, shard_rows
-from redraft.errors import UserError
+from redraft.errors import EXIT_UNREACHABLE, UserError
 
 ADDRESSES = {1: "10.0.0.1:6379", 2: "10.0.0.2:6379", 3: "10.0.0.3:6379"}
 
@@ -101,7 +101,7 @@ class _Node(NodeClient):
         if subcommand == "MEMBERS":
             assert (self._number, self._cluster.leads) == (1, True), "a follower would forward it, and might block"
             return [_flat(member)[:-2] for member in self._cluster.members.values()]
-        raise RefusedError(f"redraft: ERR unknown subcommand '{subcommand}'. Try REDRAFT HELP.")
+        raise RefusedError(f"ERR unknown subcommand '{subcommand}'. Try REDRAFT HELP.")
 
     def close(self) -> None:
         pass
@@ -172,7 +172,7 @@ def test_a_single_fault_is_reported(
 
 
 def test_a_single_node_can_be_checked(cluster: Cluster) -> None:
-    cluster.silent[1] = UserError("redraft: 10.0.0.2:6379 does not answer: timed out", exit_code=EXIT_UNREACHABLE)
+    cluster.silent[1] = UserError("10.0.0.2:6379 does not answer: timed out", exit_code=EXIT_UNREACHABLE)
     found = check_node(cluster.node(2))
     assert (found.state, found.problems, found.status_line()) == ("well", [], "well: node 2 answers")
     cluster.says[2]["disk-free-percent"] = 1
@@ -197,12 +197,12 @@ def test_a_shard_whose_leader_has_halted_is_unavailable(cluster: Cluster) -> Non
 
 
 def test_an_unresponsive_node_is_reported(cluster: Cluster) -> None:
-    cluster.silent[3] = UserError("redraft: no node answers at 10.0.0.3:6379: Connection refused", EXIT_UNREACHABLE)
+    cluster.silent[3] = UserError("no node answers at 10.0.0.3:6379: Connection refused", EXIT_UNREACHABLE)
     assert cluster.look() == ("degraded", ["node 3 at 10.0.0.3:6379 does not answer (Connection refused)"])
 
 
 def test_a_node_with_another_password_is_not_reported_as_down(cluster: Cluster) -> None:
-    cluster.silent[3] = RefusedError("redraft: WRONGPASS invalid password")
+    cluster.silent[3] = RefusedError("WRONGPASS invalid password")
     said = "node 3 at 10.0.0.3:6379 rejected the status query (WRONGPASS invalid password)"
     assert cluster.look() == ("degraded", [said])
 
@@ -213,7 +213,7 @@ def test_a_missing_leader_is_reported(cluster: Cluster) -> None:
     assert state == "no leader"
     assert problems[0].startswith("no node leads, although a majority is reachable")
     for node in (2, 3):
-        cluster.silent[node] = UserError("redraft: no node answers: timed out", EXIT_UNREACHABLE)
+        cluster.silent[node] = UserError("no node answers: timed out", EXIT_UNREACHABLE)
     state, problems = cluster.look()
     assert (state, problems[0], len(problems)) == ("no leader", "there is no majority: 1 of 3 voters answer", 3)
 
@@ -237,9 +237,9 @@ def test_one_leaderless_shard_among_several_is_reported(cluster: Cluster) -> Non
     """That shard's keys are unavailable, even if all others are served."""
     cluster.shards = {1: 1, 2: 3, 3: 2}
     assert cluster.look() == ("well", [])
-    cluster.silent[3] = RefusedError("redraft: WRONGPASS invalid password")
+    cluster.silent[3] = RefusedError("WRONGPASS invalid password")
     assert cluster.look()[0] == "degraded", "what it leads it does not tell"
-    cluster.silent[3] = UserError("redraft: no node answers: timed out", EXIT_UNREACHABLE)
+    cluster.silent[3] = UserError("no node answers: timed out", EXIT_UNREACHABLE)
     state, problems = cluster.look()
     assert (state, len(problems)) == ("no leader", 2)
     assert problems[0].startswith("no node leads shard 2, although a majority is reachable: an election is in progress")
@@ -261,14 +261,14 @@ def test_nodes_of_the_first_release_count_like_any_other(older: set[int], asked:
     assert found.status_line() == "well: node 1 leads, all 3 nodes answer"
     assert check_node(cluster.node(asked)).state == "well"
     cluster.leads = False
-    cluster.silent = dict.fromkeys((2, 3), UserError("redraft: timed out", EXIT_UNREACHABLE))
+    cluster.silent = dict.fromkeys((2, 3), UserError("timed out", EXIT_UNREACHABLE))
     assert cluster.look()[1][0] == "there is no majority: 1 of 3 voters answer"
 
 
 def test_nodes_that_refuse_the_query_are_not_a_lost_majority() -> None:
     cluster = Cluster()
     cluster.leads = False
-    cluster.silent = dict.fromkeys((2, 3), RefusedError("redraft: WRONGPASS"))
+    cluster.silent = dict.fromkeys((2, 3), RefusedError("WRONGPASS"))
     assert cluster.look()[1][0] == "no leader was found, but some running nodes refused the query"
 
 

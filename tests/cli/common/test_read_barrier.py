@@ -10,8 +10,8 @@ import pytest
 
 from redraft.cli.commands import changes
 from redraft.cli.common import read_barrier
-from redraft.cli.common.client import EXIT_UNREACHABLE, RefusedError
-from redraft.errors import UserError
+from redraft.cli.common.client import RefusedError
+from redraft.errors import EXIT_UNREACHABLE, UserError
 from support.fleet import Fleet, say
 from support.processes import ReplyError
 
@@ -22,7 +22,7 @@ def connect(fleet: Fleet, number: int) -> MagicMock:
     def call(*words: str | bytes) -> Any:
         replies = say(fleet, client, " ".join(word if isinstance(word, str) else word.decode() for word in words))
         if not replies or isinstance(replies[0], ReplyError):
-            raise RefusedError(f"redraft: {words}: {replies}", exit_code=4)
+            raise RefusedError(f"{words}: {replies}", exit_code=4)
         return replies[0]
 
     node = MagicMock(side_effect=call)
@@ -67,7 +67,7 @@ def test_a_follower_that_stays_behind_its_leader_is_refused(monkeypatch: pytest.
 
 
 def test_an_unreachable_leader_is_an_error_only_with_stale_reads(capsys: pytest.CaptureFixture[str]) -> None:
-    reach = MagicMock(side_effect=UserError("redraft: no node answers", exit_code=EXIT_UNREACHABLE))
+    reach = MagicMock(side_effect=UserError("no node answers", exit_code=EXIT_UNREACHABLE))
     read_barrier.catch_up(reach, replica(3), 1)
     assert "cannot check whether" in capsys.readouterr().err
     with pytest.raises(UserError, match="may lack the latest changes"):

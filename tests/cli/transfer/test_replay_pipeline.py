@@ -45,7 +45,7 @@ def test_a_batch_completes_even_if_every_command_is_rejected() -> None:
 
 def test_reading_the_marker_is_retried_until_the_node_is_ready(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("redraft.cli.transfer.replay_pipeline.RETRY_DELAY_SECONDS", 0)
-    starting = Mock(side_effect=RefusedError("redraft: LOADING Redis is loading the dataset in memory", exit_code=4))
+    starting = Mock(side_effect=RefusedError("LOADING Redis is loading the dataset in memory", exit_code=4))
     ready = Node(b"OK", b"QUEUED", b"QUEUED", [1, b"OK"])
     pipeline = ReplayPipeline(Mock(side_effect=[starting, ready]), b"marker", print, print)
     pipeline.add([(0, [b"INCR", b"a"])], b"")

@@ -240,6 +240,6 @@ def test_a_failed_join_reports_the_last_error(path: Path, monkeypatch: pytest.Mo
 
     monkeypatch.setattr(join, "connect", connect)
     settings = Settings.from_command_line(["--dir", str(path), "--join", "10.0.0.1:1"])
-    with pytest.raises(UserError, match=r"redraft: cannot reach 10\.0\.0\.1:1: Connection refused"):
+    with pytest.raises(UserError, match=r"cannot reach 10\.0\.0\.1:1: Connection refused"):
         trio.run(join.join_cluster, settings, "10.0.0.4:1", None, clock=MockClock(autojump_threshold=0))
     assert not path.exists()
