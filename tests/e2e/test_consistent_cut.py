@@ -18,7 +18,7 @@ from redraft.cli.backup.plan import plan_restore
 from redraft.cli.backup.source import Source
 from redraft.cli.backup.store import Store
 from redraft.cli.common.client import Connector
-from redraft.cli.transfer import change_applier, resume_offset
+from redraft.cli.transfer import change_queue, resume_offset
 from redraft.cli.transfer.shards import Shards
 from redraft.rdb import payload
 from redraft.rdb.file import FileReader, Key
@@ -130,9 +130,9 @@ def test_an_import_rewrites_cross_shard_commands_for_an_older_target(node, addre
     assert [node.client().lrange(key, 0, -1) for key in (A, B, C)] == [[b"1"], [], [b"2"]]
 
 
-@pytest.mark.parametrize("max_bytes", [change_applier.MAX_JOINED_BYTES, 10], ids=["batched", "oversized"])
+@pytest.mark.parametrize("max_bytes", [change_queue.MAX_JOINED_BYTES, 10], ids=["batched", "oversized"])
 def test_an_import_replays_cross_shard_commands_unchanged(node, address, tmp_path, monkeypatch, max_bytes):
-    monkeypatch.setattr(change_applier, "MAX_JOINED_BYTES", max_bytes)
+    monkeypatch.setattr(change_queue, "MAX_JOINED_BYTES", max_bytes)
     lines = [
         f"MSET w1 2 w2 1 {D} x", f"RPUSH {A} 1 2", f"SORT {A} BY w* STORE {B}", f"RENAME {B} {C}",
         f"EVAL redis.call('APPEND','{D}',redis.call('LPOP',KEYS[1])) 1 {C}", "SWAPDB 0 1",

@@ -11,11 +11,11 @@ from typing import Any
 import pytest
 
 from oracle.test_live_import_against_redis import everything
-from redraft.cli.transfer.change_applier import ChangeApplier
 from redraft.cli.transfer.cross_shard import CrossShard
 from redraft.cli.transfer.cut_over import WritePause
 from redraft.cli.transfer.deadlines import Deadlines
 from redraft.cli.transfer.loader import Loader
+from redraft.cli.transfer.per_shard_queue import PerShardQueue
 from redraft.cli.transfer.replay import Replay
 from redraft.commands.postponed_deadlines import POSTPONED_MS
 from support.command_line import redraft
@@ -393,7 +393,7 @@ def test_an_import_resumes_after_a_cross_shard_change_but_not_within_it(
 ) -> None:
     migration.after(Loader, "load", lambda: migration.write("MULTI; INCR a; RENAME a b; INCR a; EXEC"))
     if is_complete:
-        migration.abort_after(ChangeApplier, "_complete_cross_shard_change")
+        migration.abort_after(PerShardQueue, "_complete_cross_shard_change")
         assert migration.run("--cut-over", 600)[0] == 0
         assert everything(sharded.port) == everything(migration.source_port)
     else:

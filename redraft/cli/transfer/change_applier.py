@@ -1,8 +1,7 @@
 """Applies changes from an AOF or a replication stream to the target, in order.
 
-A target with cross-shard transactions counts as one shard (`shards`), so changes stay atomic and in order. Otherwise
-each shard has its own connection (`replay_pipeline`) and applies its part of a change separately, and `cross_shard`
-rewrites commands that need keys of several shards (RENAME, SUNIONSTORE). Unsupported commands are reported.
+Commands are translated, filtered by the selection and passed to a queue. Unsupported commands are reported. A target
+with cross-shard transactions counts as one shard (`change_queue`); an older sharded target needs `per_shard_queue`.
 """
 
 from __future__ import annotations
@@ -13,14 +12,15 @@ from functools import partial
 from hashlib import sha256
 
 from redraft.cli.common.client import Connector, RefusedError
-from redraft.cli.transfer.command_keys import Command, database_positions
+from redraft.cli.transfer.change_queue import AtomicQueue, ChangeQueue, split_by_key
+from redraft.cli.transfer.command_keys import database_positions
 from redraft.cli.transfer.command_stream import Change
 from redraft.cli.transfer.cross_shard import CrossShard
 from redraft.cli.transfer.deadlines import Deadlines
 from redraft.cli.transfer.early_expiry import ExpiryWatch
 from redraft.cli.transfer.field_commands import FIELD_EXPIRY
+from redraft.cli.transfer.per_shard_queue import PerShardQueue
 from redraft.cli.transfer.replay_pipeline import ReplayPipeline
-from redraft.cli.transfer.resume_offset import PARTIAL
 from redraft.cli.transfer.selection import Selection
 from redraft.cli.transfer.shards import Shards, select_database
 from redraft.cli.transfer.target_database import FieldDeadlines
@@ -28,27 +28,17 @@ from redraft.cli.transfer.target_features import ALL_FEATURES, Features
 from redraft.cli.transfer.translation import translate_change
 from redraft.commands.table import TABLE
 from redraft.errors import CommandError
-from redraft.node.transactions.execution import MAX_UNIT_BYTES
 from redraft.rdb.formats import Feature
 from redraft.resp.quoting import quoted
 
 MAX_REPORTED_ERRORS = 10
 """How many failed commands are quoted in the report."""
 SHOWN_WORDS = 3
-MAX_JOINED_BYTES = MAX_UNIT_BYTES // 2
-"""A larger change may not fit in a cross-shard transaction together with its batch and its expiry probes."""
-JOINED_BATCH_SCALE = 4
-"""Cross-shard batches are larger, because each costs two log entries in every shard."""
-MAX_DEPENDENT_COMMANDS = 16
-"""A cross-shard batch ends after this many multi-key commands or scripts. Each may cost the target a round trip between
-nodes while the shards are locked."""
 
 FIELD_TTLS = "field TTLs need a target at feature level 22 from the start; --drop-field-ttls imports without them"
 KEYLESS_UNSUPPORTED = (b"CLUSTER", b"SFLUSH", b"TRIMSLOTS", b"FUNCTION")
 MULTI_KEY_UNSUPPORTED = (b"JSON.MSET", b"TS.MADD")
 """Every third argument of these is a key. Other unsupported commands write to their first argument."""
-KEY_BY_KEY = {b"DEL": 1, b"UNLINK": 1, b"MSET": 2}
-"""Commands that can be split into one command for each key, and how many arguments belong to a key."""
 
 
 def marker_name(what: bytes) -> bytes:
@@ -57,7 +47,7 @@ def marker_name(what: bytes) -> bytes:
 
 
 class ChangeApplier:
-    """Routes changes to the target's shards and counts failures."""
+    """Selects the commands of each change, queues them and counts failures."""
 
     def __init__(
         self,
@@ -80,9 +70,7 @@ class ChangeApplier:
         self._features = features
         self._protected = protected
         self._watch = watch
-        self._cross_shard = CrossShard(connector, watch)
         self._connector = connector
-        self._shards = shards
         self._selection = selection
         self._matches = selection.matches
         self._takes_all = selection.is_whole and shards.count == 1
@@ -90,19 +78,17 @@ class ChangeApplier:
         """The target databases used so far, which are known to exist."""
         name = name or marker_name(secrets.token_bytes())
         self._done = done or [-1] * shards.count
-        self._position = b""
-        """The encoded source position after the last change."""
         self._pipelines = [
             ReplayPipeline(partial(shards.connect, index), shards.key_in(index, name), self._on_refused, notify, watch)
             for index in range(shards.count)
         ]
-        if shards.is_joined:
-            self._pipelines[0].batch_scale = JOINED_BATCH_SCALE
-        self._dependent_commands = 0
-        self.commands = 0
-        """How many commands were executed or attempted."""
-        self.split = 0
-        """The number of changes that were split across shards."""
+        self.queue: ChangeQueue
+        if shards.count == 1:
+            self.queue = AtomicQueue(self._pipelines[0], self._done[0], is_joined=shards.is_joined)
+        else:
+            self.queue = PerShardQueue(
+                shards, self._pipelines, self._done, CrossShard(connector, watch), self.finish, self._on_refused
+            )
         self.failed_count = 0
         self.errors: list[str] = []
         """The errors of the first commands that failed."""
@@ -110,8 +96,7 @@ class ChangeApplier:
     def apply(self, change: Change, position: bytes = b"") -> None:
         """Queue a change; it is applied before `finish` returns. `position` is the source position after it, encoded
         for the markers. Raises UserError."""
-        found: dict[int, list[Command]] = {}
-        concerns_all = is_partial = False
+        concerns_all = False
         for database, argv in translate_change(change, self._features):
             target_db = self._selection.database(database)
             name = argv[0].upper()
@@ -122,8 +107,7 @@ class ChangeApplier:
             try:
                 if name == FIELD_EXPIRY and Feature.FIELD_TTLS not in self._features:
                     raise CommandError(f"ERR {FIELD_TTLS}")
-                declared = TABLE.lookup(argv)
-                positions = declared.key_positions(argv)
+                positions = TABLE.lookup(argv).key_positions(argv)
             except CommandError as error:
                 if target_db is not None:
                     self._on_unsupported(argv, error.text)
@@ -133,54 +117,24 @@ class ChangeApplier:
                 continue
             if not self._map_databases(argv, target_db):
                 continue
-            if self._shards.is_joined and name not in KEY_BY_KEY:
-                self._dependent_commands += len(positions) > 1 or declared.group == "scripting"
             if self._takes_all:
                 for word in argv[1:] if name == b"SWAPDB" else ():
                     if word.isdigit():
                         self._require_database(int(word))
-                found.setdefault(0, []).append((database, argv))
+                self.queue.add((database, argv), [argv[at] for at in positions], change.end, position)
             elif not positions:
-                self._enqueue(found, change.end)
+                self.queue.flush(change.end)
                 if change.end > max(self._done):  # otherwise an earlier attempt applied it before any shard advanced
                     self._apply_keyless(database, argv)
                 concerns_all = True
             elif target_db is not None:
-                for part in self._parts(argv, positions):
+                for part in split_by_key(argv, positions):
                     keys = [part[at] for at in (positions if part is argv else [1])]
-                    shards = self._shards_of(part, keys)
-                    if len(shards) == 1:
-                        found.setdefault(shards.pop(), []).append((target_db, part))
-                    elif shards and change.end > max(self._done):
-                        is_partial = True
-                        self._position = position and b"%b %b" % (position, PARTIAL)
-                        self._enqueue(found, change.end)
-                        self._apply_across_shards(found, target_db, part)
-        if not is_partial:
-            self._position = position
-        self._enqueue(found, change.end)
-        self._position = position
+                    if self._selects(part, keys):
+                        self.queue.add((target_db, part), keys, change.end, position)
+        self.queue.end_change(change.end, position)
         if concerns_all and position:
             self.save_marker(position, change.end)
-        elif is_partial and position:
-            self._complete_cross_shard_change()
-
-    def _complete_cross_shard_change(self) -> None:
-        """Make the import resumable again. Once any marker is past the change, all shards have applied it."""
-        self.finish()
-        for pipeline in self._pipelines:
-            if pipeline.is_partial:
-                pipeline.save_marker(self._position)
-
-    def _apply_across_shards(self, found: dict[int, list[Command]], database: int, argv: list[bytes]) -> None:
-        self.finish()
-        try:
-            for number, effect in self._cross_shard.effects(database, argv):
-                found.setdefault(self._shards.index_of(effect[1]), []).append((number, effect))
-        except CommandError as error:
-            self._on_refused(argv, error.text)
-        except RefusedError as error:
-            self._on_refused(argv, str(error))
 
     def track_deadlines(self, database: int, keys: dict[bytes, int], fields: FieldDeadlines) -> None:
         """Watch keys and fields that are about to get real deadlines. The markers record the earliest first. Raises
@@ -233,34 +187,6 @@ class ChangeApplier:
                     self._require_database(other)
         return True
 
-    def _enqueue(self, found: dict[int, list[Command]], end: int) -> None:
-        """Queue each shard's part of a change, unless an earlier attempt applied it."""
-        self.split += len(found) > 1
-        for index, commands in found.items():
-            if end > self._done[index]:
-                self.commands += len(commands)
-                if self._shards.is_joined:
-                    self._enqueue_joined(commands)
-                else:
-                    self._pipelines[index].add(commands, self._position)
-        found.clear()
-
-    def _enqueue_joined(self, commands: list[Command]) -> None:
-        (pipeline,) = self._pipelines
-        if sum([sum(map(len, argv)) for _, argv in commands]) > MAX_JOINED_BYTES:
-            parts = [
-                (database, part)
-                for database, argv in commands
-                for part in self._parts(argv, TABLE.lookup(argv).key_positions(argv))
-            ]
-            self.split += len(parts) > 1
-            pipeline.execute_separately(parts, self._position)
-            return
-        pipeline.add(commands, self._position)
-        if self._dependent_commands >= MAX_DEPENDENT_COMMANDS:
-            self._dependent_commands = 0
-            pipeline.send()
-
     def save_marker(self, position: bytes, offset: int) -> None:
         """Wait until all changes up to `offset` are applied, and set the markers to `position`, which encodes that
         offset. A shard that got further in an earlier attempt keeps its marker. Raises UserError."""
@@ -269,21 +195,13 @@ class ChangeApplier:
             if offset >= done:
                 pipeline.save_marker(position)
 
-    def _parts(self, argv: list[bytes], positions: list[int]) -> list[list[bytes]]:
-        """Split a command into one command per key, if these have the same effect."""
-        step = KEY_BY_KEY.get(argv[0].upper())
-        if step is None or len(positions) == 1:
-            return [argv]
-        name = b"SET" if step == 2 else argv[0]
-        return [[name, *argv[at : at + step]] for at in positions]
-
-    def _shards_of(self, argv: list[bytes], keys: list[bytes]) -> set[int]:
-        """The shards of a command's keys; none unless all keys are selected."""
+    def _selects(self, argv: list[bytes], keys: list[bytes]) -> bool:
+        """Whether all of a command's keys are selected. Reports the command if only some are."""
         if self._matches is not None and not all(map(self._matches, keys)):
             if any(map(self._matches, keys)):
                 self._on_refused(argv, "only some of its keys are selected")
-            return set()
-        return {self._shards.index_of(key) for key in keys}
+            return False
+        return True
 
     def _apply_keyless(self, database: int, argv: list[bytes]) -> None:
         """Apply a keyless command after all earlier changes have been applied."""
@@ -312,7 +230,7 @@ class ChangeApplier:
                             self._watch.record_keyless(position, call)
                     except RefusedError as error:
                         self._on_refused(argv, str(error))
-            self.commands += 1
+            self.queue.commands += 1
 
     def _require_database(self, database: int) -> None:
         with self._connector() as node:
@@ -334,6 +252,6 @@ class ChangeApplier:
 
     def close(self) -> None:
         """Delete the markers, and close the connections."""
-        self._cross_shard.close()
+        self.queue.close()
         for pipeline in self._pipelines:
             pipeline.close()

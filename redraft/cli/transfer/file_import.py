@@ -75,8 +75,10 @@ class FileImport:
             for number, change in enumerate(saved.changes()):
                 applier.apply(change)
                 if number % PROGRESS_CHANGES == 0:
-                    percent = min(100, 100 * applier.commands // saved.commands)
-                    self._line.show(f"executing {bar(percent)} {percent} %, {counted(applier.commands, 'command')}")
+                    percent = min(100, 100 * applier.queue.commands // saved.commands)
+                    self._line.show(
+                        f"executing {bar(percent)} {percent} %, {counted(applier.queue.commands, 'command')}"
+                    )
             applier.finish()
             applier.close()
             self._line.show("restoring TTLs")

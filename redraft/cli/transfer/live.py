@@ -291,13 +291,13 @@ class LiveImport:
     def _drain(self, state: _Replication, pause: WritePause) -> float:
         """Renew the pause and apply writes until there are no new ones. Returns the Unix time when the pause ends."""
         for _ in range(1 + CONFIRMATIONS):
-            applied = state.applier.commands
+            applied = state.applier.queue.commands
             offset, ends_at = pause.renew(self._link.id)
             state.replay.run_to(offset)
             self._check_no_failures(state.replay)
             if self._watch.suspects:
                 raise CutOverError(f"{counted(len(self._watch.suspects), 'key')} {SUSPECT}")
-            if state.applier.commands == applied and time.time() < ends_at:
+            if state.applier.queue.commands == applied and time.time() < ends_at:
                 return ends_at
         raise CutOverError("the source accepts writes despite CLIENT PAUSE")
 

@@ -71,7 +71,9 @@ class Replay:
             self._shown_at = now
             lag = size(self._link.offset - self._stream.offset)
             failed = f", {self.failures:,} failed" if self.failures else ""
-            self._line.show(f"following: {counted(self._applier.commands, 'command')} executed{failed}, {lag} behind")
+            self._line.show(
+                f"following: {counted(self._applier.queue.commands, 'command')} executed{failed}, {lag} behind"
+            )
         if now - self._saved_at > resume_offset.MARKER_INTERVAL_SECONDS and not self._changes.is_in_transaction:
             self.save_position()
 

@@ -55,8 +55,8 @@ def loader_fields(loader: Loader) -> dict[str, Any]:
 def applier_fields(applier: ChangeApplier) -> dict[str, Any]:
     """The report fields for the replayed commands."""
     return {
-        "executed": applier.commands, "undone": applier.failed_count, "undone-commands": applier.errors,
-        "split-transactions": applier.split,
+        "executed": applier.queue.commands, "undone": applier.failed_count, "undone-commands": applier.errors,
+        "split-transactions": applier.queue.split,
     }  # fmt: skip
 
 

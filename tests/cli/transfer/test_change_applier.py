@@ -77,7 +77,7 @@ def test_commands_are_split_by_shard_and_global_commands_act_as_barriers(done: l
     assert done == [
         [b"0 SET a 1", b"0 SET aa 3"], [b"0 SET b 2"], (b"FLUSHALL",), [b"3 DEL a"], [b"3 DEL b", b"0 SET b 1"],
     ]  # fmt: skip
-    assert (applier.failed_count, applier.split) == (0, 2)
+    assert (applier.failed_count, applier.queue.split) == (0, 2)
 
 
 def test_unsupported_cross_shard_commands_are_reported(done: list[Any]) -> None:
