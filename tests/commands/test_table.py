@@ -33,6 +33,21 @@ GROUPS = {
 EVERY = [each for declared in TABLE for each in (declared, *declared.subcommands.values())]
 
 
+def for_each(commands):
+    """Make one test of a check on many commands; a pytest case for each would cost far more than the check."""
+
+    def decorate(check):
+        def test():
+            assert commands
+            for declared in commands:
+                print(declared.name)  # the last line of a failure's output
+                check(declared)
+
+        return test
+
+    return decorate
+
+
 def names(commands: Iterable[Command]) -> list[str]:
     return [each.name for each in commands]
 
@@ -45,7 +60,7 @@ def test_groups_match_redis() -> None:
     assert len(EVERY) > 100
 
 
-@pytest.mark.parametrize("declared", EVERY, ids=names(EVERY))
+@for_each(EVERY)
 def test_a_declaration_has_all_command_docs_fields(declared: Command) -> None:
     assert declared.summary
     assert declared.summary[0].isupper() or declared.summary[0].isdigit()
@@ -57,7 +72,7 @@ def test_a_declaration_has_all_command_docs_fields(declared: Command) -> None:
     assert all(part.isdigit() for part in parts)
 
 
-@pytest.mark.parametrize("declared", EVERY, ids=names(EVERY))
+@for_each(EVERY)
 def test_flags_and_categories_match_redis(declared: Command) -> None:
     assert declared.flags <= set(FLAGS)
     assert declared.categories <= set(REDIS_CATEGORIES)
@@ -67,7 +82,7 @@ def test_flags_and_categories_match_redis(declared: Command) -> None:
     assert ("write" in found) == ("write" in declared.flags)
 
 
-@pytest.mark.parametrize("declared", EVERY, ids=names(EVERY))
+@for_each(EVERY)
 def test_a_kind_follows_from_the_flags(declared: Command) -> None:
     expected = {"write": Kind.DATA_WRITE, "readonly": Kind.DATA_READ}
     if declared.name == "pfcount":  # caches its result in the value
@@ -85,7 +100,7 @@ def test_a_kind_follows_from_the_flags(declared: Command) -> None:
 WITH_KEYS = [each for each in EVERY if each.has_keys and "no_mandatory_keys" not in each.flags]
 
 
-@pytest.mark.parametrize("declared", WITH_KEYS, ids=names(WITH_KEYS))
+@for_each(WITH_KEYS)
 def test_key_positions_fit_the_minimum_arity_and_have_access_flags(declared: Command) -> None:
     argc = abs(declared.arity)
     argv = [b"name", *(b"1" for _ in range(argc - 1))]
@@ -122,7 +137,7 @@ def test_writes_declare_their_keys_unless_listed_as_exceptions() -> None:
     assert {each.name for each in writes if each not in WITH_KEYS} == {"flushall", "flushdb", "swapdb", *internal}
 
 
-@pytest.mark.parametrize("declared", EVERY, ids=names(EVERY))
+@for_each(EVERY)
 def test_a_handler_takes_a_context_and_arguments(declared: Command) -> None:
     if declared.handler is None:
         assert declared.subcommands, "only a container may do nothing by itself"
@@ -130,7 +145,7 @@ def test_a_handler_takes_a_context_and_arguments(declared: Command) -> None:
         assert len(inspect.signature(declared.handler).parameters) == 2
 
 
-@pytest.mark.parametrize("declared", EVERY, ids=names(EVERY))
+@for_each(EVERY)
 def test_arity_limits_the_argument_count(declared: Command) -> None:
     least = abs(declared.arity)
     assert declared.accepts(least)
@@ -139,7 +154,7 @@ def test_arity_limits_the_argument_count(declared: Command) -> None:
     assert least >= (2 if "|" in declared.name or (declared.subcommands and declared.handler is None) else 1)
 
 
-@pytest.mark.parametrize("declared", list(TABLE), ids=names(TABLE))
+@for_each(list(TABLE))
 def test_command_lookup_is_case_insensitive(declared: Command) -> None:
     argv = [b"x"] * (abs(declared.arity) - 1)
     if declared.subcommands:
