@@ -11,8 +11,8 @@ with an error if restarted on their data directory. A new cluster starts at the 
 | 2     | Introductions in the peer handshake                        | node.transport.handshake       |
 | 3     | Stream node sizes among the replicated thresholds          | values.thresholds              |
 | 4     | Scripts and functions                                      | shard.speculation              |
-| 5     | Evictions logged as distinct from deletions                | node.replica.eviction          |
-| 5     | Retried blocking commands keep their queue position        | node.replica.blocking          |
+| 5     | Evictions logged as distinct from deletions                | node.replica.memory.eviction          |
+| 5     | Retried blocking commands keep their queue position        | node.replica.access.blocking          |
 | 6     | Multiple shards                                            | cluster.table                  |
 | 7     | Idempotent writes                                          | keyspace.idempotency           |
 | 8     | Slot prefixes on image keys                                | keyspace.image_keys            |
@@ -27,19 +27,19 @@ with an error if restarted on their data directory. A new cluster starts at the 
 | 16    | Quiescence of the first shard and the metadata group       | node.loop.quiescence           |
 | 17    | Joint consensus when adding to an even number of voters    | raft.membership                |
 | 17    | Merges and splits independent of the proposer's metadata   | cluster.slot_moves             |
-| 18    | Split-off shards inherit generations, to share image files | node.replica.flusher           |
+| 18    | Split-off shards inherit generations, to share image files | node.replica.flush.flusher           |
 | 18    | Sideloaded log entries                                     | storage.sideloaded             |
-| 19    | Confirmation of eviction after an upgrade                  | node.replica.eviction_hold     |
+| 19    | Confirmation of eviction after an upgrade                  | node.replica.memory.eviction_hold     |
 | 19    | Migration of LRU and LFU history                           | node.migration.usage_transfer  |
 | 19    | Handshakes report the level, for use at bootstrap          | node.placement.reconciler      |
 | 20    | Transactions across shards                                 | node.transactions              |
-| 20    | Eviction from shards that other nodes lead                 | node.replica.node_eviction     |
+| 20    | Eviction from shards that other nodes lead                 | node.replica.memory.node_eviction     |
 | 21    | ACL users in the cluster metadata                          | cluster.users                  |
 | 21    | Queries between nodes                                      | node.transport.queries         |
 | 21    | Events and changed keys of shards without a local replica  | node.feed                      |
 | 22    | Redis 8 and Valkey 9 commands; entry format 3              | shard.entry                    |
 | 23    | User changes record what configuration files declare       | cluster.users                  |
-| 23    | Confirmation of corrected key sizes after an upgrade       | node.replica.recount_hold      |
+| 23    | Confirmation of corrected key sizes after an upgrade       | node.replica.memory.recount_hold      |
 | 24    | New clusters have the reply formats of Redis 8             | node.base.state                |
 """
 

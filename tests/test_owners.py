@@ -94,10 +94,10 @@ def test_sessions_come_from_the_registry_or_the_internal_factory() -> None:
 
 def test_client_commands_reach_a_shard_only_through_its_two_entries() -> None:
     reads = r"shard\.(read|read_blocking|add_unlogged)\(|executor\.(read|transaction)\("
-    assert files_with(reads) == {"node/replica/access.py"}
+    assert files_with(reads) == {"node/replica/access/shard_access.py"}
     # A write without an owner is the node's own.
     assert files_with(r"shard\.add_\w+\((?!None)") == {
-        "node/replica/access.py",
-        "node/replica/blocking.py",  # REDRAFT UNBLOCK
+        "node/replica/access/shard_access.py",
+        "node/replica/access/blocking.py",  # REDRAFT UNBLOCK
         "node/forwarding/forwarder.py",  # migration steps
     }

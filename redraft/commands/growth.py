@@ -1,6 +1,6 @@
 """Size estimates for writes that can allocate far more memory than the size of their request.
 
-Only the leader uses them, before it logs a write (`node.replica.write_quota`), so they need not agree across
+Only the leader uses them, before it logs a write (`node.replica.memory.write_quota`), so they need not agree across
 replicas. An estimate has no side effects, and may raise CommandError for a call that will fail. Every write not listed
 here allocates memory in proportion to its request.
 """

@@ -7,7 +7,7 @@
 * CLEAR-LIBRARY is logged by a shard without slots, when it has given up its last and before it owns any again.
 * SETTLE is logged only after a recovery.
 * GENERATIONS precedes the keys of a split, so that the new shard's image can start as a checkpoint of the source's
-  (`node.replica.flusher`).
+  (`node.replica.flush.flusher`).
 
 Keys are transferred as image records (`values.codec`), and an empty record is a deletion. A large value is sent in
 portions; after the first, a `+` follows the database number and the data is appended. Each shard has its own clock, so

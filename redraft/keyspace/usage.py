@@ -7,7 +7,7 @@ without a mark counts as created when tracking began. The marks of missing keys 
 migration need no hooks.
 
 This state is local to a replica. See `commands.access_recorder` for the keys that a command accesses,
-`node.replica.key_accesses` for reads at other replicas, and `node.replica.eviction_candidates` for the choice of keys.
+`memory.key_accesses` for reads at other replicas, and `node.replica.memory.eviction_candidates` for the choice of keys.
 """
 
 from __future__ import annotations

@@ -18,7 +18,7 @@ After a failover, the command is retried on the new leader with its original sta
 Invariants (`check`): `by_token` is ordered by `began_ms`, then by arrival; `by_key` indexes exactly the keys of those
 waiters, in the same order.
 
-`shard.executor` serves waiters, and `node.replica.blocking` manages their clients.
+`shard.executor` serves waiters, and `node.replica.access.blocking` manages their clients.
 """
 
 from __future__ import annotations

@@ -246,14 +246,14 @@ class Node(NodeServices[ShardContext]):
     def unwatch(self, session: Session) -> None:
         """End a session's watches, here and at the leader."""
         shard_ctx = self.shards[session.shard_index]
-        if session.watches_remotely:
+        if session.watch.is_remote:
             shard_ctx.forwarder.close_proxy(session)
         shard_ctx.watches.unwatch(session)
 
     def _forget_session(self, session: Session) -> None:
         """Release a closed session's state, visiting only the shards that can have any."""
         self.shards[session.shard_index].watches.unwatch(session)
-        for shard_index in session.forwarded_shards:
+        for shard_index in session.forwarding.shards:
             self.shards[shard_index].forwarder.close_proxy(session)
 
     def open_session(self, address: str, local_address: str, *, unix: bool = False) -> Session:

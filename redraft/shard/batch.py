@@ -204,7 +204,7 @@ class Batch:
         """The items that need speculative execution before the batch can be logged."""
         self.expiring: list[Expiring] = []
         self.reserved_bytes = self.expected_bytes = self.inflow_bytes = 0
-        """Memory estimates (`node.replica.write_quota`): growth from admitted writes, growth from writes awaiting
+        """Memory estimates (`memory.write_quota`): growth from admitted writes, growth from writes awaiting
         speculation, and the most that both can add to one key."""
         self.relocates = False
         """Whether its writes may move data of any size from one key to another."""

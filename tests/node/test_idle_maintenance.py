@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from redraft.keyspace.cache.packing import LIVE_TICKS
-from redraft.node.replica.idle_flush import MIN_BYTES, PAUSE_BYTES
+from redraft.node.replica.flush.idle_flush import MIN_BYTES, PAUSE_BYTES
 from redraft.values.packed import Packed
 from support.world import World
 

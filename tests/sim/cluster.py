@@ -12,7 +12,7 @@ from redraft.ids import FIRST_SHARD_GROUP, METADATA_GROUP, SLOT_COUNT, GroupId, 
 from redraft.levels import NEWEST, TRANSACTIONS
 from redraft.node.clients import scheduler
 from redraft.node.migration import chunks, task, throttle
-from redraft.node.replica import flusher
+from redraft.node.replica.flush import flusher
 from redraft.raft.messages import AnyMessage
 from redraft.slots import in_ranges, key_slot
 from sim.any_commands import DATABASES

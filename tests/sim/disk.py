@@ -21,7 +21,7 @@ from redraft.ids import FIRST_SHARD_GROUP, METADATA_GROUP, GroupId, Index, NodeI
 from redraft.keyspace.cache.value_cache import NO_LIMIT
 from redraft.keyspace.flush import RecordWriter
 from redraft.keyspace.keyspace import Keyspace
-from redraft.node.replica.storage import ImageDigest
+from redraft.node.replica.flush.storage import ImageDigest
 from redraft.raft.messages import NON_MEMBER, ConfState, Entry, HardState, SnapshotMeta
 from redraft.shard.shard import AppliedPoint, FlushPoint
 from redraft.storage.image_records import DISCARDED, WAS_DISCARDED
@@ -250,7 +250,7 @@ def copy_of(log: MemoryStorage) -> MemoryStorage:
 
 
 class SimShardStorage:
-    """A shard's simulated image storage; implements `node.replica.storage.ShardStorage`."""
+    """A shard's simulated image storage; implements `node.replica.flush.storage.ShardStorage`."""
 
     def __init__(self, disk: Disk, group: GroupId, log: SimGroupLog, space: DiskSpace) -> None:
         self.space = space
@@ -424,7 +424,7 @@ class SimShardStorage:
 
 
 class SimImageWriter(RecordWriter):
-    """A flush in progress; implements `node.replica.storage.ImageWriter`."""
+    """A flush in progress; implements `node.replica.flush.storage.ImageWriter`."""
 
     def __init__(self, storage: SimShardStorage, disk: Disk, group: GroupId, *, is_new: bool) -> None:
         storage.space.write(0.1)

@@ -1,4 +1,4 @@
-"""Corrupts the image of a running node, which must rebuild it from memory (`node.replica.image_repair`).
+"""Corrupts the image of a running node, which must rebuild it from memory (`node.replica.flush.image_repair`).
 
 A flush or a snapshot copy detects the corruption. After that, no flush may write to the image. The rebuilt image is
 verified when any node loads it.

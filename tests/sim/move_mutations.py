@@ -58,7 +58,7 @@ MIGRATION_MUTATIONS = (
         ("node/routing/shard_router.py", "if is_bound or session.", "if session."),
     ), shards=2, only="move", profiles="light migrations idle"),
     Mutation("guests-pop-follows-key", "a forwarded pop blocks in a shard other than the one its origin tracks", (
-        ("node/routing/shard_router.py", "if session.wait_token and self._node", "if False and self._node"),
+        ("node/routing/shard_router.py", "if session.forwarding.wait_token and self._node", "if False and self._node"),
     ), shards=3, only="move"),
     Mutation("map-before-membership", "a new member of a shard still routes as a non-member", (
         ("node/shards/ready_loop.py", " or shard.applied.conf is not lifecycle.conf:", ":"),
@@ -79,7 +79,7 @@ MIGRATION_MUTATIONS = (
         ("keyspace/flush.py", "elif self._slots and key not in self.saved and", "elif False and"),
     ), shards=2, only="cutover", profiles="light migrations idle rare-flushes"),
     Mutation("checkpoint-of-changes", "an image that starts from a checkpoint gets only the changed keys", (
-        ("node/replica/flusher.py", "self._shard.keyspace.rewrite_all()\n        return writer", "return writer"),
+        ("node/replica/flush/flusher.py", "self._shard.keyspace.rewrite_all()\n        return writer", "return writer"),
     ), shards=2, only="move new_shard flush"),
     Mutation("any-epoch-will-do", "a leader accepts requests routed with a stale ownership epoch", (
         ("node/forwarding/request_handler.py", " and not closed and request.epoch >= ownership.epoch:",

@@ -201,10 +201,10 @@ MUTATIONS = (
          "        if old is None or not (old.size or old.dirty or old.dirty_strings):\n"),
     ), only="history"),
     Mutation("waits-not-ended", "a new leader does not unblock the clients of earlier terms", (
-        ("node/replica/blocking.py", "shard.add_write(None, self._unblock_command, argv, 0)\n", "pass\n"),
+        ("node/replica/access/blocking.py", "shard.add_write(None, self._unblock_command, argv, 0)\n", "pass\n"),
     )),
     Mutation("log-cut-too-far", "the log is compacted beyond the image", (
-        ("node/replica/log_retention.py", "shard_log.shard.flushed - self._settings.log_retain_entries",
+        ("node/replica/flush/log_retention.py", "shard_log.shard.flushed - self._settings.log_retain_entries",
          "min(shard_log.shard.applied.index, shard_log.shard.flushed + 3)"),
     )),
     Mutation("reads-hide-by-the-clock", "a leader's reads hide expired keys before the expiry is logged", (
@@ -328,16 +328,16 @@ MUTATIONS = (
         ("node/commands/once.py", "scripts.settings.once_window * 1000", "100"),
     )),
     Mutation("damaged-image-stays", "a node does not rebuild an image that it found corrupt", (
-        ("node/replica/image_repair.py", "        self.needs_rebuild = True\n", ""),
+        ("node/replica/flush/image_repair.py", "        self.needs_rebuild = True\n", ""),
     ), only="damage_image"),
     Mutation("applies-past-corruption", "a replica keeps applying entries after a failed cold read", (
-        ("node/replica/replica_repair.py", "        else:\n            self._shard.halt()\n", ""),
+        ("node/replica/flush/replica_repair.py", "        else:\n            self._shard.halt()\n", ""),
     ), only="damage_cold", profiles="cold"),
     Mutation("new-image-of-changes", "a rebuilt image contains only recently changed keys", (
         ("shard/shard.py", "        self.keyspace.dirty_all()\n", ""),
     ), only="damage_image kill"),
     Mutation("log-cut-before-the-image", "a corrupt log is compacted past its gap before the image covers it", (
-        ("node/replica/flusher.py", "if self.gap_end <= flushed:", "if True:"),
+        ("node/replica/flush/flusher.py", "if self.gap_end <= flushed:", "if True:"),
     ), only="damage_log"),
     Mutation("gap-stays", "a gap in a corrupt log does not trigger a flush", (
         ("node/loop/log_repair.py", "shard_ctx.flusher.cover_gap(starts[group].index)", "pass"),

@@ -11,7 +11,7 @@ import pytest
 from redraft.cluster.changes import Announce
 from redraft.cluster.metadata_group import Proposal
 from redraft.ids import FIRST_SHARD_GROUP, NodeId
-from redraft.node.replica.flusher import Phase
+from redraft.node.replica.flush.flusher import Phase
 from sim.chaos import Chaos
 from sim.clients import Clients
 from sim.cluster import Cluster

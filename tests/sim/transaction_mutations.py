@@ -69,10 +69,10 @@ TRANSACTION_MUTATIONS = (
          (ATTEMPT, "operation.fail(UNKNOWN_OUTCOME)", "operation.fail('CLUSTERDOWN')"), aim="appends prepare-crashes"),
     # Reading.
     _bug("leader-reads-prepared-keys", "a leader reads a key that a prepared transaction changes",
-         ("node/replica/access.py", "or not self._prepared.blocks(command, argvs, database)", "or True"),
+         ("node/replica/access/shard_access.py", "or not self._prepared.blocks(command, argvs, database)", "or True"),
          aim="point-reads late-decisions"),
     _bug("follower-reads-prepared-keys", "a follower reads a key that a prepared transaction changes",
-         ("node/replica/prepared_keys.py", "if prepared is None or",
+         ("node/replica/access/prepared_keys.py", "if prepared is None or",
           "if prepared is None or not self._shard.raft.leader or"),
          aim="point-reads late-decisions"),
     _bug("locked-read-unconfirmed", "a leader reads for a lock holder without confirming its leadership",

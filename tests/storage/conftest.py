@@ -23,7 +23,7 @@ from redraft.node.clients import scheduler
 from redraft.node.commands.all import TABLE
 from redraft.node.lifecycle import begin_to_serve
 from redraft.node.node import Node
-from redraft.node.replica.flusher import Phase
+from redraft.node.replica.flush.flusher import Phase
 from redraft.node.shards.context import Stored
 from redraft.node.shards.ready_loop import Persist
 from redraft.raft.messages import ConfState

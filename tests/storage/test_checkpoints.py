@@ -14,7 +14,7 @@ import pytest
 from storage.test_repair_shards import KEYS, is_at_rest, say, served, tick, until, value, write
 
 from redraft.errors import CorruptDataError
-from redraft.node.replica.flusher import Phase
+from redraft.node.replica.flush.flusher import Phase
 from redraft.slots import key_slot
 from redraft.storage import checkpoint_writer
 from redraft.storage import image as images

@@ -12,7 +12,7 @@ import pytest
 
 from redraft.errors import CorruptDataError
 from redraft.ids import FIRST_SHARD_GROUP
-from redraft.node.replica.flusher import Phase
+from redraft.node.replica.flush.flusher import Phase
 from redraft.server.store import replacement, shard_storage
 from redraft.server.store.replacement import complete_install
 from redraft.storage.directory import write_file

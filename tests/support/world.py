@@ -24,7 +24,7 @@ from redraft.node.base.jobs import Job
 from redraft.node.clients.session import Session
 from redraft.node.lifecycle import begin_to_serve
 from redraft.node.node import Node
-from redraft.node.replica.storage import ImageDigest
+from redraft.node.replica.flush.storage import ImageDigest
 from redraft.node.shards.context import Stored
 from redraft.node.shards.ready_loop import Persist
 from redraft.raft.messages import NON_MEMBER, ConfState, SnapshotMeta
@@ -61,7 +61,7 @@ class FakeClock:
 
 
 class DictStorage:
-    """An image in a dict; implements `node.replica.storage.ShardStorage`."""
+    """An image in a dict; implements `node.replica.flush.storage.ShardStorage`."""
 
     def __init__(self, log: MemoryStorage) -> None:
         self.records: dict[bytes, bytes] = {}
@@ -146,7 +146,7 @@ class DictStorage:
 
 
 class DictWriter(RecordWriter):
-    """A flush in progress; implements `node.replica.storage.ImageWriter`."""
+    """A flush in progress; implements `node.replica.flush.storage.ImageWriter`."""
 
     def __init__(self, storage: DictStorage, *, is_new: bool = False) -> None:
         self._storage = storage

@@ -27,7 +27,7 @@ from redraft.errors import CommandError
 from redraft.node.admission.access_control import AccessControl
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.session import Session
-from redraft.node.replica.memory_quota import MemoryQuota
+from redraft.node.replica.memory.memory_quota import MemoryQuota
 from redraft.shard.mixed import UNLIMITED_NS, Mixed, classify
 
 RequestCheck = Callable[[Session, Command, list[bytes]], None]
@@ -75,7 +75,7 @@ class Admission:
         """Like `admit_run`, for the leading calls that `shard.mixed.classify` takes, up to the first rejected one."""
         if not (session.fast_path and self._node.fast_path):
             return None
-        if session.is_watching() or session.sub_watchers:
+        if session.watch.is_active() or session.watch.sub_sessions:
             transactions = False
         mixed = classify(self._node.table, commands, max_apply_ns, transactions=transactions, unbatched=unbatched)
         permissions = session.permissions

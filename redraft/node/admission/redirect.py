@@ -52,7 +52,7 @@ class Redirect:
 
 def gets_redirects(session: Session, settings: Settings) -> bool:
     """Whether a session gets redirects instead of having its commands forwarded."""
-    return (session.redirect or settings.redirect) == "moved"
+    return (session.forwarding.redirect or settings.redirect) == "moved"
 
 
 def server_mode(node: NodeState[ShardState]) -> str:

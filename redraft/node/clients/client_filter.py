@@ -23,19 +23,19 @@ _ATTRIBUTES: dict[bytes, Callable[[Session], bytes]] = {
     b"id": lambda session: b"%d" % session.id,
     b"type": lambda session: b"normal" if session.subscriptions is None else b"pubsub",  # peers are not clients
     b"addr": lambda session: session.address.encode(),
-    b"laddr": lambda session: session.local_address.encode(),
+    b"laddr": lambda session: session.details.local_address.encode(),
     b"ip": lambda session: session.host.strip("[]").encode(),
     b"user": lambda session: session.user,
-    b"name": lambda session: session.name,
-    b"lib-name": lambda session: session.library_name,
-    b"lib-ver": lambda session: session.library_version,
+    b"name": lambda session: session.details.name,
+    b"lib-name": lambda session: session.details.library_name,
+    b"lib-ver": lambda session: session.details.library_version,
     b"db": lambda session: b"%d" % session.database,
     b"flags": lambda session: flag_letters(session).encode(),
     b"capa": lambda session: b"r" if CAN_REDIRECT in session.flags else b"",
 }
 """The filters that also have a NOT- form."""
 _SINCE_MS: dict[bytes, Callable[[Session], int]] = {
-    b"maxage": lambda session: session.connected_ms,
+    b"maxage": lambda session: session.details.connected_ms,
     b"idle": lambda session: session.last_active_ms,
 }
 _REDIS_7_ATTRIBUTES = (b"type", b"addr", b"laddr", b"user")

@@ -48,9 +48,9 @@ class ClusterClients:
     def on_topology_request(self, session: Session) -> None:
         """Record that a session has sent CLUSTER SLOTS, SHARDS or NODES."""
         session.flags.add(ASKED_TOPOLOGY)
-        if session.library_name or session.name.startswith(IOREDIS_NAME):
+        if session.details.library_name or session.details.name.startswith(IOREDIS_NAME):
             fingerprint = _fingerprint(session)
-            self._learn(fingerprint, session.connected_ms)
+            self._learn(fingerprint, session.details.connected_ms)
             self._recent.add(fingerprint)
             if fingerprint not in self._reported:
                 self._reported[fingerprint] = 1
@@ -62,7 +62,7 @@ class ClusterClients:
 
     def _matches(self, session: Session) -> bool:
         since_ms = self._since_ms.get(_fingerprint(session))
-        return since_ms is not None and session.connected_ms >= since_ms and session.link is None
+        return since_ms is not None and session.details.connected_ms >= since_ms and session.link is None
 
     def _on_connected(self, _peer: int) -> None:
         self._linked_ms = self._clock.monotonic_ns() // 1_000_000
@@ -91,4 +91,6 @@ class ClusterClients:
 
 
 def _fingerprint(session: Session) -> bytes:
-    return b" ".join((session.host.encode(), session.user, session.library_name, session.library_version))
+    return b" ".join(
+        (session.host.encode(), session.user, session.details.library_name, session.details.library_version)
+    )

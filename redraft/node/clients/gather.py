@@ -19,9 +19,10 @@ from typing import Any, Generic, NamedTuple, TypeVar
 from redraft.errors import CommandError
 from redraft.ids import NodeId
 from redraft.node.base.state import NodeState, ShardState
+from redraft.node.clients.blocked import Blocked
 from redraft.node.clients.pending_reply import PendingReply
 from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.session import NO_REPLY, Blocked, Session
+from redraft.node.clients.session import NO_REPLY, Session
 from redraft.node.transport.queries import PeerQueries, QueryKind
 from redraft.node.transport.query_messages import Query, QueryMessage
 from redraft.resp.reply import OK

@@ -20,8 +20,9 @@ from typing import Any
 
 from redraft.common.clock import Clock
 from redraft.errors import CommandError
+from redraft.node.clients.blocked import Blocked
 from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.session import NO_REPLY, Blocked, Session
+from redraft.node.clients.session import NO_REPLY, Session
 from redraft.shard.executor import INTERNAL_ERROR, depends_on_machine
 
 log = logging.getLogger("redraft.node")

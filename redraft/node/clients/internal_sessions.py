@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from redraft.node.clients.origin import Origin, SessionKind
 from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.session import Origin, Session, SessionKind
+from redraft.node.clients.session import Session
 from redraft.resp.parser import Limits, RequestParser
 
 _DEFAULT_LIMITS = Limits()

@@ -20,8 +20,9 @@ from redraft.error_codes import NO_LEADER
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE, NodeId
 from redraft.node.base.state import NodeState, ShardState
+from redraft.node.clients.blocked import Blocked
 from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.session import NO_REPLY, Blocked, Session
+from redraft.node.clients.session import NO_REPLY, Session
 
 TIMEOUT_MS = 5000
 """How long commands wait without a metadata change."""

@@ -17,8 +17,9 @@ from redraft.commands.command import Command, Kind
 from redraft.commands.traits import DURING_PAUSE, EXECUTES_QUEUE, PAUSES_WITH_WRITES
 from redraft.common.clock import Clock
 from redraft.node.base.shared_config import PauseChange
+from redraft.node.clients.blocked import Blocked
 from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.session import NO_REPLY, Blocked, Session
+from redraft.node.clients.session import NO_REPLY, Session
 
 
 def changes_data(command: Command) -> bool:

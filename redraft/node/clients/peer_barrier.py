@@ -13,8 +13,9 @@ from typing import Any
 
 from redraft.common.clock import Clock
 from redraft.ids import NodeId
+from redraft.node.clients.blocked import Blocked
 from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.session import NO_REPLY, Blocked, Segment, Session
+from redraft.node.clients.session import NO_REPLY, Segment, Session
 from redraft.node.transport.outbox import Outbox
 from redraft.node.transport.queries import PeerQueries, QueryKind
 from redraft.shard.batch import Batch

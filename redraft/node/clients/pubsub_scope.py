@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from redraft.config.settings import Settings
 from redraft.node.clients.cluster_clients import ClusterClients
+from redraft.node.clients.origin import SessionKind
 from redraft.node.clients.peer_counts import Scope
-from redraft.node.clients.session import Session, SessionKind
+from redraft.node.clients.session import Session
 from redraft.node.clients.siblings import Siblings
 
 
@@ -21,12 +22,16 @@ class PubSubScope:
         """Return the peers whose subscribers PUBLISH counts. A script has no session, and follows the node's mode."""
         if session is None or session.kind is SessionKind.SCRIPT:
             return None if self._settings.redirect == "proxy" else self._siblings.nodes()
-        return None if (session.redirect or self._settings.redirect) == "proxy" else self._siblings.of(session)
+        return (
+            None if (session.forwarding.redirect or self._settings.redirect) == "proxy" else self._siblings.of(session)
+        )
 
     def of_introspection(self, session: Session) -> Scope:
         """Return the peers whose subscribers PUBSUB counts: none for a client that may add up the nodes' answers."""
         client = session.parent or session
-        if not (client.redirect or self._siblings.is_shared(client)) and self._cluster_clients.includes(client):
+        if not (client.forwarding.redirect or self._siblings.is_shared(client)) and self._cluster_clients.includes(
+            client
+        ):
             return ()
         return self.of_publish(client)
 

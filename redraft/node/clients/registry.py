@@ -21,8 +21,9 @@ from redraft.config.settings import Settings
 from redraft.ids import NodeId
 from redraft.node.base.events import Event
 from redraft.node.base.timers import Timers
+from redraft.node.clients.blocked import Blocked
 from redraft.node.clients.client_ids import ID_LIMIT, client_ids
-from redraft.node.clients.session import NO_REPLY, Blocked, ReplyMode, Session
+from redraft.node.clients.session import NO_REPLY, ReplyMode, Session
 from redraft.node.clients.unknown_outcome import (
     ends_with_lost_leader,
     is_lost_leader_error,
@@ -139,8 +140,10 @@ class SessionRegistry:
     def should_disconnect(self, session: Session) -> bool:
         """Whether to disconnect a session instead of sending it a lost-leader error. Never true for a proxy session,
         because the client's own node decides."""
-        default = "close" if self.sheds_clients and not session.redirect else self._settings.on_unknown_outcome
-        chosen = session.on_unknown_outcome or default
+        default = (
+            "close" if self.sheds_clients and not session.forwarding.redirect else self._settings.on_unknown_outcome
+        )
+        chosen = session.forwarding.on_unknown_outcome or default
         return chosen == "close" and not session.is_internal
 
     def disconnect(self, session: Session) -> None:

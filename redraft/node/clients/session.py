@@ -17,8 +17,7 @@ from __future__ import annotations
 
 import enum
 from collections import deque
-from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any
 
 from redraft.acl.permissions import Permissions
 from redraft.acl.user import DEFAULT_USER
@@ -26,48 +25,22 @@ from redraft.commands.command import Command
 from redraft.config.settings import Settings
 from redraft.errors import CommandError
 from redraft.ids import NodeId
+from redraft.node.clients.blocked import UNBOUNDED_WAITS, Blocked
+from redraft.node.clients.origin import Origin, SessionKind
+from redraft.node.clients.session_state import ConnectionDetails, ForwardingState, WatchState
 from redraft.resp.encoder import encode
 from redraft.resp.parser import RequestParser
 from redraft.shard.batch import Batch
 
 if TYPE_CHECKING:
     from redraft.ids import GroupId
-    from redraft.node.base.timers import Timer
     from redraft.node.clients.subscriptions import Subscriptions
     from redraft.node.clients.tracking_mode import TrackingMode
-    from redraft.node.transport.link_state import Hello, Link
+    from redraft.node.transport.link_state import Link
 
 
-UNBOUNDED_WAITS = ("members", "pause", "peer")
-"""The reasons for blocking that may last long and cannot be ended early."""
 NO_REPLY: Any = object()
 """Returned by a handler that has already replied, will reply later (the session is blocked), or must not reply."""
-
-
-class SessionKind(enum.Enum):
-    """What a session is for. All kinds but CLIENT are internal (`internal_sessions`)."""
-
-    CLIENT = enum.auto()
-    PROXY = enum.auto()
-    """Executes, on the leader, the commands that a session of another node forwards."""
-    SUB_REQUEST = enum.auto()
-    """Executes one shard's part of a multi-shard command or of a pipeline batch."""
-    WRITE_BATCH = enum.auto()
-    """Forwards the writes of several clients in one request."""
-    SCRIPT = enum.auto()
-    """Executes a session command that a script calls."""
-    NODE = enum.auto()
-    """Submits the node's own commands, such as the steps of a slot migration."""
-
-
-class Origin(NamedTuple):
-    """On whose behalf an internal session acts. Only `node` is set if that is not one particular client; for a batch,
-    `SessionRegistry.batched_calls` has the sender of each call."""
-
-    node: NodeId
-    client: int = 0
-    """The id of the session on that node."""
-    user: bytes | None = None
 
 
 class ReplyMode(enum.Enum):
@@ -94,33 +67,6 @@ class Segment:
         self.parts: list[bytes] = []
 
 
-class Blocked:
-    """The reason a session is blocked, and the callbacks that end the wait early."""
-
-    __slots__ = ("deadline_ns", "is_abandoned", "kind", "on_cancel", "on_error", "on_timeout", "timer")
-
-    def __init__(
-        self,
-        kind: str,
-        deadline_ns: int | None = None,
-        on_timeout: Callable[[], None] | None = None,
-        on_cancel: Callable[[], None] | None = None,
-        on_error: Callable[[], None] | None = None,
-    ) -> None:
-        self.kind = kind
-        self.deadline_ns = deadline_ns
-        """Monotonic time at which `on_timeout` is called."""
-        self.on_timeout = on_timeout
-        self.on_cancel = on_cancel
-        """Called if the session closes while blocked."""
-        self.on_error = on_error
-        """Called by CLIENT UNBLOCK … ERROR if the error cannot be returned immediately."""
-        self.timer: Timer | None = None
-        """The timer that calls `on_timeout`."""
-        self.is_abandoned = False
-        """Whether the client has stopped sending, so that the wait is being ended (`SessionRegistry.end_wait`)."""
-
-
 class Session:
     """The state of one client connection, independent of its socket."""
 
@@ -133,15 +79,13 @@ class Session:
         "blocked",
         "close_after_reply",
         "closed",
-        "connected_ms",
         "database",
-        "encrypted",
+        "details",
         "exec_time_us",
         "fast_path",
         "flags",
-        "forwarded_shards",
+        "forwarding",
         "held_messages",
-        "hello",
         "id",
         "is_internal",
         "is_over_limit",
@@ -149,17 +93,12 @@ class Session:
         "kind",
         "last_active_ms",
         "last_command",
-        "library_name",
-        "library_version",
         "link",
-        "local_address",
         "map_version",
         "monitor",
         "multi",
         "multi_bytes",
         "multi_failed",
-        "name",
-        "on_unknown_outcome",
         "origin",
         "out",
         "parent",
@@ -168,26 +107,17 @@ class Session:
         "prefetched",
         "protocol",
         "reads_stale",
-        "redirect",
-        "redirected_ms",
         "reply_mode",
         "reports_reads",
         "segments",
         "shard_index",
-        "sub_watchers",
         "subscriptions",
         "tracking",
         "transport",
-        "unix",
         "unread",
         "user",
-        "wait_began_ms",
-        "wait_token",
         "waiting_call",
-        "watch_dirty",
-        "watch_suspect",
-        "watched",
-        "watches_remotely",
+        "watch",
         "written",
     )
 
@@ -203,22 +133,14 @@ class Session:
     ) -> None:
         self.id = session_id
         self.address = address
-        self.local_address = local_address
-        self.unix = unix
-        self.encrypted = False
-        """Whether the connection uses TLS."""
+        self.details = ConnectionDetails(local_address, unix, steady_ms)
+        self.watch: WatchState[Session] = WatchState()
+        self.forwarding = ForwardingState()
         self.parser = parser
         self.transport: Any = None
         """The server's own record of the connection (its descriptor, its unsent bytes)."""
-        self.connected_ms = steady_ms
-        """The monotonic time at which the client connected."""
         self.last_active_ms = steady_ms
-        self.redirected_ms = -1
-        """The monotonic time of the last MOVED redirect; -1 if never."""
         self.last_command: Command | None = None
-        self.name = b""
-        self.library_name = b""
-        self.library_version = b""
         self.user = DEFAULT_USER
         self.permissions: Permissions | None = None
         """The user's permissions; None if it is unrestricted (`node.admission.access_control`)."""
@@ -246,26 +168,10 @@ class Session:
         self.multi_failed = False
         self.exec_time_us = 0
         """What TIME returns in the running EXEC; 0 until it is first called."""
-        self.watched: set[tuple[int, bytes]] = set()
-        self.sub_watchers: tuple[Session, ...] = ()
-        """The sub-sessions that watch its keys in further shards (`node.routing.spanning_watches`)."""
-        self.watch_dirty = False
-        """A watched key was changed."""
-        self.watches_remotely = False
-        """Whether WATCH was forwarded, so that the leader watches the keys."""
-        self.watch_suspect: Batch | None = None
-        """The last batch, perhaps not yet applied, with a write aimed at a watched key."""
         self.reads_stale = False
         """READONLY: a follower may serve reads from possibly stale local data."""
-        self.on_unknown_outcome = ""
-        """Whether leader loss returns an error or closes the connection (CLIENT ON-UNKNOWN-OUTCOME); empty to use the
-        node's setting."""
-        self.redirect = ""
-        """How to handle commands for shards led by other nodes (CLIENT REDIRECT); empty to use the node's setting."""
         self.written: dict[GroupId, int] = {}
         """The log index of the session's last acknowledged write in each shard, if recorded."""
-        self.forwarded_shards: tuple[int, ...] = ()
-        """The indexes of the shards to which it forwarded commands. Only their leaders can have a proxy session."""
         self.shard_index = 0
         """The index of the shard whose keys the session watches or, for a proxy session, of its target shard."""
         self.map_version = 0
@@ -279,12 +185,6 @@ class Session:
         """On whose behalf an internal session acts; None for a client."""
         self.is_over_limit = False
         """Whether the connection was accepted beyond `maxclients` because it may be a peer."""
-        self.wait_began_ms = 0
-        """When the next command first blocked, on the replicated clock, if under an earlier leader; otherwise 0."""
-        self.wait_token = 0
-        """For a proxy session, the wait token that the origin node assigned to the next command; 0 for none."""
-        self.hello: Hello | None = None
-        """The hello of a peer that has not authenticated yet."""
         self.link: Link | None = None
         """Consumes all input once the session is an authenticated peer link."""
         self.prefetched: tuple[list[bytes], int] | None = None
@@ -390,10 +290,6 @@ class Session:
         """Whether its reads may use a local replica without asking the leader."""
         return self.reads_stale or settings.read_consistency == "stale"
 
-    def is_watching(self) -> bool:
-        """Whether its EXEC depends on watches in the shard `shard_index`."""
-        return bool(self.watched) or self.watches_remotely or self.watch_dirty
-
     # Commands and replies.
 
     def queue(self, command: Command, argv: list[bytes]) -> None:
@@ -432,7 +328,7 @@ class Session:
 
     def is_local(self) -> bool:
         """Whether its client is on this machine (networking.c, islocalClient)."""
-        return self.unix or self.address.startswith(("127.", "[::1]:"))
+        return self.details.unix or self.address.startswith(("127.", "[::1]:"))
 
     def is_blocked(self) -> bool:
         """Whether new commands must wait: the session is blocked, or has a backlog because it was preempted."""
@@ -523,7 +419,7 @@ class Session:
             "qbuf": self.input_bytes(),
             "multi": -1 if self.multi is None else len(self.multi),
             "multi-mem": self.multi_bytes if self.multi else 0,
-            "watch": len(self.watched),
+            "watch": len(self.watch.keys),
             "backlog": len(self.backlog),
             "segments": len(self.segments),
         }

@@ -34,9 +34,9 @@ class Siblings:
         if not settings.shared_port:
             return False
         client = session.parent or session
-        if client.unix:
-            return client.local_address == f"{settings.unixsocket}:0"
-        return client.local_address.endswith(f":{settings.shared_port}")
+        if client.details.unix:
+            return client.details.local_address == f"{settings.unixsocket}:0"
+        return client.details.local_address.endswith(f":{settings.shared_port}")
 
     def nodes(self) -> list[NodeId]:
         """The sibling processes, whether running or not. Empty until the cluster supports queries between nodes."""

@@ -18,7 +18,8 @@ from redraft.commands.table import command
 from redraft.errors import CommandError
 from redraft.ids import METADATA_GROUP, GroupId, Index
 from redraft.levels import TRANSACTIONS
-from redraft.node.clients.session import NO_REPLY, Blocked, Session
+from redraft.node.clients.blocked import Blocked
+from redraft.node.clients.session import NO_REPLY, Session
 from redraft.node.clients.sync_request import CutPosition
 from redraft.node.node import Node, SessionContext
 from redraft.node.transactions.cut import Cut

@@ -21,7 +21,7 @@ from redraft.node.clients.incremental import Steps
 from redraft.node.clients.no_touch import set_no_touch
 from redraft.node.clients.session import NO_REPLY, ReplyMode, Session
 from redraft.node.node import Node, SessionContext
-from redraft.node.replica.blocking import end_early
+from redraft.node.replica.access.blocking import end_early
 from redraft.resp.reply import OK, Verbatim
 
 _VALKEY_FILTERS = [
@@ -87,12 +87,12 @@ def client_id(context: SessionContext, argv: list[bytes]) -> Any:
 
 @_user_command("CLIENT GETNAME", 2, since="2.6.9", summary="Return the connection's name")
 def client_getname(context: SessionContext, argv: list[bytes]) -> Any:
-    return context.session.name or None
+    return context.session.details.name or None
 
 
 @_user_command("CLIENT SETNAME", 3, since="2.6.9", summary="Name the connection", syntax="connection-name")
 def client_setname(context: SessionContext, argv: list[bytes]) -> Any:
-    context.session.name = checked_name(argv[2])
+    context.session.details.name = checked_name(argv[2])
     return OK
 
 
@@ -111,9 +111,9 @@ def client_setinfo(context: SessionContext, argv: list[bytes]) -> Any:
     if any(byte < 33 or byte > 126 for byte in argv[3]):
         raise CommandError(f"ERR {option.decode()} cannot contain spaces, newlines or special characters.")
     if option == b"lib-name":
-        context.session.library_name = argv[3]
+        context.session.details.library_name = argv[3]
     else:
-        context.session.library_version = argv[3]
+        context.session.details.library_version = argv[3]
     return OK
 
 
@@ -247,7 +247,7 @@ def client_on_unknown_outcome(context: SessionContext, argv: list[bytes]) -> Any
     chosen = argv[2].lower()
     if chosen not in (b"error", b"close"):
         raise CommandError(errors.SYNTAX)
-    context.session.on_unknown_outcome = chosen.decode()
+    context.session.forwarding.on_unknown_outcome = chosen.decode()
     return OK
 
 
@@ -259,7 +259,7 @@ def client_redirect(context: SessionContext, argv: list[bytes]) -> Any:
     chosen = argv[2].lower()
     if chosen not in (b"proxy", b"moved"):
         raise CommandError(errors.SYNTAX)
-    context.session.redirect = chosen.decode()
+    context.session.forwarding.redirect = chosen.decode()
     return OK
 
 

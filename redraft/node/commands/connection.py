@@ -106,7 +106,7 @@ def hello(context: SessionContext, argv: list[bytes]) -> Any:
         _authenticate(context, argv, *request.credentials)
     check_authenticated(session)
     if request.name is not None:
-        session.name = checked_name(request.name)
+        session.details.name = checked_name(request.name)
     session.set_protocol(request.protocol)
     return Map(
         [
@@ -137,8 +137,8 @@ def reset(context: SessionContext, argv: list[bytes]) -> Any:
     session.database = 0
     session.set_protocol(2)
     session.reads_stale = False
-    session.on_unknown_outcome = session.redirect = ""
-    session.name = b""
+    session.forwarding.on_unknown_outcome = session.forwarding.redirect = ""
+    session.details.name = b""
     session.flags.clear()
     is_answered = session.reply_mode is not ReplyMode.SKIP_NEXT
     session.set_reply_mode(ReplyMode.ON)

@@ -24,6 +24,7 @@ from redraft.config import scalar_types
 from redraft.errors import CommandError
 from redraft.keyspace.database import Database
 from redraft.node.base.slot_map import FROZEN
+from redraft.node.clients.blocked import Blocked
 from redraft.node.clients.gather import (
     CHANGE,
     DISK_WORK,
@@ -33,7 +34,7 @@ from redraft.node.clients.gather import (
     async_node_operation,
     node_operation,
 )
-from redraft.node.clients.session import NO_REPLY, Blocked, Session
+from redraft.node.clients.session import NO_REPLY, Session
 from redraft.node.commands.client import pause_clients
 from redraft.node.node import Node, SessionContext
 from redraft.node.routing.bulk_writer import write_all

@@ -157,7 +157,7 @@ def _clients(node: Node) -> Lines:
             client.blocked is not None and client.blocked.deadline_ns is not None for client in clients
         ),
         "pubsub_clients": sum(client.subscriptions is not None for client in clients),
-        "watching_clients": sum(bool(session.watched) for session in node.registry.clients.values()),
+        "watching_clients": sum(bool(session.watch.keys) for session in node.registry.clients.values()),
         "monitors": sum(not each.is_internal for each in node.stats.recorder.monitors.values()),
     }
 

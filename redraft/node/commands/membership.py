@@ -18,9 +18,10 @@ from redraft.common.addresses import split_address
 from redraft.errors import CommandError
 from redraft.ids import NodeId
 from redraft.levels import FIRST, PEER_QUERIES
-from redraft.node.clients.session import NO_REPLY, Blocked
+from redraft.node.clients.blocked import Blocked
+from redraft.node.clients.session import NO_REPLY
 from redraft.node.node import SessionContext
-from redraft.node.replica.storage import ImageDigest
+from redraft.node.replica.flush.storage import ImageDigest
 from redraft.node.status.cluster_view import gather_view, node_report, visible_keys
 from redraft.node.status.members import member_statuses
 from redraft.node.status.raft_summary import raft_summary
@@ -44,7 +45,7 @@ def _node_id(word: bytes) -> NodeId:
 )  # fmt: skip
 def join(context: SessionContext, argv: list[bytes]) -> Any:
     node = context.node
-    if node.settings.tls_cluster and not context.session.encrypted:
+    if node.settings.tls_cluster and not context.session.details.encrypted:
         raise CommandError("ERR this cluster requires TLS between nodes (tls-cluster)")
     address, incarnation = argv[2].decode("latin-1"), argv[3].decode("latin-1")
     try:

@@ -9,8 +9,9 @@ from redraft.commands.key_finders import MigrateFinder
 from redraft.commands.options import MIGRATE_OPTIONS, options
 from redraft.commands.table import command
 from redraft.errors import CommandError
+from redraft.node.clients.blocked import Blocked
 from redraft.node.clients.migrate_request import parse_migrate
-from redraft.node.clients.session import NO_REPLY, Blocked
+from redraft.node.clients.session import NO_REPLY
 from redraft.node.node import SessionContext
 
 _IN_TRANSACTION = "ERR MIGRATE cannot run in a transaction because it waits for another server"

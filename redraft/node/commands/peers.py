@@ -25,7 +25,7 @@ def peer(context: SessionContext, argv: list[bytes]) -> Any:
     node = context.node
     if node.loading:
         raise CommandError(f"{REFUSED}it is loading")
-    if node.settings.tls_cluster and not context.session.encrypted:
+    if node.settings.tls_cluster and not context.session.details.encrypted:
         raise CommandError(f"{REFUSED}it requires TLS (tls-cluster)")
     node.user_service.guard.check_peer(REFUSED)
     nonce = node.random.randbytes(NONCE_BYTES)
@@ -36,7 +36,7 @@ def peer(context: SessionContext, argv: list[bytes]) -> Any:
         node.cluster, node.id, node.network.members.incarnation, node.network.fencing.introduction, accepts_legacy
     )
     hello, reply = answer_hello(own, argv[2:], nonce)
-    context.session.hello = hello._replace(at=node.network.fencing.now, at_ns=node.clock.monotonic_ns())
+    context.session.details.hello = hello._replace(at=node.network.fencing.now, at_ns=node.clock.monotonic_ns())
     return reply
 
 
@@ -46,7 +46,7 @@ def peer(context: SessionContext, argv: list[bytes]) -> Any:
 )  # fmt: skip
 def proof(context: SessionContext, argv: list[bytes]) -> Any:
     node, session = context.node, context.session
-    hello, session.hello = session.hello, None
+    hello, session.details.hello = session.details.hello, None
     node.user_service.guard.check_peer(REFUSED)
     incarnation = argv[2].decode("latin-1")
     if hello is None or not verify_proof(node.cluster, b"dials", incarnation, hello, hello.introduction, argv[3]):

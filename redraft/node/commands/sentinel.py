@@ -71,7 +71,7 @@ def _address(context: SessionContext, instance: Instance) -> Address:
     if instance.address.host:
         return instance.address
     session = context.session
-    host, port = ("127.0.0.1", 0) if session.unix else host_and_port(session.local_address)
+    host, port = ("127.0.0.1", 0) if session.details.unix else host_and_port(session.details.local_address)
     return Address(host, instance.address.port or port)
 
 

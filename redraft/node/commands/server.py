@@ -16,6 +16,7 @@ from redraft.commands.table import command, container
 from redraft.errors import CommandError
 from redraft.node.admission.redirect import host_and_port
 from redraft.node.base.state import ShutdownRequest
+from redraft.node.clients.blocked import Blocked
 from redraft.node.clients.gather import (
     CHANGE,
     DISK_WORK,
@@ -25,7 +26,7 @@ from redraft.node.clients.gather import (
     async_node_operation,
     node_operation,
 )
-from redraft.node.clients.session import NO_REPLY, Blocked
+from redraft.node.clients.session import NO_REPLY
 from redraft.node.commands.secrets import subcommand_arguments
 from redraft.node.node import Node, SessionContext
 from redraft.node.status import replication, totals

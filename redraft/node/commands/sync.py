@@ -15,7 +15,8 @@ from redraft.commands.errors import SYNTAX
 from redraft.commands.table import command
 from redraft.error_codes import NO_REPLICAS
 from redraft.errors import CommandError
-from redraft.node.clients.session import NO_REPLY, Blocked, Session
+from redraft.node.clients.blocked import Blocked
+from redraft.node.clients.session import NO_REPLY, Session
 from redraft.node.clients.sync_request import RdbContents
 from redraft.node.commands.changes import parse_cut
 from redraft.node.node import Node, SessionContext

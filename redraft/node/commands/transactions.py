@@ -1,6 +1,6 @@
 """Transactions: MULTI EXEC DISCARD WATCH UNWATCH (Redis: multi.c).
 
-A transaction's writes form one run in one log entry, so they apply atomically. See `node.replica.watches` for how
+A transaction's writes form one run in one log entry, so they apply atomically. See `access.watches` for how
 WATCH detects conflicts.
 """
 
@@ -43,7 +43,7 @@ def exec_(context: SessionContext, argv: list[bytes]) -> Any:
         node.registry.unblock(session, NO_REPLY)
         session.reply(context.shard_ctx.exec.execute(session, context.shard_ctx.leadership.permit()))
 
-    if not (session.multi_failed or session.watch_dirty) and sleep_first(node, session, wake):
+    if not (session.multi_failed or session.watch.is_dirty) and sleep_first(node, session, wake):
         return NO_REPLY
     return context.shard_ctx.exec.execute(session, context.permit)
 
@@ -71,7 +71,7 @@ def watch(context: SessionContext, argv: list[bytes]) -> Any:
     session = context.session
     if session.multi is not None:
         raise CommandError(errors.WATCH_INSIDE_MULTI)
-    if not session.watch_dirty:
+    if not session.watch.is_dirty:
         for key in argv[1:]:
             context.shard_ctx.watches.watch(session, session.database, key, context.shard_ctx.state_ms)
     return OK

@@ -34,19 +34,20 @@ from redraft.node.base.events import Event
 from redraft.node.base.read_permit import PermitKind, ReadPermit, StalePermitError
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.level_wait import LevelWait
+from redraft.node.clients.origin import SessionKind
 from redraft.node.clients.pause import Pause
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.scheduler import PIECE_BYTES, Scheduler, walk_ns
-from redraft.node.clients.session import Session, SessionKind
+from redraft.node.clients.session import Session
 from redraft.node.dispatch.mixed_dispatch import MixedDispatch
 from redraft.node.dispatch.read_batcher import ReadBatcher
 from redraft.node.dispatch.resolver import Destination, Resolved, Resolver
 from redraft.node.dispatch.transaction_plan import REQUEUED_EXEC, Queued, database_after
-from redraft.node.replica.access import ShardAccess
-from redraft.node.replica.blocking import Blocking
-from redraft.node.replica.memory_quota import MemoryQuota
-from redraft.node.replica.watches import Watches
-from redraft.node.replica.write_quota import Verdict, WriteQuota
+from redraft.node.replica.access.blocking import Blocking
+from redraft.node.replica.access.shard_access import ShardAccess
+from redraft.node.replica.access.watches import Watches
+from redraft.node.replica.memory.memory_quota import MemoryQuota
+from redraft.node.replica.memory.write_quota import Verdict, WriteQuota
 from redraft.node.scripts.busy_script import BusyScript
 from redraft.node.scripts.runner import Scripts
 from redraft.node.stats.counters import NodeStatistics

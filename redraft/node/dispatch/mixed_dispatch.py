@@ -12,9 +12,9 @@ from redraft.commands.command import Command
 from redraft.node.admission.checks import Admission
 from redraft.node.clients.scheduler import CHECK_INTERVAL_NS, MAX_READS_PER_CHECK, PIECE_BYTES, Scheduler
 from redraft.node.clients.session import Session
-from redraft.node.replica.access import ShardAccess
-from redraft.node.replica.memory_quota import MemoryQuota
-from redraft.node.replica.write_quota import Verdict, WriteQuota
+from redraft.node.replica.access.shard_access import ShardAccess
+from redraft.node.replica.memory.memory_quota import MemoryQuota
+from redraft.node.replica.memory.write_quota import Verdict, WriteQuota
 from redraft.resp.encoder import encode_all
 from redraft.shard.entry import pack_all
 from redraft.shard.mixed import Mixed

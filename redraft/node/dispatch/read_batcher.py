@@ -21,7 +21,7 @@ from redraft.node.clients.batching import BatchKey, check_batched, replies_by_cl
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.scheduler import Scheduler
 from redraft.node.clients.session import Session
-from redraft.node.replica.access import ShardAccess
+from redraft.node.replica.access.shard_access import ShardAccess
 from redraft.node.replica.leadership import Leadership
 from redraft.resp.encoder import encode_each
 

@@ -46,7 +46,7 @@ from redraft.node.clients.scheduler import CHECK_INTERVAL_NS, walk_ns
 from redraft.node.clients.session import Session
 from redraft.node.dispatch.transaction_plan import Queued
 from redraft.node.peers.bootstrap import Bootstrap
-from redraft.node.replica.memory_quota import MemoryQuota
+from redraft.node.replica.memory.memory_quota import MemoryQuota
 from redraft.node.replica.min_replicas import TOO_FEW_REPLICAS, MinReplicas, needs_replicas
 from redraft.node.scripts.runner import Scripts
 from redraft.node.transport.outbox import Outbox
@@ -192,9 +192,9 @@ class Resolver:
         if may_serve:
             return Resolved(Destination.HERE)
         leader_commands = [(command, argv) for command, argv in queued if command.needs_leader]
-        if not leader_commands and not session.watches_remotely:
+        if not leader_commands and not session.watch.is_remote:
             return Resolved(Destination.HERE)
-        reads_here = not session.watches_remotely and not self._lacks_writes_of(session)
+        reads_here = not session.watch.is_remote and not self._lacks_writes_of(session)
         if reads_here and all(self._may_read_stale(session, command, argv) for command, argv in leader_commands):
             return Resolved(Destination.STALE_READ)
         for command, argv in leader_commands:
@@ -217,7 +217,7 @@ class Resolver:
             return None
         error = self._redirect.maybe_error(command, argv)
         if error is not None:
-            session.redirected_ms = self._node.steady_ms
+            session.forwarding.redirected_ms = self._node.steady_ms
         return error
 
     def _may_read_stale(self, session: Session, command: Command, argv: list[bytes]) -> bool:
@@ -245,7 +245,7 @@ def _waits_for_replies(session: Session, command: Command, argv: list[bytes]) ->
     """Whether a command must wait for the session's pending replies. EXEC waits while a write to a watched key is in
     flight: it may be the session's own, and may be a no-op."""
     if EXECUTES_QUEUE in command.traits:
-        return session.watch_suspect is not None and not session.watch_suspect.applied
+        return session.watch.suspect is not None and not session.watch.suspect.applied
     if AFTER_REPLIES in command.traits or IN_PLACE in command.traits:
         return True
     return session.multi is None and command.blocks(argv)

@@ -26,9 +26,9 @@ from redraft.node.dispatch.dispatcher import Dispatcher
 from redraft.node.dispatch.forward_request import ForwardedRequest
 from redraft.node.dispatch.resolver import Destination, Resolver
 from redraft.node.dispatch.transaction_plan import Queued, TransactionPlan
-from redraft.node.replica.access import ShardAccess
-from redraft.node.replica.watches import Watches
-from redraft.node.replica.write_quota import Verdict, WriteQuota
+from redraft.node.replica.access.shard_access import ShardAccess
+from redraft.node.replica.access.watches import Watches
+from redraft.node.replica.memory.write_quota import Verdict, WriteQuota
 from redraft.node.scripts.runner import Scripts
 from redraft.node.stats.recorder import StatsRecorder
 from redraft.resp.reply import NIL_ARRAY
@@ -79,9 +79,9 @@ class Transactions:
             return CommandError(errors.EXEC_WITHOUT_MULTI)
         failed = session.multi_failed
         spoiled = self._watches.must_abort(session, self._state.state_ms)
-        if session.watched and self._shard.scripts_wait_ahead():
+        if session.watch.keys and self._shard.scripts_wait_ahead():
             spoiled = True  # the keys that pending scripts will change are unknown
-        if session.watched and not self._shard.accepts_slots({key_slot(key) for _, key in session.watched}):
+        if session.watch.keys and not self._shard.accepts_slots({key_slot(key) for _, key in session.watch.keys}):
             spoiled = True  # the keys may change on another shard
         session.end_multi()
         if failed or spoiled:
@@ -91,7 +91,7 @@ class Transactions:
         if where is Destination.LEADER:
             self._forward(session, queued)
             return NO_REPLY
-        watched, until_ms = sorted(session.watched), self._watches.until_ms(session, self._state.state_ms)
+        watched, until_ms = sorted(session.watch.keys), self._watches.until_ms(session, self._state.state_ms)
         self._watches.unwatch(session)
         if error is not None:
             return error
@@ -109,9 +109,9 @@ class Transactions:
         if any(command.group == "scripting" for command, _ in queued):
             split.commands = [*map(self._scripts.sources.for_forwarding, split.commands)]
         request = ForwardedRequest(session, split.commands)
-        request.split, request.watches = split, session.watches_remotely
+        request.split, request.watches = split, session.watch.is_remote
         request.writes = any(command.kind is Kind.DATA_WRITE for command, _ in queued)
-        if session.watches_remotely:
+        if session.watch.is_remote:
             self._watches.unwatch(session)
         # Local watches are rechecked if this node ends up executing the request as leader.
         self._needs_leader.emit(request)

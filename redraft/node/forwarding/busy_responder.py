@@ -25,7 +25,7 @@ from redraft.ids import FIRST_SHARD_GROUP, NodeId
 from redraft.node.clients.gather import Gatherer
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.peers.inbound import IncomingLink
-from redraft.node.replica.proxy_sessions import NO_LIMITS
+from redraft.node.replica.access.proxy_sessions import NO_LIMITS
 from redraft.node.scripts.busy_script import BusyScript, is_kill, names_function
 from redraft.node.transport.clock_messages import ClockReport
 from redraft.node.transport.outbox import Answer, Frame, Outbox, ReadIndex, Request

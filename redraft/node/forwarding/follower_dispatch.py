@@ -21,7 +21,7 @@ from redraft.node.dispatch.resolver import Destination, Resolver
 from redraft.node.forwarding.forwarder import Forwarder, may_wait
 from redraft.node.forwarding.read_index import ReadIndexReads
 from redraft.node.forwarding.write_batcher import WriteBatcher
-from redraft.node.replica.watches import Watches
+from redraft.node.replica.access.watches import Watches
 from redraft.node.scripts.script_cache import ReceivedScripts
 from redraft.node.transport.outbox import Outbox
 

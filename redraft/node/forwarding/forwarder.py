@@ -41,10 +41,12 @@ from redraft.node.base.events import Event
 from redraft.node.base.read_permit import ReadPermit
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.base.state import NodeState, ShardState
+from redraft.node.clients.blocked import Blocked
 from redraft.node.clients.no_touch import NO_TOUCH_FLAG
+from redraft.node.clients.origin import SessionKind
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.scheduler import Scheduler
-from redraft.node.clients.session import NO_REPLY, Blocked, Session, SessionKind
+from redraft.node.clients.session import NO_REPLY, Session
 from redraft.node.dispatch.dispatcher import Dispatcher
 from redraft.node.dispatch.forward_request import NO_TARGET, ForwardedRequest
 from redraft.node.dispatch.resolver import Resolver
@@ -53,10 +55,10 @@ from redraft.node.dispatch.transaction_plan import REQUEUED_EXEC, TransactionPla
 from redraft.node.forwarding.forwarded_rights import with_rights
 from redraft.node.forwarding.read_index import ReadIndexReads
 from redraft.node.forwarding.write_batcher import WriteBatcher
-from redraft.node.replica.blocking import FOLLOW_MS, TOKEN_BITS, BlockedCall, Blocking
+from redraft.node.replica.access.blocking import FOLLOW_MS, TOKEN_BITS, BlockedCall, Blocking
+from redraft.node.replica.access.watches import Watches
 from redraft.node.replica.leadership import Leadership
-from redraft.node.replica.memory_quota import MemoryQuota
-from redraft.node.replica.watches import Watches
+from redraft.node.replica.memory.memory_quota import MemoryQuota
 from redraft.node.scripts.busy_script import is_kill
 from redraft.node.stats.recorder import StatsRecorder
 from redraft.node.transport.framing import FrameError
@@ -146,7 +148,7 @@ class Forwarder:
         request.deadline_ns = self._node.clock.monotonic_ns() + HOLD_MS * 1_000_000
         if request.may_wait and request.writes:
             self._assign_token(request)
-            request.began_ms, session.wait_began_ms = session.wait_began_ms, 0
+            request.began_ms, session.forwarding.wait_began_ms = session.forwarding.wait_began_ms, 0
         self._requests[session.id] = request
         blocked = Blocked("leader", on_cancel=lambda: self._forget(session))
         if request.may_wait:
@@ -276,7 +278,7 @@ class Forwarder:
         """Whether a transaction's keys were watched at a node, this or another, that no longer leads."""
         if request.watches:
             return self._proxy_nodes.get(request.session) != leader
-        return request.split is not None and request.session.watch_dirty
+        return request.split is not None and request.session.watch.is_dirty
 
     def _may_forward(self, request: ForwardedRequest) -> bool:
         """Whether a request may be forwarded. A proxy session's may not, since the client's node retries it, unless
@@ -300,7 +302,7 @@ class Forwarder:
             elif request.token:
                 commands = [with_remaining_timeout(commands[0], passed_ms)]
             self._end(request)
-            session.wait_began_ms = request.began_ms
+            session.forwarding.wait_began_ms = request.began_ms
             self._registry.reroute(session, commands)
 
     def _is_reachable(self, leader: NodeId) -> bool:
@@ -366,10 +368,10 @@ class Forwarder:
         self.held.pop(session.id, None)
         if self._proxy_nodes.get(session) != leader:
             self._proxy_nodes[session] = leader
-            if self._state.shard_index not in session.forwarded_shards:
-                session.forwarded_shards += (self._state.shard_index,)
+            if self._state.shard_index not in session.forwarding.shards:
+                session.forwarding.shards += (self._state.shard_index,)
         if request.begins_watch:
-            session.watches_remotely = True
+            session.watch.is_remote = True
         packed, permissions = request.packed or pack_all(request.commands), b""
         if session.permissions is not None or session.user != DEFAULT_USER:
             packed, permissions = with_rights(self._node.table, request, packed)
@@ -392,10 +394,10 @@ class Forwarder:
         session = request.session
         self._end(request)
         self._registry.release(session)
-        session.wait_began_ms = request.began_ms
-        if session.watches_remotely:
+        session.forwarding.wait_began_ms = request.began_ms
+        if session.watch.is_remote:
             # Watches held on another node cannot be checked here.
-            session.watch_dirty = True
+            session.watch.is_dirty = True
         if request.is_internal:
             self.add_internal(session, request.commands, request.packed)
             self._registry.unblock(session, NO_REPLY)
@@ -587,8 +589,8 @@ class Forwarder:
             else:
                 self._hold(request)
         for session in [session for session, leader in self._proxy_nodes.items() if leader == peer]:
-            if session.watches_remotely:
-                session.watch_dirty = True
+            if session.watch.is_remote:
+                session.watch.is_dirty = True
             # Keep tracking a proxy that may still reply: its watches must be dropped with the session's.
             if session.id not in self._requests or self._requests[session.id].to != peer:
                 self.close_proxy(session)
@@ -599,7 +601,7 @@ class Forwarder:
         """Assert the invariants."""
         assert self.held.keys() <= self._requests.keys()
         assert all(
-            not session.closed and self._state.shard_index in session.forwarded_shards for session in self._proxy_nodes
+            not session.closed and self._state.shard_index in session.forwarding.shards for session in self._proxy_nodes
         )
         for request in self._requests.values():
             assert request.session.blocked is not None

@@ -29,14 +29,15 @@ from redraft.node.base.events import Event
 from redraft.node.base.read_permit import ALWAYS, PermitKind, ReadPermit
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.base.state import NodeState, ShardState
+from redraft.node.clients.blocked import Blocked
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.scheduler import Scheduler
-from redraft.node.clients.session import Blocked, Session
+from redraft.node.clients.session import Session
 from redraft.node.dispatch.dispatcher import Dispatcher
 from redraft.node.dispatch.forward_request import NO_TARGET, ForwardedRequest
 from redraft.node.dispatch.read_batcher import PendingReads, ReadBatcher
+from redraft.node.replica.access.prepared_keys import PreparedKeys
 from redraft.node.replica.leadership import Leadership
-from redraft.node.replica.prepared_keys import PreparedKeys
 from redraft.node.replica.shard_clock import ShardClock
 from redraft.node.transport.outbox import Outbox, ReadIndex
 from redraft.raft.messages import AnyMessage, Append, Heartbeat

@@ -32,11 +32,11 @@ from redraft.node.dispatch.transaction import Transactions
 from redraft.node.dispatch.transaction_plan import REQUEUED_EXEC
 from redraft.node.forwarding.forwarded_rights import adopt_rights
 from redraft.node.forwarding.forwarder import Forwarder
-from redraft.node.replica.blocking import Blocking, end_early
+from redraft.node.replica.access.blocking import Blocking, end_early
+from redraft.node.replica.access.proxy_sessions import NO_LIMITS, ProxySessions
+from redraft.node.replica.access.watches import Watches
 from redraft.node.replica.leadership import Leadership
-from redraft.node.replica.memory_quota import MemoryQuota
-from redraft.node.replica.proxy_sessions import NO_LIMITS, ProxySessions
-from redraft.node.replica.watches import Watches
+from redraft.node.replica.memory.memory_quota import MemoryQuota
 from redraft.node.transport.framing import FrameError
 from redraft.node.transport.outbox import Answer, Interrupt, Outbox, Request, refusal
 from redraft.resp.parser import RequestParser
@@ -133,11 +133,11 @@ class RequestHandler:
             adopt_rights(self._admission.access, proxy, request)
         if request.reports_reads != proxy.reports_reads:
             self._script_reads.set_wanted(proxy, request.reports_reads)
-        proxy.redirect = "moved" if request.is_cluster_aware else "proxy"
+        proxy.forwarding.redirect = "moved" if request.is_cluster_aware else "proxy"
         if proxy.protocol != request.protocol:
             proxy.set_protocol(request.protocol)
         proxy.written[request.group] = max(proxy.written.get(request.group, 0), request.write_index)
-        proxy.wait_token, proxy.wait_began_ms = request.token, request.began_ms
+        proxy.forwarding.wait_token, proxy.forwarding.wait_began_ms = request.token, request.began_ms
         if not proxy.fast_path:
             proxy.set_reply_mode(ReplyMode.ON)
         self._proxies.unanswered[proxy] = (sender, request)

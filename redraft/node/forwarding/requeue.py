@@ -16,7 +16,7 @@ from redraft.commands.command import Command
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import Segment, Session
 from redraft.node.dispatch.transaction_plan import REQUEUED_EXEC
-from redraft.node.replica.proxy_sessions import ProxySessions
+from redraft.node.replica.access.proxy_sessions import ProxySessions
 from redraft.shard.batch import Batch, EffectReplay, Transaction
 from redraft.shard.mixed import Mixed
 
@@ -79,7 +79,7 @@ def _requeue_session(registry: SessionRegistry, session: Session, pieces: list[_
             return False  # its session commands have already run
         session.begin_multi(queued)
         argvs = [REQUEUED_EXEC]
-        session.watch_dirty = bool(transaction.watched)  # the keys have not been watched since EXEC
+        session.watch.is_dirty = bool(transaction.watched)  # the keys have not been watched since EXEC
     session.segments.clear()
     session.backlog.extendleft(reversed(argvs))
     registry.woken[session] = None

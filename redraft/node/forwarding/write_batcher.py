@@ -26,8 +26,9 @@ from redraft.node.base.events import Event
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.batching import check_batched, replies_by_client
 from redraft.node.clients.internal_sessions import new_internal_session
+from redraft.node.clients.origin import Origin, SessionKind
 from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.session import Origin, Session, SessionKind
+from redraft.node.clients.session import Session
 from redraft.node.dispatch.forward_request import NO_TARGET, ClientWrites, ForwardedRequest
 from redraft.resp.elements import split_replies
 from redraft.resp.encoder import ENCODED_OK

@@ -11,7 +11,7 @@ A node *needs* free space for `disk-reserve`, for a compaction, and for the flus
 | less than 1/16 of the reserve  | logs no command of a client, not even a deletion                                    |
 
 Identical disks fill at about the same time. So a leader accepts writes that add data only while it can reach a quorum
-that is not full (`replica.memory_quota`); a full minority is tolerated. Reads and commands such as DEL proceed.
+that is not full (`memory_quota`); a full minority is tolerated. Reads and commands such as DEL proceed.
 Once a shard adds no more data, even exhausted nodes store its entries, so that those deletions commit.
 
 Invariant: a shard's quota is recomputed whenever `MemoryQuota.lacks_disk` changes.

@@ -1,7 +1,7 @@
 """Slows writes to the rate at which they are flushed, so that values stay within `value-cache-size` and files
 within the disk (`disk_quota`).
 
-While its flushes lag (`replica.flush_pacer`), a node defers writes as CLIENT PAUSE WRITE does. It reports the lag to
+While its flushes lag (`flush_pacer`), a node defers writes as CLIENT PAUSE WRITE does. It reports the lag to
 its peers, and those that share a shard with it defer writes too. Writes thus wait at the client's node, before they can
 take a shard's lock or share a batch with other clients' reads. During a migration, all peers do.
 

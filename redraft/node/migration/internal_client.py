@@ -16,8 +16,8 @@ from redraft.ids import GroupId, Term
 from redraft.node.base.slot_map import shard_index_of
 from redraft.node.base.state import NodeState
 from redraft.node.clients.internal_sessions import new_internal_session
+from redraft.node.clients.origin import Origin, SessionKind
 from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.session import Origin, SessionKind
 from redraft.node.dispatch.forward_request import ForwardedRequest
 from redraft.node.shards.context import ShardContext
 from redraft.resp.encoder import ENCODED_OK, encode

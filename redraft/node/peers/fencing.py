@@ -34,8 +34,9 @@ from redraft.error_codes import FENCED
 from redraft.errors import CommandError
 from redraft.ids import NodeId
 from redraft.node.base.state import NodeState, ShardState
+from redraft.node.clients.blocked import Blocked
 from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.session import NO_REPLY, Blocked, Session
+from redraft.node.clients.session import NO_REPLY, Session
 from redraft.node.peers.bootstrap import Bootstrap
 from redraft.node.peers.inbound import FRESH_NS, InboundLinks, IncomingLink, KeepaliveLink
 from redraft.node.peers.members import Members

@@ -207,7 +207,7 @@ class InboundLinks:
 
     def linked_since_ms(self) -> dict[NodeId, int]:
         """Return the monotonic time at which each inbound link was opened."""
-        return {peer: session.connected_ms for peer, session in self._sessions.items()}
+        return {peer: session.details.connected_ms for peer, session in self._sessions.items()}
 
     def link_of(self, peer: NodeId) -> IncomingLink | None:
         """Return a peer's inbound link, if any."""

@@ -22,8 +22,9 @@ from redraft.errors import CommandError
 from redraft.ids import NO_NODE, GroupId, NodeId, group_name
 from redraft.levels import INCARNATIONS
 from redraft.node.base.state import NodeState
+from redraft.node.clients.blocked import Blocked
 from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.session import NO_REPLY, Blocked, Session
+from redraft.node.clients.session import NO_REPLY, Session
 from redraft.node.peers.members import Members
 from redraft.node.peers.metadata_proposals import MetadataProposals
 from redraft.node.placement.reconciler import Reconciler

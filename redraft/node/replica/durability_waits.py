@@ -16,8 +16,9 @@ from redraft.commands import errors
 from redraft.commands.command import Reply
 from redraft.common.clock import Clock
 from redraft.errors import CommandError
+from redraft.node.clients.blocked import Blocked
 from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.session import NO_REPLY, Blocked, Session
+from redraft.node.clients.session import NO_REPLY, Session
 from redraft.raft.member import RaftNode
 
 

@@ -14,8 +14,9 @@ from redraft.error_codes import IS_MOVING, NO_LEADER
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE
 from redraft.node.base.state import NodeState
+from redraft.node.clients.blocked import Blocked
 from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.session import NO_REPLY, Blocked, Session
+from redraft.node.clients.session import NO_REPLY, Session
 from redraft.node.shards.context import ShardContext
 from redraft.resp.reply import NIL_ARRAY
 
@@ -66,7 +67,7 @@ class HeldSessions:
             return  # it is about to be closed, and its backlog may be gone
         self._forget(session)
         session.backlog.popleft()
-        session.wait_began_ms = 0
+        session.forwarding.wait_began_ms = 0
         self._registry.unblock(session, reply)
 
     def _forget(self, session: Session) -> None:

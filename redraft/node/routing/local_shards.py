@@ -100,10 +100,10 @@ class LocalShards:
 
     def _may_be_stale(self, session: Session, until_ms: int) -> bool:
         """Whether a client may still use a topology that became stale at `until_ms`."""
-        if until_ms < 0 or session.redirected_ms >= until_ms:
+        if until_ms < 0 or session.forwarding.redirected_ms >= until_ms:
             return False
         is_past_window = self._node.steady_ms > until_ms + STALE_TOPOLOGY_MS
-        return session.connected_ms <= (until_ms + STALE_TOPOLOGY_MS if is_past_window else until_ms)
+        return session.details.connected_ms <= (until_ms + STALE_TOPOLOGY_MS if is_past_window else until_ms)
 
     def _changed_ms(self) -> int:
         return max(

@@ -35,9 +35,10 @@ from redraft.node.base.state import NodeState
 from redraft.node.clients.batching import BatchKey, check_batched
 from redraft.node.clients.memory_limits import MemoryLimits
 from redraft.node.clients.no_touch import NO_TOUCH_FLAG
+from redraft.node.clients.origin import Origin
 from redraft.node.clients.registry import HELD, SessionRegistry
 from redraft.node.clients.scheduler import Scheduler
-from redraft.node.clients.session import Origin, Session
+from redraft.node.clients.session import Session
 from redraft.node.routing.sub_sessions import SubSessions
 from redraft.node.shards.context import ShardContext
 from redraft.node.stats.recorder import StatsRecorder

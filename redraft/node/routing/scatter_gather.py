@@ -30,9 +30,10 @@ from redraft.error_codes import UNKNOWN_OUTCOME
 from redraft.errors import CommandError
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.base.state import NodeState
+from redraft.node.clients.blocked import Blocked
 from redraft.node.clients.memory_limits import MemoryLimits
 from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.session import Blocked, Session
+from redraft.node.clients.session import Session
 from redraft.node.clients.unknown_outcome import ends_with_lost_leader
 from redraft.node.routing.scan import Scan
 from redraft.node.routing.sub_sessions import SubSessions
@@ -171,10 +172,10 @@ class ScatterGather:
         watches: bool = False,
     ) -> list[Session]:
         """Open sub-sessions, and block `session` until they are done. Those of a WATCH last until its EXEC."""
-        watchers = {each.shard_index: each for each in session.sub_watchers} if watches else {}
+        watchers = {each.shard_index: each for each in session.watch.sub_sessions} if watches else {}
         parts = [self._sub_sessions.open(session, index, watchers.pop(index, None)) for index in shard_indexes]
         if watches:
-            session.sub_watchers = (*watchers.values(), *parts)
+            session.watch.sub_sessions = (*watchers.values(), *parts)
         scattered = _ScatteredCommand(session, parts, on_replies, again, self._slot_map.version)
         self._registry.block(session, Blocked("leader", on_cancel=lambda: self._end(scattered)))
         self.in_flight.append(scattered)
@@ -224,7 +225,7 @@ class ScatterGather:
     def _end(self, scattered: _ScatteredCommand) -> None:
         self.in_flight.remove(scattered)
         for sub_session in scattered.parts:
-            if sub_session in scattered.session.sub_watchers:
+            if sub_session in scattered.session.watch.sub_sessions:
                 self._sub_sessions.release(sub_session)
             else:
                 self._registry.close(sub_session)

@@ -125,7 +125,7 @@ class ShardRouter:
             if session.map_version == self._slot_map.version:
                 self._dispatch(session.shard_index, session, commands, packed, permit)
                 return
-            if session.wait_token and self._node.shards[session.shard_index].proxies.refuse(session):
+            if session.forwarding.wait_token and self._node.shards[session.shard_index].proxies.refuse(session):
                 return
         if len(commands) == 1 and not session.unread:  # `only_shard`, inlined for the most common request
             argv = commands[0]
@@ -363,12 +363,12 @@ class ShardRouter:
         if command.is_unbatched and self._cross_shard.expects_other_shards(session, command, argv):
             shard_indexes |= {0, MULTI_SHARD}
         if EXECUTES_QUEUE in command.traits or WATCHES in command.traits:
-            if session.sub_watchers:
+            if session.watch.sub_sessions:
                 return FROZEN if FROZEN in shard_indexes else MULTI_SHARD
             is_bound = session.is_internal and WATCHES in command.traits  # a proxy watches only in its own shard
-            if is_bound or session.is_watching():
+            if is_bound or session.watch.is_active():
                 if session.map_version != self._slot_map.version:
-                    session.watch_dirty = True  # its watched keys may have moved to another shard
+                    session.watch.is_dirty = True  # its watched keys may have moved to another shard
                     return self._watching_shard(session)
                 if not self._is_cluster_aware(session) or all(
                     self._is_led_here(shard_index) for shard_index in shard_indexes
@@ -388,7 +388,7 @@ class ShardRouter:
         if session.shard_index in self._node.retired and not session.is_internal:
             is_broken = bool(spanning_watches.watchers_of(session))
             self._registry.unwatching.emit(session)
-            session.shard_index, session.watch_dirty = self._node.default_index, is_broken
+            session.shard_index, session.watch.is_dirty = self._node.default_index, is_broken
         return session.shard_index
 
     def _is_multi_shard(self, command: Command) -> bool:

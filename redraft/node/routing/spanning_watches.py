@@ -23,7 +23,7 @@ def watch(
     scatter_gather: ScatterGather, slot_map: SlotMap, session: Session, command: Command, argv: list[bytes]
 ) -> None:
     """Execute a WATCH, and block the session meanwhile. No slot of its keys may be frozen."""
-    if any(each.map_version != slot_map.version for each in session.sub_watchers):
+    if any(each.map_version != slot_map.version for each in session.watch.sub_sessions):
         session.reply(OK)  # slots have moved, so EXEC aborts anyway
         return
     calls: dict[int, list[bytes]] = {}
@@ -34,11 +34,11 @@ def watch(
 
 def watchers_of(session: Session) -> list[Session]:
     """The sessions that hold a client's watches, each in the shard `shard_index`."""
-    return [session, *session.sub_watchers] if session.is_watching() else [*session.sub_watchers]
+    return [session, *session.watch.sub_sessions] if session.watch.is_active() else [*session.watch.sub_sessions]
 
 
 def close_sub_watchers(registry: SessionRegistry, session: Session) -> None:
     """End a client's watches in further shards."""
-    watchers, session.sub_watchers = session.sub_watchers, ()
+    watchers, session.watch.sub_sessions = session.watch.sub_sessions, ()
     for watcher in watchers:
         registry.close(watcher)

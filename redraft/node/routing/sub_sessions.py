@@ -9,8 +9,9 @@ from __future__ import annotations
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.base.state import NodeState
 from redraft.node.clients.internal_sessions import new_internal_session
+from redraft.node.clients.origin import SessionKind
 from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.session import Session, SessionKind
+from redraft.node.clients.session import Session
 from redraft.node.shards.context import ShardContext
 
 

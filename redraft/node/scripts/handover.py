@@ -21,7 +21,7 @@ from redraft.node.clients.level_wait import LevelWait
 from redraft.node.clients.registry import HELD, SessionRegistry
 from redraft.node.clients.session import NO_REPLY, Segment, Session
 from redraft.node.clients.unknown_outcome import ends_with_lost_leader
-from redraft.node.replica.access import ShardAccess
+from redraft.node.replica.access.shard_access import ShardAccess
 from redraft.shard.batch import Batch, Transaction, WithdrawnCall
 from redraft.shard.executor import recipient_at
 from redraft.shard.script_context import LeftShard

@@ -28,7 +28,7 @@ from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.scheduler import TIME_SLICE_NS, Scheduler
 from redraft.node.clients.script_reads import ScriptReads
 from redraft.node.clients.session import Segment
-from redraft.node.replica.watches import Watches
+from redraft.node.replica.access.watches import Watches
 from redraft.node.scripts.caller import count_untracked, count_with_permissions, permissions_of
 from redraft.node.scripts.calls import (
     Call,

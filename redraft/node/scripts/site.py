@@ -9,7 +9,7 @@ from typing import Protocol
 
 from redraft.errors import CommandError
 from redraft.node.clients.session import Session
-from redraft.node.replica.memory_quota import MemoryQuota
+from redraft.node.replica.memory.memory_quota import MemoryQuota
 from redraft.node.replica.min_replicas import TOO_FEW_REPLICAS, MinReplicas
 from redraft.node.replica.shard_clock import ShardClock
 from redraft.node.scripts.busy_script import BusyScript

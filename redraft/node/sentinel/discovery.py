@@ -84,7 +84,11 @@ class SentinelDiscovery:
     def expects_replica(self, session: Session) -> bool:
         """Whether INFO must show a client this node's advertised role of replica. Other libraries would stop sending
         it writes, even if they were given its address directly."""
-        return self._is_active and session.library_name.startswith(ROLE_CHECKING_LIBRARY) and self._reader.is_replica()
+        return (
+            self._is_active
+            and session.details.library_name.startswith(ROLE_CHECKING_LIBRARY)
+            and self._reader.is_replica()
+        )
 
     def has_quorum(self) -> bool:
         """Whether this node reaches a majority of the cluster."""
@@ -156,5 +160,7 @@ class SentinelDiscovery:
     def _disconnect_clients(self, reason: str) -> None:
         log.warning("%s; closing client connections so that Sentinel clients look up the master again", reason)
         for session in list(self._registry.clients.values()):
-            if session.link is None and not (session.unix or session.monitor or session.redirect or session.killed):
+            if session.link is None and not (
+                session.details.unix or session.monitor or session.forwarding.redirect or session.killed
+            ):
                 self._registry.disconnect(session)

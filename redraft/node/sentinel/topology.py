@@ -80,7 +80,7 @@ class TopologyReader:
     def uses_secondary_port(self, session: Session) -> bool:
         """Whether a client is connected to the secondary port, and therefore needs those of the other nodes."""
         port = self.own_ports().secondary
-        return bool(port) and session.local_address.endswith(f":{port}")
+        return bool(port) and session.details.local_address.endswith(f":{port}")
 
     def has_quorum(self) -> bool:
         """Whether this node reaches a majority of the cluster's voters."""

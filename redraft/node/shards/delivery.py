@@ -6,10 +6,10 @@ from redraft.node.base.state import ShardState
 from redraft.node.clients.session import Session
 from redraft.node.clients.unknown_outcome import is_lost_leader_error
 from redraft.node.forwarding.requeue import reroute
-from redraft.node.replica.access import WaitReceiver
-from redraft.node.replica.blocking import FOLLOW_MS, Blocking
-from redraft.node.replica.memory_quota import MemoryQuota
-from redraft.node.replica.proxy_sessions import ProxySessions
+from redraft.node.replica.access.blocking import FOLLOW_MS, Blocking
+from redraft.node.replica.access.proxy_sessions import ProxySessions
+from redraft.node.replica.access.shard_access import WaitReceiver
+from redraft.node.replica.memory.memory_quota import MemoryQuota
 from redraft.node.shards.services import NodeServices
 from redraft.resp.encoder import ENCODED_OK, encode, encode_all
 from redraft.resp.reply import OK

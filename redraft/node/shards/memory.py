@@ -9,15 +9,15 @@ from redraft.node.base.slot_map import shard_index_of
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.components import ClientComponents
 from redraft.node.peers.metadata_proposals import MetadataProposals
-from redraft.node.replica.duplicate_keys import DuplicateKeys
-from redraft.node.replica.eviction import Evictor
-from redraft.node.replica.eviction_hold import EvictionHold, PolicyHold
-from redraft.node.replica.eviction_peers import EvictionPeers
-from redraft.node.replica.memory_guard import MemoryGuard
-from redraft.node.replica.memory_quota import MemoryQuota
-from redraft.node.replica.node_eviction import NodeEviction
-from redraft.node.replica.prefetcher import Prefetcher
-from redraft.node.replica.recount_hold import RecountHold
+from redraft.node.replica.access.prefetcher import Prefetcher
+from redraft.node.replica.memory.duplicate_keys import DuplicateKeys
+from redraft.node.replica.memory.eviction import Evictor
+from redraft.node.replica.memory.eviction_hold import EvictionHold, PolicyHold
+from redraft.node.replica.memory.eviction_peers import EvictionPeers
+from redraft.node.replica.memory.memory_guard import MemoryGuard
+from redraft.node.replica.memory.memory_quota import MemoryQuota
+from redraft.node.replica.memory.node_eviction import NodeEviction
+from redraft.node.replica.memory.recount_hold import RecountHold
 from redraft.node.transport.outbox import Outbox
 from redraft.shard.shard import Shard
 

@@ -11,10 +11,10 @@ from redraft.ids import METADATA_GROUP, GroupId
 from redraft.node.base.state import ShardState
 from redraft.node.forwarding.forwarder import Forwarder
 from redraft.node.forwarding.read_index import ReadIndexReads
-from redraft.node.replica.blocking import Blocking
+from redraft.node.replica.access.blocking import Blocking
 from redraft.node.replica.durability_waits import DurabilityWaits
+from redraft.node.replica.flush.replica_repair import ReplicaRepair
 from redraft.node.replica.leadership import Leadership
-from redraft.node.replica.replica_repair import ReplicaRepair
 from redraft.node.replica.shard_clock import ShardClock
 from redraft.node.shards.delivery import ReplyDelivery
 from redraft.node.shards.replica_lifecycle import ReplicaLifecycle

@@ -9,11 +9,11 @@ from redraft.errors import CorruptDataError, DiskFullError
 from redraft.ids import NodeId
 from redraft.node.base.slot_map import shard_index_of
 from redraft.node.base.state import ShardState
-from redraft.node.replica.blocking import Blocking
-from redraft.node.replica.flusher import Flusher
-from redraft.node.replica.replica_repair import ReplicaRepair
-from redraft.node.replica.storage import ShardStorage
-from redraft.node.replica.watches import Watches
+from redraft.node.replica.access.blocking import Blocking
+from redraft.node.replica.access.watches import Watches
+from redraft.node.replica.flush.flusher import Flusher
+from redraft.node.replica.flush.replica_repair import ReplicaRepair
+from redraft.node.replica.flush.storage import ShardStorage
 from redraft.node.shards.delivery import ReplyDelivery
 from redraft.node.shards.services import NodeServices
 from redraft.raft.messages import SnapshotMeta

@@ -6,11 +6,11 @@ from redraft.keyspace.cache.value_cache import ValueCache
 from redraft.node.base.integrity import Integrity
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.memory_limits import MemoryLimits
-from redraft.node.replica.flush_pacer import FlushPacer
-from redraft.node.replica.flush_queue import FlushQueue
-from redraft.node.replica.flusher import Flusher
-from redraft.node.replica.image_repair import ImageRepair
-from redraft.node.replica.log_retention import LogRetention
+from redraft.node.replica.flush.flush_pacer import FlushPacer
+from redraft.node.replica.flush.flush_queue import FlushQueue
+from redraft.node.replica.flush.flusher import Flusher
+from redraft.node.replica.flush.image_repair import ImageRepair
+from redraft.node.replica.flush.log_retention import LogRetention
 
 
 class StorageComponents:

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from redraft.node.base.state import NodeState, ShardState
-from redraft.node.replica.expiry import ActiveExpiry
-from redraft.node.replica.flusher import Flusher
-from redraft.node.replica.key_accesses import KeyAccesses
-from redraft.node.replica.memory_quota import MemoryQuota
-from redraft.node.replica.replica_repair import ReplicaRepair
+from redraft.node.replica.access.expiry import ActiveExpiry
+from redraft.node.replica.flush.flusher import Flusher
+from redraft.node.replica.flush.replica_repair import ReplicaRepair
+from redraft.node.replica.memory.key_accesses import KeyAccesses
+from redraft.node.replica.memory.memory_quota import MemoryQuota
 from redraft.node.shards.ready_loop import ReadyLoop
 
 QUIET_NS = 20_000_000

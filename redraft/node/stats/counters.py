@@ -87,5 +87,5 @@ class NodeStatistics:
         if session is None:
             where = "lua"
         else:
-            where = "unix:" + session.address.removesuffix(":0") if session.unix else session.address
+            where = "unix:" + session.address.removesuffix(":0") if session.details.unix else session.address
         return Status(f"{now_us // 1_000_000}.{now_us % 1_000_000:06d} [{database} {where}] {words}".encode("latin-1"))

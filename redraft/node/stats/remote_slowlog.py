@@ -16,8 +16,9 @@ from collections.abc import Callable, Sequence
 from redraft.commands.command import Command
 from redraft.ids import NodeId
 from redraft.node.base.state import NodeState, ShardState
+from redraft.node.clients.origin import Origin
 from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.session import Origin, Session
+from redraft.node.clients.session import Session
 from redraft.node.stats.slowlog import SlowLog, client_of, shortened
 from redraft.node.transport.outbox import Outbox
 from redraft.node.transport.slowlog_messages import NOT_LOGGED, SlowClient, SlowCommand, SlowlogMessage, SlowThreshold

@@ -13,8 +13,9 @@ from redraft.ids import NodeId
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.base.timers import Timer
 from redraft.node.clients.internal_sessions import new_internal_session
+from redraft.node.clients.origin import Origin, SessionKind
 from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.session import Origin, Session, SessionKind
+from redraft.node.clients.session import Session
 from redraft.node.clients.siblings import Siblings
 from redraft.node.stats.recorder import StatsRecorder
 from redraft.node.transport.queries import PeerQueries, QueryKind

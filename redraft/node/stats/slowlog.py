@@ -105,7 +105,7 @@ def client_of(session: Session | None) -> tuple[bytes, bytes]:
     if session is None:
         return b"", b""
     client = session.parent or session
-    return client.address.encode(), client.name
+    return client.address.encode(), client.details.name
 
 
 def shortened(argv: list[bytes]) -> list[bytes]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from redraft.node.node import Node
-from redraft.node.replica.flusher import Phase
+from redraft.node.replica.flush.flusher import Phase
 from redraft.node.shards.context import ShardContext
 from redraft.scripting.library import Library
 

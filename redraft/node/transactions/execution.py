@@ -158,7 +158,7 @@ class Execution:
         shard = watcher.shard_index
         self._use(shard)
         state = self._grants[shard].watches[watcher.id]
-        if watcher.watch_dirty or state.until_ms <= self.time_ms:
+        if watcher.watch.is_dirty or state.until_ms <= self.time_ms:
             return False
         return shard not in self._written or not any(
             self._call(shard, database, [WAS_CHANGED, key])[0] for database, key in state.keys

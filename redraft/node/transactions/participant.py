@@ -15,7 +15,7 @@ from redraft.keyspace.transactions import Prepared, encode_header
 from redraft.levels import TRANSACTIONS
 from redraft.node.clients.no_touch import enable_exemptions
 from redraft.node.forwarding.forwarder import HOLD_MS
-from redraft.node.replica.proxy_sessions import MAX_ANSWER_BYTES
+from redraft.node.replica.access.proxy_sessions import MAX_ANSWER_BYTES
 from redraft.node.shards.context import ShardContext
 from redraft.node.shards.services import NodeServices
 from redraft.node.transactions.availability import logged_slots
@@ -277,7 +277,7 @@ class Participant:
         session = watches.sessions.get(number if node == self._node.id else proxy.id if proxy else 0)
         if session is None or watches.must_abort(session, now_ms):
             return WatchState(0, [])
-        return WatchState(watches.until_ms(session, now_ms), sorted(session.watched))
+        return WatchState(watches.until_ms(session, now_ms), sorted(session.watch.keys))
 
     # Reading.
 

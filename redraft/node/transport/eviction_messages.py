@@ -1,4 +1,4 @@
-"""The messages with which nodes coordinate eviction (`node.replica.node_eviction`). Any of them may be lost."""
+"""The messages with which nodes coordinate eviction (`node.replica.memory.node_eviction`). Any of them may be lost."""
 
 from __future__ import annotations
 

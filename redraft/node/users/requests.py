@@ -17,8 +17,9 @@ from redraft.commands.command import Reply
 from redraft.errors import CommandError
 from redraft.node.admission.session_commands import CallContext
 from redraft.node.base.state import NodeState, ShardState
+from redraft.node.clients.blocked import Blocked
 from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.session import NO_REPLY, Blocked, Segment, Session
+from redraft.node.clients.session import NO_REPLY, Segment, Session
 from redraft.node.scripts.handover import HANDED_OVER
 from redraft.node.users.definitions import Users
 from redraft.node.users.editor import NOT_CHANGED, Changes, Edit, UserEditor, rules_of

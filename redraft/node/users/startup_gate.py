@@ -20,8 +20,9 @@ from redraft.ids import NO_NODE
 from redraft.levels import USERS
 from redraft.node.admission.access_control import AccessControl
 from redraft.node.base.state import NodeState, ShardState
+from redraft.node.clients.blocked import Blocked
 from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.session import NO_REPLY, Blocked, Session
+from redraft.node.clients.session import NO_REPLY, Session
 from redraft.node.peers.members import Members
 
 HOLD_NS = 1_500_000_000

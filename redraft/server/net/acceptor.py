@@ -92,7 +92,7 @@ class Acceptor:
         """Serve one end of a socket pair as an in-process client, which has all rights and is never redirected."""
         session = self._node.open_session(name, name, unix=True)
         self._node.policy.access.log_in(session, NODE_USER)
-        session.redirect = "proxy"
+        session.forwarding.redirect = "proxy"
         session.transport = connection = Connection(sock, session)
         self._connections[connection.fd] = connection
         self._epoll.register(connection.fd, select.EPOLLIN)
@@ -175,7 +175,7 @@ class Acceptor:
         if self._maybe_reject(handshake.socket, handshake.listener, handshake.peer):
             return None
         connection = self.open(handshake.socket, handshake.addresses, unix=False)
-        connection.session.encrypted = True
+        connection.session.details.encrypted = True
         return connection
 
     def housekeep(self) -> list[Connection]:

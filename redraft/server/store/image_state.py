@@ -12,7 +12,7 @@ from msgspec import structs
 
 from redraft.errors import CorruptDataError
 from redraft.keyspace.transactions import EMPTY_LEDGER
-from redraft.node.replica.storage import ImageDigest
+from redraft.node.replica.flush.storage import ImageDigest
 from redraft.raft.messages import SnapshotMeta
 from redraft.shard.shard import FlushPoint
 from redraft.storage.image import Image

@@ -20,7 +20,7 @@ from redraft.errors import CorruptDataError, DiskFullError, StorageError
 from redraft.ids import FIRST_SHARD_GROUP, GroupId, Index
 from redraft.keyspace.cache.value_cache import NO_LIMIT
 from redraft.keyspace.keyspace import Keyspace
-from redraft.node.replica.storage import ImageDigest, ImageWriter, ShardStorage
+from redraft.node.replica.flush.storage import ImageDigest, ImageWriter, ShardStorage
 from redraft.raft.messages import NON_MEMBER, ConfState, SnapshotMeta
 from redraft.server.store.image_state import (
     check_snapshot,
@@ -64,7 +64,7 @@ EXPORT_PREFIX, SENDING_PREFIX = "copy-", "sending-"
 
 
 class DiskShardStorage:
-    """One shard's image and log; implements `node.replica.storage.ShardStorage`."""
+    """One shard's image and log; implements `node.replica.flush.storage.ShardStorage`."""
 
     def __init__(self, image: Image, store: LogStore, group: GroupId) -> None:
         self.image = image

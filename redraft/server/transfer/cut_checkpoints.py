@@ -25,7 +25,7 @@ from redraft.node.base.slot_map import shard_index_of
 from redraft.node.clients.session import Session
 from redraft.node.clients.sync_request import CUT_MISSED
 from redraft.node.node import Node
-from redraft.node.replica.flusher import Flusher, Phase
+from redraft.node.replica.flush.flusher import Flusher, Phase
 from redraft.node.transactions.cut import Cut
 from redraft.raft.messages import SnapshotMeta
 from redraft.server.store.image_state import verify_checkpoint

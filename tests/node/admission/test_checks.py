@@ -9,9 +9,10 @@ import pytest
 
 from redraft.commands.command import Command
 from redraft.errors import CommandError
-from redraft.node.clients.session import Origin, Session, SessionKind
+from redraft.node.clients.origin import Origin, SessionKind
+from redraft.node.clients.session import Session
 from redraft.node.loop.client_input import BATCHING_CLIENTS_PER_SHARD
-from redraft.node.replica.access import ShardAccess
+from redraft.node.replica.access.shard_access import ShardAccess
 from redraft.shard.batch import Transaction
 from support.fleet import Fleet, say
 from support.processes import ReplyError
@@ -42,7 +43,7 @@ CHUNKS = {
 
 def deny_secret(session: Session, command: Command, argv: list[bytes]) -> None:
     assert session.kind is SessionKind.CLIENT
-    if b"secret" in argv and session.name != b"trusted":
+    if b"secret" in argv and session.details.name != b"trusted":
         raise CommandError(str(DENIED))
 
 
@@ -87,7 +88,7 @@ def test_clients_that_would_share_a_batch_are_checked_separately(guarded: Fleet,
     for world in guarded.worlds.values():
         clients = [world.connect() for _ in range(BATCHING_CLIENTS_PER_SHARD * len(world.node.shards))]
         for client in clients[::2]:
-            client.session.name = b"trusted"
+            client.session.details.name = b"trusted"
         for client in clients:
             client.ask(*[f"{name} {key}" for key in ("secret", *KEYS)])
         guarded.settle()

@@ -12,7 +12,7 @@ import pytest
 from redraft.commands.all import TABLE
 from redraft.commands.errors import OUT_OF_MEMORY
 from redraft.commands.traits import WALKS_VALUES
-from redraft.node.replica.write_quota import NO_MEMORY, WriteQuota
+from redraft.node.replica.memory.write_quota import NO_MEMORY, WriteQuota
 from redraft.rdb import payload
 from redraft.resp import budget
 from redraft.server.store.shrink_flush import flush_if_shrunk
@@ -277,7 +277,7 @@ def test_metered_writes_behave_like_ordinary_ones(seed: int, monkeypatch: pytest
         return [*replies, world.connect().pipeline("DUMP a", "DUMP b", "DUMP c")]
 
     ordinary = history()
-    monkeypatch.setattr("redraft.node.replica.write_quota.UNCHECKED_BYTES", -1)
+    monkeypatch.setattr("redraft.node.replica.memory.write_quota.UNCHECKED_BYTES", -1)
     monkeypatch.setattr(WriteQuota, "_fits", lambda *_: False)
     assert history() == ordinary
 

@@ -83,7 +83,7 @@ def test_the_answers_to_a_cluster_client_add_up(monkeypatch):
     assert [count(fleet, node, LIBRARY) for node in fleet.worlds] == [1, 1, 1]
     assert count(fleet, 2) == count(fleet, 2, LIBRARY, "CLIENT REDIRECT PROXY") == earlier("PUBSUB NUMSUB room")[1] == 3
     for client in [client for world in fleet.worlds.values() for client in world.clients.values()]:
-        if client.session.library_name and not client.session.closed:
+        if client.session.details.library_name and not client.session.closed:
             client.hang_up()
     fleet.pass_time(600)
     assert count(fleet, 2, LIBRARY) == 3

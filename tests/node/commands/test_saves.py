@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from redraft.node.replica.flusher import Phase
+from redraft.node.replica.flush.flusher import Phase
 from support.processes import ReplyError
 from support.world import Client, World
 

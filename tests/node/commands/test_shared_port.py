@@ -50,7 +50,7 @@ class Server:
         """Connect to the shared port, and reach the given process."""
         world = self.fleet[node]
         client = world.connect(f"127.0.0.1:{node}00{len(world.clients)}")
-        client.session.local_address = f"127.0.0.1:{SHARED_PORT}"
+        client.session.details.local_address = f"127.0.0.1:{SHARED_PORT}"
         return client
 
     def say(self, client: Client, *lines: str) -> list[Any]:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 import zlib
+from operator import attrgetter
 from random import Random
 from typing import Any
 
@@ -88,13 +89,13 @@ def shown(reply: Any) -> Any:
 def seen(session: Session) -> dict[str, Any]:
     """Return the session state visible to CLIENT INFO and later commands."""
     names = (
-        "name", "library_name", "library_version", "user", "authenticated", "database", "protocol", "flags", "monitor",
-        "reply_mode", "multi_failed", "reads_stale", "on_unknown_outcome", "fast_path", "close_after_reply", "killed",
-        "closed",
+        "details.name", "details.library_name", "details.library_version", "user", "authenticated", "database",
+        "protocol", "flags", "monitor", "reply_mode", "multi_failed", "reads_stale", "forwarding.on_unknown_outcome",
+        "fast_path", "close_after_reply", "killed", "closed",
     )  # fmt: skip
-    found = {name: getattr(session, name) for name in names}
+    found = {name: attrgetter(name)(session) for name in names}
     found["multi"] = None if session.multi is None else [argv for _, argv in session.multi]
-    found["watched"] = bool(session.watched) or session.watches_remotely
+    found["watched"] = bool(session.watch.keys) or session.watch.is_remote
     found["last"] = session.last_command and session.last_command.name
     return found
 
@@ -228,7 +229,7 @@ def test_a_transaction_acts_on_its_own_session_node_and_selected_databases(fleet
     ]  # fmt: skip
     assert replies[15] == {}, "in the protocol that is spoken at the end"
     session = client.session
-    assert (session.name, session.database, session.protocol, session.reads_stale) == (b"me", 0, 3, True)
+    assert (session.details.name, session.database, session.protocol, session.reads_stale) == (b"me", 0, 3, True)
     assert [world.node.settings.slowlog_max_len for world in fleet.worlds.values()] == [128, 7, 128]
     keyspace = fleet[1].node.shards[0].shard.keyspace
     assert [keyspace.database(number).peek(b"k") for number in range(3)] == [b"0", bytearray(b"1x"), None]

@@ -52,7 +52,7 @@ def test_a_leader_without_outbound_links_survives_replying_to_a_proxy_session() 
 def test_replies_too_large_for_a_frame_become_one_error_per_command(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("redraft.node.replica.proxy_sessions.MAX_ANSWER_BYTES", 100)
+    monkeypatch.setattr("redraft.node.replica.access.proxy_sessions.MAX_ANSWER_BYTES", 100)
     fleet = Fleet()
     fleet.elect()
     client = fleet[2].connect()

@@ -6,7 +6,7 @@ import pytest
 
 from redraft.error_codes import NO_LEADER, NOT_PROPOSED, UNKNOWN_OUTCOME
 from redraft.node.forwarding.forwarder import HOLD_MS
-from redraft.node.replica.blocking import FOLLOW_MS
+from redraft.node.replica.access.blocking import FOLLOW_MS
 from support.fleet import RAFT_TICK_MS, Fleet, say
 from support.processes import ReplyError
 from support.shards import know_each_other

@@ -9,7 +9,7 @@ import pytest
 from redraft.errors import DiskFullError
 from redraft.node.base.process_info import NoProcess, StoreNeeds
 from redraft.node.loop.disk_quota import MAX_STALL_MS
-from redraft.node.replica.flusher import MAX_RECLAIM_MS
+from redraft.node.replica.flush.flusher import MAX_RECLAIM_MS
 from redraft.raft.messages import SnapshotMeta
 from redraft.shard.entry import pack
 from support.fleet import RAFT_TICK_MS, Fleet, say

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from redraft.ids import SLOT_COUNT
-from redraft.node.replica import proxy_sessions
+from redraft.node.replica.access import proxy_sessions
 from redraft.node.routing import pipeline_batcher
 from redraft.shard.entry import pack_all
 from redraft.shard.executor import Executor

@@ -245,7 +245,7 @@ def test_a_watch_may_end_while_a_script_takes_long(line: bytes) -> None:
     )
     world.clock.look_ns = 1_000_000
     assert client("EVAL", "for i = 1, 1e5 do end return redis.call('INCR', 'k')", 0) == 1
-    assert not session.watched
+    assert not session.watch.keys
     world.node.check()
 
 

@@ -143,7 +143,7 @@ def test_tls_clients_get_tls_ports_when_peers_use_plaintext() -> None:
         world.node.settings.tls_port = 8000 + node
     fleet.pass_time(100)
     plain, secure, asker = subscriber(fleet, 3), subscriber(fleet, 3), fleet[3].connect()
-    secure.session.local_address = asker.session.local_address = "10.0.0.3:8003"
+    secure.session.details.local_address = asker.session.details.local_address = "10.0.0.3:8003"
     assert master_of(asker) == address(1, 8001)
     fleet.pass_time(100)
     say(fleet, fleet[1].connect(), "REDRAFT TRANSFER 2")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from redraft.keyspace.transactions import TransactionHeader, encode_header, missing_commits
-from redraft.node.replica import flush_queue
+from redraft.node.replica.flush import flush_queue
 from redraft.shard.entry import encode, pack
 from support.cross_shard import LAYOUTS, A, B, C, D, sharded_fleet
 from support.fleet import deaf, say

@@ -358,7 +358,7 @@ async def test_commands_work_over_tls_and_plaintext(house: House, authority: Aut
         assert await over_tls.receive_some() == b"+PONG\r\n"
         await plain.send_all(b"PING\r\n")
         assert await plain.receive_some() == b"+PONG\r\n"
-    assert [session.encrypted for session in house.world.node.registry.clients.values()] == [True, False]
+    assert [session.details.encrypted for session in house.world.node.registry.clients.values()] == [True, False]
     await over_tls.aclose()
     await until(lambda: len(house.world.node.registry.clients) == 1)
     house.stop()

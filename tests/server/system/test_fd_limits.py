@@ -13,7 +13,7 @@ import pytest
 
 from redraft.config.settings import Settings
 from redraft.errors import CommandError
-from redraft.node.replica.flush_queue import MAX_FLUSHES
+from redraft.node.replica.flush.flush_queue import MAX_FLUSHES
 from redraft.server.process_info import SystemProcess
 from redraft.server.system import fd_limits
 from redraft.server.system.fd_limits import apply_fd_limits

@@ -19,8 +19,9 @@ from redraft.commands.command import Command, Reply
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE, NodeId
 from redraft.node.base.slot_map import shard_index_of
-from redraft.node.clients.session import NO_REPLY, Blocked, Session
-from redraft.node.replica.blocking import TOKEN_BITS
+from redraft.node.clients.blocked import Blocked
+from redraft.node.clients.session import NO_REPLY, Session
+from redraft.node.replica.access.blocking import TOKEN_BITS
 from redraft.node.shards.context import ShardContext
 from redraft.node.shards.services import NodeServices
 from redraft.node.transactions.blocking.operation import TryOperation, Wait
@@ -53,7 +54,7 @@ class CrossShardWaits:
 
     def start(self, session: Session, command: Command, argv: list[bytes]) -> None:
         """Execute a blocking command. The session must have no pending write."""
-        began_ms, session.wait_began_ms = session.wait_began_ms, 0
+        began_ms, session.forwarding.wait_began_ms = session.forwarding.wait_began_ms, 0
         try:
             call = parse_blocking(argv)
         except CommandError as error:

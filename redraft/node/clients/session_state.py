@@ -1,0 +1,65 @@
+"""The parts of a session's state that an ordinary local command does not use."""
+
+from __future__ import annotations
+
+from typing import Generic, TypeVar
+
+import msgspec
+
+from redraft.node.transport.link_state import Hello
+from redraft.shard.batch import Batch
+
+SessionT = TypeVar("SessionT")
+
+
+class ConnectionDetails(msgspec.Struct, eq=False):
+    """How a client or peer connected, and how it has identified itself."""
+
+    local_address: str
+    unix: bool
+    connected_ms: int
+    """The monotonic time at which it connected."""
+    encrypted: bool = False
+    """Whether the connection uses TLS."""
+    name: bytes = b""
+    library_name: bytes = b""
+    library_version: bytes = b""
+    hello: Hello | None = None
+    """The hello of a peer that has not authenticated yet."""
+
+
+class WatchState(msgspec.Struct, Generic[SessionT], eq=False):
+    """What a session's next EXEC depends on."""
+
+    keys: set[tuple[int, bytes]] = set()
+    """The keys that this node watches, with their databases."""
+    is_remote: bool = False
+    """Whether WATCH was forwarded, so that the leader watches the keys."""
+    is_dirty: bool = False
+    """Whether a watched key was changed."""
+    suspect: Batch | None = None
+    """The last batch, perhaps not yet applied, with a write aimed at a watched key."""
+    sub_sessions: tuple[SessionT, ...] = ()
+    """The sub-sessions that watch keys in further shards (`node.routing.spanning_watches`)."""
+
+    def is_active(self) -> bool:
+        """Whether EXEC depends on watches in the session's own shard, `Session.shard_index`."""
+        return bool(self.keys) or self.is_remote or self.is_dirty
+
+
+class ForwardingState(msgspec.Struct, eq=False):
+    """What a session, or its proxy session, needs for commands whose shard another node leads."""
+
+    redirect: str = ""
+    """Whether they are forwarded or redirected (CLIENT REDIRECT); empty to use the node's setting."""
+    redirected_ms: int = -1
+    """The monotonic time of the last MOVED redirect; -1 if never."""
+    on_unknown_outcome: str = ""
+    """Whether leader loss returns an error or closes the connection (CLIENT ON-UNKNOWN-OUTCOME); empty to use the
+    node's setting."""
+    shards: tuple[int, ...] = ()
+    """The indexes of the shards to which it forwarded commands. Only their leaders can have a proxy session."""
+    wait_began_ms: int = 0
+    """When the next command first blocked, on the replicated clock, if under an earlier leader; otherwise 0."""
+    wait_token: int = 0
+    """For a proxy session, the wait token that the origin node assigned to the next command; 0 for none."""

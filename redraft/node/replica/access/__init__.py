@@ -1,0 +1,1 @@
+"""How commands reach a replica's keys, and what they wait for: watches, blocking, expiry and cold values."""

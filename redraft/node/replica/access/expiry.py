@@ -1,0 +1,167 @@
+"""Active expiry: deletes keys as fast as they expire.
+
+A key becomes invisible to readers at its deadline (`shard.read_clock`), so deletion only frees its memory. The leader
+proposes one entry per *cycle*, which deletes expired keys in deadline order, identically on every replica. A cycle
+covers up to `MAX_KEYS` keys, or fewer if the last one exceeded `SLICE_NS`. Once it is applied, the next follows
+immediately if expired keys remain, and otherwise after `INTERVAL_MS`. If clients add more keys with a TTL than that
+between cycles, a cycle covers 25% more than they added. That costs less than their writes did, and prevents a backlog.
+
+The size of a cycle is also its budget for expired hash fields (`commands.field_expiry`). If the disk is slow, the cycle
+waits until its cold hashes have been prefetched.
+
+With `active-expire` off, only expired idempotency records trigger a cycle, because clients cannot delete them and they
+count against `once-limit`. That cycle also deletes the expired keys of database 0.
+
+Invariant: each database has at most one cycle in flight.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+
+from redraft.commands.field_expiry import cold_hashes
+from redraft.node.base.state import NodeState, ShardState
+from redraft.node.clients.pause import Pause
+from redraft.node.replica.access.prefetcher import Prefetcher
+from redraft.shard.batch import Batch
+from redraft.slots import key_slot
+
+INTERVAL_MS = 10
+"""The interval between checks for expired keys while there is no backlog."""
+MIN_KEYS = 200
+"""The minimum size of a cycle, since more keys will have expired by the time it is applied."""
+MAX_KEYS = 1000
+MIN_FIELDS = 500
+"""The minimum size of a cycle with expired fields, about 2 ms of work."""
+MAX_FIELDS = 5000
+"""The largest cycle that new field TTLs can cause."""
+SLICE_NS = 4_000_000
+"""The target duration of a cycle, during which no client is served."""
+
+
+class ActiveExpiry:
+    """Deletes expired keys while this node is the ready leader (`leadership`)."""
+
+    def __init__(self, node: NodeState[ShardState], state: ShardState, pause: Pause, prefetcher: Prefetcher) -> None:
+        self._node = node
+        self._state = state
+        self._shard = state.shard
+        self._pause = pause
+        self._prefetcher = prefetcher
+        self._prefetching: set[int] = set()
+        """The databases whose next cycle waits for cold hashes."""
+        self._prefetched: set[int] = set()
+        """Those whose next cycle has waited already."""
+        self._proposed_ms: dict[int, int] = {}
+        """The leader's clock at each database's last cycle."""
+        self._checked_ms = node.steady_ms
+        self._behind: set[int] = set()
+        """The databases with more expired keys than their last cycle covers."""
+        self._volatile_keys: dict[int, int] = {}
+        """Each database's count of keys with a TTL at the last check, minus those that its cycle deletes."""
+        self._in_flight: dict[int, Batch] = {}
+        """The batch that contains each database's last cycle."""
+        command = node.table.find(b"redraft|reap")
+        assert command is not None
+        self._command = command
+        self._max_keys = MAX_KEYS
+        """The key limit per cycle, unless clients have added more since the last one."""
+        self._cycle_keys = 0
+        """The size of the last cycle."""
+        self._measured_ns = command.nanoseconds
+        """The total duration of all cycles when `_max_keys` was last computed."""
+
+    def is_behind(self) -> bool:
+        """Whether a database has a backlog of expired keys and no cycle in flight."""
+        return bool(self._behind) and any(not self._is_in_flight(number) for number in self._behind)
+
+    def step(self) -> None:
+        """Propose a cycle for each database with expired keys; called every tick."""
+        node = self._node
+        if node.steady_ms - self._checked_ms < INTERVAL_MS and not self.is_behind():
+            return
+        if not self._may_expire():
+            self._behind.clear()
+            self._volatile_keys.clear()
+            return
+        self._checked_ms = node.steady_ms
+        clock_ms = self._shard.read_clock.clock_ms
+        databases = self._shard.keyspace.databases
+        self._behind.intersection_update(databases)  # a reloaded keyspace omits empty databases
+        for number, database in databases.items():
+            if self._is_in_flight(number):
+                continue
+            # A cycle in any database also deletes expired idempotency records.
+            has_keys_to_remove = node.settings.active_expire and database.needs_expiry(clock_ms)
+            if has_keys_to_remove or (not number and self._shard.keyspace.idempotency_records.has_expired(clock_ms)):
+                if not self._prefetch(number, clock_ms):
+                    self.propose_cycle(number)
+            else:
+                database.field_deadlines.added_work = 0
+                self._behind.discard(number)
+                if database.deadlines:
+                    self._volatile_keys[number] = len(database.deadlines)
+
+    def _prefetch(self, number: int, clock_ms: int) -> bool:
+        """Start reading the cold hashes of a database's next cycle, and return whether the cycle must wait."""
+        if self._prefetcher.is_active and number not in self._prefetched:
+            keys = cold_hashes(self._shard.keyspace.database(number), clock_ms, max(MIN_FIELDS, self._max_keys))
+            if self._prefetcher.defers(keys, partial(self._on_prefetched, number)):
+                self._prefetching.add(number)
+        return number in self._prefetching
+
+    def _on_prefetched(self, number: int) -> None:
+        self._prefetching.remove(number)
+        self._prefetched.add(number)
+        self._behind.add(number)
+        self._state.activate()
+
+    def _may_expire(self) -> bool:
+        return self._state.is_ready_leader and not self._pause.is_active
+
+    def _is_in_flight(self, number: int) -> bool:
+        batch = self._in_flight.get(number)
+        return (batch is not None and not batch.applied) or number in self._prefetching
+
+    def propose_cycle(self, number: int) -> Batch:
+        """Propose the removal of a database's expired keys, and return its batch. While clients are paused nothing is
+        removed, and the entry only advances the time."""
+        self._measure()
+        database = self._shard.keyspace.database(number)
+        due, held = database.count_expired(self._shard.read_clock.clock_ms), len(database.deadlines)
+        added = held - self._volatile_keys.get(number, held)
+        key_count = min(max(due, MIN_KEYS), max(self._max_keys, added + added // 4))
+        field_count, has_field_backlog = self._plan_fields(number)
+        count = 0 if self._pause.is_active else max(key_count, field_count)
+        self._volatile_keys[number] = held - min(due, count)
+        self._cycle_keys = count
+        if due > count + MIN_KEYS or has_field_backlog:
+            self._behind.add(number)
+        else:
+            self._behind.discard(number)
+        batch = self._shard.add_write(None, self._command, [b"REDRAFT", b"REAP", b"%d" % count], number)
+        self._in_flight[number] = batch
+        return batch
+
+    def _plan_fields(self, number: int) -> tuple[int, bool]:
+        """Return the cycle size that hash fields need, and whether the last cycle left expired ones behind."""
+        keyspace, clock_ms = self._shard.keyspace, self._shard.read_clock.clock_ms
+        fields = keyspace.database(number).field_deadlines
+        added, fields.added_work = fields.added_work, 0
+        last_ms, self._proposed_ms[number] = self._proposed_ms.get(number, 0), clock_ms
+        self._prefetched.discard(number)
+        if not fields.has_expired(clock_ms):
+            return 0, False
+        oldest, ownership = next(fields.firsts.index.due(last_ms), None), keyspace.ownership
+        has_backlog = oldest is not None and not (ownership is not None and ownership.is_sealed(key_slot(oldest)))
+        return max(MIN_FIELDS, self._max_keys, min(MAX_FIELDS, added + added // 4)), has_backlog
+
+    def _measure(self) -> None:
+        """Adapt the cycle size to the time spent on expiry since the last proposal."""
+        took_ns = self._command.nanoseconds - self._measured_ns
+        self._measured_ns = self._command.nanoseconds
+        if took_ns > SLICE_NS:
+            keys = max(self._max_keys, self._cycle_keys) * SLICE_NS // took_ns
+            self._max_keys = min(max(MIN_KEYS, keys), MAX_KEYS)
+        elif self._behind:
+            self._max_keys = min(MAX_KEYS, self._max_keys + MIN_KEYS // 4)

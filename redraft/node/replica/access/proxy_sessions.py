@@ -1,0 +1,118 @@
+"""Sessions in which a shard's leader executes the commands that other nodes forward for their clients."""
+
+from __future__ import annotations
+
+from redraft.acl.user import DEFAULT_USER
+from redraft.error_codes import TOO_LARGE_TO_FORWARD
+from redraft.errors import CommandError
+from redraft.ids import GroupId, NodeId
+from redraft.node.base.state import NodeState, ShardState
+from redraft.node.clients.internal_sessions import new_internal_session
+from redraft.node.clients.origin import Origin, SessionKind
+from redraft.node.clients.registry import SessionRegistry
+from redraft.node.clients.session import Session
+from redraft.node.peers.inbound import MAX_FRAME_BYTES
+from redraft.node.transport.outbox import Answer, Outbox, Request, refusal
+from redraft.resp.encoder import encode
+from redraft.resp.parser import Limits, RequestParser
+
+MAX_ANSWER_BYTES = 1 << 30
+"""The limit for the replies to one request, since they travel in one frame."""
+NO_LIMITS = Limits(max_bulk_bytes=MAX_FRAME_BYTES, query_buffer_limit=MAX_FRAME_BYTES)
+"""Limits are checked by the node that has the client: this node's settings may differ."""
+
+
+def _too_large(request: Request) -> bytes:
+    count = 1 if request.transaction else len(RequestParser(NO_LIMITS).feed(request.commands))
+    return encode(CommandError(TOO_LARGE_TO_FORWARD), request.protocol) * count
+
+
+class ProxySessions:
+    """The proxy sessions of one shard, and the request that each has yet to answer."""
+
+    def __init__(
+        self, node: NodeState[ShardState], state: ShardState, registry: SessionRegistry, peers: Outbox
+    ) -> None:
+        self._node = node
+        self._state = state
+        self._shard = state.shard
+        self._registry = registry
+        self._peers = peers
+        self.sessions: dict[tuple[NodeId, int], Session] = {}
+        self.unanswered: dict[Session, tuple[NodeId, Request]] = {}
+        """Proxy sessions with an outstanding request."""
+        self._spanning: dict[Session, dict[bytes, list[int]]] = {}
+
+    def report_spanning(self, session: Session, scripts: dict[bytes, list[int]]) -> None:
+        """If a session is a proxy, name these scripts in its response (`Answer.spanning_scripts`)."""
+        if session in self.unanswered:
+            self._spanning.setdefault(session, {}).update(scripts)
+
+    def __len__(self) -> int:
+        return len(self.sessions)
+
+    def open(self, sender: NodeId, number: int) -> Session:
+        proxy = self.sessions.get((sender, number))
+        if proxy is None:
+            origin = Origin(sender, number, DEFAULT_USER)  # until a request names another user
+            proxy = new_internal_session(self._registry, SessionKind.PROXY, origin, self._node.steady_ms, NO_LIMITS)
+            proxy.shard_index = self._state.shard_index
+            self.sessions[sender, number] = proxy
+            self._registry.proxies[proxy] = self._send_answer
+        return proxy
+
+    def refuse(self, proxy: Session, began_ms: int = 0) -> bool:
+        """Refuse a request that has had no effect, so that its sender retries. Returns False unless the session is a
+        proxy with an outstanding request. `began_ms` is the start of its wait, if it had blocked."""
+        if proxy not in self.unanswered:
+            return False
+        sender, request = self.unanswered[proxy]
+        self._peers.send_answer(sender, refusal(request, began_ms))
+        self._registry.release(proxy)
+        has_watches = bool(proxy.watch.keys) or proxy.watch.is_dirty
+        self.close(sender, request.session)
+        if has_watches and self._shard.raft.leader is not None:  # the sender still relies on the watches
+            self.open(sender, request.session).watch.is_dirty = True
+        return True
+
+    def close(self, sender: NodeId, number: int) -> None:
+        """Close the proxy for a remote session."""
+        proxy = self.sessions.pop((sender, number), None)
+        if proxy is not None:
+            del self._registry.proxies[proxy]
+            self.unanswered.pop(proxy, None)
+            self._spanning.pop(proxy, None)
+            self._registry.close(proxy)
+
+    def _send_answer(self, proxy: Session) -> None:
+        """Send a proxy session's replies if its request is complete."""
+        if proxy in self.unanswered and proxy.is_done():
+            sender, request = self.unanswered.pop(proxy)
+            size = sum(map(len, proxy.out))
+            data = b"".join(proxy.out) if size <= MAX_ANSWER_BYTES else _too_large(request)
+            proxy.out.clear()
+            self._peers.send_answer(sender, self._answer(proxy, request, data))
+            if self._shard.raft.leader is None:
+                # Otherwise its watches would appear valid when this node becomes leader again.
+                self.close(sender, request.session)
+
+    def _answer(self, proxy: Session, request: Request, data: bytes) -> Answer:
+        """Build the reply to an executed request. A write that followed its key to another shard also advances this
+        shard's write index past the seal: a node that has not applied the seal would read the old copy."""
+        written, group = proxy.written, request.group
+        elsewhere: tuple[tuple[GroupId, int], ...] = ()
+        if len(written) > 1:
+            elsewhere = tuple((other, written.pop(other)) for other in sorted(written) if other != group)
+            written[group] = max(written[group], self._shard.applied.index)
+        spanning = self._spanning.pop(proxy, None)
+        return Answer(
+            request.session, request.number, data, False, written[group], group, elsewhere, spanning_scripts=spanning
+        )
+
+    def check(self) -> None:
+        """Assert the invariants."""
+        for proxy in self.sessions.values():
+            proxy.check()
+            assert proxy.kind is SessionKind.PROXY
+            assert proxy in self.unanswered or not proxy.out
+        assert all(proxy in self.sessions.values() for proxy in self.unanswered)

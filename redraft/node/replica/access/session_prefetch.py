@@ -1,0 +1,89 @@
+"""Makes a session wait, with its commands in its backlog, until their cold values are staged.
+
+The commands are then routed again like new input, so they get a new read permit and follow their slot or leader.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from itertools import chain, islice
+
+from redraft.commands.command import Command
+from redraft.commands.table import CommandTable
+from redraft.commands.traits import EXECUTES_QUEUE
+from redraft.keyspace.cold.store import ColdKey
+from redraft.node.clients.blocked import Blocked
+from redraft.node.clients.registry import SessionRegistry
+from redraft.node.clients.session import Session
+from redraft.node.replica.access.prefetcher import LOOKAHEAD_BYTES, Prefetcher
+from redraft.shard import cold_keys
+from redraft.shard.shard import Shard
+
+MAX_LOOKAHEAD_CALLS = 1000
+
+
+class SessionPrefetch:
+    """Prefetches for the client commands of one shard."""
+
+    def __init__(self, shard: Shard, table: CommandTable, registry: SessionRegistry, prefetcher: Prefetcher) -> None:
+        self._shard = shard
+        self._table = table
+        self._registry = registry
+        self._prefetcher = prefetcher
+
+    @property
+    def is_active(self) -> bool:
+        """Whether any command may have to wait."""
+        return self._prefetcher.is_active
+
+    def must_wait(self, command: Command, argvs: list[list[bytes]], database: int) -> bool:
+        """Whether a run of calls would read from a slow disk, and so must go through the dispatcher."""
+        return self._prefetcher.is_active and not all(
+            cold.is_staged()
+            for argv in argvs
+            for cold in cold_keys.of_call(self._shard.keyspace, command, argv, database)
+        )
+
+    def admit(self, session: Session, commands: list[list[bytes]]) -> int:
+        """Return how many of the commands may be dispatched now. If none, the session will be resumed."""
+        prefetched, session.prefetched = session.prefetched, None
+        if not (self._prefetcher.latency.is_slow and session.authenticated):
+            return len(commands)
+        if prefetched is not None and prefetched[0] == commands[0]:
+            return prefetched[1]
+        keys, count = self._look_ahead(session, commands)
+        if not keys:
+            return count
+        if session.segments:  # it resumes after its pending writes, which could not be requeued if it were blocked
+            return 0 if self._prefetcher.defers(keys, lambda: None) else count
+        blocked = Blocked("disk")
+        if not self._prefetcher.defers(keys, partial(self._resume, session, blocked)):
+            return count
+        session.prefetched = commands[0], count
+        self._registry.block(session, blocked)
+        return 0
+
+    def _look_ahead(self, session: Session, commands: list[list[bytes]]) -> tuple[list[ColdKey], int]:
+        """The cold keys of the leading commands, and the number of those commands."""
+        commands = commands[:MAX_LOOKAHEAD_CALLS]
+        queued: list[list[bytes]] = []
+        if session.multi is not None:
+            called = [cold_keys.command_of(self._table, argv) for argv in commands]
+            if any(each is not None and EXECUTES_QUEUE in each.traits for each in called):
+                queued = [argv for _, argv in session.multi]
+        found = cold_keys.of_calls(self._shard.keyspace, self._table, queued + commands, session.database)
+        keys = list(chain.from_iterable(islice(found, len(queued)))) if queued else []
+        size = 0
+        for position, needed in enumerate(found):
+            if size >= LOOKAHEAD_BYTES:
+                return keys, position
+            for cold in needed:
+                keys.append(cold)
+                size += cold.size_bytes
+        return keys, len(commands)
+
+    def _resume(self, session: Session, blocked: Blocked) -> None:
+        if session.blocked is blocked:
+            self._registry.release(session)
+            self._registry.outgoing[session] = None
+            self._registry.resume(session)

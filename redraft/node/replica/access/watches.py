@@ -1,0 +1,259 @@
+"""WATCH: tracks watched keys and decides when EXEC must abort.
+
+EXEC must abort if a watched key changes between WATCH and EXEC's position in the log. Applied changes are known
+exactly, because the keyspace calls `on_write` before each one. The effect of unapplied writes is unknown, so a write
+that targets a watched key marks its batch as suspect, and EXEC aborts while that batch is unapplied. Such a spurious
+abort is safe, since the client retries, and requires a truly concurrent write. No key versions are stored, and there is
+no cost without watchers.
+
+An expired key counts as absent. Deleting a key that had expired before WATCH is no change, and neither is FLUSHDB or
+SWAPDB for an absent key, unless the key exists at EXEC. So a key that SWAPDB brought in and that has expired by then is
+no change either. A key that expires before the entry gets its timestamp does abort EXEC (`until_ms`). So does a
+hash field that expires after WATCH.
+
+A script's writes are known exactly after speculative execution (`on_speculated`). An EXEC that arrives earlier and
+follows the script in the same batch is decided during that execution (`shard.batch.Transaction.watched`).
+
+Invariants: `watchers` and each session's `watched` mirror each other; the keyspace is observed exactly while any key is
+watched.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from redraft.commands import errors
+from redraft.commands.command import Command, Kind
+from redraft.commands.footprint import footprint
+from redraft.commands.scopes import Scope, covers
+from redraft.commands.table import CommandTable
+from redraft.errors import CommandError
+from redraft.keyspace.cold.store import ColdReadError
+from redraft.keyspace.database import Database
+from redraft.node.base.events import Event
+from redraft.shard import entry
+from redraft.shard.batch import NEVER_MS, Batch
+
+if TYPE_CHECKING:
+    from redraft.keyspace.keyspace import Keyspace
+    from redraft.keyspace.waiters import DbKey
+    from redraft.node.clients.session import Session
+
+
+class KeyState(enum.Enum):
+    """Whether a watched key had expired already when the watch began."""
+
+    NORMAL = "plain"
+    EXPIRED = "due"
+    """The key had expired before WATCH."""
+    GONE = "gone"
+    """The key had expired, and has since been deleted or set again."""
+
+
+@dataclass(slots=True)
+class Watch:
+    """One session's watch of one key."""
+
+    generation: int
+    """The generation of the database when the watch began."""
+    key: KeyState
+    began_ms: int
+
+
+class Watches:
+    """The watched keys of one shard."""
+
+    def __init__(self, keyspace: Keyspace, table: CommandTable, unapplied: Callable[[], Iterable[Batch]]) -> None:
+        self._unapplied = unapplied
+        self._keyspace = keyspace
+        self._table = table
+        self.watchers: dict[tuple[int, bytes], dict[Session, Watch]] = {}
+        """(database, key) → its watchers."""
+        self.sessions: dict[int, Session] = {}
+        """The watchers by id."""
+        self.sub_watches_ended: Event[[Session]] = Event()
+        """A session that has `sub_watchers` stopped watching."""
+
+    def attach(self, keyspace: Keyspace) -> None:
+        """Switch to a reloaded keyspace."""
+        self._keyspace = keyspace
+        if self.watchers:
+            keyspace.observe(self)
+
+    def watch(self, session: Session, database: int, key: bytes, now_ms: int) -> None:
+        """Start watching a key."""
+        db_key = (database, key)
+        if db_key in session.watch.keys:
+            return
+        db = self._keyspace.maybe_database(database)
+        if db is None:
+            raise CommandError(errors.DB_INDEX_OUT_OF_RANGE)
+        state = KeyState.EXPIRED if key in db and not db.exists(key, now_ms) else KeyState.NORMAL
+        if not self.watchers:
+            self._keyspace.observe(self)
+        session.watch.keys.add(db_key)
+        self.sessions[session.id] = session
+        self.watchers.setdefault(db_key, {})[session] = Watch(db.generation, state, now_ms)
+        for batch in self._unapplied():
+            # A write that was proposed before and is not applied yet may change the key after the client has read it.
+            if self._may_change(batch, db_key):
+                session.watch.suspect = batch
+
+    def unwatch(self, session: Session) -> None:
+        """Remove all watches of a session and reset its conflict state."""
+        for db_key in session.watch.keys:
+            sessions = self.watchers[db_key]
+            del sessions[session]
+            if not sessions:
+                del self.watchers[db_key]
+        if session.watch.keys and not self.watchers:
+            self._keyspace.stop_observing(self)
+        session.watch.keys.clear()
+        self.sessions.pop(session.id, None)
+        session.watch.is_remote = False
+        session.watch.is_dirty = False
+        session.watch.suspect = None
+        if session.watch.sub_sessions:
+            self.sub_watches_ended.emit(session)
+
+    def on_leadership_lost(self) -> None:
+        """Invalidate all watches, because this node no longer sees new writes as they are proposed."""
+        for sessions in self.watchers.values():
+            for session in sessions:
+                session.watch.is_dirty = True
+
+    def on_batched(self, command: Command, argv: list[bytes], database: int, batch: Batch) -> None:
+        """Mark a batch as suspect for the watchers of a write's keys. Called only while there are watchers."""
+        if command.is_speculative:
+            return  # its keys are known only after speculative execution
+        for scope in self._reached(footprint(command, argv, database).writes):
+            if scope[1] is None:
+                for session in self.sessions.values():
+                    if any(covers((scope,), db_key) for db_key in session.watch.keys):
+                        session.watch.suspect = batch
+            elif scope in self.watchers:
+                for session in self.watchers[scope]:
+                    session.watch.suspect = batch
+
+    def on_speculated(self, batch: Batch) -> None:
+        """Mark a batch as suspect for the watchers of the keys that its speculative execution changed."""
+        assert batch.touched is not None
+        for db_key, sessions in self.watchers.items():
+            if batch.touched.has_touched(db_key):
+                for session in sessions:
+                    session.watch.suspect = batch
+
+    def _may_change(self, batch: Batch, db_key: DbKey) -> bool:
+        """Whether a batch that is still to be applied may change a key."""
+        if batch.touched is not None and batch.touched.has_touched(db_key):
+            return True  # commands after the last script were not executed speculatively; see below
+        for run in batch.items:
+            for step, arguments, number in run.calls():
+                if step.kind is not Kind.DATA_WRITE or step.is_speculative:
+                    continue  # `on_speculated` handles scripts
+                if covers(self._reached(footprint(step, arguments, number).writes), db_key):
+                    return True
+        return False
+
+    def targets_of(self, data: bytes) -> set[Scope]:
+        """What an entry may change if it is applied next."""
+        found: list[Scope] = []
+        for database, argv in entry.commands(data):
+            found += footprint(self._table.lookup_logged(argv), argv, database).writes
+        return set(self._reached(found))
+
+    def _reached(self, written: Sequence[Scope]) -> Sequence[Scope]:
+        """These scopes, and the keys that blocked commands may change in turn (a BLMOVE's destination)."""
+        waiters = self._keyspace.waiters
+        if not waiters:
+            return written
+        reached = dict.fromkeys(written)
+        queue = list(reached)
+        while queue:
+            database, key = queue.pop()
+            if database is None or key is None:
+                continue  # a blocked command stays within its database
+            for waiter in waiters.at((database, key)):
+                for scope in footprint(self._table.lookup_logged(waiter.argv), waiter.argv, database).writes:
+                    if scope not in reached:
+                        reached[scope] = None
+                        queue.append(scope)
+        return list(reached)
+
+    def must_abort(self, session: Session, now_ms: int) -> bool:
+        """Whether the session's EXEC must abort."""
+        if session.watch.is_dirty:
+            return True
+        if session.watch.suspect is not None and (not session.watch.suspect.applied or self._may_unblock(session)):
+            return True
+        for database, key in session.watch.keys:
+            db = self._keyspace.database(database)
+            if key not in db:
+                continue
+            watch = self.watchers[database, key][session]
+            if db.exists(key, now_ms):
+                if watch.key is not KeyState.NORMAL or watch.generation != db.generation:
+                    return True
+                if db.field_deadlines.size and _next_field_deadline(db, key, watch.began_ms) <= now_ms:
+                    return True
+            elif watch.key is KeyState.NORMAL and watch.generation == db.generation:
+                return True  # otherwise SWAPDB brought in an already expired key
+        return False
+
+    def _may_unblock(self, session: Session) -> bool:
+        """Check the unapplied writes again: a command of the suspect batch may have blocked since they were batched,
+        and change a watched key when they serve it."""
+        return bool(self._keyspace.waiters) and any(
+            self._may_change(batch, db_key) for batch in self._unapplied() for db_key in session.watch.keys
+        )
+
+    def until_ms(self, session: Session, now_ms: int) -> int:
+        """The earliest deadline of the session's watched keys and their fields after now; NEVER_MS if none expires."""
+        found = NEVER_MS
+        for database, key in session.watch.keys:
+            db = self._keyspace.database(database)
+            if (deadline_ms := db.deadline(key)) is not None and deadline_ms > now_ms:
+                found = min(found, deadline_ms)
+            if db.field_deadlines.size and db.exists(key, now_ms):
+                found = min(found, _next_field_deadline(db, key, now_ms))
+        return found
+
+    def on_write(self, database: Database, key: bytes, told: bool) -> None:
+        """Invalidate the watches on a key that is about to change."""
+        if told:
+            self._invalidate(self._keyspace.number_of(database), key)
+
+    def on_replace(self, number: int) -> None:
+        """Invalidate the watches on existing keys of a database that is about to be replaced."""
+        database = self._keyspace.database(number)
+        for db_key in self.watchers:
+            if db_key[0] == number and db_key[1] in database:
+                self._invalidate(*db_key)
+
+    def _invalidate(self, number: int, key: bytes) -> None:
+        database = self._keyspace.database(number)
+        for session, watch in self.watchers.get((number, key), {}).items():
+            came_with_deadline = watch.generation != database.generation and database.deadline(key) is not None
+            if watch.key is KeyState.EXPIRED or (watch.key is KeyState.NORMAL and came_with_deadline):
+                watch.key = KeyState.GONE
+            else:
+                session.watch.is_dirty = True
+
+    def check(self) -> None:
+        """Assert the invariants."""
+        for db_key, sessions in self.watchers.items():
+            assert sessions
+            assert all(db_key in session.watch.keys for session in sessions)
+        assert (self in self._keyspace.observers) == bool(self.watchers)
+
+
+def _next_field_deadline(database: Database, key: bytes, after_ms: int) -> int:
+    """Like `FieldDeadlines.next_ms`, but reads a cold hash if that is needed for an exact answer."""
+    if database.field_deadlines.firsts.get(key, NEVER_MS) <= after_ms:
+        with suppress(ColdReadError):
+            database.peek(key)
+    return database.field_deadlines.next_ms(key, after_ms)

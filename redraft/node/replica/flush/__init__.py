@@ -1,0 +1,1 @@
+"""Keeping a replica's image current and intact, and bounding its log."""

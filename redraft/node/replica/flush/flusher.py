@@ -1,0 +1,586 @@
+"""Schedules and performs incremental flushes of the memtable to the image.
+
+A flush starts on request (SAVE, SHUTDOWN, DEBUG RELOAD), or when enough keys are dirty or enough has been logged. This
+bounds both the dirty set and the log replayed at restart. The phases are:
+
+    idle → writing   (about `SLICE_NS` per tick, more if keys become dirty faster than they are written)
+         → finishing (a background job fsyncs and ingests the file)
+         → idle      (the log is compacted up to the image's index, except what `log_retention` keeps)
+
+If the image is corrupt (`image_repair`), the next flush writes a complete new one.
+
+Migrated keys do not trigger a flush until the migration ends, because a restart can replay them from the log. After a
+split, unless the new shard is small, its first flush starts from a checkpoint of the source's local image, drops the
+other slots, and writes only the differences (`storage.checkpoint_writer`). The result is installed like a rebuilt
+image. Each replica decides this independently.
+
+A flush that runs out of disk space is undone: its keys are dirty again, and it is retried later. By then space may have
+been reclaimed, or the keys deleted. Writes wait after two failures, and are refused after three (`disk_quota`).
+
+Invariants: a shard has at most one flush in progress; the log is compacted only up to a durable image; a snapshot
+replaces the image only while no other thread uses it.
+"""
+
+from __future__ import annotations
+
+import enum
+import logging
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from typing import NamedTuple
+
+from redraft.errors import CorruptDataError, DiskFullError
+from redraft.ids import Index, NodeId
+from redraft.keyspace.cold.store import ColdReadError
+from redraft.keyspace.flush import Flush, large_unflushed_keys
+from redraft.node.base.events import Event
+from redraft.node.base.jobs import Jobs
+from redraft.node.base.state import NodeState, ShardState
+from redraft.node.replica.access.prefetcher import Prefetcher
+from redraft.node.replica.flush.flush_queue import FlushQueue
+from redraft.node.replica.flush.flush_reservation import DeferredWriter, FlushReservation
+from redraft.node.replica.flush.image_repair import ImageRepair
+from redraft.node.replica.flush.log_retention import LogRetention, ShardLog
+from redraft.node.replica.flush.storage import ImageWriter, ShardStorage
+from redraft.raft.messages import SnapshotMeta
+from redraft.shard.shard import FlushPoint
+
+log = logging.getLogger("redraft.flush")
+
+SLICE_NS = 1_000_000
+"""A flush's time budget per tick."""
+REST_SLICES = 3
+"""After a slice, ticks with input skip the flush for this many slices, unless it is falling behind. A tick that serves
+unpipelined clients is about as short as a slice, so a slice in each would halve their throughput."""
+RECOUNT_BYTES = 16 * 1024
+"""Dirty keys are counted again only after this many more bytes were logged, since that visits every database."""
+SLICE_UNITS = 64
+"""Units of work between clock checks."""
+RETRY_MS, RETRY_FACTOR = 500, 4
+"""A failed flush is retried after this time, plus this multiple of its duration once it is blocked."""
+MAX_RECLAIM_MS = 120_000
+"""The longest that a retry, and with it a write stall, waits for garbage to be reclaimed."""
+MAX_FAILURES = 3
+NAMED_KEYS = 5
+NO_ROOM = "no disk space to flush shard {}: free disk space, or delete the large keys that were changed last"
+
+
+class _Waiter(NamedTuple):
+    on_done: Callable[[], None]
+    on_failed: Callable[[str], None] | None
+
+
+class Phase(enum.Enum):
+    """The phase of a flush."""
+
+    IDLE = "idle"
+    WRITING = "writing"
+    FINISHING = "finishing"
+
+
+_IDLE, _WRITING = Phase.IDLE, Phase.WRITING  # tested in every tick, and an enum lookup costs as much as a call
+
+
+class Flusher:
+    """Runs the flushes of one shard."""
+
+    def __init__(
+        self,
+        node: NodeState[ShardState],
+        state: ShardState,
+        flush_queue: FlushQueue,
+        jobs: Jobs,
+        prefetcher: Prefetcher,
+        storage: ShardStorage,
+        retention: LogRetention,
+        repair: ImageRepair,
+    ) -> None:
+        self._node = node
+        self._state = state
+        self._shard = state.shard
+        self._flush_queue = flush_queue
+        self._jobs = jobs
+        self._prefetcher = prefetcher
+        self._is_prefetching = False
+        shard = self._shard
+        self._storage = storage
+        self.phase = Phase.IDLE
+        self.writer: ImageWriter | None = None
+        self._point: FlushPoint | None = None
+        self._wanted = False
+        self._is_queued = False
+        """Whether the shard is in the node's flush queue, either waiting or flushing."""
+        self._after_flush: list[_Waiter] = []
+        self._after_next_flush: list[_Waiter] = []
+        self.failures = 0
+        """The number of consecutive flushes that ran out of disk space."""
+        self._retry_ms = 0
+        """When the next attempt may begin; 0 if it may now."""
+        self._failed_round = 0
+        self.snapshot_pins: dict[NodeId, Index] = {}
+        """The index of the snapshot in transit to each node, which will need the log after it."""
+        self.repair = repair
+        repair.abandoned.subscribe(self._on_image_abandoned)
+        self._retention = retention
+        self._log = ShardLog(shard, self.snapshot_pins, storage.log_bytes, storage.compact_log, self._flush_early)
+        retention.add(self._log)
+        self.last_flush_ms = node.now_ms
+        self.last_duration_ms = 0
+        self._started_ns = self._rests_until_ms = 0
+        self.flushes: int = 0
+        self._seen_logged_bytes = 0
+        self._image_users = 0
+        """The number of background jobs that use the image, apart from the flush."""
+        self._error: CorruptDataError | DiskFullError | None = None
+        """The error that finishing the flush has met, if any."""
+        self.gap_end = Index(0)
+        """The index up to which the log must be compacted to remove a corrupt gap (`log_repair`); otherwise 0."""
+        self._is_rebuilding = False
+        """Whether the current flush is rebuilding a corrupt image."""
+        self._wants_rewrite = self._is_rewriting = False
+        """Whether the next flush, and the current one, replace an intact image."""
+        self._next_source: Flusher | None = None
+        """The shard that this one was split off, if the next flush is to begin with a checkpoint of its image."""
+        self._source: Flusher | None = None
+        """The shard whose checkpoint the current flush started from, if any."""
+        self.completing: Event[[]] = Event()
+        """A flush is about to be completed or forced, so any pending corruption must be reported now."""
+        self.rebuilding: Event[[]] = Event()
+        """Emitted in each step of the flush that rebuilds a corrupt image."""
+        self.rebuilt: Event[[]] = Event()
+        """A corrupt image was rebuilt from local data."""
+        self.reservation: FlushReservation | None = None
+        self._deferred = DeferredWriter()
+
+    def on_split_off(self, source: Flusher) -> None:
+        """Record that this shard was split from a local one. If it is large enough to need a flush, that flush starts
+        from the source's image."""
+        if self._shard.logged_bytes_since_flush >= self._node.settings.flush_log_bytes:
+            self._next_source = source
+
+    def request(
+        self, on_done: Callable[[], None] | None = None, on_failed: Callable[[str], None] | None = None
+    ) -> None:
+        """Request a flush of everything applied so far; `on_done` is called when it is durable. If the disk is full,
+        `on_failed` gets the reason; without it the request stays until a flush succeeds."""
+        if on_done is not None:
+            waiters = self._after_flush if self.phase is Phase.IDLE else self._after_next_flush
+            waiters.append(_Waiter(on_done, on_failed))
+        self._wanted = True
+
+    @property
+    def is_blocked(self) -> bool:
+        """Whether the flush does not fit even after reclaiming space, so that nothing should wait for it."""
+        return self.failures >= MAX_FAILURES
+
+    @property
+    def has_begun(self) -> bool:
+        """Whether a flush is running, or between two of its first attempts."""
+        return (self.phase is not Phase.IDLE or self.failures > 0) and not self.is_blocked
+
+    def retry_if_due(self) -> None:
+        """Start the next attempt of a flush that ran out of space, once garbage has been reclaimed."""
+        if not self._retry_ms:
+            return
+        delay_ms = 0 if self._node.disk.has_reclaimed_since(self._failed_round) else MAX_RECLAIM_MS
+        if self._retry_ms + delay_ms <= self._node.steady_ms:
+            self._retry_ms = 0
+            self._flush_early()
+
+    def request_rewrite(self) -> None:
+        """Request a flush into a new image, which frees the space of deleted keys at once."""
+        self._wants_rewrite = True
+        self._flush_early()
+
+    def discard_log(self, before: Index) -> None:
+        """Compact the flushed entries before an index, except those that a snapshot in transit needs."""
+        end = min(before - 1, self._shard.flushed, *self.snapshot_pins.values())
+        if end >= self._shard.raft.first_index and self.has_stable_image():
+            self._storage.compact_log(Index(end))
+
+    def reserve(self, token: bytes) -> None:
+        """Start no flush until `capture` or `release`, except for a repair."""
+        self.reservation = FlushReservation(token)
+        if self.phase is Phase.IDLE and self._is_queued:
+            self._leave_queue()
+            self._flush_early()
+
+    def release(self) -> None:
+        """End the reservation."""
+        self.reservation = self._shard.breakpoint = None
+        self._state.visit()
+
+    def can_capture(self) -> bool:
+        """Whether a flush could begin at any entry."""
+        return self.phase is Phase.IDLE and not (self.repair.needs_rebuild or self._shard.raft.has_pending_snapshot)
+
+    def capture(self, token: bytes, index: Index) -> None:
+        """If reserved under `token`, flush the state as of an entry, now or when that is applied."""
+        if self.reservation == FlushReservation(token):
+            self.reservation = FlushReservation(token, index)
+            if self._shard.applied.index == index:
+                self._begin_deferred()
+            else:
+                self._shard.breakpoint = index, self._begin_deferred
+
+    def _begin_deferred(self) -> None:
+        if self.can_capture():
+            self._source = self._next_source = None
+            self._reset_triggers()
+            self._is_rewriting, self._wanted = False, self._wants_rewrite
+            self._point, self.phase = self._shard.begin_flush(self._deferred), Phase.WRITING
+            self._flush_queue.join(self, self._state.visit)
+            self._state.visit()
+
+    def _is_postponed(self) -> bool:
+        return bool(self._retry_ms) or (
+            self.reservation is not None and not (self.repair.needs_rebuild or self.gap_end)
+        )
+
+    def request_unless_running(self) -> None:
+        """Request a flush to free memory or disk space, unless one is under way."""
+        if self.phase is Phase.IDLE:
+            self._flush_early()
+
+    def _flush_early(self) -> None:
+        self.request()
+        self._state.visit()
+
+    def has_stable_image(self) -> bool:
+        """Whether this node has an image of the shard that is not about to be replaced."""
+        return self._shard.flushed > 0 and not self.repair.needs_rebuild and not self._shard.raft.has_pending_snapshot
+
+    @property
+    def in_progress(self) -> bool:
+        """Whether a flush is running or waiting in the node's flush queue."""
+        return self.phase is not Phase.IDLE or self._is_queued
+
+    def elapsed_s(self) -> int:
+        """The duration of the current flush in seconds; -1 if there is none."""
+        return -1 if self.phase is Phase.IDLE else (self._node.clock.monotonic_ns() - self._started_ns) // 1_000_000_000
+
+    def _on_image_abandoned(self) -> None:
+        self._abort()
+        self._shard.abort_flush()
+        self._wanted = True
+
+    def cover_gap(self, end: Index) -> None:
+        """Flush, then compact the log up to the applied index `end`, because a restart could not read those entries."""
+        self.gap_end = end
+        self._wanted = True
+
+    def drop_log(self, first: Index) -> None:
+        """Truncate the unapplied entries from `first` on, which Raft has already dropped. Raises StorageError."""
+        self._storage.drop_log(first)
+
+    @contextmanager
+    def using_image(self) -> Iterator[None]:
+        """Keep the image from being replaced while a background job uses it."""
+        self._image_users += 1
+        try:
+            yield
+        finally:
+            self._image_users -= 1
+            self._state.visit()
+
+    def uses_image(self) -> bool:
+        """Whether a background job is using the image."""
+        return self.phase is Phase.FINISHING or self._image_users > 0
+
+    def step(self, *, has_input: bool = False) -> None:
+        """Do one tick's flush and lazy-free work."""
+        if self._shard.raft.is_halted:
+            return
+        if self._shard.raft.has_pending_snapshot and not self.gap_end:
+            # A snapshot is about to replace the image, so start nothing. A log repair is exempt: the install waits for
+            # it.
+            return
+        if self.phase is _IDLE and (self._wanted or self._is_queued or self._due()) and not self._is_postponed():
+            self._is_queued = True
+            self._flush_queue.join(self, self._state.visit)
+            if self._may_begin():
+                self._begin()
+        if self.phase is _WRITING and self._may_write() and not (has_input and self._is_resting()):
+            self._write_slice()
+        if self._is_rebuilding and self._shard.flush is not None:
+            self.rebuilding.emit()
+        self._shard.keyspace.free_some(500)
+
+    def active(self) -> bool:
+        """Whether there is work for the next tick even without client activity."""
+        if self._shard.raft.is_halted:
+            return False
+        wanted = (self._wanted or self._is_queued) and self.phase is _IDLE and self._may_begin()
+        is_writing = self.phase is _WRITING and self._may_write()
+        return (wanted and not self._is_postponed()) or is_writing or bool(self._shard.keyspace.lazy_free)
+
+    def _is_resting(self) -> bool:
+        """Whether the flush leaves this tick to the clients. It does not while the value cache is filling up."""
+        return self._node.steady_ms < self._rests_until_ms and self._shard.keyspace.cache.recency is None
+
+    def _may_write(self) -> bool:
+        return not self._is_prefetching and (self.writer is not None or self._may_begin())
+
+    def _awaits_records(self, flush: Flush) -> bool:
+        """Whether the flush must pause until the cold records that it copies next are staged."""
+        if self._prefetcher.is_active and not self._is_prefetching:
+            self._is_prefetching = self._prefetcher.defers(flush.take_upcoming(), self._on_prefetched)
+        return self._is_prefetching
+
+    def _on_prefetched(self) -> None:
+        self._is_prefetching = False
+        self._state.visit()
+
+    def _may_begin(self) -> bool:
+        """Whether a flush may start. A log repair bypasses the queue, because shards ahead of it may be waiting for
+        it."""
+        return self.gap_end > 0 or not self._flush_queue.must_wait(self)
+
+    def run_to_end(self) -> None:
+        """Flush everything now, in this thread (SHUTDOWN), unless the replica has halted. Raises StorageError."""
+        self.completing.emit()
+        self._finish_writing()
+        while self._shard.applied.index != self._shard.flushed or self.repair.needs_rebuild or self.gap_end:
+            if self._shard.raft.is_halted:
+                return
+            failures = self.failures
+            self._begin()
+            self._finish_writing()
+            if self.failures > failures:
+                raise DiskFullError(f"flushing shard {self._shard.group}: the disk is full; its log has all writes")
+
+    def install(self, meta: SnapshotMeta) -> None:
+        """Replace the image and the keyspace with a snapshot, aborting any flush in progress."""
+        assert not self.uses_image()
+        self._abort()
+        self._on_image_replaced()
+        keyspace, applied = self._storage.install(meta)
+        self.gap_end = Index(0)
+        self._shard.install(keyspace, applied)
+
+    def replace_image(self) -> None:
+        """Repair a halted replica with the prepared snapshot, keeping the log."""
+        assert not self.uses_image()
+        self._on_image_replaced()
+        self._shard.install(*self._storage.replace_image())
+        log.warning("shard %d: repaired from a snapshot of entry %d", self._shard.group, self._shard.flushed)
+
+    def clear(self) -> None:
+        """Delete the local replica from memory and disk."""
+        assert not self.uses_image()
+        self._abort()
+        self._on_image_replaced()
+        self._storage.clear()
+        self.gap_end = Index(0)
+        self._shard.clear()
+
+    def _on_image_replaced(self) -> None:
+        self.failures = self._retry_ms = 0
+        self.repair.on_replaced()
+        self._retention.set_unflushed(self._log, 0)
+
+    def _abort(self) -> None:
+        self._next_source = None
+        if self.phase is Phase.WRITING:
+            if self.writer is not None:
+                self.writer.abort()
+            self.phase = Phase.IDLE
+            self.writer = self._point = None
+            self._after_flush += self._after_next_flush  # the next flush covers both sets of callbacks
+            self._after_next_flush = []
+            self._wanted = bool(self._after_flush)
+        if self.phase is Phase.IDLE:
+            self._leave_queue()
+
+    def _leave_queue(self) -> None:
+        self._is_queued = False
+        self._flush_queue.leave(self)
+
+    def _finish_writing(self) -> None:
+        while self._shard.flush is not None and self.phase is Phase.WRITING:
+            self._write_slice(waits_for_users=False)
+        self._jobs.finish()
+
+    def _due(self) -> bool:
+        """Whether enough was logged, or enough keys are dirty, to begin a flush."""
+        logged = self._shard.logged_bytes_since_flush - self._shard.keyspace.imported_bytes
+        settings = self._node.settings
+        if logged >= settings.flush_log_bytes:
+            return True
+        if 0 <= logged - self._seen_logged_bytes < min(RECOUNT_BYTES, settings.flush_dirty_keys):
+            return False
+        self._seen_logged_bytes = logged
+        self._retention.set_unflushed(self._log, max(0, logged))
+        return self._shard.keyspace.dirty_keys() >= settings.flush_dirty_keys
+
+    def _reset_triggers(self) -> None:
+        self._wanted = False
+        self._started_ns = self._node.clock.monotonic_ns()
+        self._retention.set_unflushed(self._log, 0)
+        self._is_rebuilding = self.repair.needs_rebuild
+
+    def _begin(self) -> None:
+        self._reset_triggers()
+        self._is_rewriting, self._wants_rewrite = self._wants_rewrite, False
+        try:
+            if self._is_rebuilding or self._is_rewriting:
+                self._source, self.writer = None, self._storage.new_image()
+            else:
+                self.writer = self._maybe_checkpoint() or self._storage.writer()
+        except DiskFullError:
+            self._on_disk_full()
+            return
+        except CorruptDataError as error:
+            if self._is_rebuilding:
+                raise
+            # The image was closed while idle, and cannot be opened again.
+            self.repair.on_corrupt(error)
+            return
+        if self._is_rewriting:
+            self._shard.keyspace.rewrite_all()
+        self._point = self._shard.begin_flush(self.writer)
+        self.phase = Phase.WRITING
+
+    def _maybe_checkpoint(self) -> ImageWriter | None:
+        """Return a checkpoint-based writer if this shard was split from one with an intact image."""
+        source, self._source, self._next_source = self._next_source, None, None
+        if source is None or not source._shard.flushed or source.repair.needs_rebuild:
+            return None
+        if any(database.cold_bytes() for database in self._shard.keyspace.parts()):
+            return None  # the shard has been flushing all along, and would have to read its values back
+        try:
+            writer = self._storage.new_image(source._storage)
+        except CorruptDataError as error:
+            source.repair.on_shared_files_corrupt(error)
+            return None
+        self._source = source
+        self._shard.keyspace.rewrite_all()
+        return writer
+
+    def _on_disk_full(self) -> None:
+        """Undo the flush, and schedule another attempt."""
+        if self.writer is not None:
+            self.writer.abort()
+        self._shard.undo_flush()
+        self.phase, self.writer, self._point, self._source = Phase.IDLE, None, None, None
+        self._leave_queue()
+        self._wants_rewrite |= self._is_rewriting
+        self.failures += 1
+        self._failed_round = self._node.disk.reclaim_round
+        took_ms = (self._node.clock.monotonic_ns() - self._started_ns) // 1_000_000
+        self._retry_ms, self._wanted = self._node.steady_ms + RETRY_MS + self.is_blocked * RETRY_FACTOR * took_ms, True
+        self._state.activate()
+        if self.is_blocked:
+            self._report_blocked()
+        self._after_flush += self._after_next_flush
+        self._after_next_flush = []
+
+    def _report_blocked(self) -> None:
+        reason = NO_ROOM.format(self._shard.group)
+        largest = large_unflushed_keys(self._shard.keyspace.databases, NAMED_KEYS)
+        names = "".join(f"; {repr(key[:100])[1:]} in database {number}: {size} bytes" for size, number, key in largest)
+        self._node.log_throttle.warning(log, "flush", "%s%s", reason, names)
+        waiters, self._after_flush = self._after_flush, []
+        for waiter in waiters:
+            if waiter.on_failed is None:
+                self._after_flush.append(waiter)
+            else:
+                waiter.on_failed(reason)
+
+    def _write_slice(self, *, waits_for_users: bool = True) -> None:
+        try:
+            self._write_records(waits_for_users=waits_for_users)
+        except DiskFullError:
+            self._on_disk_full()
+
+    def _write_records(self, *, waits_for_users: bool) -> None:
+        flush = self._shard.flush
+        assert flush is not None
+        if self.writer is None:
+            try:
+                self.writer = self._deferred.target = self._storage.writer()
+            except CorruptDataError as error:
+                self.repair.on_corrupt(error)
+                return
+            self._deferred = DeferredWriter()  # only the flush may keep the writer alive
+        monotonic_ns, settings = self._node.clock.monotonic_ns, self._node.settings
+        behind = 1 + self._shard.keyspace.dirty_keys() // max(1, settings.flush_dirty_keys)
+        end_ns = monotonic_ns() + SLICE_NS * min(behind, 8)
+        with suppress(ColdReadError):  # the replica has halted, which aborts the flush below
+            while not flush.step(SLICE_UNITS):
+                if self._awaits_records(flush) or monotonic_ns() >= end_ns:
+                    is_on_time = behind == 1 and self._shard.logged_bytes_since_flush < settings.flush_log_bytes
+                    self._rests_until_ms = (end_ns + REST_SLICES * SLICE_NS) // 1_000_000 if is_on_time else 0
+                    return
+        self.completing.emit()
+        if self.phase is not Phase.WRITING:
+            return
+        if (self._is_rebuilding or self._is_rewriting or self._source) and self._image_users and waits_for_users:
+            # Do not replace files while a background job is using them.
+            return
+        self.phase = Phase.FINISHING
+        writer, point = self.writer, self._point
+        assert writer is not None
+        assert point is not None
+
+        def finish() -> None:
+            try:
+                writer.finish(point)
+            except (CorruptDataError, DiskFullError) as error:
+                self._error = error
+
+        self._jobs.add(finish, self._on_finished)
+
+    def _on_finished(self) -> None:
+        self._state.visit()  # another flush may be pending, and the shard may have quiesced
+        self.completing.emit()
+        self._leave_queue()
+        point = self._point
+        assert point is not None
+        corruption, self._error = self._error, None
+        if isinstance(corruption, DiskFullError):
+            self._on_disk_full()
+            return
+        if corruption is not None and self._is_rebuilding:
+            raise corruption
+        if corruption is not None:
+            self.phase = Phase.IDLE
+            self.repair.on_corrupt(corruption)
+            if self._source is not None:
+                self._source.repair.on_shared_files_corrupt(corruption)
+        if (self.repair.needs_rebuild and not self._is_rebuilding) or self._shard.raft.is_halted:
+            # This flush went to the corrupt image, so disregard it.
+            self.phase = Phase.IDLE
+            self.writer = self._point = None
+            return
+        if self._is_rebuilding:
+            log.warning("this node's image was rebuilt at entry %d", point.applied.index)
+            self._on_image_replaced()
+        self._shard.end_flush(point)
+        self._compact_log(point.applied.index)
+        self.flushes += 1
+        self.failures = self._retry_ms = 0
+        self.last_flush_ms = self._node.now_ms
+        self.last_duration_ms = (self._node.clock.monotonic_ns() - self._started_ns) // 1_000_000
+        log.debug("flushed the image up to index %d in %d ms", point.applied.index, self.last_duration_ms)
+        self.phase = Phase.IDLE
+        self.writer = self._point = None
+        done = self._after_flush
+        self._after_flush = self._after_next_flush
+        self._after_next_flush = []
+        if self._after_flush:
+            self._wanted = True
+        if self._is_rebuilding:
+            self.rebuilt.emit()
+        for waiter in done:
+            waiter.on_done()
+        self._state.flushed.emit()
+
+    def _compact_log(self, flushed: Index) -> None:
+        """Compact the flushed entries that no follower is likely to need."""
+        end = self._retention.compaction_index(self._log)
+        if self.gap_end <= flushed:
+            end, self.gap_end = max(end, self.gap_end), Index(0)
+        if end > 0:
+            self._storage.compact_log(Index(end))
+        self._retention.enforce_byte_limit()

@@ -1,0 +1,1 @@
+"""Keeping a node within `maxmemory` and its capacity: quotas and eviction."""

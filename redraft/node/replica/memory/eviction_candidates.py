@@ -1,0 +1,147 @@
+"""Ranks the keys of one replica for eviction, without reading their values (Redis: evict.c).
+
+As in Redis, `maxmemory-samples` keys are sampled per eviction, and the best unused ones stay in a pool. `volatile-ttl`
+needs no sampling, because deadlines are sorted. Ranks are comparable between the shards of a node; the lowest is
+evicted first. Duplicates made by a migration (`duplicate_keys`) are never candidates.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from heapq import merge
+from itertools import repeat
+from operator import itemgetter
+
+from redraft.keyspace.database import Database
+from redraft.node.base.state import NodeState, ShardState
+from redraft.node.replica.memory.duplicate_keys import DuplicateKeys
+from redraft.node.replica.memory.key_accesses import KeyAccesses
+from redraft.shard.shard import Shard
+from redraft.slots import key_slot
+
+POOL_KEYS = 16
+"""How many candidates the pool keeps beyond those of the current sample (EVPOOL_SIZE)."""
+EVICTIONS_PER_SAMPLE = 16
+"""Keys are sampled for this many evictions at once, which is faster."""
+MAX_SKIPPED_KEYS = 4096
+"""How many duplicates are skipped in search of a candidate."""
+
+DbKey = tuple[int, bytes]
+"""A database number and a key."""
+
+
+class EvictionCandidates:
+    """The eviction pool of one shard."""
+
+    def __init__(
+        self, node: NodeState[ShardState], shard: Shard, accesses: KeyAccesses, duplicates: DuplicateKeys
+    ) -> None:
+        self._node = node
+        self._shard = shard
+        self._accesses = accesses
+        self._duplicates = duplicates
+        self._pool: list[tuple[DbKey, int]] = []
+        """Candidates and their ranks, best last."""
+        self._until_sample = 0
+        self.is_volatile = False
+        """Whether only keys with a TTL are candidates."""
+        self._is_random = False
+
+    def apply_policy(self) -> None:
+        """Start over under the current policy."""
+        self._accesses.apply_policy()
+        policy = self._node.settings.maxmemory_policy
+        self.is_volatile, self._is_random = policy.startswith("volatile"), policy.endswith("random")
+        self._pool.clear()
+
+    def count(self) -> int:
+        """The number of keys that the policy may evict."""
+        return sum(map(self._count_in, self._shard.keyspace.databases.values()))
+
+    def _count_in(self, database: Database) -> int:
+        return len(database.deadlines) if self.is_volatile else database.size
+
+    def duplicate_slots(self) -> frozenset[int]:
+        """The slots whose keys are copies of those in another shard of this node."""
+        shard = self._shard
+        return shard.keyspace.hidden() if shard.group in self._duplicates.bytes_by_shard else frozenset()
+
+    def age(self) -> None:
+        """Bring the next sample closer, so that an unlucky pool cannot protect its shard for long."""
+        self._until_sample -= 1
+
+    def ranked(self, taken: Collection[DbKey]) -> Iterator[tuple[DbKey, int]]:
+        """Yield candidates and their ranks, best first. The caller adds each to `taken` before it asks for the next."""
+        duplicates = self.duplicate_slots()
+        is_by_deadline = self._node.settings.maxmemory_policy == "volatile-ttl"
+        skips_left = MAX_SKIPPED_KEYS
+        for db_key, rank in self._by_deadline() if is_by_deadline else self._by_sampling(taken, duplicates):
+            if duplicates and key_slot(db_key[1]) in duplicates:
+                skips_left -= 1
+                if not skips_left:
+                    return
+            elif db_key not in taken:
+                yield db_key, rank
+
+    def _by_deadline(self) -> Iterator[tuple[DbKey, int]]:
+        def deadlines(number: int, database: Database) -> Iterator[tuple[DbKey, int]]:
+            return (((number, key), deadline) for deadline, key in database.expiry_index)
+
+        databases = self._shard.keyspace.databases
+        yield from merge(*[deadlines(*each) for each in databases.items() if each[1].deadlines], key=itemgetter(1))
+
+    def _by_sampling(self, taken: Collection[DbKey], duplicates: frozenset[int]) -> Iterator[tuple[DbKey, int]]:
+        fresh: Collection[DbKey] = ()
+        while True:
+            if self._until_sample <= 0 or not self._pool:
+                fresh = self._sample(taken, duplicates)
+                if not self._pool:
+                    return
+            db_key, rank = self._pool[-1]
+            if db_key not in taken and (db_key in fresh or self._is_current(db_key, rank)):
+                yield db_key, rank
+            self._pool.pop()
+            self._until_sample -= 1
+
+    def _is_current(self, db_key: DbKey, rank: int) -> bool:
+        """Whether a pooled key may still be evicted, and has not been used since it was sampled."""
+        number, key = db_key
+        database = self._shard.keyspace.maybe_database(number)
+        if database is None or key not in database or (self.is_volatile and database.deadline(key) is None):
+            return False
+        return self._ranks(database, [key])[0] <= rank
+
+    def _sample(self, taken: Collection[DbKey], duplicates: frozenset[int]) -> Collection[DbKey]:
+        """Add a sample of each database to the pool, and return the sampled keys."""
+        self._accesses.refresh()
+        sample: dict[DbKey, int] = {}
+        wanted = EVICTIONS_PER_SAMPLE * self._node.settings.maxmemory_samples
+        databases = [each for each in self._shard.keyspace.databases.items() if self._count_in(each[1])]
+        for number, database in databases:
+            keys = self._draw(database, min(wanted, 2 * self._count_in(database)))
+            if duplicates:
+                keys = [key for key in keys if key_slot(key) not in duplicates]
+            sample.update(zip(zip(repeat(number), keys), self._ranks(database, keys), strict=True))
+        candidates = [each for each in (dict(self._pool) | sample).items() if each[0] not in taken]
+        if len(databases) > 1:
+            self._node.random.shuffle(candidates)  # equal ranks must not favor a database
+        candidates.sort(key=itemgetter(1))
+        self._pool = candidates[: POOL_KEYS + EVICTIONS_PER_SAMPLE][::-1]
+        self._until_sample = EVICTIONS_PER_SAMPLE
+        return sample
+
+    def _draw(self, database: Database, count: int) -> list[bytes]:
+        random, uses = self._node.random, self._accesses.uses
+        if self.is_volatile:
+            return database.expiry_index.sample(random, count)
+        assert uses is not None
+        keys = uses.of(database).draw(random, count)
+        if not keys and (key := database.random_key(random)) is not None:
+            return [key]  # no key has access statistics yet
+        return keys
+
+    def _ranks(self, database: Database, keys: list[bytes]) -> list[int]:
+        uses = self._accesses.uses
+        if uses is None or self._is_random or not keys:
+            return [0] * len(keys)
+        return uses.of(database).orders(keys, self._node.steady_ms)

@@ -1,0 +1,133 @@
+"""Admission of writes that can allocate far more memory than their request has bytes (`commands.growth`).
+
+A logged write must be applied by every replica and after every restart, so the leader decides before it logs one:
+
+1. It estimates the write from the applied state, allowing for the writes that are still unapplied. If that fits, it
+   reserves the memory and logs the write as usual.
+2. If not, the client's earlier writes are applied first, and eviction can catch up.
+3. If it still does not fit, or cannot be estimated in advance, the write is executed speculatively like a script
+   (`shard.speculation`). There it is measured against the exact state that it will see, and logged only if it fits.
+
+The log therefore holds ordinary commands only, and applying it never depends on a limit.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Iterable
+
+from redraft.commands import errors
+from redraft.commands.command import Basis, Command
+from redraft.commands.context import Context
+from redraft.config.settings import Settings
+from redraft.errors import CommandError
+from redraft.keyspace.keyspace import Keyspace
+from redraft.node.clients.memory_limits import MemoryLimits
+from redraft.node.replica.memory.memory_quota import MAX_GROWTH, MemoryQuota
+from redraft.shard.shard import Shard
+from redraft.shard.speculation_meter import UNCHECKED_BYTES
+
+MIN_OVERSHOOT_BYTES = 64 << 20
+"""As in Redis, a command, transaction or script that has begun may exceed `maxmemory`: here by `maxmemory` again, or by
+this much if that is more."""
+NO_MEMORY = "OOM the write does not fit in this node's memory: write less data at a time, or free some"
+
+Call = tuple[Command, list[bytes], int]
+"""A write, its arguments and its database."""
+
+
+class Verdict(enum.Enum):
+    """How the dispatcher must handle a group of writes."""
+
+    LOG = enum.auto()
+    WAIT = enum.auto()
+    TRY = enum.auto()
+
+
+class WriteQuota:
+    """Admits the writes of one shard."""
+
+    def __init__(self, settings: Settings, limits: MemoryLimits, memory_quota: MemoryQuota, shard: Shard) -> None:
+        self._settings = settings
+        self._limits = limits
+        self._memory_quota = memory_quota
+        self._shard = shard
+        self._empty: Context | None = None
+
+    def admit(self, calls: Iterable[Call], *, may_wait: bool) -> Verdict:
+        """Decide about writes that are added to the open batch next, and reserve their memory unless they must wait."""
+        batch = self._shard.batch
+        # A copy is at most as large as its applied sources plus all data that unapplied writes can put into them.
+        inflow, relocates = 0, False
+        for each in self._shard.unapplied():
+            inflow += each.inflow_bytes + each.logged_bytes * MAX_GROWTH
+            relocates = relocates or each.relocates
+        size = added = 0
+        is_known, is_relocating = True, False
+        for command, argv, database in calls:
+            growth = command.growth
+            if command.is_speculative or (growth is not None and growth.basis is Basis.RELOCATION):
+                relocates = is_relocating = True
+            elif growth is None or (growth.applies is not None and not growth.applies(argv)):
+                inflow += sum(map(len, argv)) * MAX_GROWTH
+            elif growth.basis is Basis.KEYSPACE or (growth.basis is Basis.SOURCES and relocates):
+                is_known = False
+            else:
+                own = self._estimate(command, argv, database)
+                if relocates:  # the target may be gone by then
+                    self._empty = self._empty or Context(Keyspace(), writes=False)
+                    own = max(own, growth.bytes_for(self._empty, argv))
+                size += own + inflow + added if growth.basis is Basis.SOURCES else own
+                added += own
+        fits = not size or batch.reserved_bytes + size <= UNCHECKED_BYTES or self._fits(size)
+        if may_wait and not fits:
+            return Verdict.WAIT
+        batch.relocates = batch.relocates or is_relocating
+        batch.inflow_bytes += added
+        if self._settings.maxmemory:
+            self._memory_quota.remaining_bytes -= added // MAX_GROWTH
+        if fits and is_known:
+            batch.reserved_bytes += size
+            return Verdict.LOG
+        batch.expected_bytes += size
+        return Verdict.TRY
+
+    def admit_blocking(self, command: Command, argv: list[bytes], database: int) -> CommandError | None:
+        """Admit a write that may block, or return its refusal. Such a write cannot be executed speculatively."""
+        if self.admit([(command, argv, database)], may_wait=True) is Verdict.LOG:
+            return None
+        size = self._estimate(command, argv, database)
+        reserved = sum([batch.reserved_bytes for batch in self._shard.unapplied()])
+        if size > UNCHECKED_BYTES and (refusal := self.refusal(size, reserved + size)) is not None:
+            return CommandError(refusal)
+        self._shard.batch.reserved_bytes += size
+        return None
+
+    def _estimate(self, command: Command, argv: list[bytes], database: int) -> int:
+        assert command.growth is not None
+        context = self._shard.executor.read_context
+        if database < context.keyspace.limit:
+            context.select(database)
+        return command.growth.bytes_for(context, argv)
+
+    def _fits(self, size: int) -> bool:
+        limits, maxmemory = self._limits, self._settings.maxmemory
+        used, wanted = limits.used_bytes(), limits.pending_bytes() + size
+        if maxmemory and used + wanted > maxmemory + min(maxmemory, self._memory_quota.reclaimable_bytes):
+            return False
+        return wanted <= limits.write_limit_bytes()
+
+    # During speculative execution.
+
+    def refusal(self, size: int, total: int) -> str | None:
+        """The error for a write of `size` bytes, with which its batch allocates `total`; None if it fits."""
+        limits, maxmemory = self._limits, self._settings.maxmemory
+        used = limits.used_bytes()
+        elsewhere = limits.reserved_bytes(without=self._shard)
+        if maxmemory and max(size, used + elsewhere) > maxmemory + max(maxmemory, MIN_OVERSHOOT_BYTES):
+            return errors.OUT_OF_MEMORY
+        return NO_MEMORY if total + elsewhere > limits.write_limit_bytes() else None
+
+    def is_full(self) -> bool:
+        """Whether the speculative writes so far have reached `maxmemory`, and nothing can be evicted."""
+        return self._memory_quota.measures_full()

@@ -1,0 +1,25 @@
+"""A flush leaves most of a busy event loop to the clients."""
+
+from redraft.node.replica.flush.flusher import REST_SLICES, SLICE_NS
+from support.world import World
+
+
+def test_a_flush_rests_between_slices_only_while_there_is_input():
+    world = World()
+    world.connect().pipeline(*(f"SET key:{number} v" for number in range(1000)))
+    shard_ctx = world.node.shards[0]
+    world.clock.look_ns = SLICE_NS
+    shard_ctx.flusher.request()
+    shard_ctx.flusher.step()
+
+    def makes_progress(*, has_input):
+        before = shard_ctx.shard.flush.remaining()
+        for _ in range(3):
+            shard_ctx.flusher.step(has_input=has_input)
+        return shard_ctx.shard.flush.remaining() < before
+
+    assert makes_progress(has_input=False)
+    assert not makes_progress(has_input=True)
+    world.clock.ns += REST_SLICES * SLICE_NS
+    world.node.begin_tick()
+    assert makes_progress(has_input=True)
