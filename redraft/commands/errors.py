@@ -93,23 +93,20 @@ def exec_aborted_by(error: CommandError) -> CommandError:
     return CommandError("EXECABORT Transaction discarded because of: " + error.text.removeprefix("ERR "))
 
 
-def unknown_command(argv: list[bytes]) -> CommandError:
-    """The error for an unknown command."""
-    return CommandError(unknown_command_text(argv))
-
-
-def unknown_command_text(argv: list[bytes]) -> str:
-    """The text of `unknown_command`. It shows the beginning of the arguments (server.c, processCommand), or says why
+def unknown_command(argv: list[bytes], *, as_redis_8: bool) -> CommandError:
+    """The error for an unknown command. It shows the beginning of the arguments (server.c, processCommand), or says why
     one of Redis's commands is missing."""
-    name = printable(argv[0], 128)
+    text = f"ERR unknown command '{printable(argv[0], 128)}'"
     if (reason := absent.explain(argv[0].lower())) is not None:
-        return f"ERR unknown command '{name}': {reason}"
+        return CommandError(f"{text}: {reason}")
+    if as_redis_8 and len(argv) == 1:
+        return CommandError(text)
     shown = ""
     for arg in argv[1:]:
         shown += f"'{printable(arg, 128 - len(shown))}' "
         if len(shown) >= 128:
             break
-    return f"ERR unknown command '{name}', with args beginning with: {shown}"
+    return CommandError(f"{text}, with args beginning with: {shown}")
 
 
 def unknown_subcommand_text(container: str, argv: list[bytes]) -> str:

@@ -47,6 +47,8 @@ class CommandTable:
         self.log_level = NEWEST
         """The level of new log entries: `level`, or a higher one that a peer has learned of first."""
         self._peer_level = FIRST
+        self.has_redis_8_formats: Callable[[], bool] = lambda: False
+        """Selects the text for an unknown command."""
         self.by_name: dict[bytes, Command] = {}
         """The callable commands, by lower-case and by upper-case name."""
         self.calls: dict[tuple[bytes, int], Command] = {}
@@ -112,7 +114,7 @@ class CommandTable:
         if name is not None:
             argv[0] = CanonicalName(name)
         elif typed.decode("latin-1") in self._hidden:
-            raise errors.unknown_command(argv)
+            raise errors.unknown_command(argv, as_redis_8=self.has_redis_8_formats())
 
     def _allow(self, command: Command) -> None:
         if command.level <= self.log_level and command.name not in self._hidden:
@@ -160,7 +162,7 @@ class CommandTable:
         name = argv[0].lower()
         command = self.by_name.get(argv[0]) or self.by_name.get(name) or self._commands.get(name.decode("latin-1"))
         if command is None:
-            raise errors.unknown_command(argv)
+            raise errors.unknown_command(argv, as_redis_8=self.has_redis_8_formats())
         if command.subcommands and len(argv) > 1:
             if (text := self.maybe_no_subcommand(command, argv, internal=internal)) is not None:
                 raise CommandError(text)

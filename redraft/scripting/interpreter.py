@@ -28,9 +28,12 @@ class Interpreter:
         seed: int = 0,
         take_seed: Callable[[], int | None] = lambda: None,
         version: RedisVersion = NEWEST_REDIS,
+        as_redis_8: bool = True,
     ) -> None:
         self.version = version
         """The Redis version that scripts see."""
+        self.as_redis_8 = as_redis_8
+        """Whether errors have the texts of Redis 8."""
         self._take_seed = take_seed
         self._memory_limit = memory_limit
         self._seed = seed
@@ -142,7 +145,9 @@ class Interpreter:
         if self._state is not None and self._state.is_half_full():
             self.reset()
         if self._state is None:
-            self._state = State(self._memory_limit, self._seed, self._take_seed, self.version)
+            self._state = State(
+                self._memory_limit, self._seed, self._take_seed, self.version, as_redis_8=self.as_redis_8
+            )
             self._seed += 1  # give each Lua state a different random sequence
         return self._state
 

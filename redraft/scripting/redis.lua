@@ -124,7 +124,7 @@ function redis.log(...)
   if select('#', ...) < 2 then refuse('redis.log() requires two arguments or more.') end
   local level = tonumber((...))
   if not level then refuse('First argument must be a number (log level).') end
-  if not (level >= 0 and level < 4) then refuse('Invalid debug level.') end
+  if not (level >= 0 and level < 4) then refuse(private.AS_REDIS_8 and 'Invalid log level.' or 'Invalid debug level.') end
   local words = {}
   for i = 2, select('#', ...) do
     local word = select(i, ...)
@@ -143,7 +143,9 @@ function redis.setresp(...)
 end
 
 function redis.set_repl(...)
-  if select('#', ...) ~= 1 then refuse('redis.set_repl() requires two arguments.') end
+  if select('#', ...) ~= 1 then
+    refuse('redis.set_repl() requires ' .. (private.AS_REDIS_8 and 'one argument.' or 'two arguments.'))
+  end
   local flags = tonumber((...)) or 0
   if not (flags >= 0 and flags < 4) then
     refuse('Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE.')

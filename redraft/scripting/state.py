@@ -90,7 +90,13 @@ class State:
     """A Lua state with Redis's globals."""
 
     def __init__(
-        self, memory_limit: int, seed: int, take_seed: Callable[[], int | None], version: RedisVersion
+        self,
+        memory_limit: int,
+        seed: int,
+        take_seed: Callable[[], int | None],
+        version: RedisVersion,
+        *,
+        as_redis_8: bool,
     ) -> None:
         self.exhausted = False
         """Whether memory ran out. Such a state must not be used again."""
@@ -117,6 +123,7 @@ class State:
         self._used_bytes: Callable[[], int] = runtime.get_memory_used
         private = runtime.table_from(
             {
+                b"AS_REDIS_8": as_redis_8,
                 b"HERE": CHUNK_NAME,
                 b"INTERVAL": INTERVAL,
                 b"MAX_EXPORT_BYTES": memory_limit // 2,

@@ -9,7 +9,7 @@ from support.processes import ReplyError
 def test_a_follower_takes_every_command(fleet: Fleet) -> None:
     client = fleet[2].connect()
     assert say(fleet, client, "SET k v", "PING", "GET k", "INCR n", "NOPE", "GET k") == [
-        b"OK", b"PONG", b"v", 1, ReplyError("ERR unknown command 'NOPE', with args beginning with: "), b"v",
+        b"OK", b"PONG", b"v", 1, ReplyError("ERR unknown command 'NOPE'"), b"v",
     ]  # fmt: skip
     assert say(fleet, fleet[3].connect(), "GET k") == [b"v"]
     assert say(fleet, fleet[1].connect(), "GET k") == [b"v"]

@@ -35,6 +35,9 @@ SCRIPTS = {
         a HELLO 3; a SUBSCRIBE x; a GET k; a SET k 1; a PING; a PING x; a PUBLISH x own; a+; b PUBLISH x 1; a+; a INCR k
         a PSUBSCRIBE x*; a SSUBSCRIBE s; b SPUBLISH s 2; a+; b PUBLISH x 3; a+; a+; a UNSUBSCRIBE nosuch; a HELLO 2
         a GET k; a PING; a UNSUBSCRIBE; a PUNSUBSCRIBE; a SUNSUBSCRIBE; a GET k""",
+    "a client's own messages": """
+        a HELLO 3; a SUBSCRIBE x; a PUBLISH x 1; a+; a- CLIENT REPLY SKIP; a PUBLISH x 2; a SSUBSCRIBE s; a SPUBLISH s 3
+        a+; a- EVAL "return redis.call('PUBLISH', 'x', 4)" 0; a+2""",
     "clients of both protocols hear the same": """
         a HELLO 3; a SUBSCRIBE x; b SUBSCRIBE x; c HELLO 3; c PSUBSCRIBE ?; d PSUBSCRIBE ?; e PUBLISH x 1; a+; b+; c+
         d+; e PUBSUB NUMSUB x; e PUBSUB NUMPAT; b RESET; d RESET""",
@@ -65,5 +68,5 @@ SCRIPTS = {
 
 
 @pytest.mark.parametrize("name", SCRIPTS)
-def test_pubsub_matches_redis(server: Server, redis_server: RedisServer, name: str) -> None:
-    go_alike(Stage(server.port), Stage(redis_server.port), SCRIPTS[name])
+def test_pubsub_matches_redis(server: Server, oracle: RedisServer, name: str) -> None:
+    go_alike(Stage(server.port), Stage(oracle.port), SCRIPTS[name])

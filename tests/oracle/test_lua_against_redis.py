@@ -22,19 +22,21 @@ SCRIPTS = dict(
 Scripts that break Redis 7.0.15 are excluded: an error table without `err` crashes it, and an endless `load` reader
 exhausts its memory.
 """
+ONLY_REDIS_7 = (r'error({err="MYCODE foo\r\nbar"})', r'error("foo\r\nbar")', 'return redis.call("blpop","nosuch",0)')
+"""Redis 8.8 sends these line breaks as invalid RESP. `test_reported_version` covers its blocking pops."""
 
 
-@pytest.fixture(scope="module")
-def lua() -> Interpreter:
-    return Interpreter(memory_limit=64 * 1024 * 1024)
+@pytest.fixture
+def lua(redis_version: str) -> Interpreter:
+    return Interpreter(memory_limit=64 * 1024 * 1024, as_redis_8=redis_version == "auto")
 
 
-@pytest.mark.parametrize("protocol", [2, 3])
+@pytest.mark.parametrize(("oracle_name", "protocol"), [("redis_server", 2), ("redis_server", 3), ("redis8", 3)])
 @pytest.mark.parametrize("about", SCRIPTS)
-def test_script_replies_match_redis(lua: Interpreter, redis_server: RedisServer, about: str, protocol: int) -> None:
-    theirs, host = connect(redis_server.port, protocol), RedisHost(redis_server.port)
+def test_script_replies_match_redis(lua: Interpreter, oracle: RedisServer, about: str, protocol: int) -> None:
+    theirs, host = connect(oracle.port, protocol), RedisHost(oracle.port)
     for script in SCRIPTS[about].splitlines():
-        if not script:
+        if not script or (lua.as_redis_8 and script in ONLY_REDIS_7):
             continue
         theirs("FLUSHALL")
         real = theirs("EVAL", script, 0)

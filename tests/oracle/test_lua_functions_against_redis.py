@@ -90,8 +90,8 @@ def read(answer: Callable[[], Any]) -> Any:
     return read_typed(io.BytesIO(encode(reply, 2)))
 
 
-def test_a_library_is_loaded_or_refused_as_in_redis(lua: Interpreter, redis_server: RedisServer) -> None:
-    theirs, host = connect(redis_server.port, 2), RedisHost(redis_server.port)
+def test_a_library_is_loaded_or_refused_as_in_redis(lua: Interpreter, oracle: RedisServer) -> None:
+    theirs, host = connect(oracle.port, 2), RedisHost(oracle.port)
     sources = [f"{line}\nredis.register_function('f', {F})" for line in FIRST_LINES]
     sources += ["#!lua name=l", *(f"#!lua name=l\n{body}" for body in BODIES)]
     for source in sources:
@@ -108,8 +108,8 @@ def test_a_library_is_loaded_or_refused_as_in_redis(lua: Interpreter, redis_serv
             assert ours.flags == {flag[1].decode() for flag in theirs_[b"flags"][1]}
 
 
-def test_function_replies_match_redis(lua: Interpreter, redis_server: RedisServer) -> None:
-    theirs, host = connect(redis_server.port, 2), RedisHost(redis_server.port)
+def test_function_replies_match_redis(lua: Interpreter, oracle: RedisServer) -> None:
+    theirs, host = connect(oracle.port, 2), RedisHost(oracle.port)
     theirs("FUNCTION", "FLUSH")
     theirs("FUNCTION", "LOAD", LIBRARY)
     library = lua.load(LIBRARY.encode(), host)

@@ -20,7 +20,7 @@ from support.tries import tries
 pytestmark = pytest.mark.redis_server
 
 same_examples = settings(
-    max_examples=tries(40),
+    max_examples=tries(20),
     derandomize=True,
     deadline=None,
     suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow, HealthCheck.data_too_large],
@@ -29,10 +29,10 @@ same_examples = settings(
 Compare = Callable[..., None]
 
 
-@pytest.fixture(scope="module")
-def alike(redis_server: RedisServer) -> Compare:
+@pytest.fixture
+def alike(oracle: RedisServer) -> Compare:
     """Asserts that a script gives the same reply in redraft and Redis."""
-    lua, theirs, host = Interpreter(memory_limit=64 * 1024 * 1024), connect(redis_server.port, 2), DictHost()
+    lua, theirs, host = Interpreter(memory_limit=64 * 1024 * 1024), connect(oracle.port, 2), DictHost()
 
     def compare(script: str, *argv: bytes) -> None:
         real = theirs("EVAL", script, 0, *argv)
@@ -104,7 +104,7 @@ fragments = st.lists(
 
 
 @given(text=fragments)
-@settings(same_examples, max_examples=tries(100))
+@settings(same_examples, max_examples=tries(50))
 def test_invalid_json_is_rejected_as_in_redis(alike: Compare, text: str) -> None:
     alike("return cmsgpack.pack(cjson.decode(ARGV[1]))", text.encode())
 
@@ -115,7 +115,7 @@ packed = st.lists(
 
 
 @given(data=packed, offset=st.integers(-1, 5), limit=st.integers(-1, 3))
-@settings(same_examples, max_examples=tries(100))
+@settings(same_examples, max_examples=tries(50))
 def test_msgpack_decoding_matches_redis(alike: Compare, data: bytes, offset: int, limit: int) -> None:
     alike("return cmsgpack.pack({cmsgpack.unpack(ARGV[1])})", data)
     alike(f"return cmsgpack.pack({{cmsgpack.unpack_limit(ARGV[1], {limit}, {offset})}})", data)

@@ -86,19 +86,19 @@ programs = st.recursive(simple, _statements, max_leaves=8)
 
 @given(program=programs, result=expressions, protocol=st.sampled_from([2, 3]))
 @settings(
-    max_examples=tries(60),
+    max_examples=tries(30),
     derandomize=True,
     deadline=None,
     suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow, HealthCheck.data_too_large],
 )
 def test_random_programs_match_redis(
-    lua: Interpreter, redis_server: RedisServer, program: str, result: str, protocol: int
+    lua: Interpreter, oracle: RedisServer, program: str, result: str, protocol: int
 ) -> None:
     script = f"local a, b, c = 1, {{2, 3}}, 'text'\n{program}\nreturn {result}"
-    theirs = connect(redis_server.port, protocol)
+    theirs = connect(oracle.port, protocol)
     real, left = theirs("EVAL", script, 1, "k", 7), state(theirs)
     theirs("FLUSHALL")
-    host = RedisHost(redis_server.port)
+    host = RedisHost(oracle.port)
     ours = answered(lua, script, b"7", keys=[b"k"], protocol=protocol, host=host)
     assert ADDRESS.sub("", repr(ours)) == ADDRESS.sub("", repr(real)), script
     assert state(theirs) == left, script

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -12,12 +14,12 @@ from oracle.comparing import (
     Typed,
     TypedConnection,
     agree,
-    same_examples,
+    divided_examples,
     unordered_deeply,
     unordered_pairs,
 )
 from oracle.node_commands import sequence
-from support.processes import RedisServer, Server
+from support.processes import RedisServer, ReplyError, Server
 
 pytestmark = pytest.mark.redis_server
 
@@ -41,20 +43,44 @@ ALLOWANCES: Allowances = {
 }
 
 
+def without_missing_features(reply: Typed) -> Typed:
+    """Remove Redis 8.8's array category and LRM policies."""
+    if isinstance(reply, ReplyError):
+        return ReplyError(re.sub(r", \w+-lrm", "", reply.args[0]))
+    if isinstance(reply, tuple) and isinstance(reply[1], list):
+        return reply[0], [each for each in reply[1] if each != b"array"]
+    return reply
+
+
+REDIS_8_ALLOWANCES: Allowances = {
+    **ALLOWANCES,
+    b"acl": without_missing_features,
+    b"config": lambda reply: unordered_pairs(without_missing_features(reply)),
+}
+ONLY_REDIS_7 = re.compile(rb"function dump|client setname .*\0|(object encoding|debug listpack) (list|set)", re.I)
+"""Redis 8.8 has a newer RDB version, accepts NUL in a name, and has other encodings."""
+
+
 @given(protocol=st.sampled_from([2, 3]), commands=sequence(40))
-@same_examples
+@divided_examples
 def test_server_commands_match_redis(
-    server: Server, redis_server: RedisServer, protocol: int, commands: list[Command]
+    server: Server, oracle: RedisServer, redis_version: str, protocol: int, commands: list[Command]
 ) -> None:
-    agree(server.port, redis_server.port, protocol, commands, ALLOWANCES)
+    if redis_version == "auto":
+        commands = [each for each in commands if not ONLY_REDIS_7.match(b" ".join(each))]
+        agree(server.port, oracle.port, protocol, commands, REDIS_8_ALLOWANCES, encodings=False)
+    else:
+        agree(server.port, oracle.port, protocol, commands, ALLOWANCES)
 
 
-def test_command_categories_match_redis(server: Server, redis_server: RedisServer) -> None:
-    ours, theirs = TypedConnection(server.port), TypedConnection(redis_server.port)
+def test_command_categories_match_redis(server: Server, oracle: RedisServer) -> None:
+    ours, theirs = TypedConnection(server.port), TypedConnection(oracle.port)
     known = set(ours("COMMAND", "LIST")[1])
     redis_knows = set(theirs("COMMAND", "LIST")[1])
     for category in theirs("ACL", "CAT")[1]:
         mine, real = set(ours("ACL", "CAT", category)[1]), set(theirs("ACL", "CAT", category)[1])
+        if category == b"blocking":
+            real -= {b"wait", b"waitaof"}  # a replicated user has the same rights whatever version a node reports
         assert mine & redis_knows == real & known, category
         assert mine == set(ours("COMMAND", "LIST", "FILTERBY", "ACLCAT", category)[1])
     ours.close()

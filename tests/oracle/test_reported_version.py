@@ -86,3 +86,12 @@ def test_doubles_differ_only_where_redis_misses_the_shortest_digits(redis8: Redi
     assert len(different) < len(numbers) / 100
     for number, text in different:
         assert Decimal(format_double(number).decode()) == Decimal(repr(number)) != Decimal(text.decode())
+
+
+def test_a_pipelined_publish_precedes_its_own_message(each_server: Server, redis8: RedisServer) -> None:
+    received = []
+    for port in each_server.port, redis8.port:
+        with closing(connect(port, 3)) as client:
+            lines = ["SUBSCRIBE x", "PUBLISH x 1", "PUBLISH x 2", "SET a 1", "SET b 1", "PUBLISH x 3", "GET a"]
+            received.append(client.pipeline(split(lines)) + [client.read() for _ in range(3)])
+    assert received[0] == received[1]

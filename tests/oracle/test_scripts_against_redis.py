@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from oracle import bit_commands, hash_commands, list_commands
 from oracle.commands import Command
-from oracle.comparing import TypedConnection, agree, same_examples
+from oracle.comparing import TypedConnection, agree, divided_examples
 from support.processes import RedisServer, Server
 
 pytestmark = pytest.mark.redis_server
@@ -41,11 +41,11 @@ def as_script(commands: list[Command], ends_at_error: bool) -> Command:
     protocol=st.sampled_from([2, 3]),
     scripts=st.lists(st.builds(as_script, st.lists(COMMANDS, min_size=1, max_size=5), st.booleans()), max_size=12),
 )
-@same_examples
+@divided_examples
 def test_commands_called_by_scripts_match_redis(
-    server: Server, redis_server: RedisServer, protocol: int, scripts: list[Command]
+    server: Server, oracle: RedisServer, redis_version: str, protocol: int, scripts: list[Command]
 ) -> None:
-    agree(server.port, redis_server.port, protocol, scripts, {})
+    agree(server.port, oracle.port, protocol, scripts, {}, encodings=redis_version != "auto")
 
 
 LIBRARY = """#!lua name=lib
@@ -84,10 +84,11 @@ WORDS = [
 
 
 @pytest.mark.parametrize("protocol", [2, 3])
-def test_errors_match_redis(server: Server, redis_server: RedisServer, protocol: int) -> None:
-    connections = [TypedConnection(port) for port in (server.port, redis_server.port)]
+def test_errors_match_redis(server: Server, oracle: RedisServer, protocol: int) -> None:
+    connections = [TypedConnection(port) for port in (server.port, oracle.port)]
     for connection in connections:
         connection("HELLO", protocol)
+        connection("FLUSHALL")
         connection("SCRIPT", "FLUSH")
         connection("FUNCTION", "FLUSH")
     for line in WORDS:
@@ -100,8 +101,8 @@ def _typed(connection: TypedConnection, line: str) -> object:
 
 
 @pytest.mark.parametrize("policy", ["", "APPEND", "FLUSH", "REPLACE"])
-def test_function_dumps_are_compatible_both_ways(server: Server, redis_server: RedisServer, policy: str) -> None:
-    connections = [TypedConnection(port) for port in (server.port, redis_server.port)]
+def test_function_dumps_are_compatible_both_ways(server: Server, oracle: RedisServer, policy: str) -> None:
+    connections = [TypedConnection(port) for port in (server.port, oracle.port)]
     for connection in connections:
         connection("FUNCTION", "FLUSH")
         connection("FUNCTION", "LOAD", LIBRARY)

@@ -32,6 +32,7 @@ XADD s 1-1 a b
 XPENDING s g
 EVAL "return redis.call('XREADGROUP', 'GROUP', 'g', 'c', 'BLOCK', 0, 'STREAMS', 's', '>')" 1 s
 SCRIPT DEBUG MAYBE
+EVAL "return redis.acl_check_cmd('GET')" 0 | EVAL "redis.set_repl()" 0
 """
 MIN_REPLICAS = r"""
 CONFIG SET min-slaves-to-write 1 | CONFIG GET min-replicas-to-write | CONFIG SET min-replicas-max-lag -1
@@ -45,6 +46,7 @@ DEBUG = """
 SET key:1 12 | DEBUG POPULATE 30 | DEBUG POPULATE 2 short 3 | DEBUG POPULATE 2 long 10 | DEBUG POPULATE 0 | DBSIZE
 MGET key:1 key:29 short:1 long:0 | DEBUG POPULATE -1 | DEBUG POPULATE x | DEBUG POPULATE 1 a -1 | DEBUG POPULATE 1 a 1 1
 DEBUG SDSLEN none | DEBUG SDSLEN key:1 | DEBUG HTSTATS-KEY none | DEBUG HTSTATS-KEY key:1 | DEBUG PAUSE-CRON 0
+CLIENT PAUSE 9223372036854775807 WRITE | CLIENT UNPAUSE
 """
 VALKEY = rf"""
 SCRIPT FLUSH | SCRIPT SHOW {SHA} | EVAL "return 1" 1 a | SCRIPT SHOW {SHA.upper()} | SCRIPT SHOW x | SCRIPT SHOW

@@ -78,8 +78,10 @@ SCRIPTS = {
         a DEBUG PROTOCOL attrib; a DEBUG SLEEP 0.001; a GET k; a EXEC; a DEBUG SET-DISABLE-DENY-SCRIPTS 1
         a DEBUG SET-DISABLE-DENY-SCRIPTS 0; a DEBUG SET-DISABLE-DENY-SCRIPTS""",
 }  # fmt: skip
-OWN_FIELDS = re.compile(rb" watch=\d+ lib-name=\S* lib-ver=\S*")
-"""CLIENT LIST fields that redraft adopts from later Redis versions."""
+UNSHARED_FIELDS = re.compile(
+    rb" watch=\d+ lib-name=\S* lib-ver=\S*| (omem-\w+|tot-net-\w+|tot-cmds|read-events|avg-pipeline-[\w-]+)=\d+"
+)
+"""The CLIENT LIST fields that redraft appends to those of Redis 7.0, and the counters of Redis 8.8 that it omits."""
 CHANGING = re.compile(rb"\b(id|addr|laddr|fd|age|rbs|rbp|qbuf-free|tot-mem|idle)=\S*")
 
 
@@ -87,7 +89,7 @@ def comparable(line: str, reply: Typed) -> Typed:
     """Remove server-specific details from a reply."""
     name = line.upper()
     if name.startswith("CLIENT LIST") or name == "CLIENT INFO":
-        return CHANGING.sub(rb"\1", OWN_FIELDS.sub(b"", reply)) if isinstance(reply, bytes) else reply
+        return CHANGING.sub(rb"\1", UNSHARED_FIELDS.sub(b"", reply)) if isinstance(reply, bytes) else reply
     if name.startswith("SLOWLOG GET"):
         return [entry[1][3] for entry in reply[1]]
     if name == "INFO STATS":
@@ -164,5 +166,5 @@ def go_alike(ours: Stage, theirs: Stage, script: str) -> None:
 
 
 @pytest.mark.parametrize("name", SCRIPTS)
-def test_session_commands_match_redis(server: Server, redis_server: RedisServer, name: str) -> None:
-    go_alike(Stage(server.port), Stage(redis_server.port), SCRIPTS[name])
+def test_session_commands_match_redis(server: Server, oracle: RedisServer, name: str) -> None:
+    go_alike(Stage(server.port), Stage(oracle.port), SCRIPTS[name])

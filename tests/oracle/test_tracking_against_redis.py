@@ -12,7 +12,7 @@ import pytest
 from redraft.shard.entry import pack_all
 from redraft.slots import key_slot
 from support.caching import TOPOLOGIES, replicate, start_fleet
-from support.fleet import Fleet
+from support.fleet import Fleet, say
 from support.processes import Connection, RedisServer
 
 STEPS = 40
@@ -77,10 +77,23 @@ def _normalized(received: list[Any]) -> tuple[list[Any], set[tuple[Any, ...]]]:
     return replies, keys
 
 
-@pytest.fixture(scope="module", params=TOPOLOGIES)
-def fleet(request: pytest.FixtureRequest) -> Fleet:
-    fleet = start_fleet(request.param)
-    if request.param == "eight shards":
+@pytest.fixture(
+    scope="module", params=[*(("redis_server", each) for each in TOPOLOGIES), ("redis8", "eight shards")], ids="-".join
+)
+def variant(request: pytest.FixtureRequest) -> tuple[str, str]:
+    """The oracle and the topology."""
+    return request.param
+
+
+@pytest.fixture
+def oracle_name(variant: tuple[str, str]) -> str:
+    return variant[0]
+
+
+@pytest.fixture(scope="module")
+def fleet(variant: tuple[str, str]) -> Fleet:
+    fleet = start_fleet(variant[1])
+    if variant[1] == "eight shards":
         node = fleet[3].node
         held = {node.shards[node.slot_map.owners[key_slot(key.encode())]].shard.is_held for key in KEYS}
         assert held == {True, False}
@@ -88,15 +101,17 @@ def fleet(request: pytest.FixtureRequest) -> Fleet:
 
 
 @pytest.fixture
-def reader(fleet: Fleet, redis_server: RedisServer) -> Iterator[Pair]:
-    with closing(Pair(fleet, len(fleet.worlds), redis_server.port)) as pair:
+def reader(fleet: Fleet, oracle: RedisServer, redis_version: str) -> Iterator[Pair]:
+    for world in fleet.worlds.values():
+        say(fleet, world.connect(), f"CONFIG SET redis-version {redis_version}")
+    with closing(Pair(fleet, len(fleet.worlds), oracle.port)) as pair:
         pair.compare("FLUSHALL")
         yield pair
 
 
 @pytest.fixture
-def writer(fleet: Fleet, redis_server: RedisServer) -> Iterator[Pair]:
-    with closing(Pair(fleet, 1, redis_server.port)) as pair:
+def writer(fleet: Fleet, oracle: RedisServer) -> Iterator[Pair]:
+    with closing(Pair(fleet, 1, oracle.port)) as pair:
         yield pair
 
 
@@ -119,9 +134,9 @@ def test_resp3_invalidations_match(reader: Pair, writer: Pair, mode: str) -> Non
 
 @pytest.mark.parametrize("setup", ["SUBSCRIBE __redis__:invalidate", "HELLO 3"])
 def test_redirected_invalidations_match(
-    fleet: Fleet, redis_server: RedisServer, reader: Pair, writer: Pair, setup: str
+    fleet: Fleet, oracle: RedisServer, reader: Pair, writer: Pair, setup: str
 ) -> None:
-    with closing(Pair(fleet, 1, redis_server.port)) as listener:
+    with closing(Pair(fleet, 1, oracle.port)) as listener:
         ids = [replies[0] for replies in listener.exchange(f"CLIENT ID;{setup}")]
         ours, theirs = reader.exchange(*(f"CLIENT TRACKING ON REDIRECT {each}" for each in ids))
         assert ours == theirs

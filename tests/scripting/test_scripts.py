@@ -224,7 +224,7 @@ def test_a_new_lua_state_does_not_repeat_earlier_random_numbers() -> None:
 @pytest.mark.parametrize(
     ("call", "answer"),
     [
-        ("redis.log, 0 / 0, 'text'", b"ERR Invalid debug level."),
+        ("redis.log, 0 / 0, 'text'", b"ERR Invalid log level."),
         ("redis.set_repl, 0 / 0", b"ERR Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE."),
         ("string.find, ('a'):rep(1e6), ('a'):rep(1e5), 2.5, true", 2),
         ("string.find, ('a'):rep(1e6), ('a'):rep(1e5), 0 / 0, true", 1),

@@ -28,8 +28,8 @@ from redraft.node.clients.subscriptions import PATTERN
 class AccessDeniedError(CommandError):
     """A denied call. A call may be checked more than once, so whoever sends the reply calls `record`."""
 
-    def __init__(self, violation: Violation, record: Callable[[], None]) -> None:
-        super().__init__(denial_text(violation))
+    def __init__(self, text: str, record: Callable[[], None]) -> None:
+        super().__init__(text)
         self.record = record
 
 
@@ -62,6 +62,7 @@ class AccessControl:
     """Binds a node's sessions to users."""
 
     def __init__(self, node: NodeState[ShardState], registry: SessionRegistry, denials: Denials) -> None:
+        self._node = node
         self._users = node.users
         self._table = node.table
         self._registry = registry
@@ -110,7 +111,8 @@ class AccessControl:
         if isinstance(argv, RewrittenCall):
             command, argv = argv.original
         if violation := self._violation(session, command, argv):
-            raise AccessDeniedError(violation, partial(self._record, session, command, violation))
+            text = denial_text(violation, session.user, as_redis_8=self._node.has_redis_8_formats())
+            raise AccessDeniedError(text, partial(self._record, session, command, violation))
 
     def _violation(self, session: Session, command: Command, argv: list[bytes]) -> Violation | None:
         return None if session.permissions is None else session.permissions.check(command, argv, self._table)

@@ -63,7 +63,7 @@ class Denials:
 
     def describe(self, session: Session) -> str:
         """A client's description in an entry."""
-        return describe(session, self._node.steady_ms).rstrip("\n")
+        return describe(session, self._node).rstrip("\n")
 
     def _on_remote_denial(self, sender: NodeId, denial: RemoteDenial) -> None:
         session = self._registry.clients.get(denial.client)

@@ -43,6 +43,7 @@ class NodeState(Generic[S_co]):
         self.settings = settings
         self.clock = clock
         self.random = random
+        table.has_redis_8_formats = self.has_redis_8_formats
         self.table = table
         self.config = config
         """This node's replica of the cluster metadata."""

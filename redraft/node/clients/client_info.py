@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.session import Session
 from redraft.node.clients.subscriptions import NAMED, PATTERN, SHARD, Subscriptions
 from redraft.shard.entry import pack
@@ -44,26 +45,28 @@ def flag_letters(session: Session) -> str:
     return flags or "N"
 
 
-def describe(session: Session, steady_ms: int, argv: Sequence[bytes] = ()) -> str:
+def describe(session: Session, node: NodeState[ShardState], argv: Sequence[bytes] = ()) -> str:
     """A session as CLIENT LIST shows it; `argv` is the command that it has executed just now."""
     tracking = session.tracking
     sizes = session.statistics()
     subscriptions = session.subscriptions or Subscriptions()
     unsent = sum(map(len, session.out)) + (session.transport.unsent_bytes if session.transport is not None else 0)
+    watch, as_redis_8 = {"watch": sizes["watch"]}, node.has_redis_8_formats()
     fields = {
         "id": session.id,
         "addr": session.address,
         "laddr": session.details.local_address,
         "fd": session.transport.fd if session.transport is not None else -1,
         "name": session.details.name.decode("latin-1"),
-        "age": (steady_ms - session.details.connected_ms) // 1000,
-        "idle": (steady_ms - session.last_active_ms) // 1000,
+        "age": (node.steady_ms - session.details.connected_ms) // 1000,
+        "idle": (node.steady_ms - session.last_active_ms) // 1000,
         "flags": flag_letters(session),
         "db": session.database,
         "sub": subscriptions.count(NAMED),
         "psub": subscriptions.count(PATTERN),
         "ssub": subscriptions.count(SHARD),
         "multi": sizes["multi"],
+        **(watch if as_redis_8 else {}),
         "qbuf": sizes["qbuf"] + (len(pack(tuple(argv))) if argv else 0),
         "qbuf-free": 0,
         "argv-mem": sum(map(len, argv)),
@@ -79,8 +82,9 @@ def describe(session: Session, steady_ms: int, argv: Sequence[bytes] = ()) -> st
         "user": session.user.decode("latin-1"),
         "redir": -1 if tracking is None else tracking.redirect,
         "resp": session.protocol,
-        "watch": sizes["watch"],
+        **({} if as_redis_8 else watch),
         "lib-name": session.details.library_name.decode("latin-1"),
         "lib-ver": session.details.library_version.decode("latin-1"),
+        **({"io-thread": 0} if as_redis_8 else {}),
     }
     return " ".join(f"{name}={value}" for name, value in fields.items()) + "\n"

@@ -10,6 +10,7 @@ from typing import Any
 from redraft.acl.messages import dry_run_text
 from redraft.acl.permissions import Reason
 from redraft.acl.selector import Selector
+from redraft.acl.user import User
 from redraft.commands import absent, errors, parse
 from redraft.commands.command import REDIS_CATEGORIES
 from redraft.commands.table import command, container
@@ -65,7 +66,7 @@ def users(context: SessionContext, argv: list[bytes]) -> Any:
     traits="shows_credentials",
 )
 def list_(context: SessionContext, argv: list[bytes]) -> Any:
-    return [user.line() for user in context.node.users]
+    return [_as_shown(context.node, user).line() for user in context.node.users]
 
 
 @_admin(
@@ -78,8 +79,15 @@ def getuser(context: SessionContext, argv: list[bytes]) -> Any:
     if user is None:
         return None
     root, *further = map(_selector_fields, user.permissions.selectors)
-    login = [(b"flags", SetReply(user.flags())), (b"passwords", list(user.passwords))]
+    login = [(b"flags", SetReply(_as_shown(context.node, user).flags())), (b"passwords", list(user.passwords))]
     return Map([*login, *root, (b"selectors", further)])
+
+
+def _as_shown(node: Node, user: User) -> User:
+    """In Redis 8, every user has one of the two payload flags."""
+    if user.payload_flag or not node.has_redis_8_formats():
+        return user
+    return replace(user, payload_flag=b"sanitize-payload")
 
 
 def _selector_fields(selector: Selector) -> Map:
@@ -103,7 +111,7 @@ def dryrun(context: SessionContext, argv: list[bytes]) -> Any:
     violation = user.permissions.check(called, call, node.table)
     if violation is None or violation.reason is Reason.SORT_OPTION:  # Redis tests those options only when SORT runs
         return OK
-    return dry_run_text(violation).encode("latin-1")
+    return dry_run_text(violation, user.name, as_redis_8=node.has_redis_8_formats()).encode("latin-1")
 
 
 @_user_command(

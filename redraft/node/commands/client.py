@@ -9,6 +9,7 @@ from typing import Any
 
 from redraft.commands import errors, parse
 from redraft.commands.table import command, container
+from redraft.common.integers import INT64_MAX
 from redraft.errors import CommandError
 from redraft.ids import NodeId
 from redraft.levels import REDIS_8
@@ -69,7 +70,7 @@ def _describe_steps(node: Node, wanted: ClientFilter, caller_line: str) -> Steps
     lines = []
     for session in wanted.select(node.registry.clients, node.steady_ms):
         if not session.closed:
-            lines.append(caller_line if session.id == wanted.caller else describe(session, node.steady_ms))
+            lines.append(caller_line if session.id == wanted.caller else describe(session, node))
         yield
     return Verbatim("txt", "".join(lines).encode("latin-1"))
 
@@ -119,7 +120,7 @@ def client_setinfo(context: SessionContext, argv: list[bytes]) -> Any:
 
 @_user_command("CLIENT INFO", 2, since="6.2.0", summary="Describe this connection", tips=("nondeterministic_output",))
 def client_info(context: SessionContext, argv: list[bytes]) -> Any:
-    return Verbatim("txt", describe(context.session, context.node.steady_ms, argv).encode("latin-1"))
+    return Verbatim("txt", describe(context.session, context.node, argv).encode("latin-1"))
 
 
 @_admin(
@@ -133,7 +134,7 @@ def client_info(context: SessionContext, argv: list[bytes]) -> Any:
 def client_list(context: SessionContext, argv: list[bytes]) -> Any:
     node = context.node
     wanted, nodes = _parse_filter(context, argv, kills=False)
-    caller_line = describe(context.session, node.steady_ms, argv)
+    caller_line = describe(context.session, node, argv)
     if nodes in ([], [node.id]):
         return context.answer(_describe_steps(node, wanted, caller_line))
     return context.gather(_list_clients, (wanted, caller_line), lambda parts: Verbatim("txt", b"".join(parts)), nodes)
@@ -187,6 +188,8 @@ def client_pause(context: SessionContext, argv: list[bytes]) -> Any:
     milliseconds = parse.integer(argv[2], "ERR timeout is not an integer or out of range")
     if milliseconds < 0:
         raise CommandError(errors.TIMEOUT_NEGATIVE)
+    if milliseconds > INT64_MAX - context.node.now_ms and context.node.has_redis_8_formats():
+        raise CommandError("ERR timeout is out of range")
     now_ns = context.node.clock.monotonic_ns()
     _share_pause(context, PauseChange(now_ns, now_ns + milliseconds * 1_000_000, writes_only))
     return context.gather(pause_clients, (milliseconds, writes_only), acknowledge)

@@ -51,9 +51,10 @@ def _unsubscribe(kind: ChannelKind) -> Callable[[SessionContext, list[bytes]], A
 
 def _publish(kind: ChannelKind) -> Callable[[SessionContext, list[bytes]], Any]:
     def publish(context: SessionContext, argv: list[bytes]) -> Any:
-        if context.in_transaction:
-            context.session.hold_messages()
-        return context.node.clients.channels.publish(kind, argv[1], argv[2], context.session)
+        session = context.session
+        if session.subscriptions is not None and (context.in_transaction or context.node.has_redis_8_formats()):
+            session.hold_messages()
+        return context.node.clients.channels.publish(kind, argv[1], argv[2], session)
 
     return publish
 

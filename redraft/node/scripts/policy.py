@@ -94,7 +94,8 @@ class CallPolicy:
         if self.permissions is not None and (violation := self.permissions.check(command, argv)):
             if caller := self.stale_caller or self.site.caller():
                 self.site.report(partial(self._access.denials.record, caller, violation, "lua"))
-            raise CommandError(script_denial_text(violation))
+            user = caller.user if caller else b""
+            raise CommandError(script_denial_text(violation, user, as_redis_8=self._node.has_redis_8_formats()))
         if self.check_keys is not None:
             self.confine(command, argv)
         return command
@@ -105,6 +106,8 @@ class CallPolicy:
             command = self.look_up(argv)
         except CommandError as error:
             raise CommandError("ERR Invalid command passed to redis.acl_check_cmd()") from error
+        if not command.accepts(len(argv)) and self._node.has_redis_8_formats():
+            raise CommandError("ERR Wrong number of args for redis.acl_check_cmd()")
         if self.permissions is None:
             return True
         if not command.accepts(len(argv)):

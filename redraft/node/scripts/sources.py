@@ -62,10 +62,12 @@ class ScriptSources:
             seed=node.clock.monotonic_ns(),
             take_seed=self._policy.site.take_seed,
             version=node.redis_version(),
+            as_redis_8=node.has_redis_8_formats(),
         )
 
     def _follow_version(self) -> None:
-        if self.interpreter.version != self._node.redis_version():
+        lua, node = self.interpreter, self._node
+        if lua.version != node.redis_version() or lua.as_redis_8 != node.has_redis_8_formats():
             self._replace_interpreter()
 
     def _replace_interpreter(self) -> None:

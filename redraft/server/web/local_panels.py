@@ -27,7 +27,7 @@ def _clients(node: Node) -> list[dict[str, str]]:
     """The CLIENT LIST fields of the most recently active clients, without peers and HTTP requests."""
     sessions = filter(is_redis_client, node.registry.clients.values())
     return [
-        dict(field.partition("=")[::2] for field in describe(session, node.steady_ms).rstrip("\n").split(" "))
+        dict(field.partition("=")[::2] for field in describe(session, node).rstrip("\n").split(" "))
         for session in nlargest(MAX_ROWS, sessions, key=lambda each: each.last_active_ms)
     ]
 

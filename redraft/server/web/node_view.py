@@ -119,7 +119,8 @@ class NodeView:
             if (violation := self._violation(command)) is not None:
                 assert self._caller is not None
                 self._node.policy.access.denials.record_violation(violation, self._caller.name, self._caller.client)
-                raise DeniedError(denial_text(violation).removeprefix("NOPERM "))
+                text = denial_text(violation, self._caller.name, as_redis_8=self._node.has_redis_8_formats())
+                raise DeniedError(text.removeprefix("NOPERM "))
 
     def _require_confirmed(self, command: Words) -> None:
         try:

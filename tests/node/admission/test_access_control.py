@@ -99,7 +99,7 @@ def test_a_script_without_a_leader_is_checked() -> None:
     send(client, ["EVAL", source, 0, "TIME"], ["EVAL", source, 0, "ECHO", "x"])
     place.fleet.pass_time(15_000)
     denied, allowed = client.replies()
-    assert ("can't run this command" in str(denied), allowed) == (True, b"x")
+    assert ("User app has no permissions to run the 'time' command" in str(denied), allowed) == (True, b"x")
 
 
 def test_a_denied_eval_supplies_no_script(place: Place) -> None:

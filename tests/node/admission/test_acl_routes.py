@@ -23,8 +23,8 @@ DATA_WITHOUT_KEYS = {"sync", "psync"} | {
     f"redraft|{name}" for name in ("changes", "entries", "export", "image", "image-read")
 }
 CHANNEL_COMMANDS = {"publish", "spublish", "subscribe", "ssubscribe", "psubscribe"}
-NOPERM = b"-NOPERM this user"
-IN_SCRIPT = b"-ERR The user executing the script can't"
+NOPERM = b"-NOPERM "
+IN_SCRIPT = b"-ERR ACL failure in script:"
 CALLS_PER_CLIENT = 12
 
 

@@ -106,7 +106,7 @@ def test_newlines_in_an_unknown_command_do_not_split_the_error_reply() -> None:
     client.world.settle()
     assert client.raw.splitlines()[1:] == [
         b"-ERR unknown command 'y', with args beginning with: 'a  +OK' '\xff' ",
-        b"-ERR unknown command 'z', with args beginning with: ",
+        b"-ERR unknown command 'z'",
     ]
 
 

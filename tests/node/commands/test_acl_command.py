@@ -17,10 +17,10 @@ def test_everyone_is_the_default_user(client: Client) -> None:
 
 
 def test_without_a_password_the_user_needs_none(client: Client) -> None:
-    assert client("ACL LIST") == [b"user default on nopass ~* &* +@all"]
+    assert client("ACL LIST") == [b"user default on nopass sanitize-payload ~* &* +@all"]
     assert client("ACL GETUSER default") == [
-        b"flags", [b"on", b"nopass"], b"passwords", [], b"commands", b"+@all", b"keys", b"~*", b"channels", b"&*",
-        b"selectors", [],
+        b"flags", [b"on", b"nopass", b"sanitize-payload"], b"passwords", [], b"commands", b"+@all", b"keys", b"~*",
+        b"channels", b"&*", b"selectors", [],
     ]  # fmt: skip
     assert client("ACL GETUSER nobody") is None
 
@@ -30,10 +30,10 @@ def test_only_the_hash_of_a_password_is_shown() -> None:
     assert client("ACL WHOAMI") == ReplyError("NOAUTH Authentication required.")
     client("AUTH secret")
     shown = hashlib.sha256(b"secret").hexdigest().encode()
-    assert client("ACL LIST") == [b"user default on #" + shown + b" ~* &* +@all"]
+    assert client("ACL LIST") == [b"user default on sanitize-payload #" + shown + b" ~* &* +@all"]
     client("HELLO 3")
     user = client("ACL GETUSER default")
-    assert list(user[b"flags"]) == [b"on"]
+    assert list(user[b"flags"]) == [b"on", b"sanitize-payload"]
     assert user[b"passwords"] == [shown]
 
 

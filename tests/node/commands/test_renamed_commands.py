@@ -21,7 +21,7 @@ def test_a_renamed_command_is_called_by_its_new_name_only() -> None:
     assert client("PUT k v") == client("put k v") == b"OK"
     assert client.pipeline("PUT a 1", "PUT b 2", "GET a") == [b"OK", b"OK", b"1"]
     assert client("SET k w").args == ("ERR unknown command 'SET', with args beginning with: 'k' 'w' ",)
-    assert client("flushall").args == ("ERR unknown command 'flushall', with args beginning with: ",)
+    assert client("flushall").args == ("ERR unknown command 'flushall'",)
     assert client("C0NFIG GET rename-command") == []
     assert client("MULTI") == b"OK"
     assert client("PUT k x") == b"QUEUED"

@@ -133,7 +133,7 @@ def test_the_rest_of_a_disconnected_clients_pipeline_is_dropped(fleet: Fleet) ->
 
 @pytest.mark.parametrize("node", [1, 2], ids=["leader", "follower"])
 @pytest.mark.parametrize(
-    "lines", [["GET k", "NOSUCH"], ["NOSUCH"], [f"PING {'x' * 50}"]], ids=["mixed", "invalid", "ping"]
+    "lines", [["GET k", "NOSUCH"], ["NOSUCH a"], [f"PING {'x' * 50}"]], ids=["mixed", "invalid", "ping"]
 )
 def test_the_output_limit_applies_within_a_tick(fleet: Fleet, node: int, lines: list[str]) -> None:
     client = fleet[node].connect()

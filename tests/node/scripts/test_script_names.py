@@ -36,5 +36,6 @@ def test_a_read_only_script_can_inspect_channels_but_not_publish(client: Client)
 
 
 def test_acl_check_cmd_checks_only_the_command_name(client: Client) -> None:
+    client("CONFIG SET redis-version 7.0.15")
     for words in ("'get'", "'xread', 'block', 0, 'streams', 'a', 0"):
         assert client("EVAL", f"return redis.acl_check_cmd({words})", 0) == 1

@@ -24,7 +24,7 @@ def test_saved_users_load_again(tmp_path: Path) -> None:
     client = World(aclfile=path, acl_recovery_password="rescue").connect()
     assert (client("ACL", "SETUSER", "app", *AWKWARD_RULES), client("ACL", "SAVE")) == (b"OK", b"OK")
     saved = client("ACL", "LIST")
-    assert path.read_bytes().splitlines() == saved[:2]
+    assert path.read_bytes().splitlines() == [line.replace(b" sanitize-payload", b"") for line in saved[:2]]
     assert client.pipeline("ACL SETUSER app off", "ACL SETUSER other", "ACL LOAD", "ACL LIST")[2:] == [b"OK", saved]
     assert World(aclfile=path).connect()("ACL", "LIST") == saved[:2]
 

@@ -92,7 +92,7 @@ async def test_the_console_denies_every_command_and_every_foreign_key(
             line = " ".join(words + ["1"] * (abs(command.arity) - len(words)))
             answer = await ask(server, "POST", "/command", urlencode({"line": line}).encode())
             is_disabled = command.enabled_by == "enable-module-command"
-            assert (b"command not allowed" if is_disabled else b" NOPERM this user") in answer.body, line
+            assert (b"command not allowed" if is_disabled else b" NOPERM ") in answer.body, line
 
 
 async def test_key_patterns_hold_for_every_way_to_reach_a_key(server: HttpHarness) -> None:

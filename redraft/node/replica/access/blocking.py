@@ -357,7 +357,8 @@ class Blocking:
         call = self._calls.get(token)
         session = self._forget(token)
         if session is not None:
-            if call is not None and call.command is not None and reply is not NIL_ARRAY and not self._recorder.slow_ns:
+            is_slow = not self._recorder.slow_ns and (reply is not NIL_ARRAY or self._node.has_redis_8_formats())
+            if is_slow and call is not None and call.command is not None:
                 self._recorder.on_slow(session, call.command, call.argv, 0)  # waiting does not count as execution time
             self._registry.unblock(session, reply)
 
