@@ -106,7 +106,7 @@ class EventEmitter:
         if events and listener is not None:
             listener(events)
 
-    def on_write(self, database: Database, key: bytes, told: bool) -> None:
+    def on_write(self, database: Database, key: bytes, notify: bool) -> None:
         """Record that the current command is about to change a key."""
         call = self._call
         if call is None:
@@ -125,7 +125,7 @@ class EventEmitter:
                 if self._overwrites:
                     self._old_types[place] = database.type_name(key, self._now_ms)
             call.touched[place] = None
-        if told:
+        if notify:
             call.changed[place] = None
 
     def on_replace(self, number: int) -> None:

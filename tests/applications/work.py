@@ -11,7 +11,7 @@ URL = os.environ["REDIS_URL"] + "?retry_on_timeout=yes"
 lock."""
 SCALE = int(os.environ["SCALE"])
 NOTES = Path("done")
-PATIENCE_SECONDS = 100
+TIMEOUT_SECONDS = 100
 
 
 def start(*command: str) -> subprocess.Popen[bytes]:
@@ -37,16 +37,16 @@ def noted() -> list[int]:
 
 def follow(jobs: int) -> list[int]:
     """Wait for the given number of distinct jobs, announcing the first thirty, and return all completions."""
-    said = False
+    is_reported = False
     last, changed = 0, time.monotonic()
     while (different := len({*noted()})) < jobs:
-        if different >= 30 and not said:
+        if different >= 30 and not is_reported:
             announce()
-            said = True
+            is_reported = True
         if different != last:
             last, changed = different, time.monotonic()
-        if time.monotonic() > changed + PATIENCE_SECONDS:
-            sys.exit(f"no job was done for {PATIENCE_SECONDS} s; missing: {sorted({*range(jobs)} - {*noted()})}")
+        if time.monotonic() > changed + TIMEOUT_SECONDS:
+            sys.exit(f"no job was done for {TIMEOUT_SECONDS} s; missing: {sorted({*range(jobs)} - {*noted()})}")
         time.sleep(0.05)
     time.sleep(1)  # allow time for duplicate executions
     return noted()

@@ -41,13 +41,13 @@ class Directories:
         number = nodes.id_of(node)
         nodes.kill(node)
         shutil.rmtree(nodes.data(node))
-        said = "is not started"
+        output = "is not started"
         if nodes.is_founder(node):
             nodes.start(node)
             status = nodes.wait_until_it_ends(node, END_SECONDS)
-            said = nodes.last_line(node)
+            output = nodes.last_line(node)
             if status is None:
-                self._members.findings.append(f"node {node}, a founder that was wiped, goes on: {said}")
+                self._members.findings.append(f"node {node}, a founder that was wiped, goes on: {output}")
                 nodes.kill(node)
         nodes.retire(node)
         for _ in range(REMOVALS):
@@ -55,7 +55,7 @@ class Directories:
             if answer == "OK":
                 break
             time.sleep(0.5)
-        return f"node {node}: {said}; removed: {answer}"
+        return f"node {node}: {output}; removed: {answer}"
 
     def restore(self, node: int) -> str:
         """Roll a follower's directory back to a recent copy. It must catch up without data loss."""
@@ -82,7 +82,7 @@ class Directories:
         nodes.wait_until_it_follows(node)
         before = len(nodes.log(node).read_bytes())
 
-        def has_said(words: str) -> bool:
+        def has_logged(words: str) -> bool:
             return words.encode() in nodes.log(node).read_bytes()[before:]
 
         with ExitStack() as files:
@@ -95,10 +95,10 @@ class Directories:
             for shard in nodes.shards.applied(node):
                 nodes.ask(node, "REDRAFT", "CHANGES", str(shard), "FROM", "-", seconds=END_SECONDS)
             time.sleep(0.2)  # log lines are written by a background thread
-            if not has_said(FOUND):
+            if not has_logged(FOUND):
                 _flip(places)  # undo, or a later start would fail
                 return f"node {node} has not read the bits"
-        wait_until(lambda: has_said(REPAIRED), f"node {node} does not repair its log", END_SECONDS)
+        wait_until(lambda: has_logged(REPAIRED), f"node {node} does not repair its log", END_SECONDS)
         self._catch_up(node)
         return f"node {node} has repaired its log"
 
@@ -123,11 +123,11 @@ class Directories:
         self._catch_up(node)
         nodes.start(twin)
         status = nodes.wait_until_it_ends(twin, END_SECONDS)
-        said = nodes.last_line(twin)
+        output = nodes.last_line(twin)
         if status is None:
-            self._members.findings.append(f"node {twin}, a copy of node {node}, goes on: {said}")
+            self._members.findings.append(f"node {twin}, a copy of node {node}, goes on: {output}")
         nodes.retire(twin)
-        return f"node {node}: {said}"
+        return f"node {node}: {output}"
 
 
 def _flip(places: list[tuple[int, int]]) -> None:

@@ -174,8 +174,8 @@ class Libraries:
         deadline = time.monotonic() + HEARING_SECONDS
         while time.monotonic() < deadline:
             with NodeClient(f"127.0.0.1:{self._port}") as node:
-                told = node("CLUSTER", "NODES").decode()
-            if any(f"{name} {address}@" in told for address in self._leaders() - led_before):
+                reported = node("CLUSTER", "NODES").decode()
+            if any(f"{name} {address}@" in reported for address in self._leaders() - led_before):
                 return True
             time.sleep(AFTER_ERROR_SECONDS)
         return False

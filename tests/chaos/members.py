@@ -48,14 +48,14 @@ class Members:
         number = self._nodes.id_of(node)
         assert number is not None
         self._nodes.may_end(node)
-        said = _said(self._nodes.ask(ask, "REDRAFT", "REMOVE", str(number), seconds=CHANGE_SECONDS))
-        self._note(node, said)
-        return said
+        output = _reply_text(self._nodes.ask(ask, "REDRAFT", "REMOVE", str(number), seconds=CHANGE_SECONDS))
+        self._note(node, output)
+        return output
 
     def remove_id(self, number: int | None, *, ask: int) -> str:
         """Request the removal of a wiped node by ID and return the reply."""
         self.changed = True
-        return _said(self._nodes.ask(ask, "REDRAFT", "REMOVE", str(number), seconds=CHANGE_SECONDS))
+        return _reply_text(self._nodes.ask(ask, "REDRAFT", "REMOVE", str(number), seconds=CHANGE_SECONDS))
 
     def replace(self, old: int, new: int, *, ask: int) -> str:
         """Request that `new` replace `old` and return the reply."""
@@ -63,15 +63,15 @@ class Members:
         numbers = [self._nodes.id_of(each) for each in (old, new)]
         assert None not in numbers
         self._nodes.may_end(old)
-        said = _said(self._nodes.ask(ask, "REDRAFT", "REPLACE", *map(str, numbers), seconds=CHANGE_SECONDS))
-        self._note(old, said)
-        return said
+        output = _reply_text(self._nodes.ask(ask, "REDRAFT", "REPLACE", *map(str, numbers), seconds=CHANGE_SECONDS))
+        self._note(old, output)
+        return output
 
-    def _note(self, node: int, said: str) -> None:
+    def _note(self, node: int, output: str) -> None:
         """Record the outcome of a removal request."""
-        if said == "OK":
+        if output == "OK":
             self._nodes.leaving.add(node)
-        elif not said.startswith(NOT_DONE):
+        elif not output.startswith(NOT_DONE):
             self._nodes.doubtful.add(node)
 
     def join(self, to: int | None = None, *, wait: bool = True) -> int:
@@ -91,15 +91,15 @@ class Members:
 
     def _is_member(self, node: int) -> bool:
         """Whether the leader lists a node as a member. Retries while there is no leader."""
-        told: list[dict[int, str]] = []
+        reported: list[dict[int, str]] = []
 
-        def is_told() -> bool:
+        def is_reported() -> bool:
             if (table := self.table()) is not None:
-                told.append(table)
-            return bool(told)
+                reported.append(table)
+            return bool(reported)
 
-        self._wait("no leader names the members", is_told)
-        return self._nodes.id_of(node) in told[0]
+        self._wait("no leader names the members", is_reported)
+        return self._nodes.id_of(node) in reported[0]
 
     def _wait(self, what: str, is_so: Callable[[], bool]) -> None:
         deadline = time.monotonic() + SETTLE_SECONDS
@@ -120,8 +120,8 @@ class Members:
                 self._see_off(node)
         while len(self._nodes.ids) > self._size:
             node = self._random.choice(self._nodes.ids)
-            said = self.remove(node, ask=self._random.choice([each for each in self._nodes.ids if each != node]))
-            if said == "OK":
+            output = self.remove(node, ask=self._random.choice([each for each in self._nodes.ids if each != node]))
+            if output == "OK":
                 self._see_off(node)
         while len(self._nodes.ids) < self._size:
             self.join()
@@ -139,7 +139,7 @@ class Members:
         self._nodes.retire(node)
 
 
-def _said(reply: Any) -> str:
+def _reply_text(reply: Any) -> str:
     if reply is None:
         return "no answer"
     if isinstance(reply, bytes):

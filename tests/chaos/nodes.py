@@ -300,7 +300,7 @@ class Nodes:
 
     def follows(self, node: int) -> bool:
         """Whether a node knows every shard's leader and has applied entries in each of its replicas."""
-        shards = self.shards.told(node)
+        shards = self.shards.reported(node)
         return bool(shards) and all(shard["leader-id"] and shard["applied-index"] != 0 for shard in shards)
 
     def wait_until_it_follows(self, node: int, seconds: float = START_SECONDS) -> None:

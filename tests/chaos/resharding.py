@@ -106,7 +106,9 @@ class Resharding:
         self._say("merge", 4, 5)
         self._note(f"node {self._members.join()} has joined")
         self._say("rebalance")
-        dying = next(each["leader-id"] for each in reversed(nodes.shards.told(1)[:SHARDS]) if each["leader-id"] != 1)
+        dying = next(
+            each["leader-id"] for each in reversed(nodes.shards.reported(1)[:SHARDS]) if each["leader-id"] != 1
+        )
         self._say("move", "12000-16383", 2, "--no-wait", rest_seconds=0)
         with self._losing(dying):
             nodes.kill(dying)
@@ -137,10 +139,10 @@ class Resharding:
     def _say(self, *words: object, node: int = 1, rest_seconds: float = REST_SECONDS) -> None:
         """Run the command `redraft`, which must succeed."""
         status, printed = redraft(*words, "-a", self._address(node))
-        said = f"redraft {' '.join(map(str, words))}"
-        self._note("\n           ".join([said, *printed.splitlines()]))
+        command_line = f"redraft {' '.join(map(str, words))}"
+        self._note("\n           ".join([command_line, *printed.splitlines()]))
         if status:
-            self._found.append(f"{said} ended with {status}: {printed}")
+            self._found.append(f"{command_line} ended with {status}: {printed}")
         time.sleep(rest_seconds)
 
     def _note(self, text: str) -> None:

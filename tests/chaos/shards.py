@@ -25,7 +25,7 @@ class Shards:
         self._nodes = nodes
         self.count = count
 
-    def told(self, node: int) -> list[dict[str, Any]]:
+    def reported(self, node: int) -> list[dict[str, Any]]:
         """Return a node's REDRAFT SHARDS reply; empty if it does not respond."""
         nodes = self._nodes
         reply = nodes.ask(node, "REDRAFT", "SHARDS") if nodes.runs(node) and node not in nodes.paused else None
@@ -38,11 +38,11 @@ class Shards:
         return max([self.count, *self._listed()])
 
     def _listed(self) -> set[int]:
-        return {shard["id"] for node in self._nodes.ids for shard in self.told(node)}
+        return {shard["id"] for node in self._nodes.ids for shard in self.reported(node)}
 
     def owned(self, node: int) -> dict[GroupId, SlotRanges]:
         """Return the slots of each non-empty shard according to a node."""
-        return {shard["id"]: slots for shard in self.told(node) if (slots := read_ranges([shard["slots"]]))}
+        return {shard["id"]: slots for shard in self.reported(node) if (slots := read_ranges([shard["slots"]]))}
 
     def wait_until_no_slots_move(self) -> None:
         """Wait for all slot migrations to finish. Raises TimeoutError."""
@@ -53,7 +53,7 @@ class Shards:
 
     def applied(self, node: int) -> dict[int, int]:
         """Return the applied index of each replica on a node."""
-        shards = self.told(node)
+        shards = self.reported(node)
         return {shard["id"]: shard["applied-index"] for shard in shards if shard["applied-index"] is not None}
 
     def furthest(self, nodes: Iterable[int]) -> dict[int, int]:
@@ -72,19 +72,19 @@ class Shards:
     def _are_whole(self) -> bool:
         copies = min(COPIES, len(self._nodes.ids))
         numbers = {self._nodes.id_of(node): node for node in self._nodes.ids}
-        told = {node: self.told(node) for node in self._nodes.ids}
+        reported = {node: self.reported(node) for node in self._nodes.ids}
         table = self._nodes.ask(self._nodes.ids[0], "REDRAFT", "TABLE")
-        if not isinstance(table, list) or not all(told.values()):
+        if not isinstance(table, list) or not all(reported.values()):
             return False
         rows = table[table.index(b"shards") + 1]
-        if any([each["id"] for each in view] != [row[1] for row in rows] for view in told.values()):
+        if any([each["id"] for each in view] != [row[1] for row in rows] for view in reported.values()):
             return False  # a split or merge that some node has not seen yet
         for shard, row in enumerate(rows):
             wanted = dict(zip(row[::2], row[1::2], strict=True))
-            leader = numbers.get(told[self._nodes.ids[0]][shard]["leader-id"])
+            leader = numbers.get(reported[self._nodes.ids[0]][shard]["leader-id"])
             if leader is None or wanted[b"leaving"] or wanted[b"left"] or len(wanted[b"replicas"]) != copies:
                 return False
-            led = told[leader][shard]
+            led = reported[leader][shard]
             if led["replicas"] != wanted[b"replicas"] or led["learners"]:
                 return False
         return True
@@ -93,20 +93,20 @@ class Shards:
         """Wait for each shard's replicas to reach the same index and return their differences. Raises TimeoutError."""
         found: list[str] = []
         for shard in sorted(self._listed()) or range(1, self.count + 1):
-            said: dict[int, Any] = {}
+            by_node: dict[int, Any] = {}
 
-            def agree(shard: int = shard, said: dict[int, Any] = said) -> bool:
+            def agree(shard: int = shard, by_node: dict[int, Any] = by_node) -> bool:
                 holding = [node for node in self._nodes.ids if shard in self.applied(node)]
-                said.clear()
-                said.update(
+                by_node.clear()
+                by_node.update(
                     {node: self._nodes.ask(node, "REDRAFT", "DIGEST", str(shard), seconds=30.0) for node in holding}
                 )
-                answers = [*said.values()]
+                answers = [*by_node.values()]
                 return bool(answers) and all(isinstance(each, list) and each[:4] == answers[0][:4] for each in answers)
 
             wait_until(agree, f"the replicas of shard {shard} are not equally far", seconds)
-            if len({answer[-1] for answer in said.values()}) != 1:
-                found.append(f"the replicas of shard {shard} differ: {said}")
+            if len({answer[-1] for answer in by_node.values()}) != 1:
+                found.append(f"the replicas of shard {shard} differ: {by_node}")
         return found
 
 

@@ -41,14 +41,14 @@ MISTAKES = [
 ]
 
 
-@pytest.mark.parametrize(("words", "said"), MISTAKES, ids=lambda value: " ".join(value) if value else "")
+@pytest.mark.parametrize(("words", "message"), MISTAKES, ids=lambda value: " ".join(value) if value else "")
 def test_a_usage_error_is_one_line(
-    words: tuple[str, ...], said: str, redraft: Callable[..., Any], tmp_path: Path
+    words: tuple[str, ...], message: str, redraft: Callable[..., Any], tmp_path: Path
 ) -> None:
     where = ("--port", "0", "--dir", str(tmp_path / "node")) if words[0] == "server" and "--port" not in words else ()
     done = redraft(*words, *where)
     assert (done.status, done.out) == (2, "")
-    assert said in done.err
+    assert message in done.err
     assert done.err.startswith("redraft: ")
     assert done.err.count("\n") == 1
     assert not (tmp_path / "node" / "node.json").exists()
@@ -58,11 +58,11 @@ def test_an_unreadable_or_invalid_config_file_gives_a_one_line_error(
     redraft: Callable[..., Any], tmp_path: Path
 ) -> None:
     (tmp_path / "bad.conf").write_text("# fine\nport 0\nport-of-call 17\n")
-    for name, said in (("none.conf", ""), ("", ""), ("bad.conf", "3")):
+    for name, message in (("none.conf", ""), ("", ""), ("bad.conf", "3")):
         done = redraft("server", tmp_path / name)
         assert (done.status in (1, 2), done.out, done.err.count("\n")) == (True, "", 1)
         assert done.err.startswith("redraft: ")
-        assert said in done.err.partition(str(tmp_path / name))[2]
+        assert message in done.err.partition(str(tmp_path / name))[2]
 
 
 @pytest.mark.parametrize("address", ["", ":1", "a", "a:", "a:0", "a:65536", "a:-1", "a:1x", "a:\u0661"])
@@ -121,7 +121,7 @@ def test_the_configuration_can_be_checked_and_printed_without_starting(
     assert checked.status == 0
     assert checked.lines[0].startswith("save has no effect: ")
     assert checked.lines[-1] == "a node can start with this configuration"
-    for words, said in (
+    for words, message in (
         (("--tls-port", "7002"), "tls-cert-file"),
         (("--announce-address", "db1"), "announce-address: 'db1' is not HOST:PORT"),
         (("--bootstrap", "--join", "a:1"), "only one of them"),
@@ -129,7 +129,7 @@ def test_the_configuration_can_be_checked_and_printed_without_starting(
     ):
         refused = redraft("server", tmp_path / "redraft.conf", *words, "--check-config")
         assert refused.status != 0
-        assert said in refused.err
+        assert message in refused.err
     assert not (tmp_path / "data").exists()
 
 

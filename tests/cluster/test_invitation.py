@@ -9,7 +9,7 @@ from redraft.errors import CommandError
 
 
 @pytest.mark.parametrize(
-    ("words", "said"),
+    ("words", "message"),
     [
         (b"1 a:1 1 1", "'a:1' is not ID=HOST:PORT"),
         (b"1 1=a 1 1", "'1=a' is not ID=HOST:PORT"),
@@ -19,8 +19,8 @@ from redraft.errors import CommandError
         (b"0 1=a:1 1 1", "node id must be a positive integer"),
     ],
 )
-def test_an_invalid_bootstrap_invitation_is_rejected(words: bytes, said: str) -> None:
-    with pytest.raises(CommandError, match=f"ERR {said}"):
+def test_an_invalid_bootstrap_invitation_is_rejected(words: bytes, message: str) -> None:
+    with pytest.raises(CommandError, match=f"ERR {message}"):
         read_invitation([b"REDRAFT", b"FOUND", *words.split()])
 
 

@@ -100,8 +100,8 @@ def figures(name: str, keys: int, number: int, size: int, key_bytes: int) -> tup
 def test_reported_usage_is_within_ten_percent(name: str, shape: tuple[int, int, int, int]) -> None:
     # A few packed intsets take less memory than an almost empty database, whose spare capacity is not counted.
     keys = shape[0] * 4 if name == "intset" and shape in SHAPES[1:3] else shape[0]
-    said, usages, taken = figures(name, keys, *shape[1:])
-    assert abs(said / taken - 1) < TENTH
+    reported, usages, taken = figures(name, keys, *shape[1:])
+    assert abs(reported / taken - 1) < TENTH
     assert abs(usages / taken - 1) < TENTH
 
 

@@ -117,7 +117,7 @@ def test_a_recursive_include_is_detected(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("line", "told"),
+    ("line", "message"),
     [
         ("prot 1", "Bad directive or wrong number of arguments (did you mean 'port'?)"),
         ("qqqqqqqqqqqq 1", "Bad directive or wrong number of arguments"),
@@ -130,10 +130,10 @@ def test_a_recursive_include_is_detected(tmp_path: Path) -> None:
         ('""', "Bad directive or wrong number of arguments"),
     ],
 )
-def test_an_invalid_line_is_reported_with_its_location(tmp_path: Path, line: str, told: str) -> None:
+def test_an_invalid_line_is_reported_with_its_location(tmp_path: Path, line: str, message: str) -> None:
     path = tmp_path / "c"
     path.write_text(f"hz 10\n  {line}\n")
-    assert mistake(str(path)) == f"{path}, line 2: '{line}': {told}"
+    assert mistake(str(path)) == f"{path}, line 2: '{line}': {message}"
 
 
 def test_unsupported_security_options_are_rejected() -> None:
@@ -142,7 +142,7 @@ def test_unsupported_security_options_are_rejected() -> None:
 
 
 @pytest.mark.parametrize(
-    ("words", "told"),
+    ("words", "message"),
     [
         (["--port", "x"], "'--port x': argument couldn't be parsed into an integer"),
         (["--port=x"], "'--port=x': argument couldn't be parsed into an integer"),
@@ -154,8 +154,8 @@ def test_unsupported_security_options_are_rejected() -> None:
          "can't open config file '/absent/redraft.conf': No such file or directory"),
     ],
 )  # fmt: skip
-def test_an_invalid_command_line_is_reported(words: list[str], told: str) -> None:
-    assert mistake(*words) == told
+def test_an_invalid_command_line_is_reported(words: list[str], message: str) -> None:
+    assert mistake(*words) == message
 
 
 def test_ignored_options_are_reported_when_set() -> None:
@@ -234,7 +234,7 @@ FAILED = "ERR CONFIG SET failed (possibly related to argument '%s') - %s"
 
 
 @pytest.mark.parametrize(
-    ("name", "value", "told"),
+    ("name", "value", "message"),
     [
         ("Absent", "1", "ERR Unknown option or number of arguments for CONFIG SET - 'Absent'"),
         ("Databases", "1", FAILED % ("Databases", "can't set immutable config")),
@@ -243,13 +243,13 @@ FAILED = "ERR CONFIG SET failed (possibly related to argument '%s') - %s"
         ("lua-time-limit", "x", FAILED % ("lua-time-limit", "argument couldn't be parsed into an integer")),
     ],
 )
-def test_set_changes_nothing_when_one_of_the_options_is_refused(name: str, value: str, told: str) -> None:
+def test_set_changes_nothing_when_one_of_the_options_is_refused(name: str, value: str, message: str) -> None:
     target = Settings()
     called: list[str] = []
     target.on_change("hz", lambda: called.append("hz"))
     with pytest.raises(CommandError) as caught:
         target.set_many([(b"hz", b"11"), (name.encode(), value.encode())])
-    assert caught.value.text == told
+    assert caught.value.text == message
     assert target.hz == 10
     assert called == []
 

@@ -13,7 +13,7 @@ import redis
 
 from redraft.cluster.advice import RECOVER
 from redraft.levels import NEWEST
-from support.command_line import redraft, told
+from support.command_line import redraft, redraft_json
 from support.http_harness import fetch
 from support.processes import Server, free_port
 from support.real_cluster import eventually, insist
@@ -66,7 +66,7 @@ class Operator:
                 assert server.process.poll() is None, server.output
             if redraft("health", "-a", self.address)[0]:
                 return False
-            found = told("status", "-a", self.address)
+            found = redraft_json("status", "-a", self.address)
             voters = sum(each["role"] in ("leader", "voter") for each in found["nodes"])
             return (voters, found["feature-level"], found["under-replicated"]) == (nodes, NEWEST, [])
 
@@ -143,7 +143,9 @@ def test_a_wiped_node_is_replaced_at_its_address_and_can_lead(operator: Operator
     port = operator.servers[3].wait_http_port()
     eventually(lambda: redraft("transfer-leader", 4, "--shard", 2, "-a", operator.address)[0] == 0)
     eventually(lambda: fetch(port, "PUT", "/shards/1/leader", b'{"node": 4}').status == 204)
-    assert [(each["leader-id"], each["pinned"]) for each in told("shards", "-a", operator.address)] == [(4, 1)] * 2
+    assert [(each["leader-id"], each["pinned"]) for each in redraft_json("shards", "-a", operator.address)] == [
+        (4, 1)
+    ] * 2
     assert [each["shards-led"] for each in fetch(port, "GET", "/cluster").json["nodes"]] == [0, 0, 2]
     for shard, body, status in (("x", b'{"node": 4}', 404), ("1", b"4", 400), ("1", b'{"node": 3}', 409)):
         assert fetch(port, "PUT", f"/shards/{shard}/leader", body).status == status

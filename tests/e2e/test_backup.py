@@ -26,7 +26,7 @@ from redraft.cli.backup.objects import Directory
 from redraft.cli.backup.source import Source
 from redraft.cli.backup.store import Store
 from redraft.cli.common.client import Connector
-from support.command_line import redraft, told
+from support.command_line import redraft, redraft_json
 from support.processes import Server
 from support.real_cluster import eventually, now_ms
 
@@ -49,9 +49,9 @@ def test_the_first_backup_is_full_and_the_next_is_incremental(server: Server, tm
     client, where, node = server.client(), tmp_path / "backups", f"127.0.0.1:{server.port}"
     client.mset(dict.fromkeys(KEYS, "old"))
     client.rpush("list", *range(5000))
-    first = told("backup", "--to", where, "-a", node)
+    first = redraft_json("backup", "--to", where, "-a", node)
     client.set("key:0", "new")
-    second = told("backup", "--to", where, "-a", node)
+    second = redraft_json("backup", "--to", where, "-a", node)
     assert 0 < second["copied"] < first["copied"]
     status, text = redraft("backup", "list", where)
     assert (status, len(text.splitlines())) == (0, 2)
@@ -72,7 +72,7 @@ def test_newer_stream_state_is_restored(server: Server, tmp_path: Path) -> None:
             return [connection(*line.split()) for line in lines]
 
     *_, info, entries = send(server, [*ALL_STATE, "SAVE", "XINFO STREAM s FULL", "XRANGE s 5 +"])
-    told("backup", "--to", tmp_path / "backups", "-a", f"127.0.0.1:{server.port}")
+    redraft_json("backup", "--to", tmp_path / "backups", "-a", f"127.0.0.1:{server.port}")
     assert redraft("restore", "--from", tmp_path / "backups", "--dir", tmp_path / "new")[0] == 0
     node = restored(tmp_path / "new")
     try:
@@ -230,8 +230,8 @@ def _move_to_the_end(client: Any, words: str) -> None:
     names: list[bytes] = []
     while b"CLEAR" not in names:
         time.sleep(0.01)
-        told = client.execute_command("REDRAFT", "CHANGES", "3", "FROM", "-")
-        names = [argv[2] for _, _, logged in told for argv in logged if len(argv) > 2]
+        reported = client.execute_command("REDRAFT", "CHANGES", "3", "FROM", "-")
+        names = [argv[2] for _, _, logged in reported for argv in logged if len(argv) > 2]
 
 
 def _restored_keys(store: Store, tmp_path: Path, *options: str) -> Any:
@@ -246,7 +246,7 @@ def _restored_keys(store: Store, tmp_path: Path, *options: str) -> Any:
 def test_a_corrupt_backup_is_reported_and_not_restored(server: Server, tmp_path: Path) -> None:
     where, node = tmp_path / "backups", f"127.0.0.1:{server.port}"
     server.client().mset(dict.fromkeys(KEYS, "v"))
-    told("backup", "--to", where, "-a", node)
+    redraft_json("backup", "--to", where, "-a", node)
     assert redraft("backup", "verify", where)[0] == 0
     damaged = max(where.glob("files/*/*.sst-*"), key=lambda path: path.stat().st_size)
     data = bytearray(damaged.read_bytes())
@@ -257,7 +257,7 @@ def test_a_corrupt_backup_is_reported_and_not_restored(server: Server, tmp_path:
     status, text = redraft("restore", "--from", where, "--dir", tmp_path / "new")
     assert (status, "is corrupt" in text, (tmp_path / "new").exists()) == (1, True, False)
     damaged.unlink()  # as `verify` reported
-    told("backup", "--to", where, "-a", node)
+    redraft_json("backup", "--to", where, "-a", node)
     assert redraft("backup", "verify", where)[0] == 0
     status, text = redraft("restore", "--from", tmp_path / "nothing", "--dir", tmp_path / "new")
     assert (status, text) == (1, f"redraft: there is no directory {tmp_path / 'nothing'}\n")
@@ -266,7 +266,7 @@ def test_a_corrupt_backup_is_reported_and_not_restored(server: Server, tmp_path:
 def test_a_restore_to_a_full_disk_fails_cleanly_and_leaves_no_files(
     server: Server, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    told("backup", "--to", tmp_path / "backups", "-a", f"127.0.0.1:{server.port}")
+    redraft_json("backup", "--to", tmp_path / "backups", "-a", f"127.0.0.1:{server.port}")
 
     def refuse(*_: object) -> None:
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
@@ -301,19 +301,19 @@ def test_a_backup_can_be_imported_into_a_running_cluster(server: Server, tmp_pat
     client.pexpire("user:1", 900_000)
     client.pexpire("user:3", 800_000)
     deadlines_ms = [client.pexpiretime(key) for key in ("user:1", "user:3")]
-    told("backup", "--to", where, "-a", node)
+    redraft_json("backup", "--to", where, "-a", node)
     client.delete("user:1", "user:3")
     client.mset({"user:2": "newer", "other": "newer"})
     words = ("restore", "--from", where, "--into", node, "--match", "user:*")
-    assert told(*words, "--dry-run")["keys"] == 3
+    assert redraft_json(*words, "--dry-run")["keys"] == 3
     assert client.exists("user:1") == 0
     status, text = redraft(*words)
     assert (status, client.exists("user:1")) == (2, 0), text
-    assert told(*words, "--existing", "keep")["kept"] == 1
+    assert redraft_json(*words, "--existing", "keep")["kept"] == 1
     assert client.mget("user:1", "user:2", "other") == [b"one", b"newer", b"newer"]
     assert client.hgetall("user:3") == {b"field": b"value"}
     assert [client.pexpiretime(key) for key in ("user:1", "user:3")] == deadlines_ms
-    assert told(*words, "--existing", "replace")["brought"] == 3
+    assert redraft_json(*words, "--existing", "replace")["brought"] == 3
     assert client.mget("user:1", "user:2", "other") == [b"one", b"two", b"newer"]
 
 
@@ -325,7 +325,7 @@ def test_a_corrupt_image_is_rebuilt_before_it_is_backed_up(tmp_path: Path, how: 
     server.client().save()
     flip(tmp_path / "node" / "shard-1" / "image", values[KEYS[30]][:20])
     where = ("--to", tmp_path / "backups") if how == "backup" else ("--rdb", tmp_path / "dump.rdb")
-    told(how, *where, "-a", f"127.0.0.1:{server.port}")
+    redraft_json(how, *where, "-a", f"127.0.0.1:{server.port}")
     server.stop()
     if how == "backup":
         assert redraft("restore", "--from", tmp_path / "backups", "--dir", tmp_path / "restored")[0] == 0

@@ -13,7 +13,7 @@ import redis
 from redraft.node.transport.handshake import VERSION
 from redraft.shard.entry import pack
 from support.processes import Connection, ReplyError, Server, free_port
-from support.real_cluster import PATIENCE_SECONDS, RealCluster, digest, eventually, insist, is_lost_leader_error
+from support.real_cluster import TIMEOUT_SECONDS, RealCluster, digest, eventually, insist, is_lost_leader_error
 
 
 @pytest.fixture(scope="module")
@@ -50,7 +50,7 @@ def test_a_killed_leader_loses_nothing_that_was_acknowledged(cluster: RealCluste
         for _ in range(50):
             acknowledged += bool(client.incr("n"))
         cluster.servers[leader].kill()
-        deadline = time.monotonic() + PATIENCE_SECONDS
+        deadline = time.monotonic() + TIMEOUT_SECONDS
         while True:
             try:
                 acknowledged += bool(client.incr("n"))
@@ -122,17 +122,17 @@ def test_a_node_with_a_wrong_secret_is_rejected(cluster: RealCluster) -> None:
 
 
 @pytest.mark.parametrize(
-    ("line", "said"),
+    ("line", "message"),
     [
         (b"REDRAFT PEER %b other 2 1 00" % VERSION, "it belongs to another cluster"),
         (b"REDRAFT PEER 9 other 2 1 00", "it uses protocol version 9"),
         (b"REDRAFT PROOF x 00 FRAMES h:1", "wrong cluster secret"),
     ],
 )
-def test_an_invalid_handshake_is_rejected(cluster: RealCluster, line: bytes, said: str) -> None:
+def test_an_invalid_handshake_is_rejected(cluster: RealCluster, line: bytes, message: str) -> None:
     reply = Connection(cluster.ports[1])(*line.split())
     assert isinstance(reply, ReplyError)
-    assert said in str(reply)
+    assert message in str(reply)
 
 
 def test_a_node_is_identified_by_its_port_at_bootstrap_and_later_by_its_directory(tmp_path: Path) -> None:

@@ -14,7 +14,7 @@ from redis.exceptions import ClusterDownError, ConnectionError, RedisClusterExce
 from redis.retry import Retry
 
 from support.processes import Connection
-from support.real_cluster import PATIENCE_SECONDS, RealCluster, eventually
+from support.real_cluster import TIMEOUT_SECONDS, RealCluster, eventually
 
 PAUSE_SECONDS = 0.1
 RETRIES = 100
@@ -39,7 +39,7 @@ def smart_client(cluster: RealCluster, node: int, *, read_from_replicas: bool = 
     return RedisCluster(
         startup_nodes=[ClusterNode("127.0.0.1", cluster.ports[node])],
         retry=Retry(ConstantBackoff(PAUSE_SECONDS), RETRIES),
-        socket_timeout=PATIENCE_SECONDS,
+        socket_timeout=TIMEOUT_SECONDS,
         load_balancing_strategy=LoadBalancingStrategy.ROUND_ROBIN if read_from_replicas else None,
     )
 
@@ -96,7 +96,7 @@ def test_redis_py_reads_from_replicas_and_keeps_hash_tags_together(cluster: Real
 def test_redis_cli_follows_redirects_to_the_leader(cluster: RealCluster) -> None:
     def cli(node: int, *words: str) -> str:
         command = ["redis-cli", "-p", str(cluster.ports[node]), "-c", *words]
-        return subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE_SECONDS).stdout.strip()
+        return subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_SECONDS).stdout.strip()
 
     for node in cluster.ports:
         assert cli(node, "SET", f"key:{node}", "v") == "OK"
@@ -112,7 +112,7 @@ def test_redis_cli_follows_redirects_to_the_leader(cluster: RealCluster) -> None
 def test_redis_cli_checks_the_cluster(cluster: RealCluster) -> None:
     """`--cluster check` asks every node for its view and compares them."""
     command = ["redis-cli", "--cluster", "check", f"127.0.0.1:{cluster.ports[1]}"]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE_SECONDS)
+    done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_SECONDS)
     assert "[OK] All nodes agree about slots configuration." in done.stdout
     assert "[OK] All 16384 slots covered." in done.stdout
     assert done.returncode == 0

@@ -10,7 +10,7 @@ import pytest
 import redis
 
 from support.certificates import Authority
-from support.command_line import redraft, told
+from support.command_line import redraft, redraft_json
 from support.processes import Server, free_port
 
 PASSWORD = "p"
@@ -42,8 +42,8 @@ def test_waiting_nodes_report_their_state_and_bootstrap_on_request(tmp_path: Pat
         assert "waiting for redraft cluster create" in redis_cli("create", *addresses, "--cluster-yes")
         words = ["cluster", "create", "--shards", "3", "--replicas", "2", "--password", PASSWORD]
         for _ in range(2):  # the command is idempotent
-            assert told(*words, *addresses) == {"nodes": addresses, "shards": 3, "replicas": 2}
-        shards = told("shards", "--password", PASSWORD, "-a", addresses[3])
+            assert redraft_json(*words, *addresses) == {"nodes": addresses, "shards": 3, "replicas": 2}
+        shards = redraft_json("shards", "--password", PASSWORD, "-a", addresses[3])
         assert [shard["replicas"] for shard in shards] == [[1, 2], [3, 4], [1, 2]]
         clients = [redis.Redis(port=port, password=PASSWORD, socket_timeout=60) for port in ports]
         assert clients[3].mset({"a": 1, "b": 2, "c": 3})
@@ -68,8 +68,8 @@ def test_create_works_with_mutual_tls(tmp_path: Path) -> None:
         for server in servers:
             server.wait_printed("waiting for redraft cluster create to assign this node to a cluster")
         addresses = [f"127.0.0.1:{port}" for port in ports]
-        assert told("cluster", "create", *addresses, *words)["nodes"] == addresses
-        assert [member["address"] for member in told("members", "-a", addresses[1], *words)] == addresses
+        assert redraft_json("cluster", "create", *addresses, *words)["nodes"] == addresses
+        assert [member["address"] for member in redraft_json("members", "-a", addresses[1], *words)] == addresses
     finally:
         for server in servers:
             server.kill()

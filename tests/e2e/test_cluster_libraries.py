@@ -24,7 +24,7 @@ from redis.exceptions import ConnectionError, ResponseError, TimeoutError
 from redis.retry import Retry
 
 from support import packages
-from support.real_cluster import PATIENCE_SECONDS, RealCluster, eventually, insist
+from support.real_cluster import TIMEOUT_SECONDS, RealCluster, eventually, insist
 
 SHARDS = 4
 KEYS = [f"key:{number}" for number in range(40)]
@@ -79,7 +79,7 @@ def test_redis_py_survives_a_failover(cluster: RealCluster) -> None:
     wait_spread(cluster)  # DBSIZE goes to the leaders in the client's cached slot map
     client = RedisCluster(
         startup_nodes=[ClusterNode("127.0.0.1", cluster.ports[1])],
-        retry=Retry(ConstantBackoff(PAUSE_SECONDS), RETRIES), socket_timeout=PATIENCE_SECONDS,
+        retry=Retry(ConstantBackoff(PAUSE_SECONDS), RETRIES), socket_timeout=TIMEOUT_SECONDS,
     )  # fmt: skip
     assert {node.port for node in client.get_primaries()} == {*cluster.ports.values()}
     acknowledged: Counter[str] = Counter()
@@ -102,7 +102,7 @@ def test_asyncio_redis_py_survives_a_failover(cluster: RealCluster) -> None:
     async def count() -> None:
         client = AsyncRedisCluster(
             startup_nodes=[redis.asyncio.cluster.ClusterNode("127.0.0.1", cluster.ports[1])],
-            retry=AsyncRetry(ConstantBackoff(PAUSE_SECONDS), RETRIES), socket_timeout=PATIENCE_SECONDS,
+            retry=AsyncRetry(ConstantBackoff(PAUSE_SECONDS), RETRIES), socket_timeout=TIMEOUT_SECONDS,
         )  # fmt: skip
         acknowledged: Counter[str] = Counter()
         errors = []
@@ -139,10 +139,10 @@ def test_node_js_clients_survive_a_failover(cluster: RealCluster, library: str) 
     try:
         assert process.stdout.readline() == "half way\n"
         kill_a_leader(cluster)
-        told = json.loads(process.communicate(timeout=PATIENCE_SECONDS)[0])
+        reported = json.loads(process.communicate(timeout=TIMEOUT_SECONDS)[0])
     finally:
         process.kill()
-    check(told["acknowledged"], told["found"], told["errors"])
+    check(reported["acknowledged"], reported["found"], reported["errors"])
 
 
 @pytest.mark.skipif(shutil.which("redis-cli") is None, reason="redis-cli is not installed")
@@ -153,7 +153,7 @@ def test_redis_command_line_tools_work_with_the_cluster(cluster: RealCluster) ->
     masters = len(cluster.ports)
 
     def run(*command: str) -> str:
-        done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE_SECONDS)
+        done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_SECONDS)
         assert done.returncode == 0, done.stdout + done.stderr
         return done.stdout
 

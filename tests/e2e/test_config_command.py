@@ -12,7 +12,7 @@ import pytest
 
 from redraft.cli.common.client import NodeClient
 from redraft.errors import EXIT_UNREACHABLE, UserError
-from support.command_line import redraft, told
+from support.command_line import redraft, redraft_json
 from support.processes import Server, free_port
 from support.real_cluster import RealCluster
 
@@ -31,7 +31,7 @@ def at(cluster: RealCluster) -> str:
 
 
 def values(*words: str) -> dict[str, list[int]]:
-    (setting,) = told("config", "get", *words)["settings"]
+    (setting,) = redraft_json("config", "get", *words)["settings"]
     return {each["value"]: each["nodes"] for each in setting["values"]}
 
 
@@ -83,7 +83,7 @@ def test_a_password_is_changed_everywhere_and_hidden(at: str, monkeypatch: pytes
     assert change("requirepass", "--stdin", at) == (0, ["changed"] * 3)
     assert redraft("config", "get", at)[0] == 4
     monkeypatch.setenv("REDISCLI_AUTH", "sesame")
-    assert "sesame" not in str(told("config", "get", at))
+    assert "sesame" not in str(redraft_json("config", "get", at))
     assert redraft("config", "set", "requirepass", "--stdin", at)[0] == 2  # the input is now empty
     assert values("requirepass", "--show-secrets", at) == {"sesame": [1, 2, 3]}
     assert change("requirepass", "", at)[0] == 0

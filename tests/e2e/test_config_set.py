@@ -73,8 +73,10 @@ def test_the_tls_port_can_be_enabled_and_disabled(start: Callable[..., Server], 
 
 def test_every_option_accepts_its_current_value(server: Server) -> None:
     client = Connection(server.port)
-    told = client("CONFIG", "GET", "*")
-    answers = {name: client("CONFIG", "SET", name, value) for name, value in zip(told[::2], told[1::2], strict=True)}
+    reported = client("CONFIG", "GET", "*")
+    answers = {
+        name: client("CONFIG", "SET", name, value) for name, value in zip(reported[::2], reported[1::2], strict=True)
+    }
     fixed = {name.decode() for name, answer in answers.items() if answer != b"OK"}
     assert fixed <= REDIS_FIXES
     assert client("PING") == b"PONG"

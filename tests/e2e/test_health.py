@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from support.command_line import redraft, told
+from support.command_line import redraft, redraft_json
 from support.processes import Server
 from support.real_cluster import eventually
 
-PATIENCE_SECONDS = 120
+TIMEOUT_SECONDS = 120
 NO_WORDS = re.compile(r"\[Errno|<\w|\w=\w|\w\(\w|Error\b")
 """Patterns of internal detail that must not appear in operator output."""
 
@@ -28,7 +28,9 @@ def servers(tmp_path: Path) -> Iterator[list[Server]]:
             how = ("--join", f"127.0.0.1:{servers[0].port}") if servers else ("--bootstrap",)
             servers.append(Server(tmp_path / name, "--cluster-secret", "s", *how).wait_ready())
         where = ("-a", f"127.0.0.1:{servers[0].port}")
-        eventually(lambda: sorted(each["role"] for each in told("members", *where)) == ["leader", "voter", "voter"])
+        eventually(
+            lambda: sorted(each["role"] for each in redraft_json("members", *where)) == ["leader", "voter", "voter"]
+        )
         yield servers
     finally:
         for server in servers:
@@ -38,7 +40,7 @@ def servers(tmp_path: Path) -> Iterator[list[Server]]:
 
 def wait_health(where: str, status: int, *words: str) -> str:
     """Wait until the cluster has the given health, and return the report."""
-    deadline = time.monotonic() + PATIENCE_SECONDS
+    deadline = time.monotonic() + TIMEOUT_SECONDS
     while (found := redraft("health", "-a", where, *words))[0] != status:
         assert time.monotonic() < deadline, found
     return found[1]
@@ -59,26 +61,30 @@ def test_health_reports_each_successive_node_failure(servers: list[Server]) -> N
     eventually(lambda: wait_health(f"{third},{first}", 1).splitlines()[0] == f"degraded: {dead}")
 
     servers[1].kill()
-    said = wait_health(first, 2)
-    assert said.startswith("no leader: there is no majority: 1 of 3 voters answer; ")
-    assert dead in said
+    output = wait_health(first, 2)
+    assert output.startswith("no leader: there is no majority: 1 of 3 voters answer; ")
+    assert dead in output
     assert wait_health(first, 0, "--here") == "well: node 1 answers\n"
     status, text = redraft("status", "-a", first)
     assert status == 0
     assert f"  {dead}" in text.splitlines()
     assert len([line for line in text.splitlines() if re.match(r"[123] +127", line)]) == 3
-    seen = told("status", "-a", first)
+    seen = redraft_json("status", "-a", first)
     assert [row["answers"] for row in seen["nodes"]] == [1, 0, 0]
     assert all(row["last-index"] for row in seen["nodes"]), "how far each was when it was heard last"
-    eventually(lambda: not told("status", "-a", first)["leader-id"])  # health reports the loss before the step-down
+    eventually(
+        lambda: not redraft_json("status", "-a", first)["leader-id"]
+    )  # health reports the loss before the step-down
     status, text = redraft("remove", "3", "-a", first)
     assert (status, "see redraft recover" in text) == (4, True)
 
     for server in servers:
         assert [line for line in server.lines if NO_WORDS.search(line)] == []
         texts = [line.split(" ", 6)[-1] for line in server.lines]
-        assert len(set(texts)) == len(texts), "a line is said once"
-        assert all(" * " in line or "unreachable" in line for line in server.lines), "ordinary life is a notice"
+        assert len(set(texts)) == len(texts), "each line is logged once"
+        assert all(" * " in line or "unreachable" in line for line in server.lines), (
+            "normal operation logs only notices"
+        )
 
 
 def test_normal_operation_logs_only_notices(tmp_path: Path) -> None:

@@ -15,7 +15,7 @@ from redraft.rdb.contents import ListContent, SetContent, StringContent
 from redraft.rdb.encode import encode
 from redraft.rdb.file_writer import FileWriter
 from redraft.shard.entry import EXEC, MULTI, pack
-from support.command_line import redraft, told
+from support.command_line import redraft, redraft_json
 from support.real_cluster import RealCluster
 
 STRINGS = 3000
@@ -56,7 +56,9 @@ def test_a_file_import_survives_a_node_failure(tmp_path: Path, monkeypatch: pyte
         for node in cluster.ports:
             cluster.start(node, "--initial-shards", "4", "--redirect", "moved")
         cluster.wait_settled()  # before that functions are refused
-        report = told("import", tmp_path / "dump.rdb", "-a", ",".join(f"127.0.0.1:{cluster.ports[n]}" for n in (2, 1)))
+        report = redraft_json(
+            "import", tmp_path / "dump.rdb", "-a", ",".join(f"127.0.0.1:{cluster.ports[n]}" for n in (2, 1))
+        )
         assert cluster.servers[2].process.poll() is not None
         assert (report["brought"], report["refused"]) == (STRINGS + 2 * LISTS, 0)
         client = cluster.client(1)
@@ -68,7 +70,7 @@ def test_a_file_import_survives_a_node_failure(tmp_path: Path, monkeypatch: pyte
         for number in range(0, STRINGS, STRINGS // LISTS):
             assert client.lrange(f"list:{number}", 0, -1) == ELEMENTS
             assert client.smembers(f"set:{number}") == {*ELEMENTS}
-        exported = told("export", "--rdb", tmp_path / "back.rdb", "-a", f"127.0.0.1:{cluster.ports[1]}")
+        exported = redraft_json("export", "--rdb", tmp_path / "back.rdb", "-a", f"127.0.0.1:{cluster.ports[1]}")
         assert exported["types"] == {"list": LISTS, "set": LISTS, "string": STRINGS}
     finally:
         cluster.stop()

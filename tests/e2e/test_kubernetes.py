@@ -102,10 +102,10 @@ class Pods:
                 self.start(number)
         going = [number for number in self._processes if number >= replicas]
         stopping = [self._tell_to_stop(number) for number in going]
-        said = [each.communicate()[0].decode() for each in stopping]
+        output = [each.communicate()[0].decode() for each in stopping]
         for number in going:
             self._end(number)
-        return said
+        return output
 
     def _tell_to_stop(self, number: int) -> subprocess.Popen[bytes]:
         words = self._pod["lifecycle"]["preStop"]["exec"]["command"]

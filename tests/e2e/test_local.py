@@ -21,7 +21,7 @@ import redis
 from support.processes import run_redraft
 from support.real_cluster import eventually, insist
 
-PATIENCE_SECONDS = 120
+TIMEOUT_SECONDS = 120
 OWN_PID = re.compile(r"^(n\d+) +\| .*, pid (\d+); try:")
 
 
@@ -57,7 +57,7 @@ class Local:
         return {found[1]: int(found[2]) for line in list(self.lines) if (found := OWN_PID.match(line))}
 
     def wait_printed(self, text: str) -> Local:
-        deadline = time.monotonic() + PATIENCE_SECONDS
+        deadline = time.monotonic() + TIMEOUT_SECONDS
         while text not in self.output:
             assert time.monotonic() < deadline, self.output
             time.sleep(0.02)
@@ -75,7 +75,7 @@ class Local:
         return self.wait()
 
     def wait(self) -> int:
-        status = self.process.wait(PATIENCE_SECONDS)
+        status = self.process.wait(TIMEOUT_SECONDS)
         self._reader.join()
         return status
 
@@ -110,7 +110,7 @@ def runs(pid: int) -> bool:
 
 
 def client(port: int) -> redis.Redis:
-    return redis.Redis(port=port, socket_timeout=PATIENCE_SECONDS)
+    return redis.Redis(port=port, socket_timeout=TIMEOUT_SECONDS)
 
 
 def test_a_directory_restarts_the_same_cluster_and_dead_nodes_are_not_restarted(
@@ -191,7 +191,7 @@ def test_invalid_arguments_give_a_one_line_error(local: Callable[..., Local], tm
     cluster, new, processes = tmp_path / "cluster", tmp_path / "new", tmp_path / "processes"
     processes.mkdir()
     (processes / "processes.json").write_text("")
-    for words, directory, status, said in (
+    for words, directory, status, message in (
         (("--nodes", "5"), cluster, 2, f"redraft: {cluster} has a cluster of 3 nodes, not 5\n"),
         (("--nodes", "0"), new, 2, "redraft: --nodes must be from 1 to 99\n"),
         (("--port", "65535"), new, 2, "redraft: 3 ports starting at 65535 do not fit in the range 1-65535\n"),
@@ -201,7 +201,7 @@ def test_invalid_arguments_give_a_one_line_error(local: Callable[..., Local], tm
         ((), processes, 1, f"redraft: {processes} belongs to a multi-process server; start it with --processes\n"),
     ):
         ended = local(*words, directory=directory)
-        assert (ended.wait(), ended.output) == (status, said)
+        assert (ended.wait(), ended.output) == (status, message)
 
 
 def test_the_cluster_secret_is_private(local: Callable[..., Local], tmp_path: Path) -> None:
@@ -222,7 +222,7 @@ def test_modules_in_the_working_directory_are_not_imported(local: Callable[..., 
         (here / f"{name}.py").write_text(f"open({str(here / 'executed')!r}, 'a').write({name + ' '!r})")
     cluster = local("--port", 0, "--nodes", 2, cwd=here).wait_ready(2)
     node = cluster.pids["n1"]
-    deadline = time.monotonic() + PATIENCE_SECONDS
+    deadline = time.monotonic() + TIMEOUT_SECONDS
     while not Path(f"/proc/{node}/task/{node}/children").read_text().split():
         assert time.monotonic() < deadline, "the process of the node's pulse runs, too"
         time.sleep(0.02)

@@ -8,7 +8,7 @@ import pytest
 from redis.cluster import ClusterNode, RedisCluster
 
 from support.processes import Server
-from support.real_cluster import PATIENCE_SECONDS, SECRET, RealCluster, eventually, insist
+from support.real_cluster import SECRET, TIMEOUT_SECONDS, RealCluster, eventually, insist
 
 SHARDS = 4
 KEYS = [f"key:{number}" for number in range(200)]
@@ -49,7 +49,7 @@ def test_each_shard_keeps_three_replicas_as_nodes_join_and_die(cluster: RealClus
         servers = [*left, cluster.servers[3]]
         eventually(lambda: count(servers[3]) > 0 and sum(map(count, servers)) == 3 * len(KEYS))
         by_slot = RedisCluster(
-            startup_nodes=[ClusterNode("127.0.0.1", cluster.ports[1])], socket_timeout=PATIENCE_SECONDS
+            startup_nodes=[ClusterNode("127.0.0.1", cluster.ports[1])], socket_timeout=TIMEOUT_SECONDS
         )
         assert by_slot.mget_nonatomic(KEYS) == [key.encode() for key in KEYS]
         assert {*by_slot.scan_iter()} == {key.encode() for key in KEYS}

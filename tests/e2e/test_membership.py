@@ -16,14 +16,14 @@ from redis.exceptions import BusyLoadingError, ClusterDownError
 
 from redraft import __version__
 from redraft.levels import NEWEST
-from support.command_line import redraft, told
+from support.command_line import redraft, redraft_json
 from support.processes import Server, free_port
 
-PATIENCE_SECONDS = 120
+TIMEOUT_SECONDS = 120
 LISTENS_LONG = f"""
 from redraft.__main__ import main
 from redraft.server.startup import member_probe
-member_probe.LISTEN_SECONDS = {PATIENCE_SECONDS}
+member_probe.LISTEN_SECONDS = {TIMEOUT_SECONDS}
 raise SystemExit(main())
 """
 """Run `redraft`, allowing for nodes that connect late on a loaded machine."""
@@ -78,7 +78,7 @@ def alone(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
 
 
 def asked(server: Server, *words: str) -> Any:
-    return told(*words, "--node-address", f"127.0.0.1:{server.port}")
+    return redraft_json(*words, "--node-address", f"127.0.0.1:{server.port}")
 
 
 def roles(server: Server) -> dict[int, str]:
@@ -86,7 +86,7 @@ def roles(server: Server) -> dict[int, str]:
 
 
 def eventually(look: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + PATIENCE_SECONDS
+    deadline = time.monotonic() + TIMEOUT_SECONDS
     while not look():
         assert time.monotonic() < deadline
         time.sleep(0.05)
@@ -143,7 +143,7 @@ def test_nodes_join_catch_up_and_become_voters(nodes: Nodes) -> None:
     servers[1].kill()
     again = nodes.start("n2", "--port", str(servers[1].port))
     eventually(lambda: "leader" in roles(again).values())
-    assert again.client(socket_timeout=PATIENCE_SECONDS).set("after", "1")
+    assert again.client(socket_timeout=TIMEOUT_SECONDS).set("after", "1")
 
 
 def test_a_node_can_join_after_all_initial_members_have_left(nodes: Nodes) -> None:
@@ -155,7 +155,7 @@ def test_a_node_can_join_after_all_initial_members_have_left(nodes: Nodes) -> No
     assert first.wait() == 0
     third = nodes.join("n3", second)
     wait_voters(second, 2, 3)
-    assert third.client(socket_timeout=PATIENCE_SECONDS).incr("n") == 1
+    assert third.client(socket_timeout=TIMEOUT_SECONDS).incr("n") == 1
 
 
 def test_a_joining_node_catches_up_from_a_snapshot(nodes: Nodes) -> None:
@@ -179,7 +179,7 @@ def test_a_joining_node_serves_no_read_before_it_has_the_data(nodes: Nodes) -> N
 
     def has_become_a_voter() -> bool:
         is_voter = sorted(roles(first).values()) == ["leader", "voter"]
-        client = second.client(socket_timeout=PATIENCE_SECONDS)
+        client = second.client(socket_timeout=TIMEOUT_SECONDS)
         for ask in (lambda: client.llen("list"), lambda: client.execute_command("EXISTS", "list") * 100):
             try:
                 answers.append(ask())
@@ -224,7 +224,7 @@ def test_a_leader_leaves_while_clients_write(nodes: Nodes) -> None:
     servers = three(nodes)
     assert asked(servers[0], "leave") == {"removed": 1}
     eventually(lambda: roles(servers[1]) in ({2: "leader", 3: "voter"}, {2: "voter", 3: "leader"}))
-    assert servers[2].client(socket_timeout=PATIENCE_SECONDS).incr("n") == 1
+    assert servers[2].client(socket_timeout=TIMEOUT_SECONDS).incr("n") == 1
 
 
 def test_a_node_can_replace_another(nodes: Nodes) -> None:
@@ -290,7 +290,7 @@ def test_a_wiped_initial_member_does_not_bootstrap_again(nodes: Nodes, how: str)
     shutil.rmtree(first.directory)
     again = subprocess.run(
         [sys.executable, "-c", LISTENS_LONG, "server", "--dir", first.directory, *command],
-        capture_output=True, text=True, timeout=PATIENCE_SECONDS, check=False,
+        capture_output=True, text=True, timeout=TIMEOUT_SECONDS, check=False,
     )  # fmt: skip
     assert again.returncode == 1
     assert "a node at 127.0.0.1 considers this address a member of its cluster" in again.stderr
@@ -314,9 +314,9 @@ def test_a_wiped_multi_process_server_does_not_bootstrap_again(nodes: Nodes) -> 
         stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True,
     ) as again:  # fmt: skip
         assert again.stdout is not None
-        said = again.stdout.readline()
+        output = again.stdout.readline()
         again.terminate()
-    assert "considers this address a member of its cluster" in said
+    assert "considers this address a member of its cluster" in output
     assert not list(first.directory.iterdir())
 
 
@@ -338,7 +338,7 @@ def test_every_metadata_version_can_be_shown(watched: list[Server]) -> None:
 
 def test_invalid_requests_are_rejected(alone: Server, tmp_path: Path) -> None:
     address = ("--node-address", f"127.0.0.1:{alone.port}")
-    for words, status, said in (
+    for words, status, message in (
         (("remove", "9"), 4, "node 9 is not a member"),
         (("remove", "1"), 4, "node 1 is the last node"),
         (("promote", "1"), 4, "node 1 is a voter already"),
@@ -346,7 +346,7 @@ def test_invalid_requests_are_rejected(alone: Server, tmp_path: Path) -> None:
     ):
         found, text = redraft(*words, *address)
         assert found == status, text
-        assert said in text
+        assert message in text
     assert redraft("members", "--node-address", "127.0.0.1:1")[0] == 3
     assert redraft("members", "--node-address", "nowhere:")[0] == 2
     stranger = Server(tmp_path / "x", "--join", f"127.0.0.1:{alone.port}", "--cluster-secret", "other")

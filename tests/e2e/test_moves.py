@@ -15,7 +15,7 @@ from redis.cluster import ClusterNode, RedisCluster
 from redraft.cli.commands.slots import move
 from redraft.cli.common.client import NodeClient
 from support.processes import Connection, ReplyError
-from support.real_cluster import PATIENCE_SECONDS, RealCluster
+from support.real_cluster import TIMEOUT_SECONDS, RealCluster
 
 SHARDS = 4
 KEYS = [f"count:{number}" for number in range(64)]
@@ -69,7 +69,7 @@ class Writers:
 
 def by_slots(cluster: RealCluster) -> RedisCluster:
     """A client that asks the leader of each slot."""
-    return RedisCluster(startup_nodes=[ClusterNode("127.0.0.1", cluster.ports[1])], socket_timeout=PATIENCE_SECONDS)
+    return RedisCluster(startup_nodes=[ClusterNode("127.0.0.1", cluster.ports[1])], socket_timeout=TIMEOUT_SECONDS)
 
 
 def have_moved(cluster: RealCluster, slots: str, to: int) -> None:

@@ -13,9 +13,9 @@ import pytest
 import redis
 
 from support.certificates import Authority
-from support.command_line import redraft, told
+from support.command_line import redraft, redraft_json
 from support.processes import Connection, Server, free_port
-from support.real_cluster import PATIENCE_SECONDS, eventually
+from support.real_cluster import TIMEOUT_SECONDS, eventually
 
 COUNT = 3
 KEYS = [f"key:{number}" for number in range(50)]
@@ -38,7 +38,7 @@ def start(tmp_path: Path) -> Iterator[Boot]:
 
 
 def client(port: int, **options: object) -> redis.Redis:
-    return redis.Redis(port=port, socket_timeout=PATIENCE_SECONDS, **options)  # type: ignore[arg-type]
+    return redis.Redis(port=port, socket_timeout=TIMEOUT_SECONDS, **options)  # type: ignore[arg-type]
 
 
 def test_status_commands_describe_all_shards_at_a_node_without_the_first(start: Boot) -> None:
@@ -46,14 +46,14 @@ def test_status_commands_describe_all_shards_at_a_node_without_the_first(start: 
     start("data", "--port", port, "--processes", 2, "--replicas", 1).wait_printed("ready; try")
     second, where = client(port + 2), ("-a", f"127.0.0.1:{port + 2}")
     assert second.mset({"b": 1, "a": 1, "{a}2": 1})
-    shards = told("shards", *where)
+    shards = redraft_json("shards", *where)
     assert [(shard["replicas"], shard["keys"]) for shard in shards] == [([1], 1), ([2], 2)]
     assert all(shard["commit-index"] for shard in shards)
     raft = second.info("raft")
     assert (raft["raft_role"], raft["raft_leader_id"], raft["raft_shards_held"]) == ("leader", 2, 1)
     assert raft["raft_applied_index"] >= shards[1]["applied-index"] > 0
     eventually(lambda: redraft("health", *where) == (0, "well: all 2 shards have a leader, all 2 nodes answer\n"))
-    nodes = told("status", *where)["nodes"]
+    nodes = redraft_json("status", *where)["nodes"]
     assert [(row["shards-held"], row["shards-led"], row["applied-index"] > 0) for row in nodes] == [(1, 1, True)] * 2
 
 
@@ -69,7 +69,7 @@ def test_the_shared_port_inspects_and_stops_all_processes(start: Boot) -> None:
     assert (info["cmdstat_mset"]["calls"], info["db0"]["keys"], info["processes_responding"]) == (2, 2, 2)
     with pytest.raises(EOFError):
         Connection(port)("SHUTDOWN", "NOSAVE")
-    assert server.process.wait(PATIENCE_SECONDS) == 0
+    assert server.process.wait(TIMEOUT_SECONDS) == 0
 
 
 @pytest.mark.parametrize("mode", ["WRITE", "ALL"])
@@ -84,7 +84,7 @@ def test_a_pause_holds_for_a_restarted_process(start: Boot, mode: str) -> None:
     assert admin.execute_command("CLIENT PAUSE", 2**63 - 1, mode)
     os.kill(pid, signal.SIGKILL)
     eventually(lambda: server.output.count("Ready to accept") == 3)
-    with socket.create_connection(("127.0.0.1", other), PATIENCE_SECONDS) as writer:
+    with socket.create_connection(("127.0.0.1", other), TIMEOUT_SECONDS) as writer:
         key = "b" if other == port + 1 else "a"  # in that process's own shard
         writer.sendall(f"SET {key} 1\r\n".encode())
         if mode == "WRITE":
@@ -101,7 +101,7 @@ def test_processes_share_a_keyspace_and_a_port_and_are_restarted_on_failure(star
         known = client(port + number).execute_command("CLUSTER", "NODES")
         assert known.count(b"\n") == COUNT, known
     assert client(port).mset({key: key for key in KEYS})
-    assert [shard["replicas"] for shard in told("shards", "-a", f"127.0.0.1:{port}")] == [[1], [2], [3]]
+    assert [shard["replicas"] for shard in redraft_json("shards", "-a", f"127.0.0.1:{port}")] == [[1], [2], [3]]
     asked = {client(port).info("server")["tcp_port"] for _ in range(50)}  # type: ignore[index]
     assert asked == {port + number for number in range(1, COUNT + 1)}
     os.kill(client(port + 2).info("server")["process_id"], signal.SIGKILL)  # type: ignore[index]
@@ -162,7 +162,7 @@ def test_the_processes_of_two_machines_are_one_cluster(start: Boot) -> None:
     for server in servers:
         server.wait_printed("ready; try")
     assert client(ports[1]).mset({key: key for key in KEYS})
-    shards = told("shards", "-a", f"127.0.0.1:{ports[0]}")
+    shards = redraft_json("shards", "-a", f"127.0.0.1:{ports[0]}")
     assert [shard["replicas"] for shard in shards] == [[1, 2], [3, 4]] * 2
 
 

@@ -12,9 +12,9 @@ from pathlib import Path
 from typing import Any
 
 from redraft.config.settings import Settings
-from support.command_line import redraft, told
+from support.command_line import redraft, redraft_json
 from support.processes import Connection, Server, free_port
-from support.real_cluster import PATIENCE_SECONDS, eventually
+from support.real_cluster import TIMEOUT_SECONDS, eventually
 
 
 def replies(port: int, *commands: str) -> list[Any]:
@@ -28,7 +28,7 @@ def test_processes_share_readiness_and_configuration(tmp_path: Path) -> None:
     with ExitStack() as stack:
         notify = stack.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM))
         notify.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, 1)
-        notify.settimeout(PATIENCE_SECONDS)
+        notify.settimeout(TIMEOUT_SECONDS)
         notify.bind(str(tmp_path / "notify"))
         environment = {**os.environ, "NOTIFY_SOCKET": str(tmp_path / "notify")}
         server = Server(tmp_path / "data", "--port", str(port), config=config, env=environment)
@@ -72,7 +72,7 @@ def test_waiting_processes_must_be_named_by_their_own_ports(tmp_path: Path) -> N
         assert "SHAREDPORT" in str(replies(port, f"REDRAFT INVITE {own[0]}")[0])
         status, text = redraft("cluster", "create", own[0], shared)
         assert (status, f"own port: {port + 1}" in text) == (4, True)
-        assert told("cluster", "create", *own)["nodes"] == own, "the refusal left every process waiting"
+        assert redraft_json("cluster", "create", *own)["nodes"] == own, "the refusal left every process waiting"
         assert replies(port, "SET k v") == [b"OK"]
     finally:
         server.stop()

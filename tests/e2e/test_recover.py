@@ -13,14 +13,14 @@ import redis
 
 from redraft.cluster.records import slot_ranges
 from redraft.slots import key_slot
-from support.command_line import redraft, told
+from support.command_line import redraft, redraft_json
 from support.processes import Server, free_port
 
-PATIENCE_SECONDS = 120
+TIMEOUT_SECONDS = 120
 
 
 def eventually(look: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + PATIENCE_SECONDS
+    deadline = time.monotonic() + TIMEOUT_SECONDS
     while not look():
         assert time.monotonic() < deadline
         time.sleep(0.05)
@@ -59,16 +59,16 @@ def machines(tmp_path: Path) -> Iterator[Machines]:
 
 
 def client(server: Server) -> redis.Redis:
-    return server.client(socket_timeout=PATIENCE_SECONDS)
+    return server.client(socket_timeout=TIMEOUT_SECONDS)
 
 
 def member_ids(server: Server) -> list[int]:
-    return [member["id"] for member in told("members", "-a", f"127.0.0.1:{server.port}")]
+    return [member["id"] for member in redraft_json("members", "-a", f"127.0.0.1:{server.port}")]
 
 
 def last_index(server: Server) -> int:
     """Return the last index of a node's local log."""
-    return int(told("status", "-a", f"127.0.0.1:{server.port}")["last-index"])
+    return int(redraft_json("status", "-a", f"127.0.0.1:{server.port}")["last-index"])
 
 
 def test_a_survivor_becomes_a_single_node_cluster_with_all_its_data(machines: Machines) -> None:
@@ -150,8 +150,8 @@ def test_a_copy_from_before_the_cluster_grew_cannot_run_alongside_it(machines: M
     assert old.wait() == 1
     again = Server(first, "--cluster-secret", "s", *where)
     assert again.wait() == 1
-    for said in (old.output, again.output):
-        assert "the data directory is an old copy from before other nodes joined" in said
+    for output in (old.output, again.output):
+        assert "the data directory is an old copy from before other nodes joined" in output
     second.kill()
     assert redraft("recover", "--dir", str(first), "--yes")[0] == 0
     assert member_ids(machines.start("n1", *where)) == [1]

@@ -15,9 +15,9 @@ import pytest
 import redis
 
 from support.certificates import HOST, Authority
-from support.command_line import redraft, told
+from support.command_line import redraft, redraft_json
 from support.processes import START_SECONDS, Connection, RedisServer, Server, free_port
-from support.real_cluster import PATIENCE_SECONDS, RealCluster, digest, eventually, insist
+from support.real_cluster import TIMEOUT_SECONDS, RealCluster, digest, eventually, insist
 
 MEGABYTE = 1 << 20
 
@@ -105,7 +105,7 @@ def test_the_documented_certificates_work_with_the_cli(tmp_path: Path) -> None:
 
 
 def test_redis_py_sends_and_receives_megabyte_values(start: Callable[..., Server], authority: Authority) -> None:
-    client = start().client(**authority.client_options(), socket_timeout=PATIENCE_SECONDS)
+    client = start().client(**authority.client_options(), socket_timeout=TIMEOUT_SECONDS)
     source = random.Random(1)
     values = {f"key:{number}": source.randbytes(size) for number, size in enumerate(
         [0, 1, 16383, 16384, 16385, 262143, 262144, 262145, 3 * MEGABYTE, 12 * MEGABYTE]
@@ -126,7 +126,7 @@ def test_a_large_pipeline_sent_before_reading_does_not_deadlock(
     context = ssl.create_default_context(cafile=str(authority.path))
     value = b"x" * MEGABYTE
     with context.wrap_socket(socket.create_connection((HOST, server.tls_port)), server_hostname=HOST) as client:
-        client.settimeout(PATIENCE_SECONDS)
+        client.settimeout(TIMEOUT_SECONDS)
         client.sendall(b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$%d\r\n%s\r\n" % (len(value), value))
         assert client.recv(5) == b"+OK\r\n"
         client.sendall(b"GET k\r\n" * 32)
@@ -181,7 +181,7 @@ def test_a_plaintext_client_is_disconnected_without_log_noise(
             data = bytes(broken[: source.randint(1, len(broken))])
         with socket.create_connection((HOST, server.tls_port)) as sock:
             sock.sendall(data)
-            sock.settimeout(PATIENCE_SECONDS)
+            sock.settimeout(TIMEOUT_SECONDS)
             try:
                 sock.shutdown(socket.SHUT_WR)
                 while sock.recv(1 << 16):
@@ -294,7 +294,7 @@ def test_invalid_certificate_files_give_a_one_line_error(
     )  # fmt: skip
     ca = ("--tls-ca-cert-file", str(authority.path))
     pair = ("--tls-cert-file", str(certificate), "--tls-key-file", str(key))
-    for words, said in (
+    for words, message in (
         ((), "redraft: TLS needs a tls-cert-file"),
         (pair[:2], "redraft: TLS needs a tls-key-file"),
         (pair, "redraft: TLS needs a tls-ca-cert-file or a tls-ca-cert-dir unless tls-auth-clients is no"),
@@ -317,7 +317,7 @@ def test_invalid_certificate_files_give_a_one_line_error(
         where = ("--port", "0", "--tls-port", "7002", "--dir", tmp_path / "data")
         status, text = redraft("server", *where, *words, "--check-config")
         assert (status, len(text.splitlines())) == (1, 1), text
-        assert said in text
+        assert message in text
     server = Server(
         tmp_path / "data", "--tls-port", str(free_port()), *pair, *ca, "--tls-key-file", str(locked),
         "--tls-key-file-pass", "word",
@@ -388,7 +388,7 @@ def test_a_node_joins_over_tls_and_the_command_line_sees_it(start: Callable[...,
     command = ["members", "-a", f"{HOST}:{first.tls_port}"]
 
     def members() -> list[dict[str, object]]:
-        return list(told(*command, *words))
+        return list(redraft_json(*command, *words))
 
     eventually(lambda: [member["role"] for member in members()] == ["leader", "voter"])
     assert [member["address"] for member in members()] == [f"{HOST}:{first.tls_port}", f"{HOST}:{second.tls_port}"]
@@ -408,7 +408,9 @@ def test_import_works_from_a_redis_that_requires_a_client_certificate(
     try:
         Connection(source.port)("SET", "k", "v")
         here = ("-a", f"{HOST}:{target.tls_port}", "--tls", *words)
-        assert told("import", f"rediss://{HOST}:{tls_port}", "--scan", *of_source, *here)["types"] == {"string": 1}
+        assert redraft_json("import", f"rediss://{HOST}:{tls_port}", "--scan", *of_source, *here)["types"] == {
+            "string": 1
+        }
     finally:
         source.stop()
 
@@ -419,6 +421,6 @@ def test_a_peer_certificate_from_another_ca_is_rejected(cluster: RealCluster, st
     server = cluster.start(follower, *stranger.options(f"n{follower}"))
     server.wait_printed("is unreachable: TLS: ")
     for other in cluster.others(follower):
-        said = f"node {follower} at {HOST}:{cluster.ports[follower]} is unreachable: TLS: "
-        cluster.servers[other].wait_printed(said)
+        output = f"node {follower} at {HOST}:{cluster.ports[follower]} is unreachable: TLS: "
+        cluster.servers[other].wait_printed(output)
         assert insist(cluster.client(other), "SET", "k", "v")

@@ -28,20 +28,20 @@ LOADS: tuple[tuple[int, Callable[[redis.client.Pipeline, bytes, int], object]], 
 """The number of keys, and how to create one."""
 
 
-def _allocated(server: Server, told: Path) -> int:
-    told.unlink(missing_ok=True)
+def _allocated(server: Server, report_file: Path) -> int:
+    report_file.unlink(missing_ok=True)
     server.process.send_signal(signal.SIGUSR2)
-    while not told.exists():
+    while not report_file.exists():
         time.sleep(0.01)
-    return int(told.read_text())
+    return int(report_file.read_text())
 
 
 def test_used_memory_grows_by_what_is_allocated(start: Callable[..., Server], tmp_path: Path) -> None:
-    told = tmp_path / "allocated"
+    report_file = tmp_path / "allocated"
     path = os.pathsep.join([str(ALLOCATED), os.environ.get("PYTHONPATH", "")])
-    server = start(env={"ALLOCATED": str(told), "PYTHONPATH": path})
+    server = start(env={"ALLOCATED": str(report_file), "PYTHONPATH": path})
     with server.client() as client:
-        before = client.info("memory")["used_memory"], _allocated(server, told)
+        before = client.info("memory")["used_memory"], _allocated(server, report_file)
         for count, add in LOADS:
             for first in range(0, count, RUN):
                 with client.pipeline(transaction=False) as pipe:
@@ -50,5 +50,5 @@ def test_used_memory_grows_by_what_is_allocated(start: Callable[..., Server], tm
                     pipe.execute()
         client.save()
         grown = client.info("memory")["used_memory"] - before[0]
-        allocated = _allocated(server, told) - before[1]
-    assert 0.8 < grown / allocated < 1.1, f"{grown} are told, {allocated} are allocated"
+        allocated = _allocated(server, report_file) - before[1]
+    assert 0.8 < grown / allocated < 1.1, f"{grown} are reported, {allocated} are allocated"

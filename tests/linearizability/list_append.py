@@ -127,7 +127,7 @@ class _History:
         """Whether an element is the last that its transaction appended to that list."""
         self._orders: dict[str, tuple[int, ...]] = {}
         self._found: list[Anomaly] = []
-        self._told: set[tuple[object, ...]] = set()
+        self._reported: set[tuple[object, ...]] = set()
         self._number = {id(each): number for number, each in enumerate(transactions)}
         self._edges: list[dict[int, list[_Edge]]] = [{} for _ in transactions]
 
@@ -150,9 +150,9 @@ class _History:
 
     def _tell(self, name: str, about: tuple[object, ...], *lines: str) -> None:
         """Report an anomaly once, although later reads repeat it."""
-        if (name, *about) in self._told:
+        if (name, *about) in self._reported:
             return
-        self._told.add((name, *about))
+        self._reported.add((name, *about))
         self._found.append(Anomaly(name, "\n".join(f"  {line}" for line in lines)))
 
     def _note_writes(self, transaction: Transaction) -> None:

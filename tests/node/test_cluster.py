@@ -188,13 +188,13 @@ def replication(reply: bytes) -> dict[str, str]:
 def test_info_reports_the_replicas_and_the_master() -> None:
     fleet = Fleet(redirect="moved")
     fleet.pass_time(2000)
-    told = [replication(say(fleet, fleet[node].connect(), "INFO replication")[0]) for node in (1, 2, 3)]
-    [master] = [fields for fields in told if fields["role"] == "master"]
+    reported = [replication(say(fleet, fleet[node].connect(), "INFO replication")[0]) for node in (1, 2, 3)]
+    [master] = [fields for fields in reported if fields["role"] == "master"]
     assert master["connected_slaves"] == "2"
     assert list(master)[2:4] == ["slave0", "slave1"]
     assert master["slave0"].startswith("ip=")
     assert ",state=online,offset=" in master["slave0"]
-    replicas = [fields for fields in told if fields["role"] == "slave"]
+    replicas = [fields for fields in reported if fields["role"] == "slave"]
     assert [fields["master_link_status"] for fields in replicas] == ["up", "up"]
     assert list(replicas[0])[:12] == [
         "role", "master_host", "master_port", "master_link_status", "master_last_io_seconds_ago",

@@ -35,7 +35,7 @@ AS_THEY_WERE: Command = (b"CONFIG", b"SET", *(word for name, row in SETTINGS.ite
 NO_LIBRARIES: Command = (b"FUNCTION", b"FLUSH")
 
 
-def said(line: str, *rest: st.SearchStrategy[bytes]) -> st.SearchStrategy[Command]:
+def call(line: str, *rest: st.SearchStrategy[bytes]) -> st.SearchStrategy[Command]:
     """A command that begins with the words of `line`."""
     return words(*line.split(), *rest)
 
@@ -50,65 +50,65 @@ setting = st.sampled_from(sorted((SETTINGS | OTHERS).items())).flatmap(
 pattern = st.tuples(st.sampled_from(PATTERNS))
 
 functions = [
-    said("FUNCTION FLUSH"), said("FUNCTION FLUSH", mode), said("FUNCTION FLUSH", mode, word), said("FUNCTION STATS"),
-    extended(said("FUNCTION LIST"), said("WITHCODE") | said("LIBRARYNAME", word) | said("LIBRARYNAME") | said("x")),
-    said("FUNCTION STATS", word), said("FUNCTION DUMP"), said("FUNCTION KILL"), said("FUNCTION DELETE", word),
-    said("FUNCTION DELETE"), said("FUNCTION"), said("FUNCTION", word),
+    call("FUNCTION FLUSH"), call("FUNCTION FLUSH", mode), call("FUNCTION FLUSH", mode, word), call("FUNCTION STATS"),
+    extended(call("FUNCTION LIST"), call("WITHCODE") | call("LIBRARYNAME", word) | call("LIBRARYNAME") | call("x")),
+    call("FUNCTION STATS", word), call("FUNCTION DUMP"), call("FUNCTION KILL"), call("FUNCTION DELETE", word),
+    call("FUNCTION DELETE"), call("FUNCTION"), call("FUNCTION", word),
 ]  # fmt: skip
 scripts = [
-    said("SCRIPT FLUSH"), said("SCRIPT FLUSH", mode), said("SCRIPT FLUSH", mode, word), said("SCRIPT KILL"),
-    extended(said("SCRIPT EXISTS"), st.tuples(word)), said("SCRIPT"), said("SCRIPT", word),
+    call("SCRIPT FLUSH"), call("SCRIPT FLUSH", mode), call("SCRIPT FLUSH", mode, word), call("SCRIPT KILL"),
+    extended(call("SCRIPT EXISTS"), st.tuples(word)), call("SCRIPT"), call("SCRIPT", word),
 ]  # fmt: skip
 users = [
-    said("ACL WHOAMI"), said("ACL WHOAMI", word), said("ACL USERS"), said("ACL LIST"), said("ACL CAT"),
-    said("ACL CAT", st.sampled_from([b"nothing", b"", b"@read", b"x\x00y"])), said("ACL CAT", word, word),
-    said("ACL GETUSER", word), said("ACL GETUSER", st.just(b"default")), said("ACL GETUSER"), said("ACL"),
-    said("ACL", word),
+    call("ACL WHOAMI"), call("ACL WHOAMI", word), call("ACL USERS"), call("ACL LIST"), call("ACL CAT"),
+    call("ACL CAT", st.sampled_from([b"nothing", b"", b"@read", b"x\x00y"])), call("ACL CAT", word, word),
+    call("ACL GETUSER", word), call("ACL GETUSER", st.just(b"default")), call("ACL GETUSER"), call("ACL"),
+    call("ACL", word),
 ]  # fmt: skip
 tracking_option = st.one_of(
-    said("BCAST"), said("OPTIN"), said("OPTOUT"), said("NOLOOP"), said("PREFIX"), said("PREFIX", word), said("what"),
-    said("REDIRECT"), said("REDIRECT", st.sampled_from([b"999999999", b"x", b"-1"])),
+    call("BCAST"), call("OPTIN"), call("OPTOUT"), call("NOLOOP"), call("PREFIX"), call("PREFIX", word), call("what"),
+    call("REDIRECT"), call("REDIRECT", st.sampled_from([b"999999999", b"x", b"-1"])),
 )  # fmt: skip
 clients = [
-    said("CLIENT CACHING", word), said("CLIENT CACHING"), said("CLIENT GETREDIR"), said("CLIENT TRACKINGINFO"),
-    extended(said("CLIENT TRACKING", cased("OFF") | word), tracking_option), said("CLIENT TRACKING"),
-    said("CLIENT TRACKING ON OPTIN OPTOUT"), said("CLIENT TRACKING ON BCAST OPTOUT"), said("CLIENT GETNAME"),
-    said("CLIENT TRACKING ON PREFIX", word), said("CLIENT NO-EVICT", switch), said("CLIENT SETNAME", word),
-    said("CLIENT UNBLOCK", word), said("CLIENT PAUSE", word, word), said("CLIENT", word), said("CLIENT UNPAUSE"),
-    said("CLIENT REPLY", word),
+    call("CLIENT CACHING", word), call("CLIENT CACHING"), call("CLIENT GETREDIR"), call("CLIENT TRACKINGINFO"),
+    extended(call("CLIENT TRACKING", cased("OFF") | word), tracking_option), call("CLIENT TRACKING"),
+    call("CLIENT TRACKING ON OPTIN OPTOUT"), call("CLIENT TRACKING ON BCAST OPTOUT"), call("CLIENT GETNAME"),
+    call("CLIENT TRACKING ON PREFIX", word), call("CLIENT NO-EVICT", switch), call("CLIENT SETNAME", word),
+    call("CLIENT UNBLOCK", word), call("CLIENT PAUSE", word, word), call("CLIENT", word), call("CLIENT UNPAUSE"),
+    call("CLIENT REPLY", word),
 ]  # fmt: skip
 observation = [
-    said("LATENCY RESET"), extended(said("LATENCY RESET"), st.tuples(word)), said("LATENCY LATEST"),
-    said("LATENCY", word), said("LATENCY HISTORY", word), said("LATENCY HISTORY"), said("LATENCY LATEST", word),
-    said("SLOWLOG RESET"), said("SLOWLOG GET", word), said("SLOWLOG GET", word, word), said("SLOWLOG LEN", word),
+    call("LATENCY RESET"), extended(call("LATENCY RESET"), st.tuples(word)), call("LATENCY LATEST"),
+    call("LATENCY", word), call("LATENCY HISTORY", word), call("LATENCY HISTORY"), call("LATENCY LATEST", word),
+    call("SLOWLOG RESET"), call("SLOWLOG GET", word), call("SLOWLOG GET", word, word), call("SLOWLOG LEN", word),
 ]  # fmt: skip
 configuration = [
-    extended(said("CONFIG GET"), pattern), extended(said("CONFIG GET"), pattern), extended(said("CONFIG SET"), setting),
-    extended(said("CONFIG SET"), setting), extended(said("CONFIG SET", word), setting), said("CONFIG RESETSTAT"),
-    said("CONFIG"), said("CONFIG", word),
+    extended(call("CONFIG GET"), pattern), extended(call("CONFIG GET"), pattern), extended(call("CONFIG SET"), setting),
+    extended(call("CONFIG SET"), setting), extended(call("CONFIG SET", word), setting), call("CONFIG RESETSTAT"),
+    call("CONFIG"), call("CONFIG", word),
 ]  # fmt: skip
 objects = [
-    said("OBJECT FREQ", key), said("OBJECT IDLETIME", key), said("OBJECT REFCOUNT", key), said("OBJECT ENCODING", key),
-    said("OBJECT FREQ"), said("OBJECT", word, key), said("MEMORY USAGE"), said("MEMORY USAGE", st.just(b"none")),
-    said("MEMORY", word), said("SET", st.just(b"text"), word), said("SET", st.just(b"number"), st.just(b"7")),
-    said("DEL", key), said("HSET", st.just(b"hash"), word, word), said("SADD", st.just(b"set"), word),
-    said("RPUSH", st.just(b"list"), word),
+    call("OBJECT FREQ", key), call("OBJECT IDLETIME", key), call("OBJECT REFCOUNT", key), call("OBJECT ENCODING", key),
+    call("OBJECT FREQ"), call("OBJECT", word, key), call("MEMORY USAGE"), call("MEMORY USAGE", st.just(b"none")),
+    call("MEMORY", word), call("SET", st.just(b"text"), word), call("SET", st.just(b"number"), st.just(b"7")),
+    call("DEL", key), call("HSET", st.just(b"hash"), word, word), call("SADD", st.just(b"set"), word),
+    call("RPUSH", st.just(b"list"), word),
 ]  # fmt: skip
 debug = [
-    said("DEBUG CHANGE-REPL-ID"), said("DEBUG REPLYBUFFER RESIZING 1"), said("DEBUG REPLYBUFFER what", word),
-    said("DEBUG QUICKLIST-PACKED-THRESHOLD", st.sampled_from([b"0", b"1gb", b"5gb", b"x"])),
-    said("DEBUG LISTPACK", key), said("DEBUG REPLYBUFFER PEAK-RESET-TIME reset"), said("DEBUG ERROR", word),
-    said("DEBUG SET-ACTIVE-EXPIRE 1"), said("DEBUG HTSTATS", st.sampled_from([b"16", b"-1", b"x"])),
+    call("DEBUG CHANGE-REPL-ID"), call("DEBUG REPLYBUFFER RESIZING 1"), call("DEBUG REPLYBUFFER what", word),
+    call("DEBUG QUICKLIST-PACKED-THRESHOLD", st.sampled_from([b"0", b"1gb", b"5gb", b"x"])),
+    call("DEBUG LISTPACK", key), call("DEBUG REPLYBUFFER PEAK-RESET-TIME reset"), call("DEBUG ERROR", word),
+    call("DEBUG SET-ACTIVE-EXPIRE 1"), call("DEBUG HTSTATS", st.sampled_from([b"16", b"-1", b"x"])),
 ]  # fmt: skip
 table = [
-    said("COMMAND COUNT", word), said("COMMAND GETKEYS GET", word), said("COMMAND GETKEYS MSET", word, word),
-    said("COMMAND GETKEYSANDFLAGS SET", word, word), said("COMMAND INFO", st.sampled_from([b"nosuch", b"get"])),
-    said("COMMAND", word), said("COMMAND LIST FILTERBY", word, word), said("COMMAND DOCS nosuch"),
-    said("COMMAND LIST FILTERBY PATTERN", st.sampled_from([b"nosuch*", b"config|s*", b"GETR*"])),
+    call("COMMAND COUNT", word), call("COMMAND GETKEYS GET", word), call("COMMAND GETKEYS MSET", word, word),
+    call("COMMAND GETKEYSANDFLAGS SET", word, word), call("COMMAND INFO", st.sampled_from([b"nosuch", b"get"])),
+    call("COMMAND", word), call("COMMAND LIST FILTERBY", word, word), call("COMMAND DOCS nosuch"),
+    call("COMMAND LIST FILTERBY PATTERN", st.sampled_from([b"nosuch*", b"config|s*", b"GETR*"])),
 ]  # fmt: skip
 connections = [
-    said("MULTI"), said("EXEC"), said("EXEC"), said("DISCARD"), said("PING", word), said("ECHO", word), said("RESET"),
-    said("HELLO", st.sampled_from([b"2", b"3", b"4", b"x"])),
+    call("MULTI"), call("EXEC"), call("EXEC"), call("DISCARD"), call("PING", word), call("ECHO", word), call("RESET"),
+    call("HELLO", st.sampled_from([b"2", b"3", b"4", b"x"])),
 ]  # fmt: skip
 
 command: st.SearchStrategy[Command] = st.one_of(

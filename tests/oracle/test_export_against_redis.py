@@ -17,7 +17,7 @@ from oracle.test_import_against_redis import dump_of, everything, fill, load, va
 from redraft.cli.commands import export_data
 from redraft.rdb import payload
 from redraft.rdb.contents import Content
-from support.command_line import redraft, told
+from support.command_line import redraft, redraft_json
 from support.payloads import contents
 from support.processes import Connection, RedisServer, Server
 from support.real_cluster import eventually
@@ -36,7 +36,7 @@ def test_all_types_export_to_redis(server: Server, redis_server: RedisServer, tm
     fill(server.port)
     path = tmp_path / "dump.rdb"
     if by == "redraft export":
-        report = told("export", "--rdb", path, "-a", f"127.0.0.1:{server.port}")
+        report = redraft_json("export", "--rdb", path, "-a", f"127.0.0.1:{server.port}")
         assert (report["databases"]["3"], report["checksum"]) == (1, "right")
     else:
         subprocess.run(["redis-cli", "-p", str(server.port), "--rdb", str(path)], check=True, timeout=100)
@@ -59,10 +59,10 @@ def test_random_redis_values_round_trip(
         theirs("RESTORE", number, 10**9 if expire else 0, payload.dump(content))
     theirs("SAVE")
     target = ("-a", f"127.0.0.1:{server.port}")
-    told("import", dump_of(redis_server), *target)
+    redraft_json("import", dump_of(redis_server), *target)
     here = values(ours)
     assert here == values(theirs)
-    told("export", "--rdb", dump_of(redis_server), *target)
+    redraft_json("export", "--rdb", dump_of(redis_server), *target)
     theirs("FLUSHALL")
     assert theirs("DEBUG", "RELOAD", "NOSAVE") == ("+", b"OK")
     assert values(theirs) == here
@@ -86,7 +86,7 @@ def test_an_export_is_a_point_in_time_snapshot(server: Server, redis_server: Red
     writer.start()
     try:
         eventually(lambda: ours("EXISTS", "a") == 1)
-        told("export", "--rdb", tmp_path / "dump.rdb", "-a", f"127.0.0.1:{server.port}")
+        redraft_json("export", "--rdb", tmp_path / "dump.rdb", "-a", f"127.0.0.1:{server.port}")
     finally:
         is_over.set()
         writer.join()
@@ -99,9 +99,9 @@ def test_an_export_is_a_point_in_time_snapshot(server: Server, redis_server: Red
 
 
 def test_a_failed_export_leaves_no_files(server: Server, tmp_path: Path) -> None:
-    status, said = redraft("export", "--rdb", tmp_path / "none" / "dump.rdb", "-a", f"127.0.0.1:{server.port}")
-    assert (status, "No such file or directory" in said) == (1, True)
-    status, said = redraft("export", "--rdb", tmp_path / "dump.rdb", "-a", "127.0.0.1:1")
+    status, output = redraft("export", "--rdb", tmp_path / "none" / "dump.rdb", "-a", f"127.0.0.1:{server.port}")
+    assert (status, "No such file or directory" in output) == (1, True)
+    status, output = redraft("export", "--rdb", tmp_path / "dump.rdb", "-a", "127.0.0.1:1")
     assert status == 3
     assert list(tmp_path.iterdir()) == []
 
@@ -117,6 +117,6 @@ def test_a_concurrent_slot_migration_fails_the_export(
         eventually(lambda: Connection(server.port)("REDRAFT", "SPLIT", 1) == [1])
 
     monkeypatch.setattr(export_data, "_export_shard", take_and_split)
-    status, said = redraft("export", "--rdb", tmp_path / "dump.rdb", "-a", address)
-    assert (status, said.startswith("redraft: slots migrated during the export")) == (4, True), said
+    status, output = redraft("export", "--rdb", tmp_path / "dump.rdb", "-a", address)
+    assert (status, output.startswith("redraft: slots migrated during the export")) == (4, True), output
     assert list(tmp_path.glob("dump*")) == []

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from oracle.comparing import TypedConnection, state
-from support.command_line import redraft, told
+from support.command_line import redraft, redraft_json
 from support.processes import RedisServer, ReplyError, Server
 
 FIXTURES: list[tuple[bytes | str | int, ...]] = [
@@ -105,7 +105,7 @@ def dump_of(redis_server: RedisServer) -> Path:
 def test_an_rdb_file_is_imported_completely(server: Server, redis_server: RedisServer) -> None:
     fill(redis_server.port)
     TypedConnection(server.port)("FLUSHALL")
-    report = told("import", dump_of(redis_server), "-a", f"127.0.0.1:{server.port}")
+    report = redraft_json("import", dump_of(redis_server), "-a", f"127.0.0.1:{server.port}")
     assert (report["brought"], report["refused"], report["databases"]["3"]) == (report["keys"], 0, 1)
     mine, real = everything(server.port), everything(redis_server.port)
     for ours, theirs in zip(mine, real, strict=True):
@@ -119,15 +119,15 @@ def test_a_non_empty_target_is_written_only_on_request(server: Server, redis_ser
     ours("SET", "hash", "mine")
     ours("SET", "text", "mine")
     command = ("import", dump_of(redis_server), "-a", f"127.0.0.1:{server.port}")
-    status, said = redraft(*command)
+    status, output = redraft(*command)
     assert status == 2
-    assert "nothing was written: the target has 2 keys in database 0" in said
-    assert "--existing keep" in said
+    assert "nothing was written: the target has 2 keys in database 0" in output
+    assert "--existing keep" in output
     assert ours("DBSIZE") == 2
-    report = told(*command, "--existing", "keep")
+    report = redraft_json(*command, "--existing", "keep")
     assert (report["kept"], report["brought"]) == (2, report["keys"] - 2)
     assert [ours("GET", key) for key in ("hash", "text", "number")] == [b"mine", b"mine", b"12"]
-    report = told(*command, "--existing", "replace")
+    report = redraft_json(*command, "--existing", "replace")
     assert (report["kept"], report["brought"]) == (0, report["keys"])
     assert everything(server.port) == everything(redis_server.port)
 
@@ -137,14 +137,14 @@ def test_databases_and_keys_can_be_filtered_and_remapped(server: Server, redis_s
     ours = TypedConnection(server.port)
     ours("FLUSHALL")
     command = ("import", dump_of(redis_server), "-a", f"127.0.0.1:{server.port}")
-    assert told(*command, "--db", "3:5", "--dry-run")["databases"] == {"5": 1}
-    assert told(*command, "--db", "3:5", "--db", "0", "--match", "text", "--match", "e*")["brought"] == 2
+    assert redraft_json(*command, "--db", "3:5", "--dry-run")["databases"] == {"5": 1}
+    assert redraft_json(*command, "--db", "3:5", "--db", "0", "--match", "text", "--match", "e*")["brought"] == 2
     assert ours("DBSIZE") == 1
     ours("SELECT", 5)
     assert ours("GET", "elsewhere") == b"1"
-    status, said = redraft(*command, "--db", "3:99", "--existing", "replace")
+    status, output = redraft(*command, "--db", "3:99", "--existing", "replace")
     assert status == 2
-    assert "the target has no database 99" in said
+    assert "the target has no database 99" in output
 
 
 # Append-only files.
@@ -193,7 +193,7 @@ def change(port: int) -> None:
 def test_append_only_files_are_imported_completely(server: Server, writing_redis: RedisServer, tmp_path: Path) -> None:
     change(writing_redis.port)
     TypedConnection(server.port)("FLUSHALL")
-    report = told("import", tmp_path / "real" / "appendonlydir", "-a", f"127.0.0.1:{server.port}")
+    report = redraft_json("import", tmp_path / "real" / "appendonlydir", "-a", f"127.0.0.1:{server.port}")
     assert (report["undone"], report["refused"], report["left-out-bytes"]) == (0, 0, 0)
     assert TypedConnection(writing_redis.port)("DEBUG", "LOADAOF") == ("+", b"OK")  # this loses entries-read
     assert everything(server.port) == everything(writing_redis.port)
@@ -219,7 +219,7 @@ def test_the_incomplete_tail_of_a_crashed_redis_is_skipped(
     log.write_bytes(cut(log.read_bytes()))
     ours = TypedConnection(server.port)
     ours("FLUSHALL")
-    report = told("import", tmp_path / "real", "-a", f"127.0.0.1:{server.port}")
+    report = redraft_json("import", tmp_path / "real", "-a", f"127.0.0.1:{server.port}")
     assert report["left-out-bytes"] > 0
     assert ours("GET", "n") == last
     again = RedisServer(tmp_path / "real", "--appendonly", "yes")

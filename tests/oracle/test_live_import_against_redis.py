@@ -18,7 +18,7 @@ from oracle.test_import_against_redis import fill
 from redraft.cli.transfer.change_applier import ChangeApplier
 from redraft.cli.transfer.command_stream import Change
 from redraft.cli.transfer.loader import Loader
-from support.command_line import redraft, told
+from support.command_line import redraft, redraft_json
 from support.processes import RedisServer, Server, run_redraft
 from support.real_cluster import eventually
 
@@ -93,13 +93,13 @@ def test_keys_are_scanned_if_replication_is_not_allowed(
     TypedConnection(server.port)("FLUSHALL")
     monkeypatch.setattr("redraft.cli.transfer.scan_source.LARGE_BYTES", 20_000)
     target = ("-a", f"127.0.0.1:{server.port}", "--scan")
-    report = told("import", f"redis://127.0.0.1:{redis_server.port}", *target)
+    report = redraft_json("import", f"redis://127.0.0.1:{redis_server.port}", *target)
     assert (report["refused"], report["types"]["stream"], report["functions"]) == (0, 2, 1)
     mine, real = all_of(server.port), all_of(redis_server.port)
     for ours, theirs in zip(mine.pop(2), real.pop(2), strict=True):  # deadlines are derived from relative TTLs
         assert abs(ours - theirs) < 10_000
     assert mine == real
-    report = told("import", f"redis://127.0.0.1:{redis_server.port}", *target, "--db", "3:7")
+    report = redraft_json("import", f"redis://127.0.0.1:{redis_server.port}", *target, "--db", "3:7")
     assert report["databases"] == {"7": 1}
 
 
@@ -109,7 +109,9 @@ def test_the_source_is_cut_over_while_clients_write(server: Server, source: Redi
     asked = TypedConnection(source.port)
     asked("CONFIG", "SET", "repl-diskless-sync", diskless)
     clients = Clients(source.port)
-    report = told("import", f"redis://127.0.0.1:{source.port}", "-a", f"127.0.0.1:{server.port}", "--cut-over", 100)
+    report = redraft_json(
+        "import", f"redis://127.0.0.1:{source.port}", "-a", f"127.0.0.1:{server.port}", "--cut-over", 100
+    )
     assert (report["undone"], report["refused"]) == (0, 0)
     assert [there for there, _ in report["compared"].values()] == [here for _, here in report["compared"].values()]
     assert everything(server.port) == everything(source.port)
@@ -137,9 +139,9 @@ def test_a_broken_link_resumes_at_its_offset(
 
     after(100, cut, monkeypatch)
     after(600, end, monkeypatch)
-    status, said = redraft("import", f"redis://127.0.0.1:{source.port}", "-a", f"127.0.0.1:{server.port}")
-    assert status == 0, said
-    assert "reconnecting to the source" in said
+    status, output = redraft("import", f"redis://127.0.0.1:{source.port}", "-a", f"127.0.0.1:{server.port}")
+    assert status == 0, output
+    assert "reconnecting to the source" in output
     assert b"sync_partial_ok:1" in asked("INFO", "stats")
     assert everything(server.port) == everything(source.port)
 
@@ -148,31 +150,31 @@ def test_a_missing_password_or_invalid_source_is_reported(server: Server, source
     target = ("-a", f"127.0.0.1:{server.port}", "--existing", "replace", "--cut-over", 1)
     url = f"redis://127.0.0.1:{source.port}"
     TypedConnection(source.port)("CONFIG", "SET", "requirepass", "word")
-    status, said = redraft("import", url, *target)
+    status, output = redraft("import", url, *target)
     assert status == 4
-    assert "NOAUTH" in said
+    assert "NOAUTH" in output
     for words in ((url, "--source-password", "word"), (url.replace("//", "//default:word@"),)):
-        status, said = redraft("import", *words, *target)
-        assert status == 0, said
-        assert "word" not in said
-    status, said = redraft("import", f"redis://127.0.0.1:{server.port}", *target)
+        status, output = redraft("import", *words, *target)
+        assert status == 0, output
+        assert "word" not in output
+    status, output = redraft("import", f"redis://127.0.0.1:{server.port}", *target)
     assert status == 4
-    assert "; see --scan" in said
+    assert "; see --scan" in output
 
 
 def test_keeping_existing_keys_is_not_suggested_where_unsupported(server: Server, source: RedisServer) -> None:
     TypedConnection(server.port)("SET", "here", "1")
     words = ("import", f"redis://127.0.0.1:{source.port}", "-a", f"127.0.0.1:{server.port}", "--cut-over", 1)
-    status, said = redraft(*words)
+    status, output = redraft(*words)
     assert status == 2
-    assert "--existing replace" in said
-    assert "--existing keep" not in said
-    status, said = redraft(*words, "--existing", "keep")
+    assert "--existing replace" in output
+    assert "--existing keep" not in output
+    status, output = redraft(*words, "--existing", "keep")
     assert status != 0
-    assert "--existing keep needs an RDB file or --scan" in said
+    assert "--existing keep needs an RDB file or --scan" in output
     TypedConnection(source.port)("SET", "here", "2")
-    status, said = redraft(*words[:-2], "--scan", "--existing", "keep")
-    assert status == 0, said
+    status, output = redraft(*words[:-2], "--scan", "--existing", "keep")
+    assert status == 0, output
     assert TypedConnection(server.port)("GET", "here") == b"1"
 
 
@@ -210,15 +212,15 @@ def test_a_killed_import_resumes(
     """Each shard applies each change once, and only one import runs at a time."""
 
     def begin_another(words: list[str]) -> None:
-        status, said = redraft(*words)
-        assert (status, said) == (2, "redraft: another process is running the same import\n")
+        status, output = redraft(*words)
+        assert (status, output) == (2, "redraft: another process is running the same import\n")
 
     target = Server(tmp_path / "target", "--initial-shards", str(shards)).wait_ready()
     words = ended(target, begin_another)
     rounds = int(TypedConnection(source.port)("GET", "counter"))
     eventually(lambda: int(TypedConnection(source.port)("GET", "counter")) > rounds + 10)
     monkeypatch.setattr("redraft.cli.transfer.resume_offset.SILENT_SECONDS", 0.0)
-    report = told(*words)
+    report = redraft_json(*words)
     assert report["undone"] == 0
     assert b"sync_full:1" in TypedConnection(source.port)("INFO", "stats")
     assert everything(target.port) == everything(source.port)
@@ -233,10 +235,10 @@ def test_an_import_cannot_resume_after_missing_changes(
     words, asked = ended(target), TypedConnection(source.port)
     asked("CONFIG", "SET", "repl-backlog-size", 16384)
     asked("SET", "long", "x" * 100_000)
-    status, said = redraft(*words)
-    assert (status, "backlog no longer has the writes" in said) == (4, True)
-    status, said = redraft(*words)
-    assert (status, "nothing was written: the target has" in said) == (2, True)
+    status, output = redraft(*words)
+    assert (status, "backlog no longer has the writes" in output) == (4, True)
+    status, output = redraft(*words)
+    assert (status, "nothing was written: the target has" in output) == (2, True)
     assert redraft(*words, "--existing", "replace")[0] == 0
     target.stop()
 
@@ -255,11 +257,11 @@ def test_changes_dropped_from_the_source_backlog_are_reported(
 
     after(1, cut, monkeypatch)
     clients = Clients(source.port)
-    status, said = redraft("import", f"redis://127.0.0.1:{source.port}", "-a", f"127.0.0.1:{server.port}")
+    status, output = redraft("import", f"redis://127.0.0.1:{source.port}", "-a", f"127.0.0.1:{server.port}")
     clients.is_over = True
     clients.join()
     assert status == 4
-    assert "backlog no longer has the writes made while the link was down" in said
+    assert "backlog no longer has the writes made while the link was down" in output
 
 
 def test_received_data_is_kept_when_the_source_dies(
@@ -275,10 +277,10 @@ def test_received_data_is_kept_when_the_source_dies(
         TypedConnection(source.port)("SET", "last", "word")
 
     monkeypatch.setattr(Loader, "load", load_and_write)
-    status, said = redraft("import", f"redis://127.0.0.1:{source.port}", "-a", f"127.0.0.1:{server.port}")
+    status, output = redraft("import", f"redis://127.0.0.1:{source.port}", "-a", f"127.0.0.1:{server.port}")
     assert status == 3
-    assert "the source is unreachable" in said
-    assert "all earlier writes were applied" in said
+    assert "the source is unreachable" in output
+    assert "all earlier writes were applied" in output
     assert TypedConnection(server.port)("GET", "last") == b"word"
 
 
@@ -291,6 +293,6 @@ def test_the_import_gives_up_if_the_source_aborts_every_sync(
     TypedConnection(server.port)("FLUSHALL")
     monkeypatch.setattr("redraft.cli.transfer.replica_link.RETRY_DELAY_SECONDS", 0.0)
     monkeypatch.setattr("redraft.cli.transfer.replica_link.RdbTransfer", break_off)
-    status, said = redraft("import", f"redis://127.0.0.1:{source.port}", "-a", f"127.0.0.1:{server.port}")
+    status, output = redraft("import", f"redis://127.0.0.1:{source.port}", "-a", f"127.0.0.1:{server.port}")
     assert status == 4
-    assert "the source aborted 3 snapshot transfers; check its log" in said
+    assert "the source aborted 3 snapshot transfers; check its log" in output

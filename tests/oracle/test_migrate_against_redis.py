@@ -75,7 +75,7 @@ XADD stream 1-1 a b
 
 def test_migrate_matches_redis(server: Server, redis_server: RedisServer, target: RedisServer) -> None:
     there = TypedConnection(target.port)
-    told = []
+    reported = []
     with socket.create_server(("127.0.0.1", 0)) as silent:
         names = {"HOST": "127.0.0.1", "PORT": str(target.port), "SILENT": str(silent.getsockname()[1]), "''": ""}
         for port in (server.port, redis_server.port):
@@ -89,10 +89,10 @@ def test_migrate_matches_redis(server: Server, redis_server: RedisServer, target
                 there("DEL", "refused")  # Redis restores the key regardless
                 arrived.append(state(there))
             there("SELECT", 0)
-            told.append((replies, left, arrived))
-    for line, mine, real in zip(LINES.strip().splitlines(), told[0][0], told[1][0], strict=True):
+            reported.append((replies, left, arrived))
+    for line, mine, real in zip(LINES.strip().splitlines(), reported[0][0], reported[1][0], strict=True):
         assert mine == real, line
-    assert told[0][1:] == told[1][1:]
+    assert reported[0][1:] == reported[1][1:]
 
 
 def test_a_password_is_sent_but_redacted(server: Server, redis_server: RedisServer, tmp_path: Path) -> None:
@@ -117,7 +117,7 @@ def test_a_password_is_sent_but_redacted(server: Server, redis_server: RedisServ
 def test_slowlog_shows_migrate_and_not_its_internal_commands(
     server: Server, redis_server: RedisServer, target: RedisServer
 ) -> None:
-    told = []
+    reported = []
     for port in (server.port, redis_server.port):
         source = TypedConnection(port)
         source("CONFIG", "SET", "slowlog-log-slower-than", 0)
@@ -125,10 +125,10 @@ def test_slowlog_shows_migrate_and_not_its_internal_commands(
         source("SET", "key", "1")
         source("MIGRATE", "127.0.0.1", target.port, "key", 0, 5000, "REPLACE")
         _, entries = source("SLOWLOG", "GET", "-1")
-        told.append([words for _, (_, _, _, words, *_) in entries])
+        reported.append([words for _, (_, _, _, words, *_) in entries])
         source("CONFIG", "SET", "slowlog-log-slower-than", 10000)
-    assert len(told[0]) == 3
-    assert told[0] == told[1]
+    assert len(reported[0]) == 3
+    assert reported[0] == reported[1]
 
 
 def test_a_key_set_just_before_is_migrated(server: Server, target: RedisServer) -> None:

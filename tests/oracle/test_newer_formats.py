@@ -16,7 +16,7 @@ from redraft.cli.transfer.selection import Selection
 from redraft.rdb import payload
 from redraft.rdb.errors import PayloadError
 from redraft.shard.entry import pack
-from support.command_line import redraft, told
+from support.command_line import redraft, redraft_json
 from support.processes import Connection, RedisServer, ReplyError, Server
 from support.releases import server_program
 
@@ -143,7 +143,7 @@ def test_an_export_for_an_older_release_states_its_loss(
 ) -> None:
     for key in VALUES:
         create(ours, key)
-    report = told("export", "--rdb", tmp_path / "dump.rdb", "-a", f"127.0.0.1:{server.port}", "--for", name)
+    report = redraft_json("export", "--rdb", tmp_path / "dump.rdb", "-a", f"127.0.0.1:{server.port}", "--for", name)
     assert (report["format"], report["omitted"]) == (name, omitted | {"idempotency": 1, "released-entries": 1})
     theirs = start(release)
     for key in VALUES.keys() - {"released"}:
@@ -161,9 +161,9 @@ def test_an_aof_can_renew_a_field_whose_first_deadline_has_passed(
 ) -> None:
     lines = "HSETEX h PXAT 1000 FIELDS 2 f 1 gone 1; HINCRBY h f 1; HPEXPIREAT h {} FIELDS 1 f"
     aof, dump = write_aof(tmp_path / "a.aof", lines.format(4_000_000_000_000)), tmp_path / "dump.rdb"
-    told("import", aof, *emptied(server))
+    redraft_json("import", aof, *emptied(server))
     assert state(ours, "h") == [{b"f": b"2"}, [4_000_000_000_000]]
-    told("export", "--rdb", dump, "-a", f"127.0.0.1:{server.port}")
+    redraft_json("export", "--rdb", dump, "-a", f"127.0.0.1:{server.port}")
     assert agreement.difference(Selection((), ()), lambda _: None, [aof], dump) == ""
     write_aof(aof, lines.format(4_000_000_000_001))
     assert 'differ in the key "h"' in agreement.difference(Selection((), ()), lambda _: None, [aof], dump)

@@ -15,7 +15,7 @@ from redraft.cli.transfer.loader import Loader
 from redraft.commands.table import TABLE
 from redraft.levels import REDIS_8
 from redraft.rdb import payload
-from support.command_line import redraft, told
+from support.command_line import redraft, redraft_json
 from support.processes import Connection, RedisServer, ReplyError, Server
 from support.releases import RELEASES, server_program
 
@@ -170,7 +170,7 @@ def test_every_write_command_is_imported(
 
     with monkeypatch.context() as patch:
         patch.setattr(Loader, "load", load_then_write)
-        report = told("import", url, *emptied(live_target), "--cut-over", 600)
+        report = redraft_json("import", url, *emptied(live_target), "--cut-over", 600)
     assert (report["keys"], report["cut-over"]) == (0, True)
     assert_same_contents(source, live_target, release)
 
@@ -181,7 +181,7 @@ def test_every_write_command_is_imported(
         monkeypatch.setattr("redraft.cli.transfer.scan_source.LARGE_BYTES", 0)
         monkeypatch.setattr("redraft.cli.transfer.large_stream.MAX_RESTORED_PENDING", 2)
     for words in ([aof], [tmp_path / "dump.rdb"], [url, "--scan"], [url, "--cut-over"]):
-        told("import", *words, *emptied(server))
+        redraft_json("import", *words, *emptied(server))
         assert_same_contents(source, server, release)
 
 
@@ -197,7 +197,7 @@ def test_unsupported_types_can_be_left_out(source: RedisServer, server: Server, 
         status, output = redraft("import", *words, *emptied(server))
         assert status in (1, 4)
         assert '"new:' in output
-        told("import", *words, *emptied(server), "--exclude", "new:*", "--db", 0)
+        redraft_json("import", *words, *emptied(server), "--exclude", "new:*", "--db", 0)
         assert server.client().keys() == [b"plain"]
 
 
@@ -211,6 +211,6 @@ def test_an_older_target_loses_field_ttls_only_on_request(
     for words in ([tmp_path / "appendonlydir"], [f"redis://127.0.0.1:{source.port}", "--cut-over"]):
         status, output = redraft("import", *words, *emptied(server))
         assert (status, "--drop-field-ttls" in output) == (4, True)
-        told("import", *words, *emptied(server), "--drop-field-ttls")
+        redraft_json("import", *words, *emptied(server), "--drop-field-ttls")
         assert server.client().hgetall("h") == {b"f": b"2", b"g": b"1.5"}
         assert server.client().execute_command("HTTL", "h", "FIELDS", 2, "f", "g") == [-1, -1]

@@ -114,14 +114,14 @@ def shape(reply: Typed) -> Typed:
 def test_statistics_have_the_same_structure_as_in_redis(
     server: Server, redis_server: RedisServer, protocol: int, line: str
 ) -> None:
-    told = []
+    reported = []
     for port in (server.port, redis_server.port):
         connection = TypedConnection(port)
         work(connection)
         connection("HELLO", protocol)
         reply = connection(*line.split())
-        told.append(reply if isinstance(reply, ReplyError) else shape(reply))
-    assert told[0] == told[1]
+        reported.append(reply if isinstance(reply, ReplyError) else shape(reply))
+    assert reported[0] == reported[1]
 
 
 def test_latencystats_reports_the_configured_percentiles(server: Server, redis_server: RedisServer) -> None:
@@ -129,8 +129,8 @@ def test_latencystats_reports_the_configured_percentiles(server: Server, redis_s
         connection = TypedConnection(port)
         work(connection)
         connection("CONFIG", "SET", "latency-tracking-info-percentiles", "0 50 99.95 100")
-        told = info(connection, "latencystats")["Latencystats"]["latency_percentiles_usec_hget"]
-        parts = dict(part.split("=") for part in told.split(","))
+        reported = info(connection, "latencystats")["Latencystats"]["latency_percentiles_usec_hget"]
+        parts = dict(part.split("=") for part in reported.split(","))
         assert list(parts) == ["p0", "p50", "p99.95", "p100"]
         values = [float(value) for value in parts.values()]
         assert values == sorted(values)

@@ -156,14 +156,14 @@ def test_a_follower_ahead_of_the_snapshot_in_transit_gets_a_newer_one(monkeypatc
 
 def test_a_heartbeat_carries_the_commit_index_to_a_lagging_follower() -> None:
     cluster = behind(on_disk=False)
-    told: list[Heartbeat] = []
+    reported: list[Heartbeat] = []
 
     def cut(message: AnyMessage) -> bool:
         if isinstance(message, Heartbeat) and message.to == NodeId(3):
-            told.append(message)
+            reported.append(message)
         return isinstance(message, Append)
 
     cluster.cut = cut
     cluster.tick()
-    assert [(beat.commit, beat.leader_commit) for beat in told] == [(1, 21)]
+    assert [(beat.commit, beat.leader_commit) for beat in reported] == [(1, 21)]
     assert cluster.members[NodeId(3)].raft.commit_index == 1

@@ -57,14 +57,14 @@ def follower(compacted: int) -> tuple[RaftNode, MemoryStorage]:
 
 def answers(raft: RaftNode, storage: MemoryStorage) -> list[AppendReply]:
     """Process all pending Readies and return the messages sent."""
-    said: list[AppendReply] = []
+    sent_replies: list[AppendReply] = []
     while raft.has_ready():
         ready = raft.ready()
         storage.write(ready.hard_state, ready.entries)
-        said += [each for each in (*ready.urgent, *ready.messages) if isinstance(each, AppendReply)]
+        sent_replies += [each for each in (*ready.urgent, *ready.messages) if isinstance(each, AppendReply)]
         raft.advance(ready)
     raft.check()
-    return said
+    return sent_replies
 
 
 @pytest.mark.parametrize("compacted", [0, 5, LAST])
@@ -120,6 +120,6 @@ def test_entries_truncated_before_they_are_durable_are_not_acknowledged() -> Non
     later = Term(TERM + 1)
     entries = [Entry(Index(LAST + 1), later, EntryKind.NOOP, b"")]
     raft.step(Append(NodeId(3), FOLLOWER, later, Index(LAST), TERM, entries, Index(LAST), 0))
-    said = answers(raft, storage)
-    assert [(each.to, each.term, each.index) for each in said] == [(NodeId(3), later, LAST + 1)]
+    sent_replies = answers(raft, storage)
+    assert [(each.to, each.term, each.index) for each in sent_replies] == [(NodeId(3), later, LAST + 1)]
     assert storage.last_index() == LAST + 1

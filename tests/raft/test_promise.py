@@ -63,11 +63,11 @@ def follower(aborted_transfers: int = 0) -> RaftNode:
     for _ in range(TICKS):
         raft.tick(0)
         raft.step(Heartbeat(LEADER, FOLLOWER, TERM, Index(0), 0, aborted_transfers=aborted_transfers))
-    said(raft)
+    sent_messages(raft)
     return raft
 
 
-def said(raft: RaftNode) -> list[AnyMessage]:
+def sent_messages(raft: RaftNode) -> list[AnyMessage]:
     messages: list[AnyMessage] = []
     while raft.has_ready():
         ready = raft.ready()
@@ -78,7 +78,7 @@ def said(raft: RaftNode) -> list[AnyMessage]:
 
 def votes(raft: RaftNode, vote: Vote) -> bool:
     raft.step(vote)
-    return any(isinstance(each, VoteReply) and each.granted for each in said(raft))
+    return any(isinstance(each, VoteReply) and each.granted for each in sent_messages(raft))
 
 
 def vote(term: int, *, pre: bool = False, transfer_id: int = NO_TRANSFER) -> Vote:
@@ -127,7 +127,7 @@ def test_a_member_ignores_a_transfer_that_it_knows_was_aborted() -> None:
 def test_the_current_transferee_campaigns() -> None:
     raft = follower(aborted_transfers=1)
     raft.step(TimeoutNow(LEADER, FOLLOWER, TERM, 1))
-    assert {message.transfer_id for message in said(raft) if isinstance(message, Vote)} == {1}
+    assert {message.transfer_id for message in sent_messages(raft) if isinstance(message, Vote)} == {1}
     assert (raft.role, raft.term) == (Role.CANDIDATE, LATER)
 
 
@@ -136,14 +136,14 @@ def test_a_resumed_member_reads_later_messages_before_acting_on_a_transfer() -> 
     raft.step(TimeoutNow(LEADER, FOLLOWER, TERM, 0))
     raft.step(Heartbeat(LEADER, FOLLOWER, TERM, Index(0), 0, aborted_transfers=0))
     raft.step(Heartbeat(LEADER, FOLLOWER, TERM, Index(0), 0, aborted_transfers=1))
-    assert not any(isinstance(message, Vote) for message in said(raft))
+    assert not any(isinstance(message, Vote) for message in sent_messages(raft))
     assert (raft.role, raft.term) == (Role.FOLLOWER, TERM)
 
 
 def test_aborted_transfers_are_counted_per_term() -> None:
     raft = follower(aborted_transfers=1)
     raft.step(Heartbeat(OTHER, FOLLOWER, LATER, Index(0), 0))
-    said(raft)
+    sent_messages(raft)
     assert votes(raft, vote(LATER + 1, transfer_id=0))
 
 
@@ -153,11 +153,11 @@ def test_a_transfer_may_have_been_aborted_before_a_restart() -> None:
         for tick in range(TICKS):
             raft.step(Heartbeat(LEADER, FOLLOWER, TERM, Index(0), 0))
             raft.step(ask)
-            said(raft)
+            sent_messages(raft)
             assert (raft.role, raft.term) == (Role.FOLLOWER, TERM), f"after {tick} of {TICKS} ticks"
             raft.tick(0)
         raft.step(ask)
-        said(raft)
+        sent_messages(raft)
         assert raft.term == LATER
 
 
@@ -194,7 +194,7 @@ def test_each_response_carries_the_promise_duration() -> None:
     snapshot = InstallSnapshot(LEADER, FOLLOWER, TERM, SnapshotMeta(Index(9), TERM), 3)
     for message in (Heartbeat(LEADER, FOLLOWER, TERM, Index(0), 3), missing, there, snapshot):
         raft.step(message)
-        (answer,) = said(raft)
+        (answer,) = sent_messages(raft)
         assert isinstance(answer, HeartbeatReply | AppendReply)
         # The next tick may come at once.
         assert (answer.round, answer.promise_ms, answer.drift_ms) == (3, (TICKS - 1) * TICK_MS, 30), message
@@ -263,7 +263,7 @@ def test_a_leader_that_requests_votes_is_no_longer_followed() -> None:
     longer extend it (`liveness` checks whom a member follows)."""
     raft = follower()
     raft.step(Vote(LEADER, FOLLOWER, LATER, Index(0), Term(0), pre=True))
-    assert said(raft) == []
+    assert sent_messages(raft) == []
     assert raft.leader_id == NO_NODE
     asked = 0
     while raft.role is Role.FOLLOWER:

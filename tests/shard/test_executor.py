@@ -321,9 +321,9 @@ def test_sets_and_their_logged_mset_affect_waiters_and_counters_equally() -> Non
     leader.executor.apply_batch(leader.batch(*sets), HEADER)
     pairs = [word.encode() for line in sets for word in line.split()[1:]]
     follower.executor.apply_logged(HEADER, [LoggedRun(0, [[b"MSET", *pairs]])])
-    told = [[(token, str(reply)) for token, reply in bench.executor.take_served()] for bench in (leader, follower)]
-    assert told[0] == told[1]
-    assert [token for token, _ in told[0]] == [0, 1, 2]
+    reported = [[(token, str(reply)) for token, reply in bench.executor.take_served()] for bench in (leader, follower)]
+    assert reported[0] == reported[1]
+    assert [token for token, _ in reported[0]] == [0, 1, 2]
     assert leader.keyspace.meta() == follower.keyspace.meta()
     assert leader.keyspace.changes() == follower.keyspace.changes() == len(sets)
     assert not leader.keyspace.waiters
@@ -388,7 +388,7 @@ def test_a_run_of_counter_commands_matches_single_execution(
         database.set_deadline(b"e", HEADER.time_ms)
         database.set_deadline(b"f", HEADER.time_ms + 1000)
         changed: list[bytes] = []
-        database.on_change = lambda _, key, told, changed=changed: changed.append(key)
+        database.on_change = lambda _, key, reported, changed=changed: changed.append(key)
         records: dict[bytes, bytes] = {}
         flush = Flush([database], Records(records), has_slots=False) if flushing else None
         replies = [
@@ -421,7 +421,7 @@ def test_a_run_of_pushes_or_hsets_matches_single_execution(words: str, keys: str
         database.set_deadline(b"d", HEADER.time_ms)
         database.set_deadline(b"e", HEADER.time_ms + 1000)
         changed: set[bytes] = set()
-        database.on_change = lambda _, key, told, changed=changed: changed.add(key)
+        database.on_change = lambda _, key, reported, changed=changed: changed.add(key)
         records: dict[bytes, bytes] = {}
         flush = Flush([database], Records(records), has_slots=False) if flushing else None
         batch = bench.batch(*[words.format(key, number) for number, key in enumerate(keys)])
@@ -442,7 +442,7 @@ def test_a_run_of_sets_matches_single_execution(slow_ns: int) -> None:
     database = bench.keyspace.databases[0]
     database.put(b"due", b"")
     database.set_deadline(b"due", HEADER.time_ms + 1)
-    database.on_change = lambda _, key, told: changed.append(key)
+    database.on_change = lambda _, key, notify: changed.append(key)
     batch = bench.batch("SET a 1", "SET due x", "SET a 2", "SET b 3 EX 10")
     [*together, with_options] = bench.executor.apply_batch(batch, HEADER)
     run = [OK, OK, OK, OK]

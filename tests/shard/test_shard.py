@@ -360,8 +360,8 @@ def unknown(outcomes: list[Outcome]) -> bool:
 def refused(outcomes: list[Outcome]) -> bool:
     """Whether another leader may have the batches' entries."""
     replies = answers(outcomes)
-    is_told = all(isinstance(reply, CommandError) and reply.text == NOT_PROPOSED for reply in replies)
-    return bool(replies) and is_told and all(outcome.is_retryable for outcome in outcomes)
+    is_reported = all(isinstance(reply, CommandError) and reply.text == NOT_PROPOSED for reply in replies)
+    return bool(replies) and is_reported and all(outcome.is_retryable for outcome in outcomes)
 
 
 def test_an_entry_abandoned_at_shutdown_stays_in_flight_until_it_is_applied(follower: Follower) -> None:
@@ -484,7 +484,7 @@ def test_giving_up_tells_every_client_whether_its_outcome_is_unknown(follower: F
     assert unknown([outcome])
     assert follower.shard.reject_unproposed() == follower.shard.fail_in_flight(Term(5)) == []
     assert follower.shard.unapplied() == [follower.shard.batch]
-    assert follower.commit("SET a 1", index=11) == [], "it is applied all the same, and nobody is told twice"
+    assert follower.commit("SET a 1", index=11) == [], "it is applied all the same, and no client gets a second reply"
     assert follower.read("GET", "a") == b"1"
 
 
@@ -579,10 +579,10 @@ def test_statistics_count_in_flight_work(member: Member) -> None:
     member("SET", "a", 1)
     member.add("SET", "b", 1)
     member.propose()
-    told = member.shard.statistics()
-    assert told["batches_in_flight"] == 1
-    assert told["applied_index"] == member.shard.applied.index
-    assert told["keys"] == 1
+    reported = member.shard.statistics()
+    assert reported["batches_in_flight"] == 1
+    assert reported["applied_index"] == member.shard.applied.index
+    assert reported["keys"] == 1
     member.settle()
     assert member.shard.statistics()["batches_in_flight"] == 0
     assert member.shard.statistics()["keys"] == 2

@@ -173,7 +173,7 @@ class PeerDial(Dial):
         except FencedError as error:
             self.fail(str(error))
             self.machine.is_rejected = True
-            self.machine.fail(StorageError(str(error)), told=True)
+            self.machine.fail(StorageError(str(error)), is_expected=True)
         except HandshakeError as passing:
             self.fail(str(passing))
 

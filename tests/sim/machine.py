@@ -120,7 +120,7 @@ class ServerEnd:
         if self.closed:
             return
         if data is None:
-            self.machine.close(self, told=True)
+            self.machine.close(self, by_peer=True)
         else:
             self.machine.node.receive(self.session, data)
 
@@ -457,27 +457,29 @@ class Machine:
                         connection.crashed(near=near, power=power)
             self.cluster.closed(self)
 
-    def fail(self, error: RedraftError, *, told: bool = False) -> None:
+    def fail(self, error: RedraftError, *, is_expected: bool = False) -> None:
         """Stop the process after a disk failure or fencing. Any other cause, such as client input, is a violation."""
         if isinstance(error, DivergedError) and self.cluster.invariants.acknowledged_is_durable:
             raise AssertionError(f"node {self.id} has diverged: {error}") from error
         if isinstance(error, OldCopyError) and self.forgotten:
-            told = self.is_rejected = True
+            is_expected = self.is_rejected = True
         known = [each for each in self.cluster.machines.values() if each.disk.identity is not None]
         for copy in known if self in known else ():
             if copy.id == self.id and copy.level > self.level and f"is at feature level {copy.level}" in str(error):
-                told, self.level = True, copy.level  # its clone was upgraded, so upgrade it too
+                is_expected, self.level = True, copy.level  # its clone was upgraded, so upgrade it too
         if isinstance(error, CorruptDataError) and self.up:
             # Independent faults corrupted the image and the log of one replica.
-            told = told or any(each.shard.raft.is_halted and each.flusher.gap_end for each in self.node.shards)
+            is_expected = is_expected or any(
+                each.shard.raft.is_halted and each.flusher.gap_end for each in self.node.shards
+            )
             # The other voters left after the log was corrupted, possibly through one of the dropped entries.
-            told = told or any(
+            is_expected = is_expected or any(
                 self.shard_ctx(group).shard.raft.is_alone
                 or self.cluster.invariants.groups[group].conf_of_commit.voters == (self.id,)
                 or self.node.config.metadata.shards[group].replicas == (self.id,)
                 for group in self._about_to_drop()
             )
-        if not self.disk.fails and not told and not isinstance(error, DivergedError):
+        if not self.disk.fails and not is_expected and not isinstance(error, DivergedError):
             raise AssertionError(f"node {self.id} stopped without an injected fault: {error}") from error
         self.cluster.note_event(self, f"stops: {error}")
         failed = self.disk.fails
@@ -508,7 +510,7 @@ class Machine:
             self.disk.sync()
         except StorageError as error:
             # The last flush may not fit, whether the node was shut down or removed.
-            self.fail(error, told=isinstance(error, DiskFullError) and self.space.free_bytes < FLOOR_BYTES)
+            self.fail(error, is_expected=isinstance(error, DiskFullError) and self.space.free_bytes < FLOOR_BYTES)
             return
         self._down("stopped")
         self.disk.killed()
@@ -548,13 +550,13 @@ class Machine:
         self.ends[session] = end
         return end.connection
 
-    def close(self, end: ServerEnd, *, told: bool = False) -> None:
-        """Close a connection and its session. `told` means that the other side closed first."""
+    def close(self, end: ServerEnd, *, by_peer: bool = False) -> None:
+        """Close a connection and its session. `by_peer` means that the other side closed first."""
         if end.closed:
             return
         end.closed = True
         del self.ends[end.session]
-        if told:
+        if by_peer:
             end.connection.wires[0].end = None
         end.connection.close(near=False)
         self.node.registry.close(end.session)
@@ -695,7 +697,7 @@ class Machine:
             elif long_scripts and long_scripts.expects_busy(end.connection.wires[1].end) and busy.may_read(end.session):
                 self.inbox.remove((end, chunks[0]))
                 if chunks[0] is None:
-                    self.close(end, told=True)
+                    self.close(end, by_peer=True)
                 else:
                     self.node.busy_input.receive(end.session, chunks[0])
         self._transmit(responder.take_frames())

@@ -98,22 +98,24 @@ class Publisher(PubSubClient):
 
     def __init__(self, clients: Clients, number: int) -> None:
         super().__init__(clients, f"publisher {number}")
-        self._said = self._answered = 0
+        self._commands_sent = self._answered = 0
 
     def connected(self) -> None:
-        self._said = self._answered = 0
+        self._commands_sent = self._answered = 0
         self._say(self._connections)
 
     def _say(self, connection: int) -> None:
         if connection == self._connections:
             for _ in range(self._random.choice((1, 1, 3))):
-                self._said += 1
-                self._ask(b"PUBLISH", CHANNEL, f"{self.machine}|{self._name}.{connection}|{self._said}".encode())
+                self._commands_sent += 1
+                self._ask(
+                    b"PUBLISH", CHANNEL, f"{self.machine}|{self._name}.{connection}|{self._commands_sent}".encode()
+                )
 
     def heard(self, reply: Any) -> None:
         connection = self._connections
         self._answered += 1
-        if isinstance(reply, int) and self._answered == self._said:
+        if isinstance(reply, int) and self._answered == self._commands_sent:
             self._after(PAUSE_NS, lambda _: self._say(connection))
 
 

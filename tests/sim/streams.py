@@ -339,16 +339,18 @@ class Stream:
             case [b"CLIENT", b"ID"] | [b"CLUSTER", b"MYID"]:
                 self._require(sent, reply, reply == self._identity.setdefault(words[1], reply))
             case [b"CLIENT", b"INFO"]:
-                self._require(sent, reply, self._is_told(bytes(reply)) or not facts.sure)
+                self._require(sent, reply, self._is_reported(bytes(reply)) or not facts.sure)
 
-    def _is_told(self, line: bytes) -> bool:
+    def _is_reported(self, line: bytes) -> bool:
         """Whether a CLIENT INFO line matches the expected session state."""
-        told = dict(pair.split(b"=", 1) for pair in line.split() if b"=" in pair)
+        reported = dict(pair.split(b"=", 1) for pair in line.split() if b"=" in pair)
         facts = self._facts
-        known = self._identity.setdefault(b"ID", int(told[b"id"]))
-        return (int(told[b"id"]), int(told[b"db"]), told[b"name"]) == (known, facts.database, facts.name) and int(
-            told.get(b"resp", facts.protocol)
-        ) == facts.protocol
+        known = self._identity.setdefault(b"ID", int(reported[b"id"]))
+        return (int(reported[b"id"]), int(reported[b"db"]), reported[b"name"]) == (
+            known,
+            facts.database,
+            facts.name,
+        ) and int(reported.get(b"resp", facts.protocol)) == facts.protocol
 
     def _require(self, sent: Sent, reply: Any, holds: object) -> None:
         if not holds:

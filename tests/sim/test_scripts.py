@@ -23,7 +23,7 @@ def test_an_expectation_that_is_not_met_fails_with_its_line() -> None:
 
 
 @pytest.mark.parametrize(
-    ("lines", "said"),
+    ("lines", "message"),
     [
         ("power all\nuntil leader 100ms", "line 2, 'until leader 100ms': after 0.1 s"),
         ("expect role 1", "line 1, 'expect role 1': "),
@@ -31,10 +31,10 @@ def test_an_expectation_that_is_not_met_fails_with_its_line() -> None:
         ("fly 1", "there is no action 'fly'"),
     ],
 )
-def test_a_script_error_reports_its_line(lines: str, said: str) -> None:
+def test_a_script_error_reports_its_line(lines: str, message: str) -> None:
     with pytest.raises(ScriptError) as raised:
         run_script(lines)
-    assert said in str(raised.value)
+    assert message in str(raised.value)
 
 
 def test_an_interactive_session_continues_after_an_error(capsys: pytest.CaptureFixture[str]) -> None:

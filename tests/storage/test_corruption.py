@@ -219,11 +219,11 @@ def test_corrupt_synced_markers_never_hide_a_truncated_tail(
     for name in names:
         (log / name).unlink() if data is None else (log / name).write_bytes(data)
     cut(newest_wal(log), 0.3)
-    said = refusal(log)
+    output = refusal(log)
     if names == synced.FILES:
-        assert "SYNCED and the copy are both corrupt" in said or "SYNCED is missing" in said
+        assert "SYNCED and the copy are both corrupt" in output or "SYNCED is missing" in output
     else:
-        assert "writes up to 300 were synced, only those up to" in said
+        assert "writes up to 300 were synced, only those up to" in output
 
 
 def test_a_synced_marker_without_a_checksum_is_trusted_and_rewritten(log: Path) -> None:

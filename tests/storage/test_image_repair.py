@@ -55,10 +55,10 @@ def run_until_idle(node: Any) -> list[object]:
 
 
 def assert_made_anew(node: Any, open_node: Callable[..., Any], caplog: pytest.LogCaptureFixture) -> None:
-    said = [record for record in caplog.records if "this node's image" in record.message]
-    assert [record.levelname for record in said] == ["ERROR", "WARNING"]
-    assert "is corrupt: " in said[0].message
-    assert "was rebuilt" in said[1].message
+    logged = [record for record in caplog.records if "this node's image" in record.message]
+    assert [record.levelname for record in logged] == ["ERROR", "WARNING"]
+    assert "is corrupt: " in logged[0].message
+    assert "was rebuilt" in logged[1].message
     node.close()
     again = open_node()
     assert again.call(b"DBSIZE") == KEYS + 1

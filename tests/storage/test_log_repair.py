@@ -78,9 +78,9 @@ def come_to_rest(node: Any) -> list[object]:
 
 def assert_whole(node: Any, open_node: Callable[..., Any], caplog: pytest.LogCaptureFixture) -> Any:
     """Return the restarted node."""
-    said = [record for record in caplog.records if "Raft log" in record.message]
-    assert [record.levelname for record in said] == ["ERROR", "WARNING"]
-    assert "is corrupt: " in said[0].message
+    logged = [record for record in caplog.records if "Raft log" in record.message]
+    assert [record.levelname for record in logged] == ["ERROR", "WARNING"]
+    assert "is corrupt: " in logged[0].message
     assert [path.name for path in node.path.glob("log*")] == ["log"]
     node.store.check()
     term, tables = node.shard.raft.term, node.node.config.versions

@@ -136,7 +136,7 @@ def test_concurrent_use_by_several_threads_is_safe(seed: int, tmp_path: Path, im
                     assert [*taken.items()] == sorted(model.items())
                     taken.close()
                 assert [*image.items()] == sorted(model.items())
-        except BaseException as error:  # noqa: BLE001 - told below
+        except BaseException as error:  # noqa: BLE001 - reported below
             failures.append(error)
 
     threads = [threading.Thread(target=work, args=(images[first::2], first)) for first in (0, 1)]

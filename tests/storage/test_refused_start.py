@@ -57,9 +57,9 @@ def flip(path: Path) -> None:
 
 def test_refusing_a_corrupt_image_changes_nothing(directory: Path) -> None:
     flip(next((directory / SHARD / "image").glob("*.sst")))
-    said = refusal(directory)
-    assert "the data is corrupt" in said
-    assert said.endswith(CORRUPTION_ADVICE)
+    output = refusal(directory)
+    assert "the data is corrupt" in output
+    assert output.endswith(CORRUPTION_ADVICE)
 
 
 def test_refusing_a_corrupt_log_changes_nothing(directory: Path) -> None:

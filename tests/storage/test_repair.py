@@ -52,8 +52,8 @@ def repair(capsys: pytest.CaptureFixture[str]) -> Callable[..., tuple[int, str]]
     def run(*words: object) -> tuple[int, str]:
         capsys.readouterr()
         status = main(["repair", *map(str, words)])
-        said = capsys.readouterr()
-        return status, said.out + said.err
+        output = capsys.readouterr()
+        return status, output.out + output.err
 
     return run
 
@@ -85,8 +85,8 @@ def kept_of(directory: Path) -> Path:
 
 def test_an_intact_directory_is_left_alone(directory: Path, repair: Callable[..., Any]) -> None:
     before = everything(directory)
-    status, said = repair(directory)
-    assert (status, "no corruption found" in said) == (0, True)
+    status, output = repair(directory)
+    assert (status, "no corruption found" in output) == (0, True)
     assert everything(directory) == before
     assert sorted(each.name for each in directory.parent.iterdir()) == ["data", "running"]
 
@@ -94,10 +94,10 @@ def test_an_intact_directory_is_left_alone(directory: Path, repair: Callable[...
 def test_nothing_is_changed_until_it_is_confirmed(directory: Path, repair: Callable[..., Any]) -> None:
     flip(next((directory / IMAGE).glob("*.sst")), 0.3)
     before = everything(directory)
-    status, said = repair(directory)
+    status, output = repair(directory)
     assert status == 2
-    assert "lost: " in said
-    assert "nothing was changed" in said
+    assert "lost: " in output
+    assert "nothing was changed" in output
     assert everything(directory) == before
     assert sorted(each.name for each in directory.parent.iterdir()) == ["data", "running"]
 
@@ -114,8 +114,8 @@ def test_a_bit_flip_in_the_log_loses_only_the_affected_entries(
     before = everything(directory)
     with pytest.raises(RedraftError, match="a log file is corrupt or truncated"):
         open_node(directory)
-    status, said = repair(directory, "--yes")
-    assert status == 0, said
+    status, output = repair(directory, "--yes")
+    assert status == 0, output
     before["LOCK"] = (kept_of(directory) / "LOCK").read_bytes()
     assert everything(kept_of(directory)) == before
     node = open_node(directory)
@@ -127,7 +127,7 @@ def test_a_bit_flip_in_the_log_loses_only_the_affected_entries(
     node.call(b"SET", b"key410", value(410))
     node.close()
     assert 410 in keys_of(open_node(directory))
-    assert "lost: group 1's entries" in said
+    assert "lost: group 1's entries" in output
     assert len(lost) < 25
 
 
@@ -138,8 +138,8 @@ def test_keys_lost_in_a_corrupt_image_block_are_reported(
     data = bytearray(path.read_bytes())
     data[data.index(value(200))] ^= 1
     path.write_bytes(data)
-    status, said = repair(directory, "--yes")
-    assert status == 0, said
+    status, output = repair(directory, "--yes")
+    assert status == 0, output
     lost = set(range(KEYS)) - keys_of(open_node(directory))
     assert 200 in lost
     assert len(lost) < 60
@@ -147,8 +147,8 @@ def test_keys_lost_in_a_corrupt_image_block_are_reported(
     in_image = sorted((key_slot(key), key) for key in keys)
     places = [place for place, (_, key) in enumerate(in_image) if key != b"set" and int(key[3:]) in lost]
     before, after = in_image[places[0] - 1], in_image[places[-1] + 1]
-    assert f'after "{before[1].decode()}" of database 0, slot {before[0]}, and before "{after[1].decode()}"' in said
-    assert path.name in said
+    assert f'after "{before[1].decode()}" of database 0, slot {before[0]}, and before "{after[1].decode()}"' in output
+    assert path.name in output
     assert places == list(range(places[0], places[-1] + 1))
 
 
@@ -162,10 +162,10 @@ def test_a_lost_last_entry_before_another_write_is_not_reported_as_flushed(
     killed = shutil.copytree(directory, tmp_path / "killed")
     node.close()
     flip(max((killed / "log").glob("*.log")), 0.5)
-    status, said = repair(killed, "--yes")
-    assert status == 0, said
+    status, output = repair(killed, "--yes")
+    assert status == 0, output
     assert open_node(killed).call(b"EXISTS", b"last") == 0
-    assert "after the last salvaged one, they are lost" in said
+    assert "after the last salvaged one, they are lost" in output
 
 
 def test_a_corrupt_block_covered_by_the_image_loses_nothing(
@@ -181,9 +181,9 @@ def test_a_corrupt_block_covered_by_the_image_loses_nothing(
     flip(table, 0.3)
     with pytest.raises(RedraftError, match="the data is corrupt"):
         open_node(tmp_path / "data")
-    status, said = repair(tmp_path / "data", "--yes")
-    assert status == 0, said
-    assert "the image already contains those writes, so nothing is lost" in said
+    status, output = repair(tmp_path / "data", "--yes")
+    assert status == 0, output
+    assert "the image already contains those writes, so nothing is lost" in output
     assert keys_of(open_node(tmp_path / "data")) == set(range(60))
 
 
@@ -191,10 +191,10 @@ def test_a_log_without_its_manifest_is_repaired(
     directory: Path, repair: Callable[..., Any], open_node: Callable[..., Any]
 ) -> None:
     next((directory / "log").glob("MANIFEST-*")).unlink()
-    status, said = repair(directory, "--yes")
-    assert status == 0, said
-    assert "damaged: " in said
-    assert "after the last recovered entry" in said
+    status, output = repair(directory, "--yes")
+    assert status == 0, output
+    assert "damaged: " in output
+    assert "after the last recovered entry" in output
     assert len(keys_of(open_node(directory))) == KEYS
 
 
@@ -202,10 +202,10 @@ def test_logged_writes_survive_the_loss_of_all_image_files(
     directory: Path, repair: Callable[..., Any], open_node: Callable[..., Any]
 ) -> None:
     shutil.rmtree(directory / IMAGE)
-    status, said = repair(directory, "--yes")
-    assert status == 0, said
-    assert "the whole image is discarded" in said
-    assert "the writes up to entry" in said
+    status, output = repair(directory, "--yes")
+    assert status == 0, output
+    assert "the whole image is discarded" in output
+    assert "the writes up to entry" in output
     assert keys_of(open_node(directory)) == set(range(FLUSHED, KEYS))
 
 
@@ -214,8 +214,8 @@ def test_the_synced_markers_are_recreated(
 ) -> None:
     for name in synced.FILES:
         (directory / "log" / name).write_bytes(bytes(4096))
-    status, said = repair(directory, "--yes")
-    assert (status, "SYNCED and the copy are both corrupt" in said) == (0, True)
+    status, output = repair(directory, "--yes")
+    assert (status, "SYNCED and the copy are both corrupt" in output) == (0, True)
     assert len(keys_of(open_node(directory))) == KEYS
 
 
@@ -226,10 +226,10 @@ def test_a_member_of_a_cluster_is_not_repaired(directory: Path, repair: Callable
     store.close()
     flip(next((directory / IMAGE).glob("*.sst")), 0.3)
     before = everything(directory)
-    status, said = repair(directory, "--yes")
+    status, output = repair(directory, "--yes")
     assert status == 1
-    assert "node 1 is one of the members 1 2 3" in said
-    assert "redraft replace 1 NEW" in said
+    assert "node 1 is one of the members 1 2 3" in output
+    assert "redraft replace 1 NEW" in output
     assert everything(directory) == before
 
 
@@ -241,8 +241,8 @@ def test_a_log_that_other_nodes_have_made_obsolete_is_not_repaired(
     (directory / IMAGE).with_name(marker).touch()
     flip(next((directory / IMAGE).glob("*.sst")), 0.3)
     before = everything(directory)
-    status, said = repair(directory, "--yes")
-    assert (status, "has other members" in said) == (1, True)
+    status, output = repair(directory, "--yes")
+    assert (status, "has other members" in output) == (1, True)
     assert everything(directory) == before
 
 
@@ -258,9 +258,9 @@ def test_a_pending_replacement_for_a_corrupt_image_is_kept(
         image.rename(image.with_name("old"))
     for name in synced.FILES:
         (directory / "log" / name).write_bytes(bytes(4096))
-    status, said = repair(directory, "--yes")
-    assert status == 0, said
-    assert f"kept: {FLUSHED + 1} keys" in said
+    status, output = repair(directory, "--yes")
+    assert status == 0, output
+    assert f"kept: {FLUSHED + 1} keys" in output
     assert len(keys_of(open_node(directory))) == KEYS
 
 
@@ -284,8 +284,8 @@ def test_a_directory_that_cannot_be_replaced_stays_where_it_is(
     flip(next((directory / IMAGE).glob("*.sst")), 0.3)
     before = everything(directory)
     monkeypatch.setattr(Path, "rename", refuse)
-    status, said = repair(directory, "--yes")
-    assert (status, "Device or resource busy" in said) == (1, True)
+    status, output = repair(directory, "--yes")
+    assert (status, "Device or resource busy" in output) == (1, True)
     assert everything(directory) == before
 
 
@@ -316,10 +316,10 @@ def test_a_bit_flip_in_a_multi_block_entry_does_not_lose_all_later_entries(
     data = bytearray(path.read_bytes())
     data[data.index(b"b" * 100) + 50_000] ^= 1
     path.write_bytes(data)
-    status, said = repair(tmp_path / "data", "--yes")
-    assert status == 0, said
+    status, output = repair(tmp_path / "data", "--yes")
+    assert status == 0, output
     assert sorted(open_node(tmp_path / "data").call(b"KEYS", b"*")) == [b"a", b"c", b"d"]
-    assert "lost: group 1's entry " in said
+    assert "lost: group 1's entry " in output
 
 
 def test_a_corrupt_image_loses_nothing_if_the_log_is_complete(
@@ -331,8 +331,8 @@ def test_a_corrupt_image_loses_nothing_if_the_log_is_complete(
     node.flush()
     node.close()
     flip(next((tmp_path / "data" / IMAGE).glob("*.sst")), 0.3)
-    status, said = repair(tmp_path / "data", "--yes")
-    assert (status, "lost: " in said, "no keys are lost" in said) == (0, False, True), said
+    status, output = repair(tmp_path / "data", "--yes")
+    assert (status, "lost: " in output, "no keys are lost" in output) == (0, False, True), output
     assert keys_of(open_node(tmp_path / "data")) == {*range(KEYS)}
 
 
@@ -363,9 +363,9 @@ def test_corrupt_metadata_that_prevents_a_start_is_repaired(
     (directory / name).write_bytes(b'{"2\xff')
     (directory / "notes.txt").touch()
     directory.chmod(0o700)
-    status, said = repair(directory, "--yes")
-    assert (status, name in said) == (0, True)
-    assert said.endswith("left in the old directory: notes.txt\n")
+    status, output = repair(directory, "--yes")
+    assert (status, name in output) == (0, True)
+    assert output.endswith("left in the old directory: notes.txt\n")
     assert directory.stat().st_mode & 0o777 == 0o700
     node = open_node(directory)
     assert (len(keys_of(node)), node.directory.peer_incarnations()) == (KEYS, {})
@@ -377,8 +377,8 @@ def test_a_directory_that_a_node_refuses_is_not_called_intact(
 ) -> None:
     with DataDirectory(tmp_path / "data") as data:
         data.set_identity(structs.replace(data.identity, **{flag: True}))
-    status, said = repair(tmp_path / "data", "--yes")
-    assert (status, "cannot be repaired" in said) == (1, True)
+    status, output = repair(tmp_path / "data", "--yes")
+    assert (status, "cannot be repaired" in output) == (1, True)
 
 
 @pytest.mark.parametrize(("stale", "report", "expected"), [
@@ -405,8 +405,8 @@ def test_a_stale_log_or_image_is_repaired(
     node.close()
     shutil.rmtree(node.path / stale)
     old.rename(node.path / stale)
-    status, said = repair(node.path, "--yes")
-    assert (status, report in said) == (0, True), said
+    status, output = repair(node.path, "--yes")
+    assert (status, report in output) == (0, True), output
     assert open_node().call(b"MGET", b"a", b"b", b"c") == expected
 
 
@@ -416,8 +416,8 @@ def test_a_member_whose_membership_entries_are_lost_is_not_repaired(
     with DataDirectory(directory) as data:
         data.save_incarnation(NodeId(2), "incarnation")
     flip(max((directory / "log").glob("*.log")), 0.9)
-    status, said = repair(directory, "--yes")
-    assert (status, "members 1 2" in said) == (1, True)
+    status, output = repair(directory, "--yes")
+    assert (status, "members 1 2" in output) == (1, True)
 
 
 def test_later_entries_replay_if_the_one_that_added_their_database_is_lost(

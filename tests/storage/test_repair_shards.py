@@ -128,14 +128,14 @@ class Case:
     def repair(self, status: int = 0) -> str:
         self._capsys.readouterr()
         found = main(["repair", str(self.path), "--yes"])
-        said = "".join(self._capsys.readouterr())
-        assert found == status, said
-        return said
+        output = "".join(self._capsys.readouterr())
+        assert found == status, output
+        return output
 
     def refusal(self) -> str:
-        said = self.repair(1)
+        output = self.repair(1)
         assert sorted(each.name for each in self.path.parent.iterdir()) == ["data", "running"]
-        return said
+        return output
 
     def served(self) -> set[bytes]:
         return served(self._open_node(self.path))
@@ -156,11 +156,11 @@ def test_a_corrupt_image_block_loses_keys_of_only_its_shard(case: Case) -> None:
     case.kill()
     assert "no corruption found" in case.repair()
     case.flip("shard-2/image/*.sst", value(HIGH[0]))
-    said = case.repair()
+    output = case.repair()
     lost = set(KEYS) - case.served()
     assert HIGH[0] in lost <= set(HIGH)
-    assert ("lost: shard 2's keys" in said, "lost: shard 1" in said) == (True, False)
-    assert f"kept: {len(HIGH) - len(lost)} keys of shard 2" in said
+    assert ("lost: shard 2's keys" in output, "lost: shard 1" in output) == (True, False)
+    assert f"kept: {len(HIGH) - len(lost)} keys of shard 2" in output
 
 
 def test_a_bit_flip_that_loses_the_last_entries_of_a_shard_is_reported(case: Case) -> None:

@@ -16,7 +16,7 @@ def redraft(*words: object) -> tuple[int, str]:
     return status, out + err
 
 
-def told(*words: object) -> Any:
+def redraft_json(*words: object) -> Any:
     """Return a command's `--json` output. A warning about a missing leader is tolerated."""
     status, out, err = _run((*words, "--json"))
     assert status == 0, out + err

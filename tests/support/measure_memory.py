@@ -82,8 +82,8 @@ def main(keys: int) -> None:
     gc.disable()
     for name in KINDS:
         if not (child := os.fork()):
-            truth, said = measure(name, keys)
-            print(f"{name:24} {truth:8.0f} {said:8.0f} {said / truth:6.2f}", flush=True)
+            truth, reported = measure(name, keys)
+            print(f"{name:24} {truth:8.0f} {reported:8.0f} {reported / truth:6.2f}", flush=True)
             os._exit(0)
         os.waitpid(child, 0)
 

@@ -11,7 +11,7 @@ class Observer:
     def __init__(self) -> None:
         self.heard: list[bytes | int] = []
 
-    def on_write(self, database: Database, key: bytes, told: bool) -> None:
+    def on_write(self, database: Database, key: bytes, notify: bool) -> None:
         self.heard.append(key)
 
     def on_replace(self, number: int) -> None:

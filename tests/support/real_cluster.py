@@ -15,7 +15,7 @@ from support.certificates import Authority
 from support.processes import Server, free_port
 
 SECRET = "only the nodes know"
-PATIENCE_SECONDS = 120
+TIMEOUT_SECONDS = 120
 LOOK_SECONDS = 0.04
 """Polling interval. Each poll takes CPU time away from the nodes."""
 APART_MS = 25
@@ -62,7 +62,7 @@ class RealCluster:
     def client(self, node: int) -> redis.Redis:
         """A client of a node."""
         options = self._authority.client_options() if self._authority is not None else {}
-        return self.servers[node].client(socket_timeout=PATIENCE_SECONDS, **options)
+        return self.servers[node].client(socket_timeout=TIMEOUT_SECONDS, **options)
 
     def ask(self, node: int, *words: object) -> Any:
         """Send a command over a node's persistent connection and return the reply."""
@@ -79,7 +79,7 @@ class RealCluster:
 
     def leader(self) -> int:
         """Wait for a single leader of shard 1 and return its ID."""
-        deadline = time.monotonic() + PATIENCE_SECONDS
+        deadline = time.monotonic() + TIMEOUT_SECONDS
         while True:
             running = [node for node, server in self.servers.items() if server.process.poll() is None]
             leaders = [node for node in running if self.leaders(node)[0] == node]
@@ -120,7 +120,7 @@ class RealCluster:
 
 def eventually(look: Callable[[], bool]) -> None:
     """Poll until the condition holds."""
-    deadline = time.monotonic() + PATIENCE_SECONDS
+    deadline = time.monotonic() + TIMEOUT_SECONDS
     while not look():
         assert time.monotonic() < deadline
         time.sleep(LOOK_SECONDS)
@@ -128,7 +128,7 @@ def eventually(look: Callable[[], bool]) -> None:
 
 def insist(client: redis.Redis, *words: object) -> object:
     """Send a command, retrying on CLUSTERDOWN or UNKNOWN, since a busy machine causes occasional elections."""
-    deadline = time.monotonic() + PATIENCE_SECONDS
+    deadline = time.monotonic() + TIMEOUT_SECONDS
     while True:
         try:
             return client.execute_command(*words)  # type: ignore[no-untyped-call]

@@ -40,8 +40,8 @@ def hit_rate(connection: Connection, policy: str, requests: int, seed: int = 1) 
     connection("CONFIG", "SET", "maxmemory-policy", policy)
     for first in range(0, FITTING_KEYS, AT_ONCE):
         connection.pipeline([(b"SET", b"key:%06d" % number, VALUE) for number in range(first, first + AT_ONCE)])
-    told = dict(line.partition(b":")[::2] for line in connection("INFO", "memory").splitlines())
-    used = int(told[b"used_memory"]) - int(told[b"mem_not_counted_for_evict"])
+    reported = dict(line.partition(b":")[::2] for line in connection("INFO", "memory").splitlines())
+    used = int(reported[b"used_memory"]) - int(reported[b"mem_not_counted_for_evict"])
     connection.pipeline([(b"FLUSHALL",), (b"CONFIG", b"SET", b"maxmemory", b"%d" % used)])
     found = []
     for keys in trace(requests, seed):

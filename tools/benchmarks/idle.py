@@ -39,7 +39,7 @@ from benchmarks.common import (
 )
 from redraft.ids import SLOT_COUNT
 from support.processes import Connection, Server
-from support.real_cluster import PATIENCE_SECONDS, RealCluster
+from support.real_cluster import TIMEOUT_SECONDS, RealCluster
 
 PARTS = ("one", "three", "shards")
 SETTLE_SECONDS = 13.0
@@ -83,7 +83,7 @@ def keys_of(shards: int) -> list[bytes]:
 
 def write(connection: Connection, key: bytes) -> None:
     """Set a key, retrying while its shard has no leader."""
-    deadline = time.monotonic() + PATIENCE_SECONDS
+    deadline = time.monotonic() + TIMEOUT_SECONDS
     while (reply := connection("SET", key, "value")) != b"OK":
         if not str(reply).startswith(("UNKNOWN", "CLUSTERDOWN")) or time.monotonic() > deadline:
             sys.exit(f"SET failed: {reply}")
@@ -91,10 +91,10 @@ def write(connection: Connection, key: bytes) -> None:
 
 def wait_for(condition: Callable[[], bool], what: str) -> None:
     """Poll until the condition holds; exit on timeout."""
-    deadline = time.monotonic() + PATIENCE_SECONDS
+    deadline = time.monotonic() + TIMEOUT_SECONDS
     while not condition():
         if time.monotonic() > deadline:
-            sys.exit(f"timed out after {PATIENCE_SECONDS} s waiting until {what}")
+            sys.exit(f"timed out after {TIMEOUT_SECONDS} s waiting until {what}")
         time.sleep(POLL_SECONDS)
 
 
@@ -140,8 +140,8 @@ def measure_failover(cluster: RealCluster, keys: list[bytes], *, is_silent: bool
             if is_silent:
                 stack.callback(os.kill, each, signal.SIGKILL)
         while waiting:
-            if time.monotonic() - began > PATIENCE_SECONDS:
-                sys.exit(f"{len(waiting)} shards still reject writes after {PATIENCE_SECONDS} s")
+            if time.monotonic() - began > TIMEOUT_SECONDS:
+                sys.exit(f"{len(waiting)} shards still reject writes after {TIMEOUT_SECONDS} s")
             for key, connection in waiting.items():
                 connection.send(hiredis.pack_command((b"SET", key, b"value")))
             waiting = {key: connection for key, connection in waiting.items() if connection.read() != b"OK"}

@@ -191,7 +191,7 @@ class MigrationTask:
 
     # Keyspace observer (see `Keyspace.observe`).
 
-    def on_write(self, database: Database, key: bytes, told: bool) -> None:
+    def on_write(self, database: Database, key: bytes, notify: bool) -> None:
         """Record that a key is about to change."""
         if key_slot(key) in self._slots:
             self._track_change(b"%d" % self._keyspace.number_of(database), key)
@@ -200,7 +200,7 @@ class MigrationTask:
         """Invalidate the attempt, because a database is about to be emptied."""
         self._is_invalidated = True
 
-    def _on_idempotency_record(self, database: Database, key: bytes, told: bool) -> None:
+    def _on_idempotency_record(self, database: Database, key: bytes, notify: bool) -> None:
         if key_slot(key) in self._slots:
             self._track_change(IDEMPOTENCY_DB, key)
 

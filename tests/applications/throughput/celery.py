@@ -21,7 +21,7 @@ def echo(number: int) -> int:
 def run(jobs: int) -> None:
     """Enqueue jobs and wait for their results."""
     results = [echo.delay(number) for number in range(jobs)]
-    assert [result.get(timeout=work.PATIENCE_SECONDS) for result in results] == list(range(jobs))
+    assert [result.get(timeout=work.TIMEOUT_SECONDS) for result in results] == list(range(jobs))
 
 
 def main() -> None:

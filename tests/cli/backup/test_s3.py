@@ -13,7 +13,7 @@ import pytest
 from redraft.cli.backup.objects import MissingError, StoreError
 from redraft.cli.backup.store import opened
 from support.backup_fakes import Archiver, FakeCluster, restored
-from support.command_line import redraft, told
+from support.command_line import redraft, redraft_json
 from support.processes import Server
 from support.s3 import BUCKET, MockS3
 
@@ -31,10 +31,10 @@ def test_a_throttled_backup_is_restored_to_a_new_volume(s3: MockS3, tmp_path: Pa
     server = Server(tmp_path / "node").wait_ready()
     server.client().set("key", "value")
     s3.throttled_uploads = 3
-    told("backup", "--to", f"S3://{BUCKET}/real/", "-a", f"127.0.0.1:{server.port}")
+    redraft_json("backup", "--to", f"S3://{BUCKET}/real/", "-a", f"127.0.0.1:{server.port}")
     server.stop()
     (tmp_path / "volume/lost+found").mkdir(parents=True)
-    assert not told("restore", "--from", f"s3://{BUCKET}/real", "--dir", tmp_path / "volume")["partial"]
+    assert not redraft_json("restore", "--from", f"s3://{BUCKET}/real", "--dir", tmp_path / "volume")["partial"]
     server = Server(tmp_path / "volume").wait_ready()
     assert (server.client().get("key"), s3.throttled_uploads) == (b"value", 0)
     server.stop()

@@ -16,7 +16,7 @@ from redraft.cli.common.offline import format_time
 from redraft.errors import CorruptDataError, UserError
 from redraft.server.store.snapshot_files import File
 from support.backup_fakes import Archiver, FakeCluster, MemoryObjects, restored, verified
-from support.command_line import redraft, told
+from support.command_line import redraft, redraft_json
 
 FILE = File("9.sst", 3, zlib.crc32(b"abc"))
 
@@ -31,7 +31,7 @@ def archiver(tmp_path: Path) -> Archiver:
 
 @pytest.mark.parametrize("harm", ["deleted", "truncated", "other shard", "other archive", "no head"])
 def test_a_corrupt_log_fails_verify_and_restore(archiver: Archiver, tmp_path: Path, harm: str) -> None:
-    assert told("backup", "verify", tmp_path)["restorable-until"] == format_time(archiver.until_ms)
+    assert redraft_json("backup", "verify", tmp_path)["restorable-until"] == format_time(archiver.until_ms)
     one, two = sorted(tmp_path.glob("log/*/*"))
     match harm:
         case "deleted":
@@ -50,7 +50,7 @@ def test_a_corrupt_log_fails_verify_and_restore(archiver: Archiver, tmp_path: Pa
     cluster, (backup,) = archiver.cluster, archiver.store.catalog().backups
     until_ms = time_of(cluster.logs[2][1]) - 1 if harm == "truncated" else backup.complete_ms
     assert redraft("backup", "verify", tmp_path)[0] == 1
-    assert told("backup", "list", tmp_path)["restorable-until"] == format_time(until_ms)
+    assert redraft_json("backup", "list", tmp_path)["restorable-until"] == format_time(until_ms)
     for at_ms in (None, until_ms + 1):
         with pytest.raises(UserError, match=f"earlier restorable time is {format_time(until_ms)}\nuse --partial"):
             restored(archiver.store, at_ms)
@@ -60,7 +60,7 @@ def test_a_corrupt_log_fails_verify_and_restore(archiver: Archiver, tmp_path: Pa
 
 def test_a_time_before_the_backup_of_an_empty_cluster_is_refused(archiver: Archiver, tmp_path: Path) -> None:
     (backup,) = archiver.store.catalog().backups
-    assert told("backup", "list", tmp_path)["restorable-from"] == format_time(backup.complete_ms)
+    assert redraft_json("backup", "list", tmp_path)["restorable-from"] == format_time(backup.complete_ms)
     with pytest.raises(UserError, match=f"later restorable time is {format_time(backup.complete_ms)}"):
         restored(archiver.store, backup.complete_ms - 1)
 

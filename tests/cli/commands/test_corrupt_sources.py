@@ -39,11 +39,11 @@ def test_a_corrupt_rdb_file_is_rejected(
     written[at] ^= data.draw(st.integers(1, 255))
     path = tmp_path / "dump.rdb"
     path.write_bytes(written)
-    status, said = redraft("import", path, "--dry-run")
+    status, output = redraft("import", path, "--dry-run")
     if status:
         assert status == 1
-        assert said.startswith(f"redraft: {path}: ")
-        assert said.count("\n") == 1
+        assert output.startswith(f"redraft: {path}: ")
+        assert output.count("\n") == 1
     else:
         assert not has_checksum or 5 <= at < 9, "damage that was not found"
 
@@ -54,8 +54,8 @@ def test_a_corrupt_aof_is_rejected(tmp_path: Path, noise: bytes, at: int) -> Non
     written = b"".join(pack((b"SET", b"key:%d" % number, b"value")) for number in range(5))
     path = tmp_path / "appendonly.aof"
     path.write_bytes(written[:at] + noise + written[at:])
-    status, said = redraft("import", path, "--dry-run")
-    assert (status, said.startswith(f"redraft: {path}: at byte ")) in [(0, False), (1, True)]
+    status, output = redraft("import", path, "--dry-run")
+    assert (status, output.startswith(f"redraft: {path}: at byte ")) in [(0, False), (1, True)]
 
 
 @pytest.mark.parametrize(
@@ -71,9 +71,9 @@ def test_a_corrupt_aof_is_rejected(tmp_path: Path, noise: bytes, at: int) -> Non
 def test_an_invalid_source_is_reported(tmp_path: Path, name: str, text: str | None, sentence: str) -> None:
     if text is not None:
         (tmp_path / name).write_text(text)
-    status, said = redraft("import", tmp_path / name, "--dry-run")
-    assert (status, said.count("\n")) == (1, 1)
-    assert sentence in said
+    status, output = redraft("import", tmp_path / name, "--dry-run")
+    assert (status, output.count("\n")) == (1, 1)
+    assert sentence in output
     assert redraft("import", tmp_path / "missing" / "x", "--dry-run")[0] == 1
 
 
@@ -83,13 +83,13 @@ def test_an_invalid_url_is_a_usage_error() -> None:
         assert redraft("import", source, "-a", unused)[0] == 2
     for words in ((f"redis://{unused}", "--dry-run"), ("a.rdb", "--db", "x")):
         assert redraft("import", *words, "-a", unused)[0] == 2
-    status, said = redraft("import", f"redis://{unused}", "-a", unused)
-    assert (status, said.startswith("redraft: no node answers at 127.0.0.1")) == (3, True)
+    status, output = redraft("import", f"redis://{unused}", "-a", unused)
+    assert (status, output.startswith("redraft: no node answers at 127.0.0.1")) == (3, True)
 
 
 @pytest.mark.parametrize("names", [("appendonly.aof", "dump.rdb"), ("dump.rdb", "temp-7.rdb")])
 def test_a_directory_with_several_sources_is_ambiguous(tmp_path: Path, names: tuple[str, ...]) -> None:
     for name in names:
         (tmp_path / name).write_bytes(b"")
-    status, said = redraft("import", tmp_path, "--dry-run")
-    assert (status, ", ".join(names) in said) == (1, True)
+    status, output = redraft("import", tmp_path, "--dry-run")
+    assert (status, ", ".join(names) in output) == (1, True)

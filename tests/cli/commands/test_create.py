@@ -16,7 +16,7 @@ from redraft.errors import EXIT_UNREACHABLE, UserError
 
 
 @pytest.mark.parametrize(
-    ("addresses", "said"),
+    ("addresses", "message"),
     [
         (("127.0.0.1:1", "127.0.0.1:1"), "a node is named twice"),
         (("localhost:1", "127.0.0.1:2", "127.0.0.1:1"), "a node is named twice"),
@@ -27,8 +27,8 @@ from redraft.errors import EXIT_UNREACHABLE, UserError
         (("10.0.0.1:", "10.0.0.2"), "'10.0.0.1:' is not HOST:PORT"),
     ],
 )
-def test_an_invalid_node_list_is_rejected(addresses: tuple[str, ...], said: str) -> None:
-    with pytest.raises(UserError, match=said) as raised:
+def test_an_invalid_node_list_is_rejected(addresses: tuple[str, ...], message: str) -> None:
+    with pytest.raises(UserError, match=message) as raised:
         create.run(["create", *addresses])
     assert raised.value.exit_code == 2
 

@@ -177,8 +177,8 @@ def test_an_unreadable_record_is_reported_and_the_rest_are_shown(node: Path, red
     assert 'damaged: the key "bad" of database 3: an image record is empty' in ended.lines
     assert 'damaged: the key "new" of database 3: an image record has the unknown type 96' in ended.lines
     assert [line for line in ended.lines if line.startswith('[3] "stream"  stream')]
-    told = [each for each in redraft("image", "dump", node, "--json").records if each["record"] == "damage"]
-    assert [(each["database"], each["key"]) for each in told] == [(3, "bad"), (3, "new")]
+    reported = [each for each in redraft("image", "dump", node, "--json").records if each["record"] == "damage"]
+    assert [(each["database"], each["key"]) for each in reported] == [(3, "bad"), (3, "new")]
 
 
 def test_corrupt_files_give_a_one_line_error(node: Path, redraft: Callable[..., Any]) -> None:

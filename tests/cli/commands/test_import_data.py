@@ -15,7 +15,7 @@ from redraft.rdb import file_writer
 from redraft.rdb.contents import ListContent, StringContent
 from redraft.rdb.encode import encode
 from redraft.shard.entry import pack
-from support.command_line import redraft, told
+from support.command_line import redraft, redraft_json
 from support.processes import Server
 
 PAST_MS, FUTURE_MS = 1_000_000_000_000, 4_000_000_000_000
@@ -48,7 +48,7 @@ def test_no_key_expires_until_the_whole_aof_is_replayed(node: NodeClient, tmp_pa
     )  # fmt: skip
     path = tmp_path / "appendonly.aof"
     path.write_bytes(out.getvalue() + b"".join(pack(tuple(line.encode().split())) for line in lines))
-    told("import", path, "-a", node.address)
+    redraft_json("import", path, "-a", node.address)
     found = {}
     for database in "0234":
         node("SELECT", database)
@@ -68,7 +68,7 @@ def test_an_aborted_import_warns_that_its_keys_do_not_expire(
 
         monkeypatch.setattr(ChangeApplier, "close", end)
         node("FLUSHALL")
-        status, said = redraft("import", path, "-a", node.address)
+        status, output = redraft("import", path, "-a", node.address)
         assert node("PEXPIRETIME", "session") > FUTURE_MS
         assert status == expected
-        assert "some keys will never expire: empty the target" in said
+        assert "some keys will never expire: empty the target" in output

@@ -78,8 +78,8 @@ def test_a_restart_after_joining_needs_no_join_option(path: Path, started: list[
         start(path)
     is_of(path, 2, 2, [1])
     start(path)
-    told = ("3=127.0.0.1:7001,2=127.0.0.1:7002", "")
-    assert [(each["initial-cluster"], each["cluster-secret"]) for each in started] == [told] * 2
+    reported = ("3=127.0.0.1:7001,2=127.0.0.1:7002", "")
+    assert [(each["initial-cluster"], each["cluster-secret"]) for each in started] == [reported] * 2
 
 
 def test_a_joined_node_is_not_mistaken_for_an_initial_member_by_its_id(

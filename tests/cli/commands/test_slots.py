@@ -71,9 +71,9 @@ class Cluster:
                 raise found
             return [flat(each) for each in found]
         if words[1] in ("SLOT-KEYS", "SLOT-BYTES"):
-            told = self.keys if words[1] == "SLOT-KEYS" else self.sizes
+            reported = self.keys if words[1] == "SLOT-KEYS" else self.sizes
             first, last = map(int, words[2:])
-            return [part for pair in told.items() if first <= pair[0] <= last for part in pair]
+            return [part for pair in reported.items() if first <= pair[0] <= last for part in pair]
         self.asked.append(" ".join(words[1:]))
         if words[1] in self.refusals:
             raise self.refusals[words[1]]
@@ -145,8 +145,8 @@ def test_migrations_are_cancelled_in_reverse_order_so_that_none_starts(
     monkeypatch.setattr(command_line, "FailoverClient", lambda _: nullcontext(cluster))
     assert command_line.run("cancel", words) == 0
     assert cluster.asked == ["CANCEL 5", "CANCEL 4", "CANCEL 3"]
-    told = [f"move {number} was cancelled: the slots 0-4095 were not migrated" for number in (3, 4, 5)]
-    assert capsys.readouterr().out.splitlines() == told
+    reported = [f"move {number} was cancelled: the slots 0-4095 were not migrated" for number in (3, 4, 5)]
+    assert capsys.readouterr().out.splitlines() == reported
     assert command_line.run("cancel", ["--all"]) == 0
     assert capsys.readouterr().out == "no slot migration is in progress\n"
 

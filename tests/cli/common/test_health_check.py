@@ -66,8 +66,8 @@ class _Node(NodeClient):
 
     def __call__(self, *words: str) -> Any:
         if words == ("REDRAFT", "STATUS"):
-            said = self._cluster.says[self._number]
-            return _flat(said if self._cluster.leads else {**said, "leader-id": 0})
+            output = self._cluster.says[self._number]
+            return _flat(output if self._cluster.leads else {**output, "leader-id": 0})
         if self._number in self._cluster.first_release or words[1] in ("REPORT", "OVERVIEW"):
             return self._as_first_release(words[1])
         if words == ("REDRAFT", "SHARDS"):
@@ -203,8 +203,8 @@ def test_an_unresponsive_node_is_reported(cluster: Cluster) -> None:
 
 def test_a_node_with_another_password_is_not_reported_as_down(cluster: Cluster) -> None:
     cluster.silent[3] = RefusedError("WRONGPASS invalid password")
-    said = "node 3 at 10.0.0.3:6379 rejected the status query (WRONGPASS invalid password)"
-    assert cluster.look() == ("degraded", [said])
+    output = "node 3 at 10.0.0.3:6379 rejected the status query (WRONGPASS invalid password)"
+    assert cluster.look() == ("degraded", [output])
 
 
 def test_a_missing_leader_is_reported(cluster: Cluster) -> None:

@@ -28,7 +28,7 @@ class Shards:
         return name
 
     def connect(self, index: int) -> Any:
-        raise AssertionError("lanes are told what to do, and do nothing here")
+        raise AssertionError("the fake pipelines never connect")
 
 
 class Node:

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from redraft.shard.entry import pack
-from support.command_line import redraft, told
+from support.command_line import redraft, redraft_json
 from support.processes import Server, free_port
 
 EMPTY_RDB = b"REDIS0010\xff" + bytes(8)
@@ -115,7 +115,7 @@ def test_an_aof_replaces_its_own_keys_and_no_others(server: Server, tmp_path: Pa
     client.set("unrelated", 1)
     path.write_bytes(aof("RPUSH list a", "INCR n"))
     for _ in range(2):
-        told(*words)
+        redraft_json(*words)
         assert (client.lrange("list", 0, -1), client.get("n")) == ([b"a"], b"1")
     for command in ("FLUSHALL", "FLUSHDB", "SWAPDB 0 1"):
         path.write_bytes(aof(command))

@@ -132,8 +132,8 @@ def test_a_restarted_node_ignores_responses_to_requests_from_before_the_restart(
     leader.shards[0].shard.raft.step(HeartbeatReply(NodeId(3), NodeId(1), leader.shards[0].shard.raft.term, round_))
     fleet[1].frames.clear()
     fleet[1].tick()
-    told = [index for to, data in fleet[1].frames if to == 2 for index in decode_frame(data).read_indexes]
-    assert told == []
+    reported = [index for to, data in fleet[1].frames if to == 2 for index in decode_frame(data).read_indexes]
+    assert reported == []
 
 
 @pytest.mark.parametrize("place", [1, 2])

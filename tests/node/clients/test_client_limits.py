@@ -106,9 +106,9 @@ def test_http_clients_are_disconnected_and_logged_once_a_minute(
         world.settle()
         assert client.closed
         assert client.raw == b""
-    [told] = [record.getMessage() for record in caplog.records]
-    assert told.startswith("disconnected client 10.1.1.1:2222: HTTP request")
-    assert told.endswith("cross-protocol attack from a web page")
+    [reported] = [record.getMessage() for record in caplog.records]
+    assert reported.startswith("disconnected client 10.1.1.1:2222: HTTP request")
+    assert reported.endswith("cross-protocol attack from a web page")
     assert world.connect()("EXISTS k") == 0
     world.advance(61_000)
     world.connect().send(line)

@@ -39,7 +39,7 @@ def test_a_write_is_answered_only_when_it_is_durable(world: World, client: Clien
     world.settle()
     assert client.replies() == []
     world.restart()
-    assert world.connect()("GET key") is None, "it was never on the disk, and nobody was told that it was"
+    assert world.connect()("GET key") is None, "it was never on the disk, and was never acknowledged"
 
 
 def test_acknowledged_writes_survive_a_crash(world: World, client: Client) -> None:

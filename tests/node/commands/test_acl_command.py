@@ -39,14 +39,14 @@ def test_only_the_hash_of_a_password_is_shown() -> None:
 
 def test_acl_categories_match_command_info(client: Client) -> None:
     assert client("ACL CAT") == [category.encode() for category in REDIS_CATEGORIES]
-    told: dict[bytes, set[bytes]] = {}
+    reported: dict[bytes, set[bytes]] = {}
     for entry in client("COMMAND"):
         for each in (entry, *entry[9]):
-            told[each[0]] = set(each[6])
+            reported[each[0]] = set(each[6])
     for category in client("ACL CAT"):
         members = client("ACL", "CAT", category.upper())
         assert len(members) == len(set(members))
-        assert set(members) == {name for name, categories in told.items() if b"@" + category in categories}
+        assert set(members) == {name for name, categories in reported.items() if b"@" + category in categories}
 
 
 @pytest.mark.parametrize(

@@ -10,10 +10,10 @@ from support.world import Client
 
 
 def test_every_command_is_described_by_ten_fields(client: Client) -> None:
-    told = client("COMMAND")
-    assert client("COMMAND COUNT") == len(told)
+    reported = client("COMMAND")
+    assert client("COMMAND COUNT") == len(reported)
     names = set()
-    for name, arity, flags, first, last, step, categories, tips, specs, subs in told:
+    for name, arity, flags, first, last, step, categories, tips, specs, subs in reported:
         names.add(name)
         assert arity != 0
         assert all(isinstance(flag, bytes) for flag in flags)
@@ -86,9 +86,9 @@ def test_every_command_is_documented(client: Client) -> None:
 )
 def test_getkeys_finds_the_keys_of_a_command_line(client: Client, line: str, keys: str) -> None:
     assert client("COMMAND GETKEYS " + line) == keys.encode().split()
-    told = client("COMMAND GETKEYSANDFLAGS " + line)
-    assert [key for key, _ in told] == keys.encode().split()
-    assert all(flags for _, flags in told)
+    reported = client("COMMAND GETKEYSANDFLAGS " + line)
+    assert [key for key, _ in reported] == keys.encode().split()
+    assert all(flags for _, flags in reported)
 
 
 @pytest.mark.parametrize(

@@ -100,8 +100,8 @@ def test_an_unsupported_command_explains_why(client: Client, line: str, text: st
 def test_setting_an_ignored_option_is_logged(world: World, client: Client, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.WARNING, "redraft.node")
     assert client("CONFIG SET appendonly no timeout 5") == b"OK"
-    [told] = [record.getMessage() for record in caplog.records]
-    assert told.startswith("appendonly has no effect: Every write is in the Raft log")
+    [reported] = [record.getMessage() for record in caplog.records]
+    assert reported.startswith("appendonly has no effect: Every write is in the Raft log")
     caplog.clear()
     client("CONFIG SET timeout 6")
     client("CONFIG SET appendonly yes")

@@ -32,7 +32,7 @@ def fields(flat: list[Any]) -> dict[str, Any]:
     return dict(zip([name.decode() for name in flat[::2]], flat[1::2], strict=True))
 
 
-def told_pauses_us(fleet: Fleet) -> set[int]:
+def reported_pauses_us(fleet: Fleet) -> set[int]:
     """Return the only migration's pause, as each command reports it."""
     (move,), (task,) = ask(fleet, "REDRAFT MOVES"), ask(fleet, "CLUSTER MIGRATION STATUS ALL")
     assert fields(task)["write_pause_ms"] == fields(move)["pause-us"] // 1000
@@ -58,7 +58,7 @@ def test_the_reported_pause_is_how_long_the_slots_were_frozen(fleet: Fleet) -> N
             world.clock.ns += 1_000_000
     finish_moves(fleet)
     assert shut_ms > 2
-    assert told_pauses_us(fleet) == {shut_ms * 1000}
+    assert reported_pauses_us(fleet) == {shut_ms * 1000}
 
 
 def test_a_pause_spanning_a_source_failover_is_reported_by_the_new_leader(fleet: Fleet) -> None:
@@ -73,7 +73,7 @@ def test_a_pause_spanning_a_source_failover_is_reported_by_the_new_leader(fleet:
         fleet.pass_time(RAFT_TICK_MS)
         shut_ms += RAFT_TICK_MS
     finish_moves(fleet)
-    (pause_us,) = told_pauses_us(fleet)
+    (pause_us,) = reported_pauses_us(fleet)
     assert shut_ms > 4 * RAFT_TICK_MS
     assert shut_ms - 3 * RAFT_TICK_MS <= pause_us / 1000 <= shut_ms
 

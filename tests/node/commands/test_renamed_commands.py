@@ -39,15 +39,15 @@ def test_a_leader_executes_a_forwarded_command_that_it_has_renamed() -> None:
 
 
 @pytest.mark.parametrize(
-    ("names", "told"),
+    ("names", "message"),
     [
         ([("nope", "")], "No such command in rename-command"),
         ([("get", "set")], "Target command name already exists"),
         ([("get", "x"), ("set", "x")], "Target command name already exists"),
     ],
 )
-def test_invalid_names_are_rejected(names: list[tuple[str, str]], told: str) -> None:
-    with pytest.raises(UserError, match=told):
+def test_invalid_names_are_rejected(names: list[tuple[str, str]], message: str) -> None:
+    with pytest.raises(UserError, match=message):
         World().node.table.rename(names)
 
 

@@ -86,8 +86,8 @@ def test_a_member_that_has_the_name_of_an_option_changes_no_event(client: Client
 
 def test_a_write_that_returns_the_old_value_can_emit_keymiss(client: Client, listener: Client) -> None:
     client.pipeline("SET a 1 GET", "SET b 1", "SET b 2 GET", "BITFIELD c GET u8 0", "BITFIELD d SET u8 0 1")
-    told = ["a keymiss", "a new", "a set", "b new", "b set", "b set", "c keymiss", "d new", "d setbit"]
-    assert heard(listener) == told
+    reported = ["a keymiss", "a new", "a set", "b new", "b set", "b set", "c keymiss", "d new", "d setbit"]
+    assert heard(listener) == reported
 
 
 @pytest.mark.parametrize("policy", ["allkeys-lru", "volatile-ttl"])

@@ -69,9 +69,9 @@ def test_local_data_statistics_include_the_writes_of_the_connection(fleet: Fleet
     assert say(fleet, client, "SET hello v", line) == [b"OK"], "a majority is without the follower"
     fleet[FOLLOWER].release()
     fleet.settle()
-    [told] = client.replies()
-    assert told != empty
-    assert [told] == say(fleet, client, line)
+    [reported] = client.replies()
+    assert reported != empty
+    assert [reported] == say(fleet, client, line)
 
 
 def test_a_lagging_node_reports_its_local_state_after_a_timeout(fleet: Fleet) -> None:

@@ -409,9 +409,9 @@ def test_input_after_an_immediate_read_is_processed_in_order(world: World) -> No
 def test_a_node_counts_the_errors_of_its_own_clients(fleet: Fleet) -> None:
     client = fleet[2].connect()
     say(fleet, client, "SET a x", "INCR a", "GET a", "LPUSH a 1", "MULTI", "PING", "SET b -1", "INCR a", "EXEC")
-    [told] = say(fleet, client, "INFO everything")
-    assert re.findall(rb"errorstat_(\w+):count=(\d)", told) == [(b"ERR", b"2"), (b"WRONGTYPE", b"1")]
-    assert sorted(re.findall(rb"cmdstat_(set|incr|lpush):calls=(\d).*failed_calls=(\d)", told)) == [
+    [reported] = say(fleet, client, "INFO everything")
+    assert re.findall(rb"errorstat_(\w+):count=(\d)", reported) == [(b"ERR", b"2"), (b"WRONGTYPE", b"1")]
+    assert sorted(re.findall(rb"cmdstat_(set|incr|lpush):calls=(\d).*failed_calls=(\d)", reported)) == [
         (b"incr", b"2", b"2"),
         (b"lpush", b"1", b"1"),
         (b"set", b"2", b"0"),

@@ -53,7 +53,7 @@ def test_the_new_leader_executes_unproposed_writes(
     client = fleet[place].connect()
     first = gather(fleet, (client, commands))
     lose(fleet)
-    assert first.replies() == [1], "the log has told it"
+    assert first.replies() == [1], "the outcome is known from the log"
     assert client.replies() == replies
     assert say(fleet, fleet[3].connect(), "GET n") == [b"10" if "APPEND n 0" in commands else b"1"]
 

@@ -15,16 +15,16 @@ from redraft.slots import key_slot
 from support.fleet import RAFT_TICK_MS, Fleet, say
 from support.shards import FourShardWorld, know_each_other
 
-PATIENCE_TICKS = 10
+QUIESCE_TICKS = 10
 """The number of idle Raft ticks before a shard quiesces in these tests."""
-ALL_REST = (PATIENCE_TICKS + 10) * RAFT_TICK_MS
+ALL_REST = (QUIESCE_TICKS + 10) * RAFT_TICK_MS
 KEYS = [f"key:{place}" for place in range(4)]
 
 
 def impatient(fleet: Fleet) -> Fleet:
     """Make a cluster's first node lead every shard, with a short quiescence delay."""
     for world in fleet.worlds.values():
-        world.node.timing.quiescence.idle_threshold_ticks = PATIENCE_TICKS
+        world.node.timing.quiescence.idle_threshold_ticks = QUIESCE_TICKS
     fleet.elect()
     return fleet
 
@@ -105,15 +105,15 @@ def test_a_quiesced_shard_is_writable_and_readable_from_every_node(fleet: Fleet)
 
 
 def test_quiesced_shards_send_no_messages(fleet: Fleet) -> None:
-    said = set()
+    active_groups = set()
     for _ in range(40):
         for world in fleet.worlds.values():
             world.clock.ns += RAFT_TICK_MS * 1_000_000
             world.node.raft_tick()
         for _ in range(5):
             fleet.tick_all()
-            said |= {group for _, _, data in fleet.frames for group, _ in decode_frame(data).raft}
-    assert said == {0, 1}
+            active_groups |= {group for _, _, data in fleet.frames for group, _ in decode_frame(data).raft}
+    assert active_groups == {0, 1}
 
 
 def test_one_frame_each_way_renews_the_leases_of_all_shards_that_are_awake() -> None:
@@ -336,7 +336,7 @@ def test_a_leader_stays_awake_to_abort_a_pending_leadership_transfer(fleet: Flee
     """The transferee never receives the request."""
     shard_ctx = fleet[2].node.shards[1]
     assert say(fleet, fleet[2].connect(), f"SET {KEYS[1]} v") == [b"OK"]
-    for _ in range(PATIENCE_TICKS + 10):
+    for _ in range(QUIESCE_TICKS + 10):
         if not shard_ctx.shard.raft.is_quiesced:
             fleet.pass_time(RAFT_TICK_MS)
     assert (shard_ctx.shard.raft.is_quiesced, shard_ctx.is_quiesced) == (True, False)
@@ -454,7 +454,7 @@ def test_a_node_that_returns_as_a_shard_quiesces_catches_up(fleet: Fleet) -> Non
     assert len(fleet[3].node.shards[1].shard.keyspace.databases[0]) == 1
 
 
-@pytest.mark.parametrize(("delay_ticks", "patience_ticks"), [(2, PATIENCE_TICKS), (3, MIN_IDLE_TICKS)])
+@pytest.mark.parametrize(("delay_ticks", "patience_ticks"), [(2, QUIESCE_TICKS), (3, MIN_IDLE_TICKS)])
 def test_shards_quiesce_even_if_frames_take_several_ticks(fleet: Fleet, delay_ticks: int, patience_ticks: int) -> None:
     """Such delays occur between regions, and on nodes with too many active shards."""
     for world in fleet.worlds.values():
@@ -531,7 +531,7 @@ def test_a_read_pending_on_a_quiesced_follower_follows_its_slot(fleet: Fleet, mo
     writer, reader = fleet[2].connect(), fleet[3].connect()
     leader, follower = fleet[2].node.shards[1], fleet[3].node.shards[1]
     assert say(fleet, writer, f"SET {key} old") == [b"OK"]
-    while leader.idle_ticks < PATIENCE_TICKS:
+    while leader.idle_ticks < QUIESCE_TICKS:
         fleet.pass_time(RAFT_TICK_MS)
     late: list[Frame] = []
     receive = fleet[3].node.peer_input.receive_frame

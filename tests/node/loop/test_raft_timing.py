@@ -84,25 +84,25 @@ def test_parameters_without_a_setting_are_unchanged(fleet: Fleet) -> None:
 
 
 def test_a_leader_logs_a_timing_mismatch_once(fleet: Fleet, caplog: pytest.LogCaptureFixture) -> None:
-    def told() -> list[str]:
+    def reported() -> list[str]:
         found = [record.getMessage() for record in caplog.records if "same election-timeout" in record.getMessage()]
         caplog.clear()
         return found
 
     caplog.set_level(logging.WARNING)
     fleet.pass_time(500)
-    assert told() == []
+    assert reported() == []
     client = fleet[2].connect()
     say(fleet, client, "CONFIG SET election-timeout 1000")
     fleet.pass_time(500)
-    (line,) = told()
+    (line,) = reported()
     assert line.startswith("node 2 has different Raft timing (lease promise 950 ms, here 450")
     say(fleet, client, "CONFIG SET election-timeout 500")
     fleet.pass_time(500)
-    assert told() == []
+    assert reported() == []
     say(fleet, client, "CONFIG SET max-clock-drift 99")
     fleet.pass_time(500)
-    assert len(told()) == 1
+    assert len(reported()) == 1
 
 
 def test_the_followers_of_every_led_shard_are_compared(caplog: pytest.LogCaptureFixture) -> None:

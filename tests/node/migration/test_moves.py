@@ -90,8 +90,8 @@ def test_migration_is_transparent_to_writing_clients(fleet: Fleet) -> None:
     assert [len(each) for each in replies] == [40 * len(moved)] * 3
     assert say(fleet, fleet[1].connect(), *[f"GET {key}" for key in moved]) == [b"120"] * len(moved)
     for place, key in enumerate(moved):
-        told = [value for each in replies for value in each[place :: len(moved)]]
-        assert sorted(told) == list(range(1, 121)), key  # type: ignore[type-var]
+        reported = [value for each in replies for value in each[place :: len(moved)]]
+        assert sorted(reported) == list(range(1, 121)), key  # type: ignore[type-var]
 
 
 def test_transactions_and_all_shard_commands_work_during_a_migration(fleet: Fleet) -> None:

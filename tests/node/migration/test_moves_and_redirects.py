@@ -71,15 +71,15 @@ def test_no_command_sees_a_partly_migrated_slot(
     there = fleet[1].node.shards[0].shard.keyspace.databases[0]
     lines = [*asking, f"MSET {' 1 '.join(keys)} 1", *asking, f"MGET {' '.join(keys)}"]
     clients = {node: fleet[node].connect() for node in (1, 2, 3)}
-    told: dict[int, list[object]] = {node: [] for node in clients}
+    reported: dict[int, list[object]] = {node: [] for node in clients}
     asked = dict.fromkeys(clients, 0)
     parted = rounds_after = 0
     while rounds_after < 100:  # until every node knows of the migration
         rounds_after += not any(world.node.config.metadata.moves for world in fleet.worlds.values()) and parted > 0
         parted += 0 < sum(there.peek(key.encode()) is not None for key in keys) < len(keys)
         for node, client in clients.items():
-            told[node] += client.replies()
-            if len(told[node]) == asked[node]:
+            reported[node] += client.replies()
+            if len(reported[node]) == asked[node]:
                 client.ask(*lines)
                 asked[node] += len(lines)
         for world in fleet.worlds.values():
@@ -92,7 +92,7 @@ def test_no_command_sees_a_partly_migrated_slot(
     for place, line in enumerate(lines):
         if line != "ASKING":
             done = str(b"OK" if line.startswith("MSET") else [b"1"] * len(keys))
-            replies = {node: map(str, each[place :: len(lines)]) for node, each in told.items()}
+            replies = {node: map(str, each[place :: len(lines)]) for node, each in reported.items()}
             in_turn = {node: [reply for reply, _ in groupby(each)] for node, each in replies.items()}
             assert in_turn == {1: [before, done], 2: [done, after], 3: [before, after]}
 

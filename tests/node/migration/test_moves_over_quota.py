@@ -46,10 +46,10 @@ def test_keys_stay_at_the_source_while_the_destination_is_out_of_memory(fleet: F
     client, leader = fleet[3].connect(), fleet[1].node
     assert say(fleet, client, *[f"SET {key} {'v' * 500}" for key in KEYS]) == [b"OK"] * len(KEYS)
     leader.settings.maxmemory = 100_000  # the keys take 65,000 bytes, twice that during the migration
-    told = begin_move(fleet)
-    assert told["state"] == b"is stuck"
-    assert b"'maxmemory'" in told["problem"]
-    assert told["attempts"] == 1
+    reported = begin_move(fleet)
+    assert reported["state"] == b"is stuck"
+    assert b"'maxmemory'" in reported["problem"]
+    assert reported["attempts"] == 1
     assert keys_here(fleet) == 0
     assert say(fleet, client, f"SET {KEYS[0]} new", "SET a v") == [b"OK", b"OK"]
     leader.settings.maxmemory = 0
@@ -80,10 +80,10 @@ def test_an_oversized_key_is_reported_and_the_migration_can_be_cancelled(
     assert say(fleet, client, *[f"SET {key} v" for key in KEYS[:30]], f"SET {KEYS[30]} {'v' * 5000}")[-1] == b"OK"
     assert raft.leader is not None
     raft.leader._config = structs.replace(raft.leader._config, max_entry_bytes=4000)
-    told = begin_move(fleet)
-    assert told["state"] == b"is stuck"
-    assert KEYS[30].encode() in told["problem"]
-    assert b"too large" in told["problem"]
+    reported = begin_move(fleet)
+    assert reported["state"] == b"is stuck"
+    assert KEYS[30].encode() in reported["problem"]
+    assert b"too large" in reported["problem"]
     fleet[3].node.network.proposals.propose(CancelMove(1), lambda _: None)
     fleet.pass_time(20 * RAFT_TICK_MS)
     assert not fleet[1].node.config.metadata.moves
@@ -96,9 +96,9 @@ def test_a_migration_reports_why_its_keys_were_rejected(fleet: Fleet, monkeypatc
     assert say(fleet, client, *[f"SET {key} v" for key in KEYS[:30]])[-1] == b"OK"
     with monkeypatch.context() as patched:
         patched.setattr(Keyspace, "by_label", lambda self: {b"no number": self.databases[0]})
-        told = begin_move(fleet)
-    assert told["state"] == b"is stuck"
-    assert b"ERR" in told["problem"]
+        reported = begin_move(fleet)
+    assert reported["state"] == b"is stuck"
+    assert b"ERR" in reported["problem"]
     fleet.pass_time(120 * RAFT_TICK_MS)
     assert not fleet[1].node.config.metadata.moves
     assert say(fleet, client, f"GET {KEYS[0]}") == [b"v"]

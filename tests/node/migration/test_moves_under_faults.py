@@ -172,8 +172,10 @@ def test_a_transaction_that_cannot_be_forwarded_stays_open_during_a_migration(fl
     node.check()
 
 
-@pytest.mark.parametrize(("is_cut", "said"), [(False, "is on its way to another shard"), (True, "no leader was found")])
-def test_a_timeout_on_frozen_slots_reports_the_cause(fleet: Fleet, is_cut: bool, said: str) -> None:
+@pytest.mark.parametrize(
+    ("is_cut", "message"), [(False, "is on its way to another shard"), (True, "no leader was found")]
+)
+def test_a_timeout_on_frozen_slots_reports_the_cause(fleet: Fleet, is_cut: bool, message: str) -> None:
     key, client = key_of_second_shard(), fleet[1].connect()
     ask_to_move(fleet, key, 3)
     fleet[2].node.raft_tick()
@@ -191,7 +193,7 @@ def test_a_timeout_on_frozen_slots_reports_the_cause(fleet: Fleet, is_cut: bool,
         fleet.tick_all()
     [error] = client.replies()
     assert str(error).startswith("CLUSTERDOWN")
-    assert said in str(error)
+    assert message in str(error)
 
 
 def test_a_leader_with_stale_metadata_rejects_writes_to_slots_that_migrated_again(fleet: Fleet) -> None:

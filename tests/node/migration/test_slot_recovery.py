@@ -27,9 +27,9 @@ BEHIND = 25
 """The maximum distance in ticks between the ends of a survivor's logs."""
 
 
-def decided(held: dict[GroupId, Ownership], slot: int = 7, **told: GroupId) -> GroupId:
+def decided(held: dict[GroupId, Ownership], slot: int = 7) -> GroupId:
     """Decide a slot's owner when the first shard has ten keys and the second twenty."""
-    found = owners(held, {told.get("told", THREE): ((slot, slot),)}, lambda group, slots: 10 * group)
+    found = owners(held, {THREE: ((slot, slot),)}, lambda group, slots: 10 * group)
     (owner,) = (group for group, slots in found.items() if slot in in_ranges(slots))
     return owner
 

@@ -70,9 +70,9 @@ def test_a_rolled_back_follower_catches_up_and_counts_again(
     put_back()
     fleet.start(3)
     fleet.pass_time(50)
-    said = [record.message for record in caplog.records]
-    assert sum("this node has lost acknowledged state" in each and "shard 1" in each for each in said) == 1
-    assert any("node 3 has lost acknowledged state" in each for each in said)
+    logged = [record.message for record in caplog.records]
+    assert sum("this node has lost acknowledged state" in each and "shard 1" in each for each in logged) == 1
+    assert any("node 3 has lost acknowledged state" in each for each in logged)
     fleet.pass_time(1000)
     all_alike(fleet)
     assert any("node 3 has caught up in shard 1" in each for each in [record.message for record in caplog.records])

@@ -161,8 +161,8 @@ def test_a_node_of_an_older_version_is_told_why_it_is_not_trusted() -> None:
     assert forgetful_members(fleet, 2) == [3]
     fleet[2].node.raft_tick()
     fleet[2].tick()
-    told = [each for to, data in fleet[2].frames if to == THREE for each in decode_frame(data).watermarks][-1]
-    for each in told.groups:
+    reported = [each for to, data in fleet[2].frames if to == THREE for each in decode_frame(data).watermarks][-1]
+    for each in reported.groups:
         known = each.of_receiver
         assert has_lost_state(standing.starts, each.group, RecordedWatermark(known.token, known.number, known.position))
 

@@ -74,8 +74,8 @@ def test_a_clone_is_told_to_stop_and_the_original_stays_connected(fleet: Fleet) 
     second = greet(node(2, "second"), here)
     assert answer_of(second) == "", "it waits: the first may be gone without a word"
     pass_ticks(here, 2000, first)
-    told = answer_of(second)
-    assert told.startswith(f"{FENCED}node 2 is already running at 10.0.0.2:7000; only one copy of a data directory")
+    reported = answer_of(second)
+    assert reported.startswith(f"{FENCED}node 2 is already running at 10.0.0.2:7000; only one copy of a data directory")
     assert not first.closed
     assert here.node.network.inbound.link_of(TWO).run_id == "first"
 
@@ -203,8 +203,8 @@ def test_a_clone_cannot_send_a_snapshot(fleet: Fleet) -> None:
     here = fleet[1]
     here.node.network.fencing.receive_snapshot = lambda session, peer: pytest.fail("it was let in")
     speak(greet(node(2, "first"), here))
-    told = answer_of(greet(node(2, "second"), here, b"SNAPSHOT"))
-    assert told == f"{REFUSED}duplicate node 2: another process with id 2 is connected to this node"
+    reported = answer_of(greet(node(2, "second"), here, b"SNAPSHOT"))
+    assert reported == f"{REFUSED}duplicate node 2: another process with id 2 is connected to this node"
 
 
 def test_an_outbound_link_to_a_clone_of_the_connected_peer_is_not_used(fleet: Fleet) -> None:
@@ -304,7 +304,7 @@ def test_the_clone_with_more_connected_peers_wins(fleet: Fleet, third: Client) -
 
 
 def test_a_node_reports_changes_in_its_connected_peers(fleet: Fleet) -> None:
-    def said() -> dict[NodeId, str] | None:
+    def announced() -> dict[NodeId, str] | None:
         frames = [decode_frame(data) for to, data in fleet[1].frames if to == THREE]
         fleet[1].frames.clear()
         return frames[-1].run_ids if frames else None
@@ -312,20 +312,20 @@ def test_a_node_reports_changes_in_its_connected_peers(fleet: Fleet) -> None:
     fleet[1].tick()
     fleet[1].frames.clear()
     first = greet(node(2, "first"), fleet[1])
-    assert said() == {TWO: "first"}
+    assert announced() == {TWO: "first"}
     first.hang_up()
     fleet[1].settle()
-    assert said() == {}
+    assert announced() == {}
 
 
 def test_idle_links_carry_pings(fleet: Fleet) -> None:
     """Two followers exchange no Raft messages, but still see each other as live."""
-    said = []
+    announced = []
     for _ in range(20):
         fleet.pass_time(50)
         fleet[2].node.raft_tick()
-        said += [to for to, _ in fleet[2].node.take_frames()]
-    assert said.count(NodeId(3)) >= 2
+        announced += [to for to, _ in fleet[2].node.take_frames()]
+    assert announced.count(NodeId(3)) >= 2
 
 
 # Non-members.

@@ -491,7 +491,7 @@ def test_leadership_transferred_to_a_node_with_a_skewed_clock_moves_on(settled: 
 
 
 def test_clock_readings_piggyback_on_other_frames(settled: Fleet) -> None:
-    told = 0
+    reported = 0
     for _ in range(20):
         for node in (1, 2, 3):
             settled[node].clock.ns += RAFT_TICK_MS * MS
@@ -499,9 +499,9 @@ def test_clock_readings_piggyback_on_other_frames(settled: Fleet) -> None:
         settled.tick_all()
         frames = [decode_frame(data) for sender, to, data in settled.frames if (sender, to) == (2, 3)]
         assert not any(frame.raft for frame in frames)
-        told += sum(frame.clocks is not None for frame in frames)
+        reported += sum(frame.clocks is not None for frame in frames)
         settled.settle()
-    assert told == 2
+    assert reported == 2
 
 
 def test_a_paused_peer_clock_is_eventually_detected(settled: Fleet) -> None:

@@ -131,16 +131,16 @@ def test_a_client_does_not_wait_for_a_shard_that_only_others_have_asked_for() ->
 def test_a_lost_leader_affects_only_the_clients_of_its_shard() -> None:
     fleet = relaxed_fleet()
     introduce(fleet[2], fleet.settle, "SET {} v")
-    lucky, told, cut_off = [fleet[2].connect() for _ in range(3)]
+    lucky, notified, cut_off = [fleet[2].connect() for _ in range(3)]
     assert say(fleet, cut_off, "CLIENT ON-UNKNOWN-OUTCOME close") == OK
     lucky.ask(f"SET {key_of(1)} v", f"SET {key_of(2)} v")
-    for client in (told, cut_off):
+    for client in (notified, cut_off):
         client.ask(f"SET {key_of(1)} v", f"SET {key_of(0)} v", f"SET {key_of(2)} v")
     fleet[2].tick()
     fleet.kill(1)
     fleet.settle()
     assert lucky.replies() == OK * 2
-    assert [str(reply)[:7] for reply in told.replies()] == ["b'OK'", "UNKNOWN", "b'OK'"]
+    assert [str(reply)[:7] for reply in notified.replies()] == ["b'OK'", "UNKNOWN", "b'OK'"]
     assert cut_off.replies() == OK
     assert cut_off.session.closed
 

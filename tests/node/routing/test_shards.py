@@ -463,13 +463,13 @@ def test_statistics_are_summed_over_all_shards() -> None:
     stats = client("MEMORY STATS")
     assert stats[stats.index(b"keys.count") + 1] == len(KEYS)
     client.pipeline("FLUSHALL ASYNC", "PING")
-    told = client("INFO everything").decode()
+    reported = client("INFO everything").decode()
     for line in ("cmdstat_dbsize:calls=1,", "cmdstat_exists:calls=1,", "cmdstat_flushall:calls=1,"):
-        assert line in told
-    assert f"keyspace_hits:{len(KEYS)}\r\n" in told
-    assert f"number_of_cached_scripts:{len(KEYS)}\r\n" in told
+        assert line in reported
+    assert f"keyspace_hits:{len(KEYS)}\r\n" in reported
+    assert f"number_of_cached_scripts:{len(KEYS)}\r\n" in reported
     pending, freed = (
-        int(told.split(f"{name}_objects:")[1].split("\r")[0]) for name in ("lazyfree_pending", "lazyfreed")
+        int(reported.split(f"{name}_objects:")[1].split("\r")[0]) for name in ("lazyfree_pending", "lazyfreed")
     )
     assert pending + freed == len(KEYS)
 
@@ -495,7 +495,7 @@ def led_by_two_for_long(monkeypatch: pytest.MonkeyPatch) -> Fleet:
     return fleet
 
 
-def told_of_all(fleet: Fleet, clients: list[Client]) -> list[int]:
+def reports_of_all(fleet: Fleet, clients: list[Client]) -> list[int]:
     """Return the key count that each client sees."""
     return [len(cast(list[bytes], say(fleet, client, "KEYS *")[0])) for client in clients]
 
@@ -505,19 +505,19 @@ def test_a_client_that_queries_an_incomplete_set_of_leaders_sees_all_keys(monkey
     since closing it would fail other requests."""
     fleet = led_by_two_for_long(monkeypatch)
     clients = [fleet[node].connect() for node in (1, 2)]
-    here = told_of_all(fleet, clients)
+    here = reports_of_all(fleet, clients)
     assert sum(here) == len(KEYS)
     transfer_leadership(fleet, 3, to=3)
     late = fleet[2].connect()  # the client may have fetched its slot map earlier
-    assert told_of_all(fleet, [*clients, late]) == [len(KEYS)] * 3
+    assert reports_of_all(fleet, [*clients, late]) == [len(KEYS)] * 3
     fleet.pass_time(STALE_TOPOLOGY_MS + RAFT_TICK_MS)
-    assert told_of_all(fleet, [*clients, late]) == [here[0], here[1], here[1]]
+    assert reports_of_all(fleet, [*clients, late]) == [here[0], here[1], here[1]]
     lost = next(key for key in KEYS if place(fleet, key) == 3)
     assert str(say(fleet, clients[1], f"GET {lost}")[0]).startswith("MOVED")
     now = sum(place(fleet, key) in (1, 2) for key in KEYS)
-    assert told_of_all(fleet, [clients[1], late, fleet[2].connect()]) == [now, here[1], now]
+    assert reports_of_all(fleet, [clients[1], late, fleet[2].connect()]) == [now, here[1], now]
     assert say(fleet, late, "FLUSHALL", "PING") == [b"OK", b"PONG"]
-    assert told_of_all(fleet, [fleet[3].connect()]) == [0]
+    assert reports_of_all(fleet, [fleet[3].connect()]) == [0]
 
 
 def test_a_client_that_queries_each_leader_counts_every_key_once(monkeypatch: pytest.MonkeyPatch) -> None:

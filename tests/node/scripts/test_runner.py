@@ -194,10 +194,10 @@ def test_scripts_that_fail_and_those_of_transactions_are_counted(client: Client)
     client("EVAL", "return {err = 'INSIDE x'}", 0)
     client("EXEC")
     client("CONFIG SET slowlog-log-slower-than -1")
-    told = client("INFO everything").decode()
-    errors = [line for line in told.split("\r\n") if line.startswith("errorstat_")]
+    reported = client("INFO everything").decode()
+    errors = [line for line in reported.split("\r\n") if line.startswith("errorstat_")]
     assert errors == [f"errorstat_{code}:count=1" for code in ("ERR", "INSIDE", "MINE", "READ")]
-    figures = {line.split(":")[0]: line for line in told.split("\r\n") if line.startswith("cmdstat_eval")}
+    figures = {line.split(":")[0]: line for line in reported.split("\r\n") if line.startswith("cmdstat_eval")}
     assert figures["cmdstat_eval"].startswith("cmdstat_eval:calls=3,")
     assert figures["cmdstat_eval"].endswith("failed_calls=3")
     assert figures["cmdstat_eval_ro"].endswith("failed_calls=1")

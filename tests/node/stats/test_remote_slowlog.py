@@ -52,9 +52,9 @@ def test_both_nodes_log_a_slow_forwarded_command_as_it_was_sent(fleet: Fleet, wo
     slow(fleet, 1)
     ask(fleet, client, *words)
     shown = [word.encode() if len(word) < 129 else word[:128].encode() + b"... (872 more bytes)" for word in words]
-    [(took_us, *told)] = entries(fleet, 2)
-    assert told == [shown, client.session.address.encode(), b"me"]
-    assert entries(fleet, 1) == [[took_us, *told]]
+    [(took_us, *reported)] = entries(fleet, 2)
+    assert reported == [shown, client.session.address.encode(), b"me"]
+    assert entries(fleet, 1) == [[took_us, *reported]]
     assert took_us >= 20_000
     assert entries(fleet, 3) == []
 
@@ -66,11 +66,11 @@ def test_batched_commands_are_attributed_to_their_own_clients(fleet: Fleet) -> N
         client.ask(line)
     fleet.settle()
     assert [client.replies() for client in clients] == [[1], [2], [3], [4]]
-    told = [(entry[1][2], entry[2].decode()) for entry in reversed(entries(fleet, 2))]
-    assert told == [
+    reported = [(entry[1][2], entry[2].decode()) for entry in reversed(entries(fleet, 2))]
+    assert reported == [
         (each, client.session.address) for each, client in zip((b"x", b"y", b"x", b"z"), clients, strict=True)
     ]
-    assert [(entry[1][2], entry[2].decode()) for entry in reversed(entries(fleet, 1))] == told
+    assert [(entry[1][2], entry[2].decode()) for entry in reversed(entries(fleet, 1))] == reported
 
 
 def test_the_threshold_of_the_forwarding_node_applies_to_its_clients(fleet: Fleet) -> None:
@@ -138,9 +138,9 @@ def test_a_multi_shard_command_is_logged_as_its_sub_requests() -> None:
     say(fleet, client, "CLIENT SETNAME me")
     slow(fleet, 1, 2)
     assert say(fleet, client, "MSET a 1 b 1 c 1 d 1") == [b"OK"]
-    told = {node: entries(fleet, node) for node in (1, 2, 3)}
-    assert {(address, name) for found in told.values() for _, _, address, name in found} == {
+    reported = {node: entries(fleet, node) for node in (1, 2, 3)}
+    assert {(address, name) for found in reported.values() for _, _, address, name in found} == {
         (client.session.address.encode(), b"me")
     }
-    assert [len(found) for found in told.values()] == [1, 1, 2]
-    assert sorted(word for _, words, _, _ in told[3] for word in words[1::2]) == [b"a", b"b", b"c", b"d"]
+    assert [len(found) for found in reported.values()] == [1, 1, 2]
+    assert sorted(word for _, words, _, _ in reported[3] for word in words[1::2]) == [b"a", b"b", b"c", b"d"]

@@ -18,14 +18,14 @@ PAGE = Path(__file__).parents[3] / "docs" / "metrics.md"
 BASE_UNITS = ("seconds", "bytes", "ratio")
 
 
-def told(world: World) -> dict[str, Family]:
+def reported(world: World) -> dict[str, Family]:
     """A scrape, by name."""
     return {family.metric.name: family for family in scrape(world.node) if family is not None}
 
 
 def value(world: World, name: str, *labels: str) -> float:
     """One sample."""
-    (found,) = (value for values, value in told(world)[name].samples if values == labels)
+    (found,) = (value for values, value in reported(world)[name].samples if values == labels)
     assert not isinstance(found, tuple)
     return found
 
@@ -57,7 +57,7 @@ def test_metric_values_match_info() -> None:
         client("GET", key)
     client("LPUSH", "a", 1)
     info = {line.partition(":")[0]: line.partition(":")[2] for line in client("INFO", "all").decode().split("\r\n")}
-    found = told(world)
+    found = reported(world)
     assert (value(world, "redraft_hits_total"), value(world, "redraft_misses_total")) == (2, 1)
     assert (info["keyspace_hits"], info["keyspace_misses"]) == ("2", "1")
     assert value(world, "redraft_errors_total", "WRONGTYPE") == 1
@@ -87,9 +87,9 @@ def test_a_scrape_yields_to_clients_between_shards() -> None:
     class WorldOfMany(ShardedWorld):
         shards = 2 * SHARDS_PER_CHUNK + 1
 
-    told = list(scrape(WorldOfMany().node))
-    assert told.count(None) == 3
-    assert len(told[-1].samples) == WorldOfMany.shards  # type: ignore[union-attr]
+    reported = list(scrape(WorldOfMany().node))
+    assert reported.count(None) == 3
+    assert len(reported[-1].samples) == WorldOfMany.shards  # type: ignore[union-attr]
 
 
 def test_histogram_buckets_are_cumulative() -> None:

@@ -120,9 +120,9 @@ def test_a_request_for_an_unknown_shard_is_rejected_without_closing_the_link(fle
     link = frame_link(leader, NodeId(2))
     link.receive(framed(encode_frame(asked)))
     link.receive(framed(encode_frame(Frame(raft=[(unknown, Heartbeat(NodeId(2), NodeId(1), Term(9), Index(0), 1))]))))
-    told = [decode_frame(data) for peer, data in leader.take_frames() if peer == 2]
-    assert [(answer.number, answer.refused) for frame in told for answer in frame.answers] == [(1, True)]
-    assert [(answer.number, answer.refused) for frame in told for answer in frame.read_indexes] == [(5, True)]
+    reported = [decode_frame(data) for peer, data in leader.take_frames() if peer == 2]
+    assert [(answer.number, answer.refused) for frame in reported for answer in frame.answers] == [(1, True)]
+    assert [(answer.number, answer.refused) for frame in reported for answer in frame.read_indexes] == [(5, True)]
     fleet.settle()
     assert fleet[1].connect()("GET k") is None
 
@@ -146,8 +146,8 @@ def test_a_message_for_a_shard_in_newer_metadata_logs_no_warning(
 def test_requests_from_an_older_version_target_the_first_shard(fleet: Fleet) -> None:
     leader = fleet[1].node
     frame_link(leader, NodeId(2)).receive(framed(encode_frame(Frame(read_index_requests=[5]))))
-    told = [decode_frame(data) for peer, data in leader.take_frames() if peer == 2]
-    assert [(answer.number, answer.refused) for frame in told for answer in frame.read_indexes] == [(5, False)]
+    reported = [decode_frame(data) for peer, data in leader.take_frames() if peer == 2]
+    assert [(answer.number, answer.refused) for frame in reported for answer in frame.read_indexes] == [(5, False)]
 
 
 def test_a_stale_epoch_request_for_migrated_slots_is_rejected_and_keeps_the_link(fleet: Fleet) -> None:
@@ -169,10 +169,10 @@ def test_a_stale_epoch_request_for_migrated_slots_is_rejected_and_keeps_the_link
         )
         link.receive(framed(encode_frame(frame)))
     fleet[1].settle()
-    told = [decode_frame(data) for peer, data in [*fleet[1].frames, *leader.take_frames()] if peer == 2]
-    refused = {answer.number: answer.refused for frame in told for answer in frame.read_indexes}
+    reported = [decode_frame(data) for peer, data in [*fleet[1].frames, *leader.take_frames()] if peer == 2]
+    refused = {answer.number: answer.refused for frame in reported for answer in frame.read_indexes}
     assert refused == {2: True, 3: False, 0: False}
-    assert [answer.number for frame in told for answer in frame.answers if answer.refused] == [2, 0]
+    assert [answer.number for frame in reported for answer in frame.answers if answer.refused] == [2, 0]
 
 
 def test_a_message_with_a_different_sender_id_is_rejected(fleet: Fleet) -> None:

@@ -518,12 +518,12 @@ def test_clients_are_read_even_if_peers_used_up_the_tick(house: House, monkeypat
 
 
 def test_messages_that_need_no_fsync_are_sent_during_one(house: House) -> None:
-    said: list[str] = []
+    calls: list[str] = []
     node = house.world.node
-    node.send_urgent = lambda: said.append("spoken")  # type: ignore[method-assign]
+    node.send_urgent = lambda: calls.append("spoken")  # type: ignore[method-assign]
     house.reactor._persisting = True
     house.reactor.tick([])
-    assert said == ["spoken"]
+    assert calls == ["spoken"]
 
 
 class Exchange:

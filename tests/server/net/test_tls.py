@@ -368,13 +368,13 @@ async def test_a_peer_without_tls_is_rejected(house: House, authority: Authority
     house.world.node.settings.tls_cluster = True
     nursery.start_soon(house.reactor.run)
     greeting = b"REDRAFT PEER " + VERSION + b" another 2 1 00\r\n"
-    for stream, said in (
+    for stream, message in (
         (await trio.open_tcp_stream(*house.plain_address), b"it requires TLS"),
         (await house.connect(authority), b"it belongs to another cluster"),
     ):
         with trio.fail_after(TIMEOUT_SECONDS):
             await stream.send_all(greeting)
-            assert said in await stream.receive_some()
+            assert message in await stream.receive_some()
     plain = await trio.open_tcp_stream(*house.plain_address)
     with trio.fail_after(TIMEOUT_SECONDS):
         await plain.send_all(b"REDRAFT JOIN 127.0.0.1:1 x x\r\n")
@@ -447,11 +447,11 @@ async def test_a_rejection_is_sent_after_the_handshake(
         lambda settings, count, listener, _peer, **flags: refusal_of(settings, count, listener, stranger, **flags),
     )
     stream = await house.connect(authority)
-    told = b""
+    reported = b""
     with trio.fail_after(TIMEOUT_SECONDS):
         while more := await stream.receive_some():
-            told += more
-    assert told == PROTECTED_MODE_REFUSAL
+            reported += more
+    assert reported == PROTECTED_MODE_REFUSAL
     assert not house.world.node.registry.clients
     house.stop()
 

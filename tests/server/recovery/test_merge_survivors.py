@@ -113,8 +113,8 @@ def test_an_intact_image_replaces_a_corrupt_one_and_the_best_log_is_kept(tmp_pat
     ends = {FIRST: (9, 1), SECOND: (1, 1)}
     one = with_image(survivor(tmp_path / "n1", 1, ends), 6, log_start=5, is_damaged=True)
     two = with_image(survivor(tmp_path / "n2", 2, ends | {FIRST: (last, 1)}), index)
-    status, said = redraft("recover", "--dir", one, "--dir", two, "--to", tmp_path / "new", "--yes")
-    assert (status, f"the one in {two} is used" in said) == (0, True), said
+    status, output = redraft("recover", "--dir", one, "--dir", two, "--to", tmp_path / "new", "--yes")
+    assert (status, f"the one in {two} is used" in output) == (0, True), output
     with open_survivor(tmp_path / "new") as new:
         assert len([*new.images[FIRST].items()]) == 1
         assert [*new.entries(FIRST, Index(index))][: 9 - index] == entries(FIRST, 9, 1)[index:]
@@ -124,23 +124,23 @@ def test_an_intact_image_replaces_a_corrupt_one_and_the_best_log_is_kept(tmp_pat
 def test_an_image_is_unusable_if_its_log_does_not_connect_to_the_best_log(tmp_path: Path, end: tuple[int, int]) -> None:
     one = with_image(survivor(tmp_path / "n1", 1, {FIRST: (9, 3), SECOND: (1, 1)}), 6, log_start=5, is_damaged=True)
     two = with_image(survivor(tmp_path / "n2", 2, {FIRST: end, SECOND: (1, 1)}), 2)
-    status, said = redraft("recover", "--dir", one, "--dir", two, "--to", tmp_path / "new", "--yes")
-    assert (status, "has no replacement" in said) == (0, True), said
-    assert f"redraft repair {tmp_path / 'new'}" in said
+    status, output = redraft("recover", "--dir", one, "--dir", two, "--to", tmp_path / "new", "--yes")
+    assert (status, "has no replacement" in output) == (0, True), output
+    assert f"redraft repair {tmp_path / 'new'}" in output
 
 
 def test_a_single_survivor_with_a_corrupt_image_gets_a_warning(tmp_path: Path) -> None:
     one = with_image(survivor(tmp_path / "n1", 1, {FIRST: (9, 1), SECOND: (1, 1)}), 6, is_damaged=True)
-    status, said = redraft("recover", "--dir", one, "--yes")
-    assert (status, "Its image of shard 1 is corrupt" in said) == (0, True), said
-    assert f"redraft repair {one}" in said
+    status, output = redraft("recover", "--dir", one, "--yes")
+    assert (status, "Its image of shard 1 is corrupt" in output) == (0, True), output
+    assert f"redraft repair {one}" in output
 
 
 def test_a_log_that_is_complete_from_its_first_entry_needs_no_image(tmp_path: Path) -> None:
     one = with_image(survivor(tmp_path / "n1", 1, {FIRST: (9, 1), SECOND: (1, 1)}), 6, is_damaged=True)
     two = with_image(survivor(tmp_path / "n2", 2, {FIRST: (8, 1), SECOND: (1, 1)}), 6, is_damaged=True)
-    status, said = redraft("recover", "--dir", one, "--dir", two, "--to", tmp_path / "new", "--yes")
-    assert (status, "repair" in said) == (0, False), said
+    status, output = redraft("recover", "--dir", one, "--dir", two, "--to", tmp_path / "new", "--yes")
+    assert (status, "repair" in output) == (0, False), output
     with open_survivor(tmp_path / "new") as new:
         assert [*new.entries(FIRST, new.flushed(FIRST))][:9] == entries(FIRST, 9, 1)
 
@@ -152,11 +152,11 @@ def test_an_image_that_cannot_be_opened_counts_as_corrupt(tmp_path: Path, broken
     for node in broken:
         (file,) = (tmp_path / f"n{node}" / "shard-1" / "image").glob("*.sst")
         file.write_bytes(file.read_bytes()[:-8] + bytes(8))
-    status, said = redraft("recover", "--dir", one, "--dir", two, "--to", tmp_path / "new", "--yes")
+    status, output = redraft("recover", "--dir", one, "--dir", two, "--to", tmp_path / "new", "--yes")
     if len(broken) == 1:
-        assert status == 0, said
+        assert status == 0, output
         with open_survivor(tmp_path / "new") as new:
             assert len([*new.images[FIRST].items()]) == 1
     else:
-        assert (status, "cannot be opened, and no other survivor has a substitute" in said) == (1, True), said
+        assert (status, "cannot be opened, and no other survivor has a substitute" in output) == (1, True), output
         assert not (tmp_path / "new").exists()

@@ -126,9 +126,9 @@ def test_a_removed_node_starts_only_to_rejoin(path: Path, monkeypatch: pytest.Mo
     with opened(path) as directory:
         directory.set_identity(structs.replace(directory.identity, removed=True))
     for words in ([], ["--join", "127.0.0.1:7002"]):
-        with pytest.raises(UserError, match="node 1, which was removed from its cluster: use --rejoin") as told:
+        with pytest.raises(UserError, match="node 1, which was removed from its cluster: use --rejoin") as reported:
             identity(path, *words)
-        assert told.value.exit_code == 0
+        assert reported.value.exit_code == 0
 
     async def admitted(*_: Any) -> NodeIdentity:
         return NodeIdentity(FORMAT, 7, "theirs", [1, 2, 3], incarnation="new")
@@ -175,7 +175,7 @@ def test_a_join_request_without_a_response_is_retried(
 
 
 @pytest.mark.parametrize(
-    ("own", "asked", "said"),
+    ("own", "asked", "message"),
     [
         ("127.0.0.1:6379", b"10.0.0.1:6379", "this node at 127.0.0.1:6379"),
         ("10.0.0.4:6379", b"[::1]:6379", r"the --join target at \[::1\]:6379"),
@@ -183,7 +183,7 @@ def test_a_join_request_without_a_response_is_retried(
     ],
 )
 def test_loopback_addresses_are_rejected_in_a_multi_host_cluster(
-    path: Path, monkeypatch: pytest.MonkeyPatch, own: str, asked: bytes, said: str
+    path: Path, monkeypatch: pytest.MonkeyPatch, own: str, asked: bytes, message: str
 ) -> None:
     """Each machine would take 127.0.0.1 for itself."""
 
@@ -196,8 +196,8 @@ def test_loopback_addresses_are_rejected_in_a_multi_host_cluster(
     monkeypatch.setattr(join, "ask", ask)
     monkeypatch.setattr(join, "connect", connect)
     settings = Settings.from_command_line(["--dir", str(path), "--join", "10.0.0.1:6379"])
-    if said:
-        with pytest.raises(UserError, match=f"other machines cannot reach {said}: list a reachable address"):
+    if message:
+        with pytest.raises(UserError, match=f"other machines cannot reach {message}: list a reachable address"):
             trio.run(join.join_cluster, settings, own, None)
     else:
         assert trio.run(join.join_cluster, settings, own, None).node_id == 4

@@ -19,14 +19,14 @@ def test_a_warning_is_logged_at_ten_percent_free_and_at_each_halving(
         return SimpleNamespace(f_blocks=100_000, f_bavail=int(free * 1000), f_frsize=1 << 20)
 
     monitor = DiskSpaceMonitor("/data", stat)
-    told = []
+    reported = []
     for free in (10.5, 10, 9.9, 9, 5, 4.9, 4, 2.4, 9.9, 11, 13, 13, 9.9):
         caplog.clear()
         monitor.sample()
         assert monitor.free_percent == free
-        told += [(free, message) for message in caplog.messages]
+        reported += [(free, message) for message in caplog.messages]
     nearly_full = "the disk of /data is nearly full: %s%% (%d MB) free; writes that add data may be refused"
-    assert told == [
+    assert reported == [
         (9.9, nearly_full % ("9.9", 9900)),
         (4.9, nearly_full % ("4.9", 4900)),
         (2.4, nearly_full % ("2.4", 2400)),

@@ -14,5 +14,5 @@ def test_the_description_lists_exactly_the_existing_routes() -> None:
         path = route.path.replace("{key:key}", "{key}")
         there |= {(path, method.lower()) for method in route.methods or () if method != "HEAD"}
     there |= {("/kv/batch", method) for method in ("get", "put", "delete")}  # a key's route
-    told = {(path, method) for path, operations in PATHS.items() for method in operations if method != "parameters"}
-    assert there == told
+    reported = {(path, method) for path, operations in PATHS.items() for method in operations if method != "parameters"}
+    assert there == reported

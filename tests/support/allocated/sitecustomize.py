@@ -36,10 +36,10 @@ def by_python() -> int:
 
 
 def _tell(*_: object) -> None:
-    told = mallinfo2()
+    reported = mallinfo2()
     path = Path(os.environ["ALLOCATED"])
     unfinished = path.with_suffix(".unfinished")
-    unfinished.write_text(str(told.uordblks + told.hblkhd + by_python()))
+    unfinished.write_text(str(reported.uordblks + reported.hblkhd + by_python()))
     unfinished.rename(path)
 
 

@@ -222,9 +222,9 @@ class Watches:
                 found = min(found, _next_field_deadline(db, key, now_ms))
         return found
 
-    def on_write(self, database: Database, key: bytes, told: bool) -> None:
+    def on_write(self, database: Database, key: bytes, notify: bool) -> None:
         """Invalidate the watches on a key that is about to change."""
-        if told:
+        if notify:
             self._invalidate(self._keyspace.number_of(database), key)
 
     def on_replace(self, number: int) -> None:

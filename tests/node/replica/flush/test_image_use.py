@@ -111,8 +111,8 @@ def test_an_installed_snapshot_is_acknowledged_again(fleet: Fleet) -> None:
     message = InstallSnapshot(NodeId(1), NodeId(2), raft.term, meta, 0)
     world.node.peer_input.receive_frame(NodeId(1), Frame(raft=[(world.node.shards[0].shard.group, message)]))
     world.settle()
-    told = [message for _, data in world.frames for _, message in decode_frame(data).raft]
-    assert [(type(each), each.index, each.rejected) for each in told if isinstance(each, AppendReply)] == [
+    reported = [message for _, data in world.frames for _, message in decode_frame(data).raft]
+    assert [(type(each), each.index, each.rejected) for each in reported if isinstance(each, AppendReply)] == [
         (AppendReply, meta.index, False)
     ]
 

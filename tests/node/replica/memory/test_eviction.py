@@ -27,8 +27,8 @@ def info(client: Client, section: str) -> dict[str, str]:
 
 def used(client: Client) -> int:
     """Return the memory usage that `maxmemory` limits."""
-    told = info(client, "memory")
-    return int(told["used_memory"]) - int(told["mem_not_counted_for_evict"])
+    reported = info(client, "memory")
+    return int(reported["used_memory"]) - int(reported["mem_not_counted_for_evict"])
 
 
 def fill(client: Client, keys: int, *, name: str = "key", rest: str = "") -> list[object]:
@@ -96,8 +96,8 @@ def test_a_policy_change_applies_immediately_to_quiesced_shards() -> None:
         world.node.raft_tick()
         world.settle()
     client("CONFIG SET maxmemory-policy noeviction")
-    told = [str(client(f"APPEND {first} {'x' * 20_000}")) for _ in range(4)]
-    assert told == ["20000", "40000", "60000", OOM]
+    reported = [str(client(f"APPEND {first} {'x' * 20_000}")) for _ in range(4)]
+    assert reported == ["20000", "40000", "60000", OOM]
 
 
 def test_nothing_is_evicted_while_clients_are_paused() -> None:
