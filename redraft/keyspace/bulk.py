@@ -65,11 +65,6 @@ class Bulk(msgspec.Struct, frozen=True, array_like=True):
         """All keys in the bulk."""
         return self.string_keys + self.keys
 
-    def words(self) -> list[bytes]:
-        """Flatten the bulk into command arguments: database, key and record for each key."""
-        records = [*[codec.encode(each, None) for each in self.strings], *self.records]
-        return [word for pair in zip(self.all_keys(), records, strict=True) for word in (self.database, *pair)]
-
 
 class Span(msgspec.Struct, frozen=True, array_like=True, tag="span"):
     """A recipe that selects keys from a scan position onward, until one of its limits is reached."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import chain
 from random import Random
 from unittest import mock
 
@@ -60,9 +61,10 @@ def test_spans_have_each_key_once_and_are_the_same_on_all_replicas(seed: int) ->
     max_keys, max_bytes = random.choice((1, 7, 1000)), random.choice((1, 300, 1 << 20))
     one, other = (spans(filled(Database(0), held, random), first, end, max_keys, max_bytes, 100) for _ in range(2))
     assert one == other
-    words = [word for each in one for word in bulk.decode(bulk.encode(each.bulk)).words()]
+    bulks = [bulk.decode(bulk.encode(each.bulk)) for each in one]
+    values = [[(string, None) for string in each.strings] + [*map(codec.decode, each.records)] for each in bulks]
     wanted = {key: each for key, each in held.items() if first <= scan_position(key) < end}
-    brought = sorted(zip(words[1::3], map(codec.decode, words[2::3]), strict=True))
+    brought = sorted(zip(chain(*map(bulk.Bulk.all_keys, bulks)), chain(*values), strict=True))
     assert brought == sorted((key, each) for key, each in wanted.items() if len(each[0]) <= 100)
     assert sorted(key for each in one for key in each.large) == sorted(k for k in wanted if len(wanted[k][0]) > 100)
     for each in one:

@@ -28,7 +28,7 @@ from typing import Protocol
 from redraft.ids import NO_NODE, NodeId
 from redraft.keyspace.database import Database
 from redraft.keyspace.expiry_index import NEVER_MS
-from redraft.levels import FULL_QUIESCENCE, QUIESCENCE
+from redraft.levels import FULL_QUIESCENCE
 from redraft.node.base.state import NodeState
 from redraft.node.base.timers import Timer
 from redraft.node.clients.registry import SessionRegistry
@@ -156,7 +156,7 @@ class Quiescence:
         """Take the next step toward quiescing an awake shard. Returns whether it is now quiesced."""
         raft = shard_ctx.shard.raft
         # A follower quiesces with its leader regardless of feature level, since its metadata may be stale.
-        may_begin = self._node.config.metadata.level >= (QUIESCENCE if shard_ctx.shard_index else FULL_QUIESCENCE)
+        may_begin = self._node.config.metadata.level >= FULL_QUIESCENCE
         if raft.is_quiesced and (shard_ctx.idle_ticks == 1 or _needs_ticks(shard_ctx)):
             # Work arrived after quiescence was announced, or a pending timeout needs ticks.
             raft.wake(self._node.monotonic_ms(), 0)

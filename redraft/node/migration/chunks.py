@@ -43,13 +43,11 @@ class InitialCopy:
     """Iterates over all keys in the given slots, reading each chunk on demand."""
 
     def __init__(
-        self, keyspace: Keyspace, slots: SlotRanges, changed: Collection[NamedKey], *, splits_values: bool,
-        is_quiet: Callable[[], bool],
-    ) -> None:  # fmt: skip
-        """`slots` must be ascending, since one cursor covers them all. `changed` holds the keys to be resent.
-        `splits_values` says whether the destination accepts values in portions."""
+        self, keyspace: Keyspace, slots: SlotRanges, changed: Collection[NamedKey], *, is_quiet: Callable[[], bool]
+    ) -> None:
+        """`slots` must be ascending, since one cursor covers them all. `changed` holds the keys to be resent."""
         self._ranges = [(first << CRC_BITS, last + 1 << CRC_BITS) for first, last in slots]
-        self._changed, self._splits_values, self._is_quiet = changed, splits_values, is_quiet
+        self._changed, self._is_quiet = changed, is_quiet
         numbered = keyspace.by_label().items()
         self._sized = [(number, database, database.size) for number, database in numbered if database.size]
         self._cursors = {number: 0 for number, *_ in self._sized}
@@ -93,7 +91,7 @@ class InitialCopy:
             self._cursors[number] = POSITIONS
 
     def _of_range(self, number: bytes, database: Database, first: int, end: int) -> Iterator[tuple[Recipe, Bulk]]:
-        large_bytes = CHUNK_BYTES if self._splits_values and number != IDEMPOTENCY_DB else NEVER_LARGE
+        large_bytes = CHUNK_BYTES if number != IDEMPOTENCY_DB else NEVER_LARGE
         while first < end:
             factor = QUIET_FACTOR if self._is_quiet() else 1
             span = Span(number, first, end, factor * CHUNK_KEYS, factor * CHUNK_BYTES, large_bytes)
@@ -117,7 +115,7 @@ def _database(keyspace: Keyspace, number: bytes) -> Database:
 
 
 def record_chunks(
-    keyspace: Keyspace, keys: Iterable[NamedKey], changed: Collection[NamedKey], now_ms: int, *, splits_values: bool,
+    keyspace: Keyspace, keys: Iterable[NamedKey], changed: Collection[NamedKey], now_ms: int, *,
     is_quiet: Callable[[], bool],
 ) -> Iterator[list[bytes]]:  # fmt: skip
     """Yield chunks of flattened (database, key, record) triples, read on demand. See `InitialCopy` for the other
@@ -125,7 +123,7 @@ def record_chunks(
     chunk: list[bytes] = []
     size, factor = 0, 1
     for named in keys:
-        for number, key, record in _records(keyspace, named, changed, now_ms, splits_values):
+        for number, key, record in _records(keyspace, named, changed, now_ms):
             chunk += number, key, record
             size += len(key) + len(record)
             if size >= factor * CHUNK_BYTES or len(chunk) >= 3 * factor * CHUNK_KEYS or number != named[0]:
@@ -136,14 +134,13 @@ def record_chunks(
 
 
 def _records(
-    keyspace: Keyspace, named: NamedKey, changed: Collection[NamedKey], now_ms: int, splits_values: bool
+    keyspace: Keyspace, named: NamedKey, changed: Collection[NamedKey], now_ms: int
 ) -> Iterator[tuple[bytes, bytes, bytes]]:
     number, key = named
     database = _database(keyspace, number)
-    is_whole = not splits_values or number == IDEMPOTENCY_DB
     if not database.exists(key, now_ms):
         yield number, key, b""
-    elif is_whole or bulk.estimated_bytes(database, key) <= CHUNK_BYTES:
+    elif number == IDEMPOTENCY_DB or bulk.estimated_bytes(database, key) <= CHUNK_BYTES:
         yield number, key, without_expired_fields(database.record(key), now_ms)
     else:
         for _, each in _portions(database, named, changed):

@@ -49,7 +49,7 @@ from redraft.keyspace.cold.marker import Cold
 from redraft.keyspace.cold.store import ColdKey, ColdReadError
 from redraft.keyspace.database import Database
 from redraft.keyspace.usage import KeyspaceUsage
-from redraft.levels import BULK_MIGRATION, CHECKPOINTS, CHUNKED_VALUES, TRANSACTIONS, USAGE_HISTORY
+from redraft.levels import TRANSACTIONS, USAGE_HISTORY
 from redraft.node.base.slot_map import SlotMap, shard_index_of
 from redraft.node.migration.chunks import InitialCopy, cold_keys, record_chunks
 from redraft.node.migration.internal_client import InternalCommand, OperationFailedError, Steps, Wait, expect
@@ -340,7 +340,7 @@ class MigrationTask:
         """In a split, copy the source's database generations to the destination, unless they are the defaults."""
         table, generations = self._node.config.metadata, self._keyspace.generations
         is_split = not table.shards[self._move.to].slots
-        if is_split and table.level >= CHECKPOINTS and generations != [*range(len(generations))]:
+        if is_split and generations != [*range(len(generations))]:
             answer = yield InternalCommand(
                 self._move.to, [b"REDRAFT", b"GENERATIONS", *(b"%d" % each for each in generations)]
             )
@@ -356,18 +356,13 @@ class MigrationTask:
         progress = self.progress
         progress.phase, progress.percent, progress.keys, progress.size_bytes = COPIES, 0, 0, 0
         progress.is_stuck, progress.urgency = False, 0
-        splits_values, is_quiet = self._node.config.metadata.level >= CHUNKED_VALUES, self._throttle.is_quiet
         self._copy = copy = InitialCopy(
-            self._keyspace, self._move.slots, self._changed, splits_values=splits_values, is_quiet=is_quiet
+            self._keyspace, self._move.slots, self._changed, is_quiet=self._throttle.is_quiet
         )
         yield from self._prefetch(copy.cold_keys_ahead())
         for recipe, found in copy:
             progress.percent = copy.percent()
-            yield (
-                self._bulk(recipe, found)
-                if self._node.config.metadata.level >= BULK_MIGRATION
-                else self._bring(found.words())
-            )
+            yield self._bulk(recipe, found)
             yield from self._send_usage(self._usage.of_keys(found.database, found.all_keys()))
             yield from self._prefetch(copy.cold_keys_ahead())
         self._copy = None
@@ -532,13 +527,8 @@ class MigrationTask:
             raise OperationFailedError
 
     def _chunks(self, keys: Iterable[tuple[bytes, bytes]]) -> Iterator[list[bytes]]:
-        splits_values, now_ms = (
-            self._node.config.metadata.level >= CHUNKED_VALUES,
-            self._shard_ctx.shard.applied.time_ms,
-        )
-        return record_chunks(
-            self._keyspace, keys, self._changed, now_ms, splits_values=splits_values, is_quiet=self._throttle.is_quiet
-        )
+        now_ms = self._shard_ctx.shard.applied.time_ms
+        return record_chunks(self._keyspace, keys, self._changed, now_ms, is_quiet=self._throttle.is_quiet)
 
     def _take_changes(self) -> list[tuple[bytes, bytes]]:
         changed = [*self._changed]

@@ -68,9 +68,7 @@ def test_a_large_value_is_read_once_and_arrives_whole_whenever_it_is_unloaded(
 ) -> None:
     database, received = database_of(world), SortedSet([])
     expected = database.record(LARGE)
-    sending = chunks.record_chunks(
-        world.node.shards[0].shard.keyspace, [(b"0", LARGE)], (), 0, splits_values=True, is_quiet=lambda: False
-    )
+    sending = chunks.record_chunks(world.node.shards[0].shard.keyspace, [(b"0", LARGE)], (), 0, is_quiet=lambda: False)
     sent = [next(sending) for _ in range(unloaded_after)]
     unload_all(world)
     with mock.patch.object(Database, "record", autospec=True, side_effect=Database.record) as read:

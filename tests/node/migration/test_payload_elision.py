@@ -8,7 +8,6 @@ import pytest
 
 from redraft.cluster.slot_moves import MoveSlots
 from redraft.ids import FIRST_SHARD_GROUP, GroupId, Index, NodeId
-from redraft.levels import BULK_MIGRATION
 from redraft.node.migration import chunks, task
 from redraft.node.transport.framing import FrameError
 from redraft.node.transport.outbox import Frame, Request
@@ -223,23 +222,6 @@ def test_a_key_changed_before_the_copy_reaches_it_is_sent_once(monkeypatch: pyte
     finish_moves(fleet)
     assert client.replies() == [len(TEXT)]
     assert fleet[1].node.config.metadata.ended[-1].end.keys == len(KEYS)
-
-
-def test_a_cluster_with_an_older_node_uses_the_old_migration_format() -> None:
-    class Older(OneShardWorld):
-        def _open(self) -> None:
-            self.level = BULK_MIGRATION - 1
-            super()._open()
-
-    fleet = Fleet(world=Older)
-    fleet.elect()
-    fleet.pass_time(10 * RAFT_TICK_MS)
-    filled(fleet)
-    assert say(fleet, fleet[1].connect(), "REDRAFT SPLIT 1 AT 4096") == [[1]]
-    finish_moves(fleet)
-    logged = b"".join(each.data for each in log_of(fleet, 3, 2))
-    assert (b"BULK" in logged, logged.count(TEXT.encode())) == (False, len(KEYS))
-    assert say(fleet, fleet[3].connect(), f"MGET {' '.join(KEYS)}") == [[TEXT.encode()] * len(KEYS)]
 
 
 def test_an_idle_node_deletes_migrated_keys_without_waiting_for_raft_ticks(monkeypatch: pytest.MonkeyPatch) -> None:
