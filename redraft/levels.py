@@ -41,6 +41,7 @@ with an error if restarted on their data directory. A new cluster starts at the 
 | 23    | User changes record what configuration files declare       | cluster.users                  |
 | 23    | Confirmation of corrected key sizes after an upgrade       | node.replica.memory.recount_hold      |
 | 24    | New clusters have the reply formats of Redis 8             | node.base.state                |
+| 24    | Only the owner of a slot expires its keys; entry format 4  | node.replica.access.expiry     |
 """
 
 FIRST = 1
@@ -57,7 +58,6 @@ MOVES = 10
 SLOT_RECOVERY = 11
 QUIESCENCE = 11
 ASKING = 12
-CHUNKED_VALUES = 12
 INCARNATIONS = 13
 LOG_CHECKSUMS = 14
 BULK_MIGRATION = 15
@@ -78,5 +78,6 @@ REDIS_8 = 22
 DECLARED_USERS = 23
 EXACT_SIZES = 23
 REDIS_8_FORMATS = 24
+OWNER_EXPIRY = 24
 NEWEST = 24
 """The highest level this version supports."""

@@ -6,6 +6,7 @@ decide what an entry removes, so they must be the same in every version and must
 
 from __future__ import annotations
 
+from collections.abc import Container
 from itertools import islice
 
 from redraft.commands.context import Context
@@ -14,6 +15,7 @@ from redraft.keyspace.cache.staging import cold_among
 from redraft.keyspace.cold.marker import Cold, cold_marker, ttl_summary
 from redraft.keyspace.cold.store import ColdKey, ColdReadError
 from redraft.keyspace.database import Database
+from redraft.keyspace.expiry_index import START, Position
 from redraft.keyspace.field_deadlines import HASH_COST
 from redraft.slots import key_slot
 from redraft.values.expiring_hash import ExpiringHash
@@ -22,28 +24,32 @@ FREED_FIELDS_PER_UNIT = 32
 """A hash whose fields have all expired is deleted whole, which is this much cheaper per field."""
 
 
-def _due_hashes(database: Database, now_ms: int, budget: int) -> list[bytes]:
+def _due_hashes(database: Database, now_ms: int, budget: int, start: Position) -> list[bytes]:
     fields = database.field_deadlines
-    return list(islice(fields.firsts.index.due(now_ms), -(-budget // HASH_COST))) if fields.size else []
+    return list(islice(fields.firsts.index.due(now_ms, start), -(-budget // HASH_COST))) if fields.size else []
 
 
-def cold_hashes(database: Database, now_ms: int, budget: int) -> list[ColdKey]:
+def cold_hashes(database: Database, now_ms: int, budget: int, start: Position = START) -> list[ColdKey]:
     """The cold values that a cycle may read."""
-    return cold_among(database, database.existing(_due_hashes(database, now_ms, budget), now_ms))
+    return cold_among(database, database.existing(_due_hashes(database, now_ms, budget, start), now_ms))
 
 
-def remove_expired_fields(context: Context, budget: int) -> int:
+def remove_expired_fields(
+    context: Context, budget: int, start: Position = START, skipped_slots: Container[int] = ()
+) -> int:
     """Run a cycle in the selected database. Returns the number of hashes that it deleted."""
     database, ownership = context.db, context.keyspace.ownership
     deleted = 0
-    for key in _due_hashes(database, context.now_ms, budget):
+    for key in _due_hashes(database, context.now_ms, budget, start):
         if budget <= 0:
             break
+        if skipped_slots and key_slot(key) in skipped_slots:
+            continue
         removed_before = database.expired_fields
         if database.delete_if_expired(key, context.now_ms):
             deleted += 1
             budget -= (database.expired_fields - removed_before) // FREED_FIELDS_PER_UNIT
-        elif ownership is None or not ownership.is_sealed(key_slot(key)):  # a change would restart its last transfer
+        elif ownership is None or key_slot(key) not in ownership.sealed:  # a change would restart its last transfer
             budget -= _remove_from(context, key, budget)
         budget -= HASH_COST
     return deleted

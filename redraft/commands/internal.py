@@ -9,6 +9,7 @@ In the log, a blocking command is preceded by a REDRAFT WAITER that assigns its 
 from __future__ import annotations
 
 from functools import partial
+from itertools import islice
 
 from redraft.commands import errors, parse
 from redraft.commands.command import Reply
@@ -16,8 +17,10 @@ from redraft.commands.context import Context
 from redraft.commands.field_expiry import remove_expired_fields
 from redraft.commands.table import command, container
 from redraft.errors import CommandError
-from redraft.levels import EVICTIONS, IDEMPOTENT_WRITES, SCRIPTS, STREAM_NODES
+from redraft.keyspace.expiry_index import START, Position
+from redraft.levels import EVICTIONS, IDEMPOTENT_WRITES, OWNER_EXPIRY, SCRIPTS, STREAM_NODES
 from redraft.resp.reply import NIL_ARRAY, OK, Status
+from redraft.slots import key_slot
 from redraft.values.thresholds import FIRST_FIELDS, Thresholds, fields_at
 
 MAX_DATABASES = 1 << 20
@@ -77,9 +80,27 @@ _internal = partial(command, flags="write admin", group="server", since="7.0.0",
     summary="Delete expired keys and hash fields from the selected database", complexity="O(N) with N keys removed",
 )  # fmt: skip
 def reap(context: Context, argv: list[bytes]) -> int:
-    limit = parse.positive(argv[2])
-    context.keyspace.idempotency_records.delete_expired(context.now_ms, limit)
-    return context.db.delete_expired(context.now_ms, limit) + remove_expired_fields(context, limit)
+    return _reap(context, parse.positive(argv[2]), START, START)
+
+
+@_internal(
+    "REDRAFT REAP-FROM", 7, level=OWNER_EXPIRY, complexity="O(N) with N keys examined",
+    summary="Like REAP, from a position among the keys and one among the hashes: <count> <ms> <key> <ms> <key>",
+)  # fmt: skip
+def reap_from(context: Context, argv: list[bytes]) -> int:
+    return _reap(context, parse.positive(argv[2]), (parse.integer(argv[3]), argv[4]), (parse.integer(argv[5]), argv[6]))
+
+
+def _reap(context: Context, limit: int, first_key: Position, first_hash: Position) -> int:
+    """Run a cycle of active expiry. Keys in hidden slots count against `limit`, but only their owner removes them."""
+    database, now_ms = context.db, context.now_ms
+    context.keyspace.idempotency_records.delete_expired(now_ms, limit)
+    if context.level < OWNER_EXPIRY or not (hidden := context.keyspace.hidden()):
+        return database.delete_expired(now_ms, limit) + remove_expired_fields(context, limit)
+    keys = [key for key in islice(database.expiry_index.due(now_ms, first_key), limit) if key_slot(key) not in hidden]
+    for key in keys:
+        database.delete_if_expired(key, now_ms)
+    return len(keys) + remove_expired_fields(context, limit, first_hash, hidden)
 
 
 @_internal(

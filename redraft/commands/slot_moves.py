@@ -30,9 +30,10 @@ from redraft.keyspace import database_memory, library, slot_transfer
 from redraft.keyspace.bulk import CONTINUATION_SUFFIX, IDEMPOTENCY_DB
 from redraft.keyspace.cache.value_cache import ValueCache
 from redraft.keyspace.database import Database
+from redraft.keyspace.expiry_index import NEVER_MS
 from redraft.keyspace.ownership import ALL_SLOTS, Ownership
 from redraft.keyspace.usage import decode_history
-from redraft.levels import BULK_MIGRATION, CHECKPOINTS, MOVES, SLOT_RECOVERY, TRANSACTIONS, USAGE_HISTORY
+from redraft.levels import BULK_MIGRATION, CHECKPOINTS, MOVES, OWNER_EXPIRY, SLOT_RECOVERY, TRANSACTIONS, USAGE_HISTORY
 from redraft.resp.reply import OK, Status
 from redraft.slots import SlotRanges, in_ranges, key_slot
 from redraft.values import codec
@@ -256,13 +257,14 @@ def _import_strings(context: Context, number: bytes, keys: list[bytes], strings:
 def _import_records(
     context: Context, numbers: list[bytes], keys: list[bytes], records: list[bytes], offset_ms: int
 ) -> None:
+    now_ms = -NEVER_MS if context.level >= OWNER_EXPIRY else context.now_ms  # a copy does not expire
     for number, key, record in zip(numbers, keys, records, strict=True):
         database = _database(context, number.removesuffix(CONTINUATION_SUFFIX))
         if not record:
             database.delete(key)
             continue
         shifted = with_shifted_fields(record, offset_ms)
-        if number.endswith(CONTINUATION_SUFFIX) and _add(database, key, shifted, context.now_ms):
+        if number.endswith(CONTINUATION_SUFFIX) and _add(database, key, shifted, now_ms):
             continue
         value, deadline_ms = from_untrusted(shifted)
         database.put(key, value, keeps_deadline=False)
@@ -290,7 +292,7 @@ def _record_access(context: Context, database: Database, keys: list[bytes]) -> N
 
 
 def _add(database: Database, key: bytes, record: bytes, now_ms: int) -> bool:
-    """Append the next portion to a value, unless the key has expired since the first portion.
+    """Append the next portion to a value, unless the key is gone or has expired by `now_ms`.
 
     Returns False if the portion must be stored as a new hash, because the fields of all earlier ones may have expired.
     """

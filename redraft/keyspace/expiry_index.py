@@ -26,6 +26,9 @@ from redraft.values.sizes import NUMBER_BYTES, SLOT_BYTES
 
 NEVER_MS = 1 << 64
 """Later than any deadline."""
+Position = tuple[int, bytes]
+"""A deadline and a key."""
+START: Position = -NEVER_MS, b""
 BUCKET_KEYS = 512
 """Once a bucket has this many entries, a later deadline starts a new one."""
 MAX_BUCKET_KEYS = 2048
@@ -180,11 +183,11 @@ class ExpiryIndex:
         last = bisect_right(self._starts, now_ms) - 1
         return sum([bucket.count for bucket in self._buckets[:last]]) + bisect_right(self._sort(last), now_ms)
 
-    def due(self, now_ms: int) -> Iterator[bytes]:
-        """Iterate in order over the keys whose deadline is at or before `now_ms`."""
-        for number in range(bisect_right(self._starts, now_ms) if now_ms >= self.floor_ms else 0):
-            count = bisect_right(self._sort(number), now_ms)
-            yield from islice(self._buckets[number].keys, count)
+    def due(self, now_ms: int, start: Position = START) -> Iterator[bytes]:
+        """Iterate in order, from `start`, over the keys whose deadline is at or before `now_ms`."""
+        for number in range(self._find(*start), bisect_right(self._starts, now_ms)) if now_ms >= self.floor_ms else ():
+            times, keys = self._sort(number), self._buckets[number].keys
+            yield from islice(keys, _position(times, keys, *start), bisect_right(times, now_ms))
 
     def sample(self, random: Random, count: int) -> list[bytes]:
         """Draw `count` keys almost uniformly, with replacement; none if the index is empty. O(count)."""

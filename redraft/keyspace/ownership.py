@@ -11,8 +11,9 @@ and each copy attempt has a higher number than the last, which fences off comman
 A shard runs its migrations one at a time in numerical order. When one has finished, so have all earlier ones, and any
 step that refers to them comes from a node with stale cluster metadata.
 
-Keys in slots that the shard does not own are *hidden*: clients cannot see or count them. A shard that has never taken
-part in a migration has no ownership record, and owns the slots that the cluster metadata assigns to it.
+Keys in slots that the shard does not own are *hidden*: clients cannot see or count them, and expiry does not remove
+them. A shard that has never taken part in a migration has no ownership record, and owns the slots that the cluster
+metadata assigns to it.
 """
 
 from __future__ import annotations
@@ -76,12 +77,12 @@ class Ownership(msgspec.Struct, frozen=True, array_like=True, dict=True):
     @cached_property
     def elsewhere(self) -> frozenset[int]:
         """The hidden slots that another shard serves. Local changes to their keys emit no events."""
-        undecided = [in_ranges(each.slots) for each in self.leaving.values() if not each.is_transferred]
-        return self.hidden.difference(*undecided)
+        return self.hidden - self.sealed
 
-    def is_sealed(self, slot: int) -> bool:
-        """Whether a slot belongs to an outgoing migration whose outcome is undecided."""
-        return slot in self.hidden and slot not in self.elsewhere
+    @cached_property
+    def sealed(self) -> frozenset[int]:
+        """The slots of outgoing migrations whose outcome is undecided."""
+        return frozenset().union(*[in_ranges(each.slots) for each in self.leaving.values() if not each.is_transferred])
 
     def whole(self) -> SlotRanges:
         """The slots whose data is complete here: owned slots, and sealed slots whose deletion has not started."""

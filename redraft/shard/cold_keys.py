@@ -53,12 +53,14 @@ def _of_expiry_cycles(keyspace: Keyspace, data: bytes) -> list[ColdKey]:
     time_ms, databases = entry.header(data).time_ms, keyspace.databases
     if not any(each.field_deadlines.has_expired(time_ms) for each in databases.values()) or b"REAP" not in data:
         return []
-    return [
-        cold
-        for number, argv in entry.commands(data)
-        if argv[:-1] == [b"REDRAFT", b"REAP"] and _NUMBER.fullmatch(argv[-1]) and number in databases
-        for cold in cold_hashes(databases[number], time_ms, int(argv[-1]))
-    ]
+    found: list[ColdKey] = []
+    for number, argv in entry.commands(data):
+        match argv if number in databases else None:
+            case [b"REDRAFT", b"REAP", count] if _NUMBER.fullmatch(count):
+                found += cold_hashes(databases[number], time_ms, int(count))
+            case [b"REDRAFT", b"REAP-FROM", count, _, _, start_ms, key] if count.isdigit() and start_ms.isdigit():
+                found += cold_hashes(databases[number], time_ms, int(count), (int(start_ms), key))
+    return found
 
 
 def _of_named_keys(keyspace: Keyspace, table: CommandTable, data: bytes) -> list[ColdKey]:

@@ -1,7 +1,7 @@
 """The payload format of a shard's log entry: a header chosen by the leader, then commands in AOF format.
 
 ```
-byte 0       format version: 2, or 3 from feature level 22
+byte 0       format version: 2; 3 from feature level 22; 4 from level 24
 8 bytes      timestamp of all commands in the entry: Unix ms by the leader's clock, big endian
 8 bytes      random seed
 4 bytes      number of RESP arrays
@@ -9,7 +9,7 @@ the rest     RESP arrays, with `SELECT n` at each database change (an entry star
              and `MULTI` … `EXEC` around transactions
 ```
 
-Both versions have this layout. The version selects the commands' semantics (`Context.level`), so that an entry always
+All versions have this layout. The version selects the commands' semantics (`Context.level`), so that an entry always
 replays with its original results: `SET k v IFEQ old` is an error in version 2 and a write in version 3.
 
 The format is human-readable, and hiredis encodes and decodes it in C. Consecutive calls may be coalesced, for example
@@ -26,10 +26,10 @@ from typing import NamedTuple, cast
 import hiredis
 
 from redraft.errors import CorruptDataError
-from redraft.levels import FIRST, NEWEST, REDIS_8
+from redraft.levels import FIRST, NEWEST, OWNER_EXPIRY, REDIS_8
 
-VERSION = 3
-_LEVEL_OF_VERSION = {2: FIRST, 3: REDIS_8}
+VERSION = 4
+_LEVEL_OF_VERSION = {2: FIRST, 3: REDIS_8, 4: OWNER_EXPIRY}
 _HEADER = struct.Struct(">BqQI")
 HEADER_BYTES = _HEADER.size
 
@@ -89,7 +89,7 @@ def select(database: int) -> bytes:
 
 def encode(time_ms: int, seed: int, fragments: list[bytes], count: int | None = None, level: int = NEWEST) -> bytes:
     """An entry's data from packed commands; `count` is their number, unless each fragment holds exactly one."""
-    version = 3 if level >= REDIS_8 else 2
+    version = 4 if level >= OWNER_EXPIRY else 3 if level >= REDIS_8 else 2
     return _HEADER.pack(version, time_ms, seed, len(fragments) if count is None else count) + b"".join(fragments)
 
 

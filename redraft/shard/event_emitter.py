@@ -17,6 +17,7 @@ from redraft.commands.overwrite_events import with_overwrites
 from redraft.commands.traits import NO_KEYMISS
 from redraft.keyspace.database import Database
 from redraft.keyspace.keyspace import Keyspace
+from redraft.keyspace.ownership import Ownership
 from redraft.slots import key_slot
 
 log = logging.getLogger("redraft.shard")
@@ -70,7 +71,7 @@ class EventEmitter:
         def execute(context: Context, argv: list[bytes]) -> Any:
             missed = _missed(context, finds(argv))
             call = self._call = context.call = Call(self._keyspace, context.database, argv)
-            self._now_ms = context.now_ms
+            self._now_ms, ownership = context.now_ms, self._keyspace.ownership
             try:
                 reply = handler(context, argv)
                 call.events += missed
@@ -81,7 +82,7 @@ class EventEmitter:
                 self._old_types.clear()
                 self._call = context.call = None
                 if call.events:
-                    self._publish(call.events, self._listener if context.writes else self._on_misses)
+                    self._publish(call.events, ownership, self._listener if context.writes else self._on_misses)
             return reply
 
         return execute
@@ -98,9 +99,8 @@ class EventEmitter:
 
         return execute
 
-    def _publish(self, events: list[Event], listener: Listener | None) -> None:
-        """Report events, except for keys that another shard owns: only this shard's copy of those changes."""
-        ownership = self._keyspace.ownership
+    def _publish(self, events: list[Event], ownership: Ownership | None, listener: Listener | None) -> None:
+        """Report events, except for keys that another shard owned when the command began: those were only copies."""
         if ownership is not None and (elsewhere := ownership.elsewhere):
             events = [event for event in events if key_slot(event.key) not in elsewhere]
         if events and listener is not None:

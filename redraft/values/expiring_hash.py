@@ -11,7 +11,7 @@ deadline in Unix ms (8 bytes, little endian, 0 for none). The deadlines can thus
 from __future__ import annotations
 
 from array import array
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import ClassVar, Self, cast
 from weakref import ref
 
@@ -185,8 +185,18 @@ def without_expired_fields(record: bytes, now_ms: int) -> bytes:
 
 def with_shifted_fields(record: bytes, offset_ms: int) -> bytes:
     """A record of any type with an offset added to its field deadlines. Raises CorruptDataError."""
-    if not offset_ms or record[0] & codec.TYPE_MASK != ExpiringHash.tag:
+    return (
+        _map_times(record, lambda time_ms: max(1, min(time_ms + offset_ms, MAX_DEADLINE_MS))) if offset_ms else record
+    )
+
+
+def with_backdated_fields(record: bytes, now_ms: int, past_ms: int) -> bytes:
+    """A record of any type in which the fields that have expired by `now_ms` have the deadline `past_ms`."""
+    return _map_times(record, lambda time_ms: past_ms if time_ms <= now_ms else time_ms)
+
+
+def _map_times(record: bytes, change: Callable[[int], int]) -> bytes:
+    if record[0] & codec.TYPE_MASK != ExpiringHash.tag:
         return record
-    times = decode_times(codec.with_deadline(record, None)[1:])
-    shifted = array("q", [time_ms and max(1, min(time_ms + offset_ms, MAX_DEADLINE_MS)) for time_ms in times])
-    return record[: len(record) - TIME_BYTES * len(times)] + little_endian(shifted).tobytes()
+    times = array("q", [time_ms and change(time_ms) for time_ms in decode_times(codec.with_deadline(record, None)[1:])])
+    return record[: len(record) - TIME_BYTES * len(times)] + little_endian(times).tobytes()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
 from random import Random
 from typing import TYPE_CHECKING, Any
 
@@ -85,6 +86,8 @@ class Cluster:
         self.first_groups = self.groups
         """The initial shards."""
         self.copies = copies
+        self.around_entry: Callable[..., AbstractContextManager[None]] = lambda _shard, _entry: nullcontext()
+        """Encloses each application of a shard's entry."""
         self.initial_level = NEWEST
         """The feature level at bootstrap (`sim.rolling_upgrade`)."""
         self.moves_slots = False

@@ -16,7 +16,10 @@ T = TypeVar("T")
 
 PROFILES: dict[str, dict[str, Any]] = {
     # The base of every seeded bug. Turn a new workload off here, so that the seeds that detect them stay valid.
-    "core": {"scenarios": False, "redis_8": False, "caching": False, "has_budgets": False, "copy_counts": (0, 3)},
+    "core": {
+        "scenarios": False, "redis_8": False, "caching": False, "has_budgets": False, "copy_counts": (0, 3),
+        "expiry_events": False,
+    },
     # Three nodes, little load and every requested fault: the cheapest runs.
     "light": {
         "nodes": 3, "clients": 3, "client_pause_ns": 800 * MS, "streams": 0, "lockstep": False, "pubsub": False,
@@ -100,6 +103,7 @@ PROFILES: dict[str, dict[str, Any]] = {
     "frequent-faults": {"fault_interval_ns": SECOND // 2},
     "migrations": {"migrations": True},
     "frequent-migrations": {"migration_interval_ns": 4 * SECOND},
+    "expiry-events": {"expiry_events": True, "migrations": True, "migration_interval_ns": 4 * SECOND, "evicts": False},
     "late-ownership": {"migration_fault": "_at_move_come_late"},
     "late-evictions": {"eviction_delay_ns": 300 * MS, "hash_rewrite_share": 1.0},
     "registers": {"key_kinds": ("register",)},

@@ -25,6 +25,7 @@ from sim.cutover_races import CutoverRaces
 from sim.events import MS, SECOND
 from sim.evicted_hashes import EvictedHashes
 from sim.expiry import Expiry
+from sim.expiry_events import ExpiryEvents
 from sim.field_workload import FieldWorkload
 from sim.former_replicas import FormerReplicas
 from sim.full_disks import FullDisks
@@ -62,6 +63,7 @@ SETTLE_NS = 90 * SECOND
 MAX_COPY_NS = 300 * SECOND
 PUBSUB_SHARE = 0.2
 """Fraction of runs with pub/sub clients."""
+EXPIRY_EVENT_SHARE = 0.4
 CACHING_SHARE = 0.3
 """Fraction of runs with client-side caches."""
 IDLE_SHARE = 0.4
@@ -269,6 +271,11 @@ class Run:
             self._add_budgets()
         if draws_redis_8():
             self._add_redis_8()
+        self.expiry_events: ExpiryEvents | None = None
+        has_expiry_events = parameter("expiry_events", Random(f"{seed}/expiry events").random() < EXPIRY_EVENT_SHARE)
+        if has_expiry_events and self.cluster.moves_slots and self._keeps_guarantees:
+            self.expiry_events = ExpiryEvents(self.clients)
+            self.workloads.append(self.expiry_events)
         self.clients.others += self.workloads
 
     @property
@@ -371,6 +378,8 @@ class Run:
             cluster.run_until(self.upgrade.is_complete, SETTLE_NS, "the feature level does not rise after an upgrade")
         self.user_changes.verify(SETTLE_NS)
         cluster.run_until(cluster.expiry_is_done, SETTLE_NS, "a leader keeps expired keys")
+        if self.expiry_events is not None:
+            self.expiry_events.verify()
         cluster.run_until(cluster.takes_writes, SETTLE_NS, "writes are refused although all disks have free space")
         if chaos.checks_time and chaos.wrong_clocks:
             cluster.run_until(chaos.leaders_have_accurate_clocks, SETTLE_NS, "a node whose wall clock is wrong leads")

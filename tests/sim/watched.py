@@ -230,7 +230,8 @@ class WatchedShard(Shard):
         invariants = self._machine.cluster.invariants
         for committed in ready.committed:
             self._machine.works()
-            outcomes += super().apply_committed(structs.replace(ready, committed=[committed]))
+            with self._machine.cluster.around_entry(self, committed):
+                outcomes += super().apply_committed(structs.replace(ready, committed=[committed]))
             if self.raft.is_halted:
                 break
             invariants.applied(self._machine, self.group, committed)

@@ -21,6 +21,7 @@ from redraft.keyspace.keyspace import Keyspace
 EXEMPT = frozenset(
     {
         "redraft|reap",
+        "redraft|reap-from",
         "redraft|receive",
         "redraft|bring",
         "redraft|bulk",

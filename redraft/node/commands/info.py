@@ -280,7 +280,7 @@ def _persistence(node: Node) -> Lines:
 def _stats(node: Node) -> Lines:
     counts = node.stats.counters
     hits, misses = Lookups.hits_and_misses([shard_ctx.shard.executor.lookups for shard_ctx in node.shards])
-    reap = node.table.find(b"redraft|reap")
+    cycles = filter(None, map(node.table.find, (b"redraft|reap", b"redraft|reap-from")))
     # The shards exceed the node's limit together, so their times overlap.
     total_exceeded_ms, current_exceeded_ms = node.memory.eviction.exceeded_ms()
     return {
@@ -301,7 +301,7 @@ def _stats(node: Node) -> Lines:
         "expired_stale_perc": "0.00",
         "expired_time_cap_reached_count": 0,
         **node.stats.recorder.acl_log.statistics(),
-        "expire_cycle_cpu_milliseconds": reap.nanoseconds // 1_000_000 if reap is not None else 0,
+        "expire_cycle_cpu_milliseconds": sum(each.nanoseconds for each in cycles) // 1_000_000,
         "evicted_keys": sum(shard_ctx.evictor.evicted_keys for shard_ctx in node.shards),
         "evicted_clients": 0,
         "total_eviction_exceeded_time": total_exceeded_ms,

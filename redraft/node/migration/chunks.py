@@ -18,11 +18,12 @@ from redraft.keyspace.cache.staging import cold_among
 from redraft.keyspace.cold.marker import Cold
 from redraft.keyspace.cold.store import ColdKey
 from redraft.keyspace.database import Database
+from redraft.keyspace.expiry_index import NEVER_MS
 from redraft.keyspace.keyspace import Keyspace
 from redraft.keyspace.scan_index import CRC_BITS, POSITIONS, scan_position
 from redraft.slots import SlotRanges
 from redraft.values import codec
-from redraft.values.expiring_hash import without_expired_fields
+from redraft.values.expiring_hash import with_backdated_fields
 from redraft.values.packed import Packed
 from redraft.values.value import AnyValue
 
@@ -34,6 +35,9 @@ QUIET_FACTOR = 4
 READ_AHEAD_FACTOR = 2
 """Prefetching goes by resident sizes, which exceed those of the records in a chunk."""
 NEVER_LARGE = 1 << 62
+BACKDATE_MS = 24 * 3600 * 1000
+"""An expired key or field that the source has not removed is sent with a deadline this long ago. So the destination
+reports its expiry, and does not serve it even if its clock is behind."""
 
 NamedKey = tuple[bytes, bytes]
 """A database number and a key."""
@@ -138,15 +142,16 @@ def _records(
 ) -> Iterator[tuple[bytes, bytes, bytes]]:
     number, key = named
     database = _database(keyspace, number)
-    if not database.exists(key, now_ms):
+    past_ms = max(1, now_ms - BACKDATE_MS)
+    if key not in database:
         yield number, key, b""
+    elif database.deadlines.get(key, NEVER_MS) <= now_ms:
+        yield number, key, codec.encode(b"", past_ms)
     elif number == IDEMPOTENCY_DB or bulk.estimated_bytes(database, key) <= CHUNK_BYTES:
-        yield number, key, without_expired_fields(database.record(key), now_ms)
+        yield number, key, with_backdated_fields(database.record(key), now_ms, past_ms)
     else:
         for _, each in _portions(database, named, changed):
-            record = without_expired_fields(each.records[0], now_ms)
-            if record or each.database == number:  # an empty first portion deletes the earlier copy
-                yield each.database, key, record
+            yield each.database, key, with_backdated_fields(each.records[0], now_ms, past_ms)
 
 
 def _portions(database: Database, named: NamedKey, changed: Collection[NamedKey]) -> Iterator[tuple[Portion, Bulk]]:

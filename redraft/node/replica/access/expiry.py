@@ -12,6 +12,9 @@ waits until its cold hashes have been prefetched.
 With `active-expire` off, only expired idempotency records trigger a cycle, because clients cannot delete them and they
 count against `once-limit`. That cycle also deletes the expired keys of database 0.
 
+Only the owner of a slot removes its expired keys and fields, so each is reported and counted once during a migration.
+Cycles skip those of hidden slots (`expiry_cursor`).
+
 Invariant: each database has at most one cycle in flight.
 """
 
@@ -20,8 +23,11 @@ from __future__ import annotations
 from functools import partial
 
 from redraft.commands.field_expiry import cold_hashes
+from redraft.keyspace.expiry_index import START
+from redraft.levels import OWNER_EXPIRY
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.pause import Pause
+from redraft.node.replica.access.expiry_cursor import ExpiryCursor
 from redraft.node.replica.access.prefetcher import Prefetcher
 from redraft.shard.batch import Batch
 from redraft.slots import key_slot
@@ -61,14 +67,16 @@ class ActiveExpiry:
         """Each database's count of keys with a TTL at the last check, minus those that its cycle deletes."""
         self._in_flight: dict[int, Batch] = {}
         """The batch that contains each database's last cycle."""
-        command = node.table.find(b"redraft|reap")
-        assert command is not None
-        self._command = command
+        self._cursors: dict[int, ExpiryCursor] = {}
+        reap, reap_from = node.table.find(b"redraft|reap"), node.table.find(b"redraft|reap-from")
+        assert reap is not None
+        assert reap_from is not None
+        self._reap, self._reap_from = reap, reap_from
         self._max_keys = MAX_KEYS
         """The key limit per cycle, unless clients have added more since the last one."""
         self._cycle_keys = 0
         """The size of the last cycle."""
-        self._measured_ns = command.nanoseconds
+        self._measured_ns = self._total_ns()
         """The total duration of all cycles when `_max_keys` was last computed."""
 
     def is_behind(self) -> bool:
@@ -83,6 +91,7 @@ class ActiveExpiry:
         if not self._may_expire():
             self._behind.clear()
             self._volatile_keys.clear()
+            self._cursors.clear()
             return
         self._checked_ms = node.steady_ms
         clock_ms = self._shard.read_clock.clock_ms
@@ -93,6 +102,8 @@ class ActiveExpiry:
                 continue
             # A cycle in any database also deletes expired idempotency records.
             has_keys_to_remove = node.settings.active_expire and database.needs_expiry(clock_ms)
+            if has_keys_to_remove and (cursor := self._maybe_cursor(number)):
+                has_keys_to_remove = cursor.has_due(clock_ms)
             if has_keys_to_remove or (not number and self._shard.keyspace.idempotency_records.has_expired(clock_ms)):
                 if not self._prefetch(number, clock_ms):
                     self.propose_cycle(number)
@@ -102,10 +113,26 @@ class ActiveExpiry:
                 if database.deadlines:
                     self._volatile_keys[number] = len(database.deadlines)
 
+    def _maybe_cursor(self, number: int) -> ExpiryCursor | None:
+        """A database's cursor, if cycles have to skip hidden slots."""
+        keyspace, cursor = self._shard.keyspace, self._cursors.get(number)
+        if not (hidden := keyspace.hidden()) or self._node.table.log_level < OWNER_EXPIRY:
+            self._cursors.clear()
+            return None
+        database = keyspace.database(number)
+        if (
+            cursor is None
+            or cursor.database is not database
+            or (cursor.hidden is not hidden and cursor.hidden != hidden)
+        ):
+            cursor = self._cursors[number] = ExpiryCursor(database, hidden)
+        return cursor
+
     def _prefetch(self, number: int, clock_ms: int) -> bool:
         """Start reading the cold hashes of a database's next cycle, and return whether the cycle must wait."""
         if self._prefetcher.is_active and number not in self._prefetched:
-            keys = cold_hashes(self._shard.keyspace.database(number), clock_ms, max(MIN_FIELDS, self._max_keys))
+            start = cursor.first_hash if (cursor := self._maybe_cursor(number)) else START
+            keys = cold_hashes(self._shard.keyspace.database(number), clock_ms, max(MIN_FIELDS, self._max_keys), start)
             if self._prefetcher.defers(keys, partial(self._on_prefetched, number)):
                 self._prefetching.add(number)
         return number in self._prefetching
@@ -131,15 +158,23 @@ class ActiveExpiry:
         due, held = database.count_expired(self._shard.read_clock.clock_ms), len(database.deadlines)
         added = held - self._volatile_keys.get(number, held)
         key_count = min(max(due, MIN_KEYS), max(self._max_keys, added + added // 4))
+        last_ms = self._proposed_ms.get(number, 0)
         field_count, has_field_backlog = self._plan_fields(number)
         count = 0 if self._pause.is_active else max(key_count, field_count)
         self._volatile_keys[number] = held - min(due, count)
         self._cycle_keys = count
-        if due > count + MIN_KEYS or has_field_backlog:
+        if cursor := self._maybe_cursor(number):
+            cursor.advance(self._shard.applied.time_ms, count)
+            command, argv = self._reap_from, [b"REDRAFT", b"REAP-FROM", b"%d" % count, *cursor.arguments()]
+            has_backlog = cursor.has_due(last_ms)
+        else:
+            command, argv = self._reap, [b"REDRAFT", b"REAP", b"%d" % count]
+            has_backlog = due > count + MIN_KEYS or has_field_backlog
+        if has_backlog:
             self._behind.add(number)
         else:
             self._behind.discard(number)
-        batch = self._shard.add_write(None, self._command, [b"REDRAFT", b"REAP", b"%d" % count], number)
+        batch = self._shard.add_write(None, command, argv, number)
         self._in_flight[number] = batch
         return batch
 
@@ -153,13 +188,16 @@ class ActiveExpiry:
         if not fields.has_expired(clock_ms):
             return 0, False
         oldest, ownership = next(fields.firsts.index.due(last_ms), None), keyspace.ownership
-        has_backlog = oldest is not None and not (ownership is not None and ownership.is_sealed(key_slot(oldest)))
+        has_backlog = oldest is not None and not (ownership is not None and key_slot(oldest) in ownership.sealed)
         return max(MIN_FIELDS, self._max_keys, min(MAX_FIELDS, added + added // 4)), has_backlog
+
+    def _total_ns(self) -> int:
+        return self._reap.nanoseconds + self._reap_from.nanoseconds
 
     def _measure(self) -> None:
         """Adapt the cycle size to the time spent on expiry since the last proposal."""
-        took_ns = self._command.nanoseconds - self._measured_ns
-        self._measured_ns = self._command.nanoseconds
+        took_ns = self._total_ns() - self._measured_ns
+        self._measured_ns += took_ns
         if took_ns > SLICE_NS:
             keys = max(self._max_keys, self._cycle_keys) * SLICE_NS // took_ns
             self._max_keys = min(max(MIN_KEYS, keys), MAX_KEYS)

@@ -28,6 +28,7 @@ from redraft.node.replica.memory.eviction_candidates import DbKey, EvictionCandi
 from redraft.node.transport.eviction_messages import EvictionReply, EvictionRequest
 from redraft.node.transport.outbox import Outbox
 from redraft.shard.batch import Batch
+from redraft.slots import key_slot
 
 REQUEST_TIMEOUT_MS = 1000
 HISTORY_EVICTIONS = 1024
@@ -191,8 +192,10 @@ class Evictor:
             freed.known_bytes[requester] = known_bytes + deducted
             wanted_bytes -= deducted
         is_reduced = wanted_bytes < request.size_bytes
-        sizes = {}
+        sizes, frozen = {}, self.candidates.frozen_slots()
         for db_key in request.keys:
+            if frozen and key_slot(db_key[1]) in frozen:
+                continue
             if db_key not in self.taken and (size := self.size_of(db_key)):
                 if is_reduced and 2 * wanted_bytes < size:  # rounded, since replicas estimate sizes differently
                     break

@@ -2,7 +2,7 @@
 
 As in Redis, `maxmemory-samples` keys are sampled per eviction, and the best unused ones stay in a pool. `volatile-ttl`
 needs no sampling, because deadlines are sorted. Ranks are comparable between the shards of a node; the lowest is
-evicted first. Duplicates made by a migration (`duplicate_keys`) are never candidates.
+evicted first. Duplicates made by a migration (`duplicate_keys`) and keys in frozen slots are never candidates.
 """
 
 from __future__ import annotations
@@ -66,17 +66,24 @@ class EvictionCandidates:
         shard = self._shard
         return shard.keyspace.hidden() if shard.group in self._duplicates.bytes_by_shard else frozenset()
 
+    def frozen_slots(self) -> frozenset[int]:
+        """The slots that are being handed over. Their keys could survive an eviction, at the destination."""
+        ownership = self._shard.keyspace.ownership
+        return self._shard.closed or (frozenset() if ownership is None else ownership.sealed)
+
     def age(self) -> None:
         """Bring the next sample closer, so that an unlucky pool cannot protect its shard for long."""
         self._until_sample -= 1
 
     def ranked(self, taken: Collection[DbKey]) -> Iterator[tuple[DbKey, int]]:
         """Yield candidates and their ranks, best first. The caller adds each to `taken` before it asks for the next."""
-        duplicates = self.duplicate_slots()
+        exempt = self.duplicate_slots()
+        if frozen := self.frozen_slots():
+            exempt |= frozen
         is_by_deadline = self._node.settings.maxmemory_policy == "volatile-ttl"
         skips_left = MAX_SKIPPED_KEYS
-        for db_key, rank in self._by_deadline() if is_by_deadline else self._by_sampling(taken, duplicates):
-            if duplicates and key_slot(db_key[1]) in duplicates:
+        for db_key, rank in self._by_deadline() if is_by_deadline else self._by_sampling(taken, exempt):
+            if exempt and key_slot(db_key[1]) in exempt:
                 skips_left -= 1
                 if not skips_left:
                     return
@@ -90,11 +97,11 @@ class EvictionCandidates:
         databases = self._shard.keyspace.databases
         yield from merge(*[deadlines(*each) for each in databases.items() if each[1].deadlines], key=itemgetter(1))
 
-    def _by_sampling(self, taken: Collection[DbKey], duplicates: frozenset[int]) -> Iterator[tuple[DbKey, int]]:
+    def _by_sampling(self, taken: Collection[DbKey], exempt: frozenset[int]) -> Iterator[tuple[DbKey, int]]:
         fresh: Collection[DbKey] = ()
         while True:
             if self._until_sample <= 0 or not self._pool:
-                fresh = self._sample(taken, duplicates)
+                fresh = self._sample(taken, exempt)
                 if not self._pool:
                     return
             db_key, rank = self._pool[-1]
@@ -111,7 +118,7 @@ class EvictionCandidates:
             return False
         return self._ranks(database, [key])[0] <= rank
 
-    def _sample(self, taken: Collection[DbKey], duplicates: frozenset[int]) -> Collection[DbKey]:
+    def _sample(self, taken: Collection[DbKey], exempt: frozenset[int]) -> Collection[DbKey]:
         """Add a sample of each database to the pool, and return the sampled keys."""
         self._accesses.refresh()
         sample: dict[DbKey, int] = {}
@@ -119,8 +126,8 @@ class EvictionCandidates:
         databases = [each for each in self._shard.keyspace.databases.items() if self._count_in(each[1])]
         for number, database in databases:
             keys = self._draw(database, min(wanted, 2 * self._count_in(database)))
-            if duplicates:
-                keys = [key for key in keys if key_slot(key) not in duplicates]
+            if exempt:
+                keys = [key for key in keys if key_slot(key) not in exempt]
             sample.update(zip(zip(repeat(number), keys), self._ranks(database, keys), strict=True))
         candidates = [each for each in (dict(self._pool) | sample).items() if each[0] not in taken]
         if len(databases) > 1:

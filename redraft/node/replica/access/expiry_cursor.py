@@ -1,0 +1,45 @@
+"""Lets active expiry pass the expired keys of hidden slots, which stay in the expiry index until a migration ends.
+
+Only the leader has cursors. It logs their positions with each cycle, so a cycle's work is bounded however many keys are
+hidden. A hash that is renamed or copied with already expired fields may land behind a cursor; those fields are removed
+once the hidden slots change.
+"""
+
+from __future__ import annotations
+
+from itertools import chain, islice
+
+from redraft.keyspace.database import Database
+from redraft.keyspace.deadlines import Deadlines
+from redraft.keyspace.expiry_index import Position
+from redraft.slots import key_slot
+
+
+class ExpiryCursor:
+    """The positions in one database before which all keys, and all hashes with field TTLs, are in `hidden`."""
+
+    def __init__(self, database: Database, hidden: frozenset[int]) -> None:
+        self.database, self.hidden = database, hidden
+        self.first_key: Position = 0, b""
+        self.first_hash: Position = 0, b""
+
+    def advance(self, applied_ms: int, limit: int) -> None:
+        """Pass up to `limit` hidden keys. Later entries set only deadlines after `applied_ms`, the replicated time."""
+        self.first_key = self._after_hidden(self.database.deadlines, self.first_key, applied_ms, limit)
+        self.first_hash = self._after_hidden(self.database.field_deadlines.firsts, self.first_hash, applied_ms, limit)
+
+    def _after_hidden(self, deadlines: Deadlines, position: Position, applied_ms: int, limit: int) -> Position:
+        for key in islice(deadlines.index.due(applied_ms, position), limit):
+            if key_slot(key) not in self.hidden:
+                break
+            position = deadlines.get(key, 0), key + b"\0"
+        return position
+
+    def has_due(self, now_ms: int) -> bool:
+        """Whether a key or field beyond the positions has expired."""
+        keys, hashes = self.database.expiry_index, self.database.field_deadlines.firsts.index
+        return next(chain(keys.due(now_ms, self.first_key), hashes.due(now_ms, self.first_hash)), None) is not None
+
+    def arguments(self) -> list[bytes]:
+        """The positions as REDRAFT REAP-FROM takes them."""
+        return [word for time_ms, key in (self.first_key, self.first_hash) for word in (b"%d" % time_ms, key)]
