@@ -248,6 +248,4 @@ class Context:
 
     def delete(self, key: bytes) -> bool:
         """Delete a key and return whether it existed. An expired key is deleted but counts as missing."""
-        existed = self.db.exists(key, self.now_ms)
-        self.db.delete(key)
-        return existed
+        return not self.db.delete_if_expired(key, self.now_ms) and self.db.delete(key)
