@@ -81,7 +81,7 @@ def test_an_expiry_at_any_step_is_reported_once(fleet: Fleet, step: str, fault: 
     with pytest.MonkeyPatch.context() as patch:
         pause_moves(patch)
         if fault == "cancel":
-            fleet[CONFIG].node.proposals.propose(CancelMove(1), lambda _: None)
+            fleet[CONFIG].node.network.proposals.propose(CancelMove(1), lambda _: None)
         fleet.pass_time(TTL_MS + RAFT_TICK_MS)
     if isinstance(fault, int):
         fleet.kill(fault)
