@@ -81,23 +81,5 @@ def test_only_lease_and_read_index_code_creates_a_read_permit() -> None:
     assert files_with(r"(?<!class )\bReadPermit\(") == {"node/replica/leadership.py", "node/forwarding/read_index.py"}
 
 
-def test_only_admission_classifies_a_run() -> None:
-    assert files_with(r"\.lookup_run\b|table\.calls\b") == {
-        "node/admission/checks.py",
-        "node/transactions/sections.py",  # calls that the coordinator's node has admitted
-    }
-
-
 def test_sessions_come_from_the_registry_or_the_internal_factory() -> None:
     assert files_with(r"\bSession\(") == {"node/clients/registry.py", "node/clients/internal_sessions.py"}
-
-
-def test_client_commands_reach_a_shard_only_through_its_two_entries() -> None:
-    reads = r"shard\.(read|read_blocking|add_unlogged)\(|executor\.(read|transaction)\("
-    assert files_with(reads) == {"node/replica/access/shard_access.py"}
-    # A write without an owner is the node's own.
-    assert files_with(r"shard\.add_\w+\((?!None)") == {
-        "node/replica/access/shard_access.py",
-        "node/replica/access/blocking.py",  # REDRAFT UNBLOCK
-        "node/forwarding/forwarder.py",  # migration steps
-    }

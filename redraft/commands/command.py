@@ -224,6 +224,8 @@ class Command:
     subcommands: dict[bytes, Command] = field(default_factory=dict)
     growth: Growth | None = None
     """Set for writes whose size is not bounded by their request."""
+    looked_up: Callable[[list[bytes]], list[bytes]] = field(default=lambda _: [], repr=False)
+    """Returns the keys of a call that count as keyspace hits or misses (`commands.key_uses`)."""
     keeps_reply: bool = field(init=False)
     """Whether the reply is exempt from the reply limit: it is for a node, or is the only copy of removed data."""
     kind: Kind = field(init=False)
@@ -263,7 +265,7 @@ class Command:
     calls: int = 0
     """The number of client calls executed on this node. `nanoseconds` is their total duration."""
     forwarded_calls: int = 0
-    """The number of calls from this node's clients that another node executed, and of scripts' unlogged calls."""
+    """Added to `calls` in reports: forwarded, coordinated and scripts' unlogged calls, less the parts of calls."""
     nanoseconds: int = 0
     latency_buckets: list[int] = field(default_factory=lambda: [0] * LATENCY_BUCKETS, repr=False)
     """Latency histogram: bucket b counts durations in [2**(b-1), 2**b) ns. Calls in a run count at the run's mean."""
@@ -294,7 +296,9 @@ class Command:
         else:
             self.kind = Kind.SESSION
         one_key = self.first_key > 0 and self.first_key == self.last_key and self.find_keys is None
-        self.reply_implies_hit = one_key and self.kind is Kind.DATA_READ and OPAQUE_REPLY not in self.traits
+        self.reply_implies_hit = (
+            one_key and self.kind is Kind.DATA_READ and not (OPAQUE_REPLY in self.traits or self.internal)
+        )
         self.null_is_miss = self.reply_implies_hit and NULL_IS_MISS in self.traits
         reads = MISSES in self.traits or any({"RO", "variable_flags"} & {*access.flags} for access in self.accesses())
         self.counts_lookups = self.kind is Kind.DATA_WRITE and reads

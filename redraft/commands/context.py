@@ -23,6 +23,7 @@ from typing import Any, TypeVar
 from redraft.commands import errors
 from redraft.commands.access_recorder import AccessRecorder
 from redraft.commands.events import Call
+from redraft.commands.tally import Tally
 from redraft.errors import CommandError
 from redraft.keyspace.database import Database
 from redraft.keyspace.key_cursors import KeyCursors
@@ -48,7 +49,6 @@ class Context:
         "accesses",
         "call",
         "clock_ms",
-        "count_lookups",
         "database",
         "db",
         "extends_replies",
@@ -64,6 +64,7 @@ class Context:
         "seed",
         "served",
         "serving",
+        "tally",
         "waiter_began_ms",
         "waiter_token",
         "writes",
@@ -108,8 +109,8 @@ class Context:
         """This node's key-ordered scans; only reads have them."""
         self.accesses = AccessRecorder()
         """This replica's record of key accesses. Replicated state must not depend on it."""
-        self.count_lookups: Callable[[int, int], None] = lambda hits, misses: None
-        """Adds lookups of keys that a call does not name to this node's statistics."""
+        self.tally = Tally()
+        """Where lookups are counted. A handler adds only those of keys that the call does not name."""
         self.call: Call | None = None
         """Lets the current command emit keyspace events beyond its declared ones. None if events are not needed."""
         self.served: list[tuple[int, Any]] = []

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from redraft.commands.command import Command, Kind
 from redraft.commands.conditions import CONDITIONS, set_options
-from redraft.commands.traits import MISSES
+from redraft.commands.traits import BLOCKS_BY_OPTION, MISSES, NO_LOOKUP
 from redraft.errors import CommandError
 
 Finder = Callable[[list[bytes]], list[bytes]]
@@ -40,7 +40,7 @@ def uses(declared: Command, words: list[bytes]) -> list[list[str]]:
 def maybe_finder(command: Command) -> Finder | None:
     """A function that returns the keys that a call looks up for reading, or None if the command has none."""
     accesses = command.accesses()
-    if not accesses:
+    if not accesses or command.internal or command.has_inner_calls or NO_LOOKUP in command.traits:
         return None
     looks = MISSES in command.traits
     if command.name == "set":
@@ -71,4 +71,5 @@ def maybe_finder(command: Command) -> Finder | None:
             return []
         return [argv[at] for number, at in enumerate(positions) if (others if number else first)]
 
-    return find
+    # Redis looks up a stream to resolve its ID, and again to read it.
+    return (lambda argv: find(argv) * 2) if BLOCKS_BY_OPTION in command.traits else find

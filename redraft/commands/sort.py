@@ -213,7 +213,7 @@ def _sorted(context: Context, argv: list[bytes], *, may_store: bool) -> Any:
         )
         found = collect(context.replies, values) if request.target is None else list(values)
     context.accesses.note_reads(context, list(request.accessed))
-    context.count_lookups(request.hits, request.misses)
+    context.tally.add_lookups(request.hits, request.misses)
     if request.target is None:
         return found
     context.delete(request.target)

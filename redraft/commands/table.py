@@ -20,6 +20,7 @@ from redraft.commands.command import (
 )
 from redraft.commands.events import EventRule
 from redraft.commands.joined import Joined
+from redraft.commands.key_uses import maybe_finder
 from redraft.commands.syntax import usage
 from redraft.commands.traits import FOR_CLIENTS
 from redraft.errors import CommandError, UserError
@@ -274,6 +275,7 @@ def command(
             deprecated, frozenset(traits.split()), joined, events, secrets, is_noop, may_cross_slots, blind_argc,
             in_script, footprint,
         )  # fmt: skip
+        declared.looked_up = maybe_finder(declared) or declared.looked_up
         parent, _, sub = full.partition("|")
         if sub:
             container_command = TABLE.find(parent.encode())

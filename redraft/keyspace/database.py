@@ -377,9 +377,9 @@ class Database:
         self.touch(key)
 
     def touch(self, key: bytes) -> None:
-        """Signal a key's watchers without changing its value or counting a change."""
-        if self.on_change is not None:
-            self.on_change(self, key, True)
+        """Signal a key's watchers without changing its value or counting a change. Speculation sees a write, so a
+        script's call is logged."""
+        self._before_change(key, notify=True)
 
     def replace_all(self, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
         """Set keys to strings in order and clear their TTLs. Twice as fast per key as `put`."""

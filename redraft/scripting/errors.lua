@@ -38,8 +38,7 @@ end
 -- Called every `private.INTERVAL` instructions.
 function private.hook()
   if not stopped then
-    local text, kind = private.flush_blind_writes()
-    if not kind then text, kind = private.step(private.invocation) end
+    local text, kind = private.step(private.invocation)
     if kind then stopped = text end
   end
   if stopped and is_in_script() then error(stopped, 0) end

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import Any, Protocol
 
 from redraft.errors import CommandError
@@ -27,13 +26,6 @@ class Host(Protocol):
 
         Errors are raised or returned as CommandError, with Redis's text for scripts ("ERR Unknown Redis command called
         from script").
-        """
-
-    def apply_blind_writes(self, position: int, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
-        """Execute buffered blind writes: the command `Series.blind` for each key and value.
-
-        Each write was the first host call of a later invocation in the series. The last of these invocations is at
-        `position` and may still be running; the others have finished.
         """
 
     def may_call(self, argv: list[bytes]) -> bool:
@@ -65,9 +57,6 @@ class LoadingHost:
 
     def call(self, argv: list[bytes]) -> Any:
         raise CommandError("ERR redis.call can only be called inside a script invocation")
-
-    def apply_blind_writes(self, position: int, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
-        pass
 
     def may_call(self, argv: list[bytes]) -> bool:
         return False

@@ -8,7 +8,6 @@ local byte, sub = string.byte, string.sub
 -- Type tags that the host returns with any text other than a bulk string reply.
 local STATUS, ERROR, OWN_ERROR, STOP = 1, 2, 3, private.STOP
 local MANY = 50 -- from this count, arguments are passed to Python as one string plus their lengths
-local MAX_BLIND_BYTES = 4096 -- a larger write goes to the host, which may refuse it for lack of memory
 
 local redis = private.add('redis', {
   LOG_DEBUG = 0, LOG_VERBOSE = 1, LOG_NOTICE = 2, LOG_WARNING = 3,
@@ -57,27 +56,14 @@ local function answer(raises, value, kind)
   return err
 end
 
--- Delivers buffered blind writes before any other host call.
-local function before_host_call()
-  private.last_caller = private.invocation
-  answer(true, private.flush_blind_writes())
-end
-
 -- Most commands have two to four string arguments, which are passed directly to the host.
 local function caller(raises)
-  local call, call_many, keep = host.call, host.call_many, private.keep
+  local call, call_many = host.call, host.call_many
   return function(...)
     local count, a, b, c, d = select('#', ...), ...
-    local place, blind = private.invocation, private.blind
-    if blind and blind[a] and count == 3 and place > private.last_caller and type(b) == 'string' and type(c) == 'string'
-      and #b + #c <= MAX_BLIND_BYTES then
-      keep(place, b, c)
-      return {ok = 'OK'}
-    end
-    if private.has_kept then before_host_call() else private.last_caller = place end
     if count < 5 and type(a) == 'string' and type(b) == 'string' and (count < 3 or type(c) == 'string')
       and (count < 4 or type(d) == 'string') then
-      a, b = call(place, ...)
+      a, b = call(private.invocation, ...)
     else
       a, b = ask(call, call_many, count, ...)
     end
@@ -90,7 +76,6 @@ end
 redis.call, redis.pcall = caller(true), caller(false)
 
 function redis.acl_check_cmd(...)
-  before_host_call()
   return answer(true, ask(host.may_call, host.may_call_many, select('#', ...), ...)) == 1
 end
 
@@ -137,7 +122,6 @@ function redis.setresp(...)
   if select('#', ...) ~= 1 then refuse('redis.setresp() requires one argument.') end
   local version = tonumber((...))
   if version ~= 2 and version ~= 3 then refuse('RESP version must be 2 or 3.') end
-  before_host_call()
   private.protocol = version
   answer(true, host.set_protocol(private.invocation, version))
 end

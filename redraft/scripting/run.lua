@@ -235,18 +235,13 @@ return {
     return whole(finished(xpcall(answer, explain)))
   end,
   -- Stops at the first failing call and returns its error. Also stops when memory exceeds `max_kb` or after `max_ns`.
-  run_series = function(sha, name, calls, key_count, width, max_kb, clock, max_ns, blind, ...)
+  run_series = function(sha, name, calls, key_count, width, max_kb, clock, max_ns, ...)
     private.begin()
-    private.begin_buffering(blind)
     parts, count, answers = {}, 0, {}
     local script, words = name and private.function_of(sha, name) or scripts[sha], {...}
     return finished(xpcall(function()
       return run_series(script, name, calls, key_count, width, max_kb, clock, max_ns, words)
     end, explain))
-  end,
-  end_series = function()
-    private.flush_blind_writes()
-    private.begin_buffering(nil)
   end,
   -- Returns the size of `parts`, the start time of the last invocation, and the result of each started invocation.
   answers = function()

@@ -33,7 +33,7 @@ from redraft.scripting.host import Host
 from redraft.scripting.replies import error_text, from_lua, from_series, integer, status, to_lua
 
 FILES = (
-    "blind", "errors", "sandbox", "patterns", "random", "bit", "floats", "cjson", "cmsgpack", "struct",
+    "errors", "sandbox", "patterns", "random", "bit", "floats", "cjson", "cmsgpack", "struct",
     "redis", "libraries", "run",
 )  # fmt: skip
 """The Lua modules of this package, in dependency order."""
@@ -82,8 +82,6 @@ class Series(msgspec.Struct, frozen=True):
     """The time budget. No further call starts once it is spent."""
     on_last_call: Callable[[int], None]
     """Called after the series with the start time of its last call."""
-    blind: bytes | None = None
-    """Lowercase name of the command that Lua may buffer as a blind write (`Host.apply_blind_writes`)."""
 
 
 class State:
@@ -110,8 +108,6 @@ class State:
         self._protocol = 2
         self._invocation = 1
         """The 1-based index in the series of the invocation last reported to the host."""
-        self._blind_words = 0
-        """The number of values in the blind write buffer already delivered to the host."""
         runtime = self._runtime = LuaRuntime(
             encoding=None,
             register_eval=False,
@@ -143,7 +139,6 @@ class State:
                 b"may_call_many": lambda invocation, words, sizes: self._may_call(
                     invocation, *_split_arguments(words, sizes)
                 ),
-                b"write_blindly": lambda start, *words: self._call_host(self._apply_blind_writes, start, words),
                 b"log": self._log,
                 b"find": lambda text, pattern, start: text.find(pattern, start),
                 b"set_repl": self._set_repl,
@@ -160,9 +155,7 @@ class State:
         self._compile, self._load, self._add, self._run, self._more, self._rest = (
             functions[name] for name in (b"compile", b"load", b"add", b"run", b"more", b"rest")
         )
-        self._run_series, self._end_series, self._answers = (
-            functions[name] for name in (b"run_series", b"end_series", b"answers")
-        )
+        self._run_series, self._answers = (functions[b"run_series"], functions[b"answers"])
         runtime.execute(b"local globals = _G for name in pairs(globals) do globals[name] = nil end")
         runtime.set_max_memory(memory_limit)
 
@@ -228,7 +221,7 @@ class State:
         Returns the results of the executed calls; the last may be a `Failed` or a host exception. Returns an empty list
         if there is too little memory for the arguments.
         """
-        calls, key_count, words, monotonic_ns, max_ns, on_last_call, blind = msgspec.structs.astuple(series)
+        calls, key_count, words, monotonic_ns, max_ns, on_last_call = msgspec.structs.astuple(series)
         max_bytes = self._used_bytes() + SERIES_BYTES
         if sum(map(len, words)) > SERIES_BYTES // 2 or max_bytes + HEADROOM_BYTES > self._half:
             return []
@@ -236,17 +229,14 @@ class State:
         self._collect_at = self._half
         try:
             failed = self._run_series(
-                sha, function, calls, key_count, len(words) // calls, max_bytes >> 10, monotonic_ns, max_ns, blind,
-                *words,
-            )  # fmt: skip
+                sha, function, calls, key_count, len(words) // calls, max_bytes >> 10, monotonic_ns, max_ns, *words
+            )
         except LuaMemoryError:
             self.exhausted = True
             failed = _FAILED, OUT_OF_MEMORY
         self._runtime.set_max_memory(0)  # completed calls need their replies even if memory ran out
         self._collect_at = 1 << 62  # a collection would restore the limit
-        if blind is not None:
-            self._end_series()
-        self._host, self._invocation, self._blind_words = None, 1, 0
+        self._host, self._invocation = None, 1
         count, began_ns, *results = self._answers()
         parts = self._all_parts([], count)
         self._runtime.set_max_memory(self._memory_limit)
@@ -283,7 +273,7 @@ class State:
     def close(self) -> None:
         """Free the Lua state, in time proportional to its size."""
         del self._runtime, self._used_bytes, self._compile, self._load, self._add, self._run, self._more, self._rest
-        del self._run_series, self._end_series, self._answers
+        del self._run_series, self._answers
 
     def _has_memory(self, size: int) -> bool:
         """Whether `size` more bytes may be passed to Lua. If not, the state is exhausted."""
@@ -338,14 +328,6 @@ class State:
             return _OK if reply is OK and self._has_memory(0) else self._for_lua(reply)
         except BaseException as error:  # noqa: BLE001 - raised again when Lua has returned
             return self._error_for_lua(error)
-
-    def _apply_blind_writes(self, start: int, words: tuple[Any, ...]) -> None:
-        """Deliver (invocation, key, value) triples from blind.lua. `start` is their offset in its buffer."""
-        assert self._host is not None
-        if words := words[self._blind_words - start :]:
-            self._blind_words += len(words)
-            self._invocation, self._protocol = words[-3], 2
-            self._host.apply_blind_writes(self._invocation - 1, words[1::3], words[2::3])
 
     def _switch_invocation(self, invocation: int) -> None:
         """Notify the host if the current invocation in the series has changed."""

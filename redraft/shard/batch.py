@@ -27,7 +27,6 @@ from redraft.keyspace.waiters import DbKey
 from redraft.levels import NEWEST
 from redraft.resp.reply import NIL_ARRAY
 from redraft.shard import entry
-from redraft.shard.duplicate_counts import DuplicateCounts
 from redraft.shard.mixed import Mixed
 
 NEVER_MS = 1 << 63
@@ -140,8 +139,6 @@ class Batch:
         "applied",
         "data",
         "database",
-        "defers_counts",
-        "duplicate_counts",
         "expected_bytes",
         "expiring",
         "fragments",
@@ -159,6 +156,7 @@ class Batch:
         "joins",
         "logged",
         "logged_bytes",
+        "on_executed",
         "owners",
         "relocates",
         "replies",
@@ -192,9 +190,8 @@ class Batch:
         """Whether to propose without waiting for more writes or for the in-flight entry."""
         self.is_exclusive = False
         """Whether the batch belongs to the holder of the shard's lock, which collects its `replies`."""
-        self.defers_counts = False
-        """Whether this node or a sibling process coordinates the batch and counts its commands (`deferred_counts`)."""
-        self.duplicate_counts: DuplicateCounts | None = None
+        self.on_executed: Callable[[list[Run], list[list[Reply]]], None] | None = None
+        """Called with the items and their replies."""
         self.replies: list[list[Reply]] | None = None
         self.is_abandoned = False
         """Whether this only stands for an entry in flight, which is applied from the log (`abandon_in_flight`)."""

@@ -6,12 +6,22 @@ made a single call of the same write command.
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sized
+from itertools import chain, groupby
+from operator import attrgetter
+
 import msgspec
 
-from redraft.commands.command import Command, Kind
+from redraft.commands.command import Command, Kind, Reply
+from redraft.commands.tally import Tally
+from redraft.resp.encoder import encode
 from redraft.shard import entry
+from redraft.shard.batch import Recipients
+from redraft.shard.executor import Executor
 
 WRITE = Kind.DATA_WRITE  # an enum member lookup costs as much as a call
+_COMMAND, _ARGV = attrgetter("command"), attrgetter("argv")
+_ROLE_AND_DATABASE = attrgetter("command.role", "database")
 
 
 class Effect(msgspec.Struct, gc=False):
@@ -29,6 +39,24 @@ class Part(msgspec.Struct, gc=False):
 
     effects: list[Effect]
     is_run: bool
+
+
+class ScriptRun(msgspec.Struct):
+    """The state of a run of scripts during speculation."""
+
+    database: int
+    waiters: Sized
+    """The blocked commands, which are served between scripts."""
+    first_ns: int
+    started_ns: int
+    """The most recent known start time of a call."""
+    recipients: Recipients
+    position: int = 0
+    """Index of the current call in the run."""
+    replies: list[Reply] = []
+    effects: list[list[Effect]] = []
+    tallies: dict[int, Tally] = {}
+    """By the position of their call."""
 
 
 def parts_of(scripts: list[list[Effect]]) -> list[Part]:
@@ -97,3 +125,54 @@ def _run(effects: list[Effect]) -> tuple[bytes, int]:
     if joined is not None and (call := joined.maybe_call(argvs)) is not None:
         return entry.pack(call), 1
     return b"".join(map(entry.pack, map(tuple, argvs))), len(argvs)
+
+
+class EffectApplier(msgspec.Struct):
+    """Applies committed effects on the node that speculated them, and accounts for their scripts."""
+
+    executor: Executor
+    answer: Callable[[Command, list[bytes]], Reply]
+    """Executes a node command."""
+    verifies_replies: bool
+
+    def apply_run(self, command: Command, argvs: list[list[bytes]], run: ScriptRun, parts: list[Part]) -> list[Reply]:
+        """Apply the effects of a run of scripts, and return its saved replies."""
+        executor, replies = self.executor, run.replies
+        executor.count_calls(command, argvs, replies, run.started_ns - run.first_ns)
+        for position, tally in run.tallies.items():
+            executor.publish(tally, replies[position])
+        if len(parts) > 1 and not executor.keyspace.waiters:  # nothing can run between two scripts
+            parts = [Part([*chain.from_iterable(run.effects)], is_run=False)]
+        for part in parts:
+            effects = part.effects
+            if part.is_run:
+                argvs = [effect.argv for effect in effects]
+                self._compare(effects, executor.write(None, effects[0].command, argvs, effects[0].database))
+            else:
+                executor.enter_transaction(inside=True)
+                self._apply(effects)
+                executor.enter_transaction(inside=False)
+        return replies
+
+    def apply_step(self, effects: list[Effect], count: Callable[[], Reply]) -> Reply:
+        """Apply the effects of a transaction's script. `count` accounts for it and returns its reply."""
+        reply = count()
+        self._apply(effects)
+        return reply
+
+    def _apply(self, effects: list[Effect]) -> None:
+        for (role, database), group in groupby(effects, _ROLE_AND_DATABASE):
+            some = [*group]
+            if role is not None:
+                self._compare(some, self.executor.execute([], [*map(_COMMAND, some)], [*map(_ARGV, some)], database))
+                continue
+            for effect in some:
+                if effect.command.kind is Kind.SESSION:
+                    self.answer(effect.command, effect.argv)
+                else:
+                    self._compare([effect], self.executor.write(None, effect.command, [effect.argv], database))
+
+    def _compare(self, effects: list[Effect], replies: list[Reply]) -> None:
+        if self.verifies_replies:
+            for effect, reply in zip(effects, replies, strict=True):
+                assert encode(reply, 3) == effect.reply, (effect, reply)

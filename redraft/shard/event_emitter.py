@@ -12,12 +12,12 @@ from typing import Any
 from redraft.commands.command import Command, Handler, Kind
 from redraft.commands.context import Context
 from redraft.commands.events import DELETED, Call, Event, emit
-from redraft.commands.key_uses import Finder, maybe_finder
 from redraft.commands.overwrite_events import with_overwrites
-from redraft.commands.traits import NO_KEYMISS
 from redraft.keyspace.database import Database
 from redraft.keyspace.keyspace import Keyspace
 from redraft.keyspace.ownership import Ownership
+from redraft.keyspace.waiters import DbKey
+from redraft.shard.invocation import missing_keys
 from redraft.slots import key_slot
 
 log = logging.getLogger("redraft.shard")
@@ -60,16 +60,15 @@ class EventEmitter:
         return found if found is not command.handler else None
 
     def _wrap(self, command: Command) -> Handler:
-        sees = self._on_misses is not None and NO_KEYMISS not in command.traits
-        handler, finds = command.handler, maybe_finder(command) if sees else None
+        handler = command.handler
         assert handler is not None
         if command.kind is Kind.DATA_READ:
-            return handler if finds is None else self._reading(handler, finds)
-        return self._writing(command, handler, finds or _none)
+            return handler if self._on_misses is None else self._reading(command, handler)
+        return self._writing(command, handler)
 
-    def _writing(self, command: Command, handler: Handler, finds: Finder) -> Handler:
+    def _writing(self, command: Command, handler: Handler) -> Handler:
         def execute(context: Context, argv: list[bytes]) -> Any:
-            missed = _missed(context, finds(argv))
+            missed = _miss_events(missing_keys(context, command, argv)) if self._on_misses else ()
             call = self._call = context.call = Call(self._keyspace, context.database, argv)
             self._now_ms, ownership = context.now_ms, self._keyspace.ownership
             try:
@@ -90,14 +89,18 @@ class EventEmitter:
     def _type_of(self, database: int, key: bytes) -> bytes | None:
         return self._keyspace.database(database).type_name(key, self._now_ms)
 
-    def _reading(self, handler: Handler, finds: Finder) -> Handler:
+    def _reading(self, command: Command, handler: Handler) -> Handler:
         def execute(context: Context, argv: list[bytes]) -> Any:
             reply = handler(context, argv)
-            if self._on_misses is not None and (missed := _missed(context, finds(argv))):
-                self._on_misses(missed)
+            self.emit_misses(missing_keys(context, command, argv))
             return reply
 
         return execute
+
+    def emit_misses(self, keys: list[DbKey]) -> None:
+        """Emit the `keymiss` events of calls that are not logged."""
+        if keys and self._on_misses is not None:
+            self._on_misses(_miss_events(keys))
 
     def _publish(self, events: list[Event], ownership: Ownership | None, listener: Listener | None) -> None:
         """Report events, except for keys that another shard owned when the command began: those were only copies."""
@@ -140,9 +143,5 @@ def _generate_events(command: Command, call: Call) -> None:
         log.exception("failed to generate keyspace events for %s with %d arguments", command.name, len(call.argv) - 1)
 
 
-def _missed(context: Context, keys: list[bytes]) -> list[Event]:
-    return [Event("m", b"keymiss", context.database, key) for key in keys if not context.exists(key)]
-
-
-def _none(argv: list[bytes]) -> list[bytes]:
-    return []
+def _miss_events(keys: list[DbKey]) -> list[Event]:
+    return [Event("m", b"keymiss", *db_key) for db_key in keys]

@@ -18,18 +18,19 @@ result depends only on the log. A placeholder is reported instead of retried (`c
 
 from __future__ import annotations
 
-import logging
 from collections import deque
 from collections.abc import Callable
 from functools import partial
+from itertools import compress, repeat
 from operator import length_hint
 from random import Random
 
 from redraft.commands import errors
-from redraft.commands.command import Basis, Command, Kind, Reply
+from redraft.commands.command import Basis, Command, Handler, Kind, Reply
 from redraft.commands.context import STILL_WAITING, Context
 from redraft.commands.reservations import Action, QueueScan, value_of_type
 from redraft.commands.table import CommandTable
+from redraft.commands.tally import Tally
 from redraft.commands.traits import NAMES_WAITER
 from redraft.errors import CommandError, StorageError
 from redraft.keyspace.cold.store import ColdReadError
@@ -37,27 +38,25 @@ from redraft.keyspace.keyspace import Keyspace
 from redraft.keyspace.waiters import Waiter
 from redraft.resp.budget import TOO_LARGE, TOO_LARGE_AFTER_WRITE, ReplyBudget, reply_bytes
 from redraft.resp.reply import OK, QUEUED
-from redraft.shard.batch import Batch, Recipients, Run, Transaction
+from redraft.shard.batch import Batch, Recipients, Run, Transaction, TransactionStep
 from redraft.shard.entry import EntryHeader, LoggedRun
 from redraft.shard.error_counts import ErrorCounts
 from redraft.shard.event_emitter import EventEmitter, Listener
+from redraft.shard.invocation import count_keys, count_read, count_run, error_reply, invoke
 from redraft.shard.key_recorder import KeyRecorder
-from redraft.shard.lookups import Lookups
 from redraft.shard.mixed import BEGIN, EXEC, MULTI, READ, UNLIMITED_NS, WRITE, Mixed
 from redraft.shard.read_clock import ReadClock
 from redraft.shard.slot_figures import SlotStats
 
-log = logging.getLogger("redraft.shard")
-
 SlowCallback = Callable[[object, Command, list[bytes], int], None]
 """(owner, command, argv, duration in ns), called for a command that took at least `slow_ns`."""
 
+_UNCOUNTED = Tally()
+"""Absorbs the lookups that handlers report for entries without a local client."""
 _MARKS = (MULTI, EXEC)
 _DATA_WRITE = Kind.DATA_WRITE
 RUN_NS = 1_000_000
 """If the threshold for slow commands is below this, commands are timed one by one and not run in bulk."""
-
-INTERNAL_ERROR = "ERR internal error: the command failed unexpectedly and was logged; nothing else is affected"
 
 
 class Executor:
@@ -72,20 +71,22 @@ class Executor:
         "accesses",
         "commands",
         "counts_calls",
+        "emits_misses",
         "errors",
         "event_emitter",
+        "exec_time_us",
         "followed",
         "has_grown",
         "key_recorder",
         "keyspace",
-        "lookups",
         "on_slow",
         "peak_bytes",
         "read_clock",
         "read_context",
+        "script_caller",
         "slots",
         "slow_ns",
-        "unbatched_run",
+        "tally",
         "write_context",
     )
 
@@ -106,8 +107,11 @@ class Executor:
         self.accesses = self.read_context.accesses = self.write_context.accesses
         self.event_emitter: EventEmitter | None = None
         """Emits keyspace events; None while they are disabled."""
-        self.unbatched_run: tuple[Recipients, list[Reply]] | None = None
-        """The owners and the replies so far of the run in progress, from which a read-only script learns its caller."""
+        self.emits_misses = False
+        self.script_caller: object = None
+        """The owner of the running read-only script."""
+        self.exec_time_us: int | None = None
+        """What TIME returns to the scripts of the running EXEC: 0 until one calls it, and None outside EXEC."""
         self.key_recorder: KeyRecorder | None = None
         """Records changed keys; None unless a node needs them."""
         self.slow_ns = 1 << 62
@@ -124,8 +128,8 @@ class Executor:
         """Approximate number of commands applied without a local client."""
         self.errors = ErrorCounts()
         """Error replies by code."""
-        self.lookups = Lookups(table)
-        self.read_context.count_lookups = self.write_context.count_lookups = self.lookups.add
+        self.tally = self.read_context.tally = self.write_context.tally
+        """The shard's keyspace hits and misses."""
         self.slots: SlotStats | None = None
         """Per-slot statistics; None if disabled."""
 
@@ -162,6 +166,7 @@ class Executor:
         if self.event_emitter is not None:
             self.event_emitter.leave()
         self.event_emitter = None if listener is None else EventEmitter(self.keyspace, listener, on_misses, overwrites)
+        self.emits_misses = on_misses is not None
 
     def limit_replies(self, budget: ReplyBudget) -> None:
         """Charge all replies to `budget` from now on."""
@@ -169,11 +174,26 @@ class Executor:
 
     def read(self, recipients: Recipients, command: Command, argvs: list[list[bytes]], database: int) -> list[Reply]:
         """Execute a run of reads now; an error is returned as its reply."""
-        context = self.read_context
-        replies = self._run(context, command, argvs, database, recipients)
-        if not command.reply_implies_hit or not all(replies):
-            self.lookups.count_run(command, argvs, replies, context.db, context.now_ms)
+        replies = self._run(self.read_context, command, argvs, database, recipients)
+        if command.reply_implies_hit and all(replies):
+            self.tally.hits += len(replies)
+        else:
+            count_run(self.read_context, command, argvs, replies)
         return replies
+
+    def try_read(self, command: Command, argv: list[bytes], database: int, tally: Tally) -> Reply:
+        """Execute a read that may be run again. The caller counts it and publishes `tally` if it is not."""
+        context = self.read_context
+        if database >= self.keyspace.limit:
+            return CommandError(errors.DB_INDEX_OUT_OF_RANGE)
+        context.select(database)
+        self.accesses.note(context, command, [argv], ())
+        self.commands += 1
+        context.tally = tally
+        try:
+            return invoke(context, command, argv)
+        finally:
+            context.tally = self.tally
 
     def write(self, owner: object, command: Command, argvs: list[list[bytes]], database: int) -> list[Reply]:
         """Execute a run of writes in the current entry. Errors are returned as replies."""
@@ -236,11 +256,9 @@ class Executor:
                 if cache.is_urgent:
                     cache.trim()
                 if command.counts_lookups and counts_calls:
-                    self.lookups.count_keys(command, [argv], context.db, context.now_ms)
+                    count_keys(context, command, argv)
                 try:
-                    handler = command.handler
-                    assert handler is not None
-                    reply = handler(context, argv)
+                    reply = command.handler(context, argv)  # type: ignore[misc]
                     if reply is not None and (kind := type(reply)) is not int and reply is not OK:
                         size = len(reply) if kind is bytes else reply_bytes(reply)
                         budget.unmetered_bytes -= size
@@ -254,8 +272,10 @@ class Executor:
                     owners = [(recipient_at(recipients, position), 1)] if has_exemptions else ()
                     accesses.note(context, command, [argv], owners)
                 if role is READ:
-                    if not (reply and command.reply_implies_hit):
-                        self.lookups.count_read(context, command, argv, reply)
+                    if reply and command.reply_implies_hit:
+                        self.tally.hits += 1
+                    else:
+                        count_read(context, command, argv, reply)
                 elif keyspace.waiters.by_token and not context.in_transaction:
                     self._serve()
                 self.commands += counts_calls
@@ -341,11 +361,13 @@ class Executor:
                 context.waiter_token = None
                 self.accesses.note(context, command, argvs, recipients)
                 return together
-        if command.counts_lookups and self.counts_calls:
-            self.lookups.count_keys(command, argvs, context.db, context.now_ms)
+        if command.counts_lookups and self.counts_calls and any(map(command.looked_up, argvs)):
+            handler = partial(_count_before, command, handler)
+        if command.has_inner_calls and not context.writes:
+            for argv in argvs:
+                replies.append(self._try_script(recipient_at(recipients, len(replies)), command, argv, database)())
+            return replies
         refusals: list[str] = []
-        if command.is_unbatched:
-            self.unbatched_run = recipients, replies
         for argv in argvs:
             try:
                 reply = handler(context, argv)
@@ -368,7 +390,6 @@ class Executor:
             started = ended
             if cache.is_urgent:
                 cache.trim()
-        self.unbatched_run = None
         if command.growth is not None and command.denies_oom and command.growth.basis is not Basis.RELOCATION:
             self.peak_bytes = max(self.peak_bytes, self.keyspace.memory_bytes())
             self.has_grown = True
@@ -390,9 +411,10 @@ class Executor:
 
     def limited(self, command: Command, owner: object, reply: Reply) -> Reply:
         """Charge a reply to its owner. Returns it, or an error if it exceeds the reply budget."""
-        if command.keeps_reply or self.read_context.replies.admits(owner, _size(command, reply)):
-            return reply
-        return self.failed(command, [], too_large(command))
+        return reply if self._fits(command, owner, reply) else self.failed(command, [], too_large(command))
+
+    def _fits(self, command: Command, owner: object, reply: Reply) -> bool:
+        return command.keeps_reply or self.read_context.replies.admits(owner, _size(command, reply))
 
     def _refuse(self, command: Command, argvs: list[list[bytes]]) -> list[Reply]:
         """Reject commands for a database beyond the replicated limit, sent by a node with different settings."""
@@ -403,16 +425,17 @@ class Executor:
         """Execute a batch with its entry's header and return the replies of each run."""
         self.begin(header)
         if self.read_context.clock_ms == header.time_ms:
-            return self._apply_items(batch.items)
+            return self.execute_items(batch.items)
         count, clock_ms = batch.items_at_entry_time(), self.read_context.clock_ms
         self.read_clock.set_clock(header.time_ms)
         try:
-            replies = self._apply_items(batch.items[:count])
+            replies = self.execute_items(batch.items[:count])
         finally:
             self.read_clock.set_clock(clock_ms)
-        return replies + self._apply_items(batch.items[count:])
+        return replies + self.execute_items(batch.items[count:])
 
-    def _apply_items(self, items: list[Run]) -> list[list[Reply]]:
+    def execute_items(self, items: list[Run]) -> list[list[Reply]]:
+        """Execute the items of a batch at the current time, and return the replies of each."""
         replies: list[list[Reply]] = []
         for command, argvs, database, recipients in items:
             if not isinstance(command, Command):
@@ -425,20 +448,23 @@ class Executor:
             elif command.kind is _DATA_WRITE:
                 replies.append(self._write(command, argvs, database, recipients))
             else:
-                context = self.read_context
-                replies.append(self._run(context, command, argvs, database, recipients))
-                self.lookups.count_run(command, argvs, replies[-1], context.db, context.now_ms)
+                replies.append(self.read(recipients, command, argvs, database))
         return replies
 
     def transaction(self, owner: object, transaction: Transaction) -> list[Reply]:
         """Execute a transaction and return the EXEC reply."""
         replies: list[Reply] = []
         self.enter_transaction(inside=True)
-        for command, argv, database, answer in transaction.steps:
-            if command is None:
-                replies.append(answer())
-            else:
-                replies += self._execute_as_run(owner, command, argv, database)
+        self.exec_time_us = 0
+        try:
+            steps = self._scripts_first(owner, transaction) if transaction.may_leave_shard else transaction.steps
+            for command, argv, database, answer in steps:
+                if command is None:
+                    replies.append(answer())
+                else:
+                    replies += self._execute_as_run(owner, command, argv, database)
+        finally:
+            self.exec_time_us = None
         self.enter_transaction(inside=False)
         return replies
 
@@ -451,7 +477,7 @@ class Executor:
 
     def apply_logged(self, header: EntryHeader, runs: list[LoggedRun]) -> None:
         """Apply an entry that has no local client, on a follower or during replay."""
-        self.counts_calls = False
+        self.counts_calls, self.write_context.tally = False, _UNCOUNTED
         self.begin(header)
         commands: list[Command] = []  # consecutive single writes, which execute as mixed calls
         calls: list[list[bytes]] = []
@@ -472,7 +498,7 @@ class Executor:
                 self.followed += len(argvs[0]) // 2  # an MSET stands for many SETs
         if commands:
             self.execute([], commands, calls, selected)
-        self.counts_calls = True
+        self.counts_calls, self.write_context.tally = True, self.tally
 
     def _apply_run(self, argvs: list[list[bytes]], database: int) -> None:
         if argvs[0] in _MARKS:
@@ -492,7 +518,7 @@ class Executor:
 
     def abort_entry(self) -> None:
         """Reset the execution state after an entry was interrupted."""
-        self.counts_calls = True
+        self.counts_calls, self.write_context.tally = True, self.tally
         self.write_context.in_transaction = self.read_context.in_transaction = False
 
     def _logged(self, argv: list[bytes]) -> Command:
@@ -507,6 +533,34 @@ class Executor:
         """Use this entry's timestamp, seed and feature level for the following commands."""
         self.write_context.begin(header.time_ms, header.seed, header.level)
         self.read_clock.set_state(header.time_ms)
+
+    # Scripts.
+
+    def _scripts_first(self, owner: object, transaction: Transaction) -> list[TransactionStep]:
+        """Run a read-only transaction's scripts ahead of its other steps, so that nothing has been counted if one
+        leaves the shard. Those of any other transaction were replaced during speculation."""
+        steps = [*transaction.steps]
+        for at, (command, argv, database, _) in enumerate(steps):
+            if command is not None and command.has_inner_calls:
+                steps[at] = TransactionStep(None, argv, database, self._try_script(owner, command, argv, database))
+        return steps
+
+    def _try_script(self, owner: object, command: Command, argv: list[bytes], database: int) -> Callable[[], Reply]:
+        """Run a read-only script. Returns a function that counts it and gives its reply. Raises LeftShard."""
+        self.script_caller, tally, started_ns = owner, self.new_tally(), self._monotonic_ns()
+        try:
+            reply = self.try_read(command, argv, database, tally)
+        finally:
+            self.script_caller = None
+        if not self._fits(command, owner, reply):
+            reply = too_large(command)
+        return partial(self.count_script, owner, command, argv, reply, self._monotonic_ns() - started_ns, tally)
+
+    def script_time_us(self, now_us: int) -> int:
+        """The TIME of a script that first asks at `now_us`. The scripts of one EXEC share theirs."""
+        if self.exec_time_us == 0:
+            self.exec_time_us = now_us
+        return self.exec_time_us or now_us
 
     # Blocked commands.
 
@@ -555,25 +609,68 @@ class Executor:
         finally:
             context.serving = None
 
-    def failed(self, command: Command, argv: list[bytes], error: Exception) -> CommandError:
-        """Convert a handler's exception into an error reply. Machine-dependent errors are re-raised."""
-        if not isinstance(error, CommandError):
-            if depends_on_machine(error):
-                raise error
-            log.error("the command %s with %d arguments failed", command.name, len(argv) - 1, exc_info=error)
-            error = CommandError(INTERNAL_ERROR)
-        if self.counts_calls:
-            self.count_failure(command, error)
-        return error.with_traceback(None)  # avoid a reference cycle through its frames
+    # Statistics.
 
-    def count_failure(self, command: Command, error: CommandError) -> None:
-        """Count an error reply in the command and error statistics."""
-        command.failed_calls += 1
-        self.errors.count(error.text)
+    def failed(self, command: Command, argv: list[bytes], error: Exception) -> CommandError:
+        """Like `error_reply`, but also count the error."""
+        reply = error_reply(command, argv, error)
+        if self.counts_calls:
+            command.failed_calls += 1
+            self.errors.count(reply.text)
+        return reply
+
+    def new_tally(self) -> Tally:
+        """A tally for calls that may be run again."""
+        return Tally([] if self.emits_misses else None)
+
+    def publish(self, tally: Tally, reply: Reply = None) -> None:
+        """Add a final run's tally to the statistics and emit its events. `reply` is that of its script."""
+        self.tally.hits += tally.hits
+        if tally.misses:
+            self.tally.misses += tally.misses
+            if tally.missed_keys and self.event_emitter is not None:
+                self.event_emitter.emit_misses(tally.missed_keys)
+        for command, calls in tally.calls.items():
+            command.forwarded_calls += calls
+        if tally.last_error:
+            for (failed, code, is_rejection), count in tally.errors.items():
+                self.errors.count(f"{code} ", count)
+                if failed is not None and is_rejection:
+                    failed.rejected_calls += count
+                elif failed is not None:
+                    failed.failed_calls += count
+            if isinstance(reply, CommandError) and reply.text.startswith(tally.last_error):
+                self.errors.count(reply.text, -1)  # it is also counted as the script's reply
+
+    def count_calls(self, command: Command, argvs: list[list[bytes]], replies: list[Reply], took_ns: int) -> None:
+        """Count and time a run of clients' calls that were executed by `invoke` or as scripts."""
+        command.calls += len(argvs)
+        command.nanoseconds += took_ns
+        command.latency_buckets[(took_ns // len(argvs)).bit_length()] += len(argvs)
+        for error in compress(replies, map(isinstance, replies, repeat(CommandError))):
+            self.failed(command, [], error)
+        if self.slots is not None:
+            self.slots.note(command, argvs, took_ns, replies)
+
+    def count_script(
+        self, owner: object, command: Command, argv: list[bytes], reply: Reply, took_ns: int, tally: Tally
+    ) -> Reply:
+        """Account for the final run of a single script, and return its reply."""
+        if self.counts_calls:
+            self.count_calls(command, [argv], [reply], took_ns)
+            self.publish(tally, reply)
+        if took_ns >= self.slow_ns and self.on_slow is not None:
+            self.on_slow(owner, command, argv, took_ns)
+        return reply
+
+
+def _count_before(command: Command, handler: Handler, context: Context, argv: list[bytes]) -> Reply:
+    count_keys(context, command, argv)
+    return handler(context, argv)
 
 
 def _size(command: Command, reply: Reply) -> int:
-    return reply_bytes(reply, is_regular=not command.is_speculative and command.group != "scripting")
+    return reply_bytes(reply, is_regular=not command.has_inner_calls)
 
 
 def _charge(budget: ReplyBudget, owner: object, command: Command, size: int) -> None:
@@ -585,11 +682,6 @@ def _charge(budget: ReplyBudget, owner: object, command: Command, size: int) -> 
 def too_large(command: Command) -> CommandError:
     """The error that replaces a reply which exceeds the reply budget."""
     return CommandError(TOO_LARGE_AFTER_WRITE if command.kind is Kind.DATA_WRITE else TOO_LARGE)
-
-
-def depends_on_machine(error: Exception) -> bool:
-    """Whether an error must stop the node because it may not occur on other replicas."""
-    return isinstance(error, (MemoryError, OSError, StorageError))
 
 
 def recipient_at(recipients: Recipients, position: int) -> object:

@@ -19,8 +19,8 @@ from contextlib import contextmanager
 
 from redraft.commands.command import Command
 from redraft.commands.context import Context
+from redraft.commands.footprint import footprint
 from redraft.commands.traits import WALKS_KEYS
-from redraft.errors import CommandError
 
 
 class ReadClock:
@@ -88,13 +88,9 @@ class ReadClock:
         if WALKS_KEYS in command.traits:
             return True
         for argv in argvs:
-            try:
-                positions = command.key_positions(argv)
-            except CommandError:
-                continue
-            for position in positions:
-                if context.now_ms < deadlines.get(argv[position], 0) <= context.clock_ms:
+            for _, key in footprint(command, argv, database).scopes if command.has_keys else ():
+                if key is None or context.now_ms < deadlines.get(key, 0) <= context.clock_ms:
                     return True
-                if fields.size and fields.expires_between(argv[position], context.now_ms, context.clock_ms):
+                if fields.size and fields.expires_between(key, context.now_ms, context.clock_ms):
                     return True
         return False

@@ -41,8 +41,11 @@ class ScriptContext(Protocol):
     def select(self, number: bytes) -> None:
         """Select the database for the following commands. Raises CommandError."""
 
-    def read(self, command: Command, argv: list[bytes], is_counted: bool = True) -> Reply:
-        """Execute a read and return its reply or error. `is_counted` refers to INFO commandstats."""
+    def type_of(self, key: bytes) -> bytes | None:
+        """The name of a key's type. This counts as neither a call nor a lookup."""
+
+    def read(self, command: Command, argv: list[bytes]) -> Reply:
+        """Execute a read and return its reply or error."""
 
     def write(self, command: Command, argv: list[bytes]) -> Reply:
         """Execute a write and return its reply or error."""

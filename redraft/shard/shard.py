@@ -46,7 +46,6 @@ from redraft.raft.messages import NON_MEMBER, ConfState, Entry, EntryKind
 from redraft.raft.ready import Ready
 from redraft.shard import entry
 from redraft.shard.batch import Batch, Recipients, Transaction
-from redraft.shard.deferred_counts import DeferredCounts
 from redraft.shard.executor import Executor
 from redraft.shard.mixed import Mixed
 from redraft.shard.speculation import SpeculationAbortedError, Speculator
@@ -549,11 +548,9 @@ class Shard:
 
     def _execute(self, batch: Batch, header: entry.EntryHeader) -> Outcome:
         self._writes_answered = batch.writes
-        if batch.defers_counts:
-            with DeferredCounts(self.executor, batch):
-                replies = self.executor.apply_batch(batch, header)
-        else:
-            replies = self.executor.apply_batch(batch, header)
+        replies = self.executor.apply_batch(batch, header)
+        if batch.on_executed is not None:
+            batch.on_executed(batch.items, replies)
         if batch.is_exclusive:
             batch.replies = replies
         batch.applied = True

@@ -11,7 +11,7 @@ consume the same random numbers in the same order. Reads have a separate generat
 consumes no randomness is not logged.
 
 The client gets the reply from the speculative run once the effects are applied. A batch whose scripts wrote nothing
-needs no entry.
+needs no entry. An effect is counted when it is applied, and the script's other calls (its `Tally`) at the same time.
 
 * A blind write (`Command.blind_argc`) has a known reply, so it runs speculatively only if something reads the keyspace
   afterwards. Trailing blind writes are neither executed nor undone.
@@ -28,21 +28,18 @@ This module knows nothing about Lua. A speculative command's handler receives th
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sized
+from collections.abc import Callable
 from copy import copy
 from functools import partial
-from itertools import groupby
-from operator import attrgetter
 from random import Random
 from typing import Any, Protocol
 
-import msgspec
-
 from redraft.commands import errors, parse
-from redraft.commands.command import Command, Kind, Reply
+from redraft.commands.command import Command, Reply
 from redraft.commands.context import Context
 from redraft.commands.script_state import find_receipt
 from redraft.commands.table import CommandTable
+from redraft.commands.tally import Tally
 from redraft.errors import CommandError
 from redraft.keyspace.keyspace import Keyspace
 from redraft.keyspace.undo_log import KeyspaceUndoLog
@@ -51,15 +48,15 @@ from redraft.resp.encoder import ENCODED_OK, encode
 from redraft.resp.reply import OK
 from redraft.shard import entry
 from redraft.shard.batch import ABORTED, Batch, EffectReplay, Recipients, Run, Transaction, TransactionStep
-from redraft.shard.effects import WRITE, Effect, Part, logged, parts_of
+from redraft.shard.effects import WRITE, Effect, EffectApplier, Part, ScriptRun, logged, parts_of
 from redraft.shard.executor import RUN_NS, Executor, recipient_at
+from redraft.shard.invocation import error_reply, invoke
 from redraft.shard.mixed import Mixed
 from redraft.shard.script_context import LeftShard
 from redraft.shard.speculation_meter import Quota, SpeculationMeter
 
 BULK = 100
 """Maximum calls passed to a bulk handler at once."""
-_ROLE_AND_DATABASE = attrgetter("command.role", "database")
 
 
 class SpeculationAbortedError(Exception):
@@ -109,21 +106,6 @@ def _no_owner() -> None:
     return None
 
 
-class _SpeculativeRun(msgspec.Struct):
-    """The state of a run of scripts during speculation."""
-
-    database: int
-    waiters: Sized
-    """The blocked commands, which are served between scripts."""
-    started_ns: int
-    """The most recent known start time of a call."""
-    recipients: Recipients
-    position: int = 0
-    """Index of the current call in the run."""
-    replies: list[Reply] = []
-    effects: list[list[Effect]] = []
-
-
 class Speculator:
     """Executes batches speculatively and serves as the context for script handlers."""
 
@@ -155,7 +137,10 @@ class Speculator:
         self._context.accesses = self._executor.read_context.accesses = apply_executor.accesses
         apply_executor.accesses.script_owner = self.script_owner
         self._undo: KeyspaceUndoLog
-        self._run: _SpeculativeRun
+        self._run: ScriptRun
+        self._applier: EffectApplier
+        self._reading = self._executor.read_context
+        """The context of scripts' reads. Its tally is the running script's."""
         self._effects: list[Effect] = []
         self._blind: list[Effect] = []
         """Blind writes that are not executed yet."""
@@ -172,10 +157,17 @@ class Speculator:
 
     def script_owner(self) -> object:
         """The owner of the script that is being speculated or executed as a read, if any."""
-        owner = self.current_owner()
-        if owner is None and (run := self._apply_executor.unbatched_run) is not None:
-            return recipient_at(run[0], len(run[1]))
-        return owner
+        return self.current_owner() or self._apply_executor.script_caller
+
+    def script_tally(self) -> Tally:
+        """The tally of that script."""
+        executor = self._executor if self._apply_executor.script_caller is None else self._apply_executor
+        return executor.read_context.tally
+
+    def new_tally(self) -> Tally:
+        """Start a tally for the following calls."""
+        tally = self._reading.tally = self._apply_executor.new_tally()
+        return tally
 
     def take_seed(self) -> int | None:
         """Return 32 bits of the entry's seed for its scripts, or None if already taken."""
@@ -189,6 +181,7 @@ class Speculator:
         later batch. Raises SpeculationAbortedError."""
         speculative = {each.item for each in batch.speculative}
         self.begin(batch, time_ms, seed, self.table.log_level)
+        self._applier = EffectApplier(self._apply_executor, self.services.answer, self.verifies_replies)
         try:
             for position in range(batch.speculative[-1].item + 1):
                 run = batch.items[position]
@@ -207,11 +200,7 @@ class Speculator:
                     elif command.kind is WRITE and not command.is_speculative:
                         parts = self._metered(command, batch, position)
                     else:
-                        scripts, replies = self._scripts(command, batch, position, is_preemptible=is_preemptible)
-                        parts = parts_of(scripts)
-                        if replies:  # otherwise all its calls were withdrawn
-                            repeat = partial(self._apply_parts, parts, replies)
-                            batch.items[position] = Run(EffectReplay(repeat), run.argvs, run.database, run.recipients)
+                        parts = self._scripts(command, batch, position, is_preemptible=is_preemptible)
                     self._parts[position] = parts
                 else:
                     self._execute_ordinary(run)
@@ -251,15 +240,15 @@ class Speculator:
 
     def seed_reads(self, seed: int) -> None:
         """Make random reads repeatable. Otherwise a script that acts on one would diverge from every probe."""
-        self._executor.read_context.begin_reads(Random(seed << 1 | 1))
+        self._reading.begin_reads(Random(seed << 1 | 1))
 
     def roll_back(self) -> None:
         """Undo everything since `begin`."""
         self._blind, self._spent_ns, self._uncharged_ns = [], {}, 0
         self._parts, self._effects, self._reports, self.current_owner = {}, [], [], _no_owner
         self._undo.undo()
-        self._context.served = []
-        self._context.in_transaction = self._executor.read_context.in_transaction = False
+        self._reading.tally, self._context.served = self._executor.tally, []
+        self._context.in_transaction = self._reading.in_transaction = False
 
     def next_transaction(self) -> list[Effect]:
         """Serve the commands that the writes so far unblock, and start a transaction. Returns the list that collects
@@ -272,7 +261,7 @@ class Speculator:
 
     def _execute_ordinary(self, run: Run) -> None:
         """Execute the writes of an item that is logged verbatim."""
-        command = run.command
+        command, self._reading.tally = run.command, self._executor.tally
         if isinstance(command, Transaction):
             self._executor.transaction(None, Transaction([step for step in command.steps if step.command]))
         elif isinstance(command, Mixed):
@@ -318,6 +307,7 @@ class Speculator:
         meter = copy(self._meter)
         owner, reported = batch.items[item].recipients[0][0], len(self._reports)
         self.current_owner = lambda: owner
+        self._apply_executor.exec_time_us = 0
         try:
             return [Part(self._transaction(transaction, owner), is_run=False)]
         except LeftShard:
@@ -330,6 +320,8 @@ class Speculator:
             self._meter = meter
             self._roll_back_to(batch, item)
             return self._refuse(batch, item, errors.exec_aborted_by(error))
+        finally:
+            self._apply_executor.exec_time_us = None
 
     def _charge_growth(self, command: Command, argv: list[bytes], database: int) -> None:
         if database < self.keyspace.limit:  # otherwise the write will fail
@@ -346,13 +338,11 @@ class Speculator:
         """Whether a watched key has expired or was modified earlier in the batch."""
         return transaction.until_ms <= time_ms or any(map(self._undo.has_touched, transaction.watched))
 
-    def _scripts(
-        self, command: Command, batch: Batch, item: int, *, is_preemptible: bool
-    ) -> tuple[list[list[Effect]], list[Reply]]:
-        """Execute a run of scripts and return each script's effects and reply."""
+    def _scripts(self, command: Command, batch: Batch, item: int, *, is_preemptible: bool) -> list[Part]:
+        """Execute a run of scripts and return the effects to log."""
         _, argvs, database, recipients = batch.items[item]
         first_ns = self._monotonic_ns()
-        run = self._run = _SpeculativeRun(database, self.keyspace.waiters.by_key, first_ns, recipients)
+        run = self._run = ScriptRun(database, self.keyspace.waiters.by_key, first_ns, first_ns, recipients)
         replies, budget = run.replies, self._context.replies
         self.current_owner = lambda: recipient_at(recipients, run.position)
         is_in_bulk = len(argvs) > 1 and command.run is not None and self._apply_executor.slow_ns >= RUN_NS
@@ -375,8 +365,8 @@ class Speculator:
             if type(reply) is LeftShard:
                 run.started_ns = now_ns
                 continue
-            if now_ns - run.started_ns >= self._apply_executor.slow_ns:
-                self._report_slow(recipient_at(recipients, last), command, argvs[last], now_ns - run.started_ns)
+            if now_ns - run.started_ns >= self._apply_executor.slow_ns and (on_slow := self._apply_executor.on_slow):
+                on_slow(recipient_at(recipients, last), command, argvs[last], now_ns - run.started_ns)
             run.started_ns = now_ns
             self._uncharged_ns += now_ns - began_ns
             if self._uncharged_ns >= RUN_NS and is_preemptible:
@@ -385,9 +375,11 @@ class Speculator:
             self.flush_blind_writes()
         self._executor.enter_transaction(inside=False)
         del self._run
-        if argvs:
-            self._count(command, argvs, replies, run.started_ns - first_ns)
-        return run.effects, replies
+        parts = parts_of(run.effects)
+        if replies:  # otherwise all its calls were withdrawn
+            repeat = partial(self._applier.apply_run, command, argvs, run, parts)
+            batch.items[item] = Run(EffectReplay(repeat), argvs, database, recipients)
+        return parts
 
     def _attempt_one(self, command: Command, argv: list[bytes]) -> list[Reply]:
         try:
@@ -399,6 +391,7 @@ class Speculator:
         """Undo the current call of a run, which has left the shard, and pass it to the node."""
         run = self._run
         self._reports = [each for each in self._reports if each[0] is not self._effects]
+        del run.tallies[run.position]
         if run.effects.pop():
             self._parts[item] = parts_of(run.effects)
             self._roll_back_to(batch, item + 1)
@@ -421,11 +414,11 @@ class Speculator:
             replies = command.run(self, argvs) if len(argvs) > 1 else None
         except Exception as error:  # noqa: BLE001 - see the module `shard.executor`
             begun = self._run.position + 1 - len(self._run.replies)  # never rerun a call that had effects
-            return [self._executor.failed(command, argvs[0], error)] * begun
+            return [error_reply(command, argvs[0], error)] * begun
         if replies and isinstance(replies[-1], BaseException) and type(replies[-1]) is not LeftShard:
             if not isinstance(replies[-1], Exception):
                 raise replies[-1]
-            replies[-1] = self._executor.failed(command, argvs[len(replies) - 1], replies[-1])
+            replies[-1] = error_reply(command, argvs[len(replies) - 1], replies[-1])
         return replies
 
     def begin_call(self, position: int) -> None:
@@ -441,6 +434,7 @@ class Speculator:
         self.database = run.database
         self._effects = []
         run.effects.append(self._effects)
+        run.tallies[run.position] = self._reading.tally = self._apply_executor.new_tally()
 
     def run_position(self) -> tuple[Recipients, int]:
         """The owners of the current run of scripts, and the index of the current call in it."""
@@ -454,22 +448,6 @@ class Speculator:
         """Record when a bulk handler's last call began. It starts no call after `RUN_NS`, so only the last can be
         slow."""
         self._run.started_ns = began_ns
-
-    def _report_slow(self, owner: object, command: Command, argv: list[bytes], took_ns: int) -> None:
-        if self._apply_executor.on_slow is not None:
-            self._apply_executor.on_slow(owner, command, argv, took_ns)
-
-    def _count(self, command: Command, argvs: list[list[bytes]], replies: list[Reply], took_ns: int) -> None:
-        """Update command statistics for scripts here, since only their effects run after commit."""
-        calls = len(argvs)
-        command.calls += calls
-        command.nanoseconds += took_ns
-        command.latency_buckets[(took_ns // calls).bit_length()] += calls
-        for reply in replies:
-            if isinstance(reply, CommandError):
-                self._apply_executor.count_failure(command, reply)
-        if self._apply_executor.slots is not None:
-            self._apply_executor.slots.note(command, argvs, took_ns, replies)
 
     def _transaction(self, transaction: Transaction, owner: object) -> list[Effect]:
         """Speculate a transaction, replace its script steps with their effects, and return all its writes."""
@@ -487,59 +465,17 @@ class Speculator:
                 continue
             self._effects = []
             self.database = database
-            started_ns = self._monotonic_ns()
+            tally, started_ns = self.new_tally(), self._monotonic_ns()
             reply = executor.limited(command, owner, self.attempt(command, argv))
             self.flush_blind_writes()
             took_ns = self._monotonic_ns() - started_ns
-            if took_ns >= self._apply_executor.slow_ns:
-                self._report_slow(owner, command, argv, took_ns)
-            self._count(command, [argv], [reply], took_ns)
+            count = partial(self._apply_executor.count_script, owner, command, argv, reply, took_ns, tally)
             effects += self._effects
-            answer = partial(self._apply_effects, self._effects, reply)
+            answer = partial(self._applier.apply_step, self._effects, count)
             steps[position] = TransactionStep(None, argv, database, answer)
         executor.enter_transaction(inside=False)
         transaction.steps[:] = steps
         return effects
-
-    # Applying effects after commit.
-
-    def _apply_parts(self, parts: list[Part], replies: list[Reply]) -> list[Reply]:
-        """Apply committed script effects and return the scripts' saved replies."""
-        apply_executor = self._apply_executor
-        if len(parts) > 1 and not apply_executor.keyspace.waiters:  # nothing can run between two scripts
-            parts = [Part([effect for part in parts for effect in part.effects], is_run=False)]
-        for part in parts:
-            effects = part.effects
-            if part.is_run:
-                argvs = [effect.argv for effect in effects]
-                answers = apply_executor.write(None, effects[0].command, argvs, effects[0].database)
-                self._compare(effects, answers)
-            else:
-                apply_executor.enter_transaction(inside=True)
-                self._apply_effects(effects, None)
-                apply_executor.enter_transaction(inside=False)
-        return replies
-
-    def _apply_effects(self, effects: list[Effect], reply: Reply) -> Reply:
-        """Apply committed effects inside a transaction, and return `reply`."""
-        executor = self._apply_executor
-        for (role, database), group in groupby(effects, _ROLE_AND_DATABASE):
-            some = [*group]
-            if role is not None:
-                commands, argvs = [each.command for each in some], [each.argv for each in some]
-                self._compare(some, executor.execute([], commands, argvs, database))
-                continue
-            for effect in some:
-                if effect.command.kind is Kind.SESSION:
-                    self.services.answer(effect.command, effect.argv)
-                else:
-                    self._compare([effect], executor.write(None, effect.command, [effect.argv], database))
-        return reply
-
-    def _compare(self, effects: list[Effect], replies: list[Reply]) -> None:
-        if self.verifies_replies:
-            for effect, reply in zip(effects, replies, strict=True):
-                assert encode(reply, 3) == effect.reply, (effect, reply)
 
     # `script_context.ScriptContext`.
 
@@ -583,14 +519,13 @@ class Speculator:
 
     def attempt(self, command: Command, argv: list[bytes]) -> Reply:
         """Execute a speculative command or a read-only script, and return its reply or error."""
-        assert command.handler is not None
         try:
             if command.is_speculative:
-                return command.handler(self, argv)
-            self._executor.read_context.select(self.database)
-            return command.handler(self._executor.read_context, argv)
+                return command.handler(self, argv)  # type: ignore[misc]
+            self._reading.select(self.database)
+            return invoke(self._reading, command, argv)
         except Exception as error:  # noqa: BLE001 - see the module `shard.executor`
-            return self._executor.failed(command, argv, error)
+            return error_reply(command, argv, error)
 
     def storable(self, command: Command, reply: Reply) -> Reply:
         """The reply of a write that is to be logged and stored in both protocols, or an error if that does not fit."""
@@ -606,25 +541,21 @@ class Speculator:
         self._meter.charge_effect(command, argv)
         self._effects.append(Effect(command, argv, self.database))
 
-    def read(self, command: Command, argv: list[bytes], is_counted: bool = True) -> Reply:
+    def type_of(self, key: bytes) -> bytes | None:
+        """The name of a key's type."""
+        self.flush_blind_writes()
+        return self.keyspace.database(self.database).type_name(key, self.time_ms)
+
+    def read(self, command: Command, argv: list[bytes]) -> Reply:
         """Execute a script's read and return its reply or error. The caller has checked the arity."""
-        command.forwarded_calls += is_counted
         if self._blind:
             self.flush_blind_writes()
-        context = self._executor.read_context
+        context = self._reading
         context.select(self.database)
-        if context.db.cache.is_urgent:
-            context.db.cache.trim()
-        try:
-            reply = command.handler(context, argv)  # type: ignore[misc]
-        except Exception as error:  # noqa: BLE001 - see the module `shard.executor`
-            command.failed_calls += is_counted
-            return self._executor.failed(command, argv, error)
-        self._apply_executor.lookups.count_script_read(context, command, argv, reply)
         context.accesses.note_script_call(context, command, argv)
-        return reply
+        return context.tally.add_call(command, invoke(context, command, argv))
 
-    def write(self, command: Command, argv: list[bytes], is_counted: bool = True) -> Reply:
+    def write(self, command: Command, argv: list[bytes]) -> Reply:
         """Execute a script's write and return its reply or error. The caller has checked the arity."""
         if self._blind:
             self.flush_blind_writes()
@@ -639,21 +570,20 @@ class Speculator:
                 self._meter.charge_growth(context, command, argv)
         except CommandError as refusal:
             self._meter.refund_effect(size)
-            return refusal.with_traceback(None)  # never an effect: a replica would execute it
-        try:
-            reply = command.handler(context, argv)  # type: ignore[misc]
-        except Exception as error:  # noqa: BLE001 - see the module `shard.executor`
-            reply = self._executor.failed(command, argv, error)
+            return self._reading.tally.add_error(command, refusal.with_traceback(None))
+        if command.counts_lookups:
+            context.tally = self._apply_executor.new_tally()
+        reply = invoke(context, command, argv)
         if touches != undo.touches or draws != context.draws or was_reshaped or undo.is_reshaped:
-            answer = encode(reply, 3) if self.verifies_replies else b""
-            self._effects.append(Effect(command, argv, database, answer))
-        else:
-            self._meter.refund_effect(size)
-            if is_counted:  # an effect is counted when it is applied
-                command.forwarded_calls += 1
-                command.failed_calls += isinstance(reply, CommandError)
-            context.accesses.note_script_call(context, command, argv)
-        return reply
+            self._effects.append(Effect(command, argv, database, encode(reply, 3) if self.verifies_replies else b""))
+            if isinstance(reply, CommandError):
+                self._reading.tally.last_error = reply.text
+            return reply
+        self._meter.refund_effect(size)
+        context.accesses.note_script_call(context, command, argv)
+        if command.counts_lookups:
+            self._reading.tally.add_lookups(*context.tally.lookups())
+        return self._reading.tally.add_call(command, reply)
 
     def apply_blind_writes(self, command: Command, argv: list[bytes]) -> Reply:
         """As `write`, for a blind write. Raises CommandError if it does not fit in memory."""
@@ -663,18 +593,9 @@ class Speculator:
         self._blind.append(effect)
         return OK
 
-    def write_each_blindly(self, command: Command, argvs: list[list[bytes]]) -> None:
-        """Record one blind write for each of several consecutive calls. The last belongs to the current call; each
-        other is the only effect of an earlier call."""
-        database = self.database
-        effects = [Effect(command, argv, database, ENCODED_OK) for argv in argvs]
-        self._blind += effects
-        self._effects.append(effects.pop())
-        self._run.effects[-1:-1] = [[effect] for effect in effects]
-
     def flush_blind_writes(self) -> None:
         """Execute the pending blind writes before the keyspace is read."""
         for effect in self._blind:
             self._context.select(effect.database)
-            effect.command.handler(self._context, effect.argv)  # type: ignore[misc]
+            invoke(self._context, effect.command, effect.argv)
         self._blind.clear()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from redraft.commands import errors
 from redraft.commands.command import Kind, Reply
+from redraft.commands.tally import Lookups
 from redraft.errors import CommandError
 from redraft.keyspace.cold.lost_values import RETRY
 from redraft.shard.batch import Batch
@@ -26,8 +27,13 @@ class Trial:
 
     def call(self, database: int, argv: list[bytes]) -> tuple[Reply, bool]:
         """Execute a call. Returns its reply and whether it must be logged."""
+        self._tally = self._speculator.new_tally()
         result = self._execute(database, argv)
         return (CommandError(RETRY), False) if self._speculator.is_halted else result
+
+    def last_lookups(self) -> Lookups:
+        """The lookups of the last call. Those of a logged call are counted when it is applied instead."""
+        return self._tally.lookups()
 
     def _execute(self, database: int, argv: list[bytes]) -> tuple[Reply, bool]:
         speculator = self._speculator
@@ -44,9 +50,9 @@ class Trial:
             return error, False
         speculator.database = database
         if command.kind is Kind.DATA_READ:
-            return speculator.read(command, argv, is_counted=False), False
+            return speculator.read(command, argv), False
         before = len(self._effects)
-        reply = speculator.write(command, argv, is_counted=False)
+        reply = speculator.write(command, argv)
         return reply, command.internal or len(self._effects) > before
 
     def close(self) -> None:

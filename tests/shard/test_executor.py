@@ -20,7 +20,8 @@ from redraft.keyspace.keyspace import Keyspace
 from redraft.resp.reply import OK
 from redraft.shard.batch import Batch, Transaction, TransactionStep
 from redraft.shard.entry import EntryHeader, LoggedRun
-from redraft.shard.executor import INTERNAL_ERROR, Executor
+from redraft.shard.executor import Executor
+from redraft.shard.invocation import INTERNAL_ERROR
 from redraft.values import codec
 from redraft.values.thresholds import Thresholds
 

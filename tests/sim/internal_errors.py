@@ -6,7 +6,7 @@ or of a script, or that a script returns as a string.
 
 from __future__ import annotations
 
-from redraft.shard.executor import INTERNAL_ERROR
+from redraft.shard.invocation import INTERNAL_ERROR
 from sim.invariants import InvariantError
 
 _TEXT = INTERNAL_ERROR.removeprefix("ERR ").encode()

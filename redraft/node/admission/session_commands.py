@@ -16,7 +16,7 @@ from redraft.node.clients.incremental import IncrementalRunner
 from redraft.node.clients.session import NO_REPLY, Session
 from redraft.node.stats.counters import NodeStatistics
 from redraft.node.stats.recorder import StatsRecorder
-from redraft.shard.executor import INTERNAL_ERROR, depends_on_machine
+from redraft.shard.invocation import INTERNAL_ERROR, depends_on_machine
 
 log = logging.getLogger("redraft.node")
 
@@ -57,10 +57,11 @@ class SessionCommands:
         permit: ReadPermit | None,
         *,
         in_transaction: bool = False,
+        is_counted: bool = True,
         handler: Callable[[Any, list[bytes]], Any] | None = None,
     ) -> Any:
         """Run a session command and return its reply or error. `in_transaction` is set during EXEC; `handler` overrides
-        the command's handler."""
+        the command's handler. A script counts its calls itself."""
         node = self._node
         context = self._context
         context.session, context.permit, context.in_transaction = session, permit, in_transaction
@@ -76,6 +77,8 @@ class SessionCommands:
                 raise
             log.exception("internal error in command %s (%d arguments)", command.name, len(argv) - 1)
             reply = CommandError(INTERNAL_ERROR)
+        if not is_counted:
+            return reply
         if isinstance(reply, CommandError):
             command.failed_calls += 1
             self._statistics.errors.count(reply.text)

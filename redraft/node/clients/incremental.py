@@ -23,7 +23,7 @@ from redraft.errors import CommandError
 from redraft.node.clients.blocked import Blocked
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import NO_REPLY, Session
-from redraft.shard.executor import INTERNAL_ERROR, depends_on_machine
+from redraft.shard.invocation import INTERNAL_ERROR, depends_on_machine
 
 log = logging.getLogger("redraft.node")
 

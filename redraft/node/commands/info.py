@@ -41,7 +41,6 @@ from redraft.node.status.info_merge import (
 from redraft.node.status.memory_fields import DERIVED, derive_fields
 from redraft.node.status.transactions import transactions_section
 from redraft.resp.reply import Verbatim
-from redraft.shard.lookups import Lookups
 
 NON_DEFAULT_SECTIONS = ("commandstats", "latencystats")
 """Sections that only `INFO all` and `INFO everything` show."""
@@ -279,7 +278,7 @@ def _persistence(node: Node) -> Lines:
 
 def _stats(node: Node) -> Lines:
     counts = node.stats.counters
-    hits, misses = Lookups.hits_and_misses([shard_ctx.shard.executor.lookups for shard_ctx in node.shards])
+    hits, misses = node.stats.recorder.hits_and_misses()
     cycles = filter(None, map(node.table.find, (b"redraft|reap", b"redraft|reap-from")))
     # The shards exceed the node's limit together, so their times overlap.
     total_exceeded_ms, current_exceeded_ms = node.memory.eviction.exceeded_ms()

@@ -7,7 +7,7 @@ the client's node (`transaction_plan`).
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import cache, partial
+from functools import partial
 from typing import Any
 
 from redraft.commands import errors
@@ -167,8 +167,7 @@ class Transactions:
         if writes or (watched and self._shard.batch.speculative):
             self._access.write(session, transaction, [[b"EXEC"]])
             return NO_REPLY
-        if may_leave_shard:  # its steps may run twice, but its session commands must not
-            steps[:] = [step._replace(answer=cache(step.answer)) for step in steps]
+        if may_leave_shard:
             return self._scripts.handover.read(session, transaction, [b"EXEC"])
         replies = self._access.read([(session, 1)], transaction, [[b"EXEC"]], session.database, session)
         return NO_REPLY if replies is None else replies[0]

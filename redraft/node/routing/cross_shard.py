@@ -30,7 +30,7 @@ from redraft.node.transactions.client_operations import (
     needs_speculation,
 )
 from redraft.node.transactions.footprint import is_script, shards_of
-from redraft.node.transactions.merged_reads import MAX_OPERATION_KEYS, MergeableReads, is_mergeable
+from redraft.node.transactions.local_reads import MAX_OPERATION_KEYS, MergeableReads, is_mergeable
 from redraft.node.transactions.operation import Operation
 from redraft.node.transactions.service import TransactionService
 from redraft.shard.mixed import EXEC
@@ -168,9 +168,7 @@ class CrossShardRequests:
     def submit_command(self, session: Session, command: Command, argv: list[bytes]) -> None:
         """Submit one data command."""
         step = self._step(session, command, argv, session.database)
-        if command.blocks(argv):
-            self._service.waits.start(session, command, step.argv)
-        else:
+        if not (command.blocks(argv) and self._service.waits.start(session, command, step.argv)):
             self._submit_units(session, self._respond, [Unit([step], sum(map(len, argv)))])
 
     def submit_queue(self, session: Session) -> None:

@@ -6,7 +6,6 @@ script runs like any read, and a script running without a leader has no access t
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 from redraft.commands import parse
@@ -15,7 +14,8 @@ from redraft.commands.traits import PUBLISHES, REPORTS_DATA, RETURNS_TIME, SELEC
 from redraft.errors import CommandError
 from redraft.node.replica.min_replicas import needs_replicas
 from redraft.node.scripts.policy import NOT_ALLOWED, CallPolicy
-from redraft.resp.reply import OK, Status
+from redraft.resp.reply import OK
+from redraft.shard.invocation import invoke
 
 if TYPE_CHECKING:
     from redraft.commands.context import Context
@@ -40,9 +40,6 @@ class Call:
     def begin(self, position: int) -> None:
         """Do nothing: only scripts that may write run in series."""
 
-    def apply_blind_writes(self, position: int, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
-        """Do nothing: only a series of scripts that may write has blind writes."""
-
     def call(self, argv: list[bytes]) -> Any:
         """Reject the call: commands are not allowed while a library is loading."""
         raise CommandError(NOT_ALLOWED)
@@ -55,12 +52,23 @@ class Call:
         """Return the replicated clock's time."""
         return 0
 
+    def _select(self, number: bytes) -> None:
+        raise CommandError(NOT_ALLOWED)
+
     def _call_local(self, command: Command, argv: list[bytes]) -> Any:
         """Execute a session or node command."""
+        reply: Any = OK
         if RETURNS_TIME in command.traits:
             self._time_us = self._time_us or self._policy.site.next_us(self.state_ms())
-            return [b"%d" % (self._time_us // 1_000_000), b"%d" % (self._time_us % 1_000_000)]
-        return self._policy.answer(command, argv)
+            reply = [b"%d" % (self._time_us // 1_000_000), b"%d" % (self._time_us % 1_000_000)]
+        elif SELECTS in command.traits:
+            try:
+                self._select(argv[1])
+            except CommandError as error:
+                reply = error.with_traceback(None)
+        else:
+            reply = self._policy.answer(command, argv, is_counted=False)
+        return self._policy.site.tally().add_call(command, reply)
 
     def may_call(self, argv: list[bytes]) -> bool:
         """`redis.acl_check_cmd`."""
@@ -101,27 +109,24 @@ class WritingCall(Call):
         """`redis.call`."""
         command = self._policy.find(argv)
         if command.in_script is not None:
-            argv = command.in_script(argv, self._type_of)
+            argv = command.in_script(argv, self._speculation.type_of)
         kind = command.kind
         if kind is READ:
             return self._speculation.read(command, argv)
         if kind is WRITE:
             if self._flags and "no-writes" in self._flags:
-                raise CommandError(READ_ONLY)
+                raise self._policy.rejection(argv, READ_ONLY)
             if self._skips_quota:
                 if len(argv) == command.blind_argc:
                     return self._speculation.apply_blind_writes(command, argv)
             elif command.denies_oom and self._policy.site.is_full() and self._quota_applies():
-                raise CommandError(self._policy.site.refusal)
+                raise self._policy.rejection(argv, self._policy.site.refusal)
             elif needs_replicas(command):
                 self._policy.site.check_replicas()
             return self._speculation.write(command, argv)
-        if SELECTS in command.traits:
-            self._speculation.select(argv[1])
-            return OK
         if PUBLISHES in command.traits:
             if "no-writes" in self._flags:
-                raise CommandError(READ_ONLY)
+                raise self._policy.rejection(argv, READ_ONLY)
             self._speculation.defer(command, argv)
             return self._policy.predict_receivers(command, argv)
         self._speculation.flush_blind_writes()
@@ -131,14 +136,12 @@ class WritingCall(Call):
         """Return the selected database."""
         return self._speculation.database
 
+    def _select(self, number: bytes) -> None:
+        self._speculation.select(number)
+
     def state_ms(self) -> int:
         """Return the replicated clock's time."""
         return self._speculation.time_ms
-
-    def _type_of(self, key: bytes) -> bytes | None:
-        argv = [b"TYPE", key]
-        reply = self._speculation.read(self._speculation.table.lookup_logged(argv), argv, is_counted=False)
-        return reply.text if isinstance(reply, Status) else None
 
     def _quota_applies(self) -> bool:
         """Whether the quota applies: the script lacks `allow-oom` and has not written yet."""
@@ -155,16 +158,6 @@ class SeriesCall(WritingCall):
         """Start the next invocation of the series."""
         self._time_us, self._position = 0, position
         self._speculation.begin_call(position)
-
-    def apply_blind_writes(self, position: int, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
-        """Execute the plain SETs with which later invocations of the series began (blind writes, `blind.lua`)."""
-        command = self._policy.blind
-        assert command is not None
-        name = command.name.upper().encode()
-        self.begin(position)
-        self._speculation.write_each_blindly(
-            command, [[name, key, value] for key, value in zip(keys, values, strict=True)]
-        )
 
     def step(self) -> None:
         """Periodic hook of the running script."""
@@ -187,30 +180,20 @@ class ReadingCall(Call):
         """`redis.call`."""
         command = self._policy.find(argv)
         if command.kind is Kind.DATA_WRITE or PUBLISHES in command.traits:
-            raise CommandError(READ_ONLY)
+            raise self._policy.rejection(argv, READ_ONLY)
         if command.kind is Kind.DATA_READ:
-            assert command.handler is not None
-            if self._context.db.cache.is_urgent:
-                self._context.db.cache.trim()
             if command.in_script is not None:
                 argv = command.in_script(argv, self._type_of)
-            command.forwarded_calls += 1
-            try:
-                reply = command.handler(self._context, argv)
-            except CommandError:
-                command.failed_calls += 1
-                raise
             self._context.accesses.note_script_call(self._context, command, argv)
-            self._policy.lookups.count_script_read(self._context, command, argv, reply)
-            return reply
-        if SELECTS in command.traits:
-            self._context.select(parse.database_number(argv[1], self._context.keyspace.limit))
-            return OK
+            return self._context.tally.add_call(command, invoke(self._context, command, argv))
         return self._call_local(command, argv)
 
     def database(self) -> int:
         """Return the selected database."""
         return self._context.database
+
+    def _select(self, number: bytes) -> None:
+        self._context.select(parse.database_number(number, self._context.keyspace.limit))
 
     def state_ms(self) -> int:
         """Return the replicated clock's time."""
@@ -236,15 +219,15 @@ class StaleCall(Call):
         if "stale" not in command.flags or shows_keys:
             raise CommandError(STALE)
         if PUBLISHES in command.traits:
-            raise CommandError(READ_ONLY)
-        if SELECTS in command.traits:
-            self._database = parse.database_number(argv[1], self._databases)
-            return OK
+            raise self._policy.rejection(argv, READ_ONLY)
         return self._call_local(command, argv)
 
     def database(self) -> int:
         """Return the selected database."""
         return self._database
+
+    def _select(self, number: bytes) -> None:
+        self._database = parse.database_number(number, self._databases)
 
 
 class MonitoredCall(Call):

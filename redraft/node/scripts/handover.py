@@ -119,6 +119,7 @@ class Handover:
         successors = {call.owner: Segment(session, None) for call in calls}
         barrier, segments = Segment(session, HANDED_OVER), [*session.segments]
         session.segments.clear()
+        session.hold_messages()
         session.segments.append(barrier)
         for segment in segments:
             session.segments.extend([segment, successors[segment]] if segment in successors else [segment])

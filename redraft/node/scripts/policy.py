@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
@@ -29,7 +29,6 @@ from redraft.node.scripts.busy_script import BusyScript
 from redraft.node.scripts.handover import Handover
 from redraft.node.scripts.site import ScriptSite
 from redraft.node.stats.recorder import StatsRecorder
-from redraft.shard.lookups import Lookups
 
 ADMIN = frozenset({"admin", "loading"})
 """Flags of the admin commands that the node answers locally and immediately."""
@@ -55,15 +54,12 @@ class CallPolicy:
     _session_commands: SessionCommands
     _channels: Channels
     _recorder: StatsRecorder
-    lookups: Lookups = field(init=False)
 
     def __post_init__(self) -> None:
         node = self._node
         self.permissions: Permissions | None = None
         """The permissions of the running script; None if it is unrestricted."""
         self.stale_caller: Session | None = None
-        self.blind = next((each for each in node.table.by_name.values() if each.blind_argc == 3), None)
-        """The command for blind key-value writes (SET); None if it was renamed."""
         self.check_keys: Callable[[Command, list[bytes]], None] | None = None
         """Rejects keys of other shards. None with a single shard."""
         self.allows_admin = False
@@ -90,15 +86,26 @@ class CallPolicy:
 
     def find(self, argv: list[bytes]) -> Command:
         """Look up a command and check that a script may call it. Raises CommandError."""
-        command = self._callable.get((argv[0], len(argv))) or self._validate(argv)
-        if self.permissions is not None and (violation := self.permissions.check(command, argv)):
-            if caller := self.stale_caller or self.site.caller():
-                self.site.report(partial(self._access.denials.record, caller, violation, "lua"))
-            user = caller.user if caller else b""
-            raise CommandError(script_denial_text(violation, user, as_redis_8=self._node.has_redis_8_formats()))
-        if self.check_keys is not None:
-            self.confine(command, argv)
+        try:
+            command = self._callable.get((argv[0], len(argv))) or self._validate(argv)
+            if self.permissions is not None and (violation := self.permissions.check(command, argv)):
+                if caller := self.stale_caller or self.site.caller():
+                    self.site.report(partial(self._access.denials.record, caller, violation, "lua"))
+                user = caller.user if caller else b""
+                raise CommandError(script_denial_text(violation, user, as_redis_8=self._node.has_redis_8_formats()))
+            if self.check_keys is not None:
+                self.confine(command, argv)
+        except CommandError as error:
+            self.rejection(argv, error.text)
+            raise
         return command
+
+    def rejection(self, argv: list[bytes], text: str) -> CommandError:
+        """Count a call as rejected, and return its error."""
+        command = None
+        with suppress(CommandError):
+            command = self.look_up(argv)
+        return self.site.tally().add_error(command, CommandError(text))
 
     def may_call(self, argv: list[bytes]) -> bool:
         """Whether the script's user may make a call. Raises CommandError for an invalid one."""
@@ -163,10 +170,10 @@ class CallPolicy:
         """Feed a command called by a script to MONITOR clients."""
         self.site.report(partial(self._recorder.feed_monitors_of_script, database, self.look_up(argv).redacted(argv)))
 
-    def answer(self, command: Command, argv: list[bytes]) -> Any:
+    def answer(self, command: Command, argv: list[bytes], *, is_counted: bool = True) -> Any:
         """Execute a command of the session or the node; it runs for a dummy client, as in Redis."""
         client = new_internal_session(self._registry, SessionKind.SCRIPT, Origin(self._node.id), 0)
-        return self._session_commands.execute(client, command, argv, None, in_transaction=True)
+        return self._session_commands.execute(client, command, argv, None, in_transaction=True, is_counted=is_counted)
 
     def predict_receivers(self, command: Command, argv: list[bytes]) -> int:
         """Predict the receiver count of a script's PUBLISH, which is deferred until its writes are visible."""

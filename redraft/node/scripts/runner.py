@@ -82,7 +82,6 @@ class Scripts:
         """Make this the runner of the shard's scripts."""
         shard.speculator.services = self
         shard.executor.read_context.scripts = self
-        self.policy.lookups = shard.executor.lookups
 
     def memory_bytes(self) -> int:
         """Return the bytes allocated by Lua."""
@@ -170,15 +169,11 @@ class Scripts:
             or len(calls := _series_prefix(argvs)) < 2
         ):
             return None
-        words, blind = list(chain.from_iterable(map(_ARGUMENTS, calls))), None
+        words = list(chain.from_iterable(map(_ARGUMENTS, calls)))
         if flags:
             self.policy.admit(flags)
-        elif self.policy.blind is not None and not (
-            self.policy.check_keys or self.policy.permissions or speculation.keyspace.waiters
-        ):
-            blind = self.policy.blind.name.encode()  # nothing can reject these SETs or run between them
         key_count, monotonic_ns = _SMALL_KEY_COUNTS[argvs[0][2]], self._node.clock.monotonic_ns
-        series = Series(len(calls), key_count, words, monotonic_ns, RUN_NS, speculation.on_last_call, blind)
+        series = Series(len(calls), key_count, words, monotonic_ns, RUN_NS, speculation.on_last_call)
         try:
             call = self._with_slot_check(SeriesCall(self.policy, speculation, flags or NO_FLAGS, argvs), flags, argvs)
             return self.sources.interpreter.run_series(sha, function, series, call)
@@ -205,13 +200,10 @@ class Scripts:
             call: Call = (MonitoredReadingCall if self._recorder.monitors else ReadingCall)(self.policy, context)
             if self._script_reads.is_used:
                 call = self._with_tracking(call, argv)
-            reply = run(self._with_slot_check(call, flags, [argv]))
+            return run(self._with_slot_check(call, flags, [argv]))
         finally:
             self.busy.end()
             context.select(database)
-        if isinstance(reply, CommandError):
-            raise reply  # so that it counts as an error
-        return reply
 
     def allows_stale(self, command: Command, argv: list[bytes]) -> bool:
         """Whether a command calls a script or a function that this node knows, and that may run without a leader."""

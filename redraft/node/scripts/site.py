@@ -7,6 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Protocol
 
+from redraft.commands.tally import Tally
 from redraft.errors import CommandError
 from redraft.node.clients.session import Session
 from redraft.node.replica.memory.memory_quota import MemoryQuota
@@ -48,8 +49,11 @@ class ScriptSite(Protocol):
     def report(self, action: Callable[[], None]) -> None:
         """Run a side effect of the script, unless the script will be run again."""
 
+    def tally(self) -> Tally:
+        """Where the running script's calls are counted."""
+
     def next_us(self, state_ms: int) -> int:
-        """Return a unique timestamp for a script, no earlier than the replicated clock."""
+        """Return a unique timestamp for a script or its transaction, no earlier than the replicated clock."""
 
     def log(self, level: int, text: bytes) -> None:
         """`redis.log`."""
@@ -109,8 +113,11 @@ class ShardSite:
     def report(self, action: Callable[[], None]) -> None:
         self._handover.report(action)
 
+    def tally(self) -> Tally:
+        return self._shard.speculator.script_tally()
+
     def next_us(self, state_ms: int) -> int:
-        return self._busy.unique_us(max(self._clocks.now_us(), state_ms * 1000))
+        return self._shard.executor.script_time_us(self._busy.unique_us(max(self._clocks.now_us(), state_ms * 1000)))
 
     @staticmethod
     def log(level: int, text: bytes) -> None:

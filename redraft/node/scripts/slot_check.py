@@ -50,7 +50,7 @@ class SingleSlotCall(Call):
             if self._slot is None:
                 self._slot = slot
             elif slot != self._slot:
-                raise CommandError(ANOTHER_SLOT)
+                raise self._policy.rejection(argv, ANOTHER_SLOT)
         return self._inner.call(argv)
 
 

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from itertools import compress, repeat
 from operator import itemgetter
 
-from redraft.commands.command import LATENCY_BUCKETS, Command
+from redraft.commands.command import LATENCY_BUCKETS, Command, Reply
 from redraft.commands.traits import EXECUTES_QUEUE
+from redraft.errors import CommandError
 from redraft.ids import NO_NODE, NodeId
 from redraft.node.base.events import Event
 from redraft.node.base.state import NodeState, ShardState
@@ -18,6 +20,7 @@ from redraft.node.clients.siblings import Siblings
 from redraft.node.stats.acl_log import AclLog
 from redraft.node.stats.command_stats import public
 from redraft.node.stats.counters import NodeStatistics
+from redraft.node.stats.duplicate_counts import DuplicateCounts
 from redraft.node.stats.hot_key_tracker import HotKeyTracker
 from redraft.node.stats.latency import LatencyMonitor
 from redraft.node.stats.remote_slowlog import RemoteSlowlog
@@ -26,7 +29,8 @@ from redraft.node.transport.outbox import Outbox
 from redraft.node.transport.slowlog_messages import NOT_LOGGED
 from redraft.resp.elements import is_array, replies
 from redraft.resp.reply import Status
-from redraft.shard.duplicate_counts import DuplicateCounts
+from redraft.shard.batch import Run
+from redraft.shard.mixed import Mixed
 from redraft.shard.slot_figures import SlotStats
 
 NEVER_NS = 1 << 62
@@ -56,7 +60,7 @@ class StatsRecorder:
         """A MONITOR line that no sibling process produces as well."""
         self._shown: dict[Session, dict[int, list[bytes]]] = {}
         self.duplicates = DuplicateCounts()
-        self._remote_duplicates = DuplicateCounts()
+        self.remote_duplicates = DuplicateCounts()
         """Like `duplicates`, for the peers that are not sibling processes."""
         self.slowlog: SlowLog = SlowLog(node.clock.monotonic_ns if node.settings.shared_port else None)
         self.remote_slowlog = RemoteSlowlog(node, registry, peers, self.slowlog, self.refresh_slow_threshold)
@@ -220,7 +224,31 @@ class StatsRecorder:
         if peer in (NO_NODE, self._node.id):
             return None
         is_sibling = self._node.settings.shared_port and peer in self._siblings.nodes()
-        return self.duplicates if is_sibling else self._remote_duplicates
+        return self.duplicates if is_sibling else self.remote_duplicates
+
+    def record_part(self, coordinator: NodeId, items: list[Run], results: list[list[Reply]]) -> None:
+        """Note that a shard has executed its part of a coordinator's batch. The coordinator counts the calls as its
+        clients sent them, so on its own node only the part's timings and lookups remain."""
+        duplicates = self.duplicates_with(coordinator)
+        for run, answers in zip(items, results, strict=True):
+            if isinstance(run.command, Command):
+                commands = [run.command] * len(answers)
+            elif isinstance(run.command, Mixed):
+                commands = run.command.commands
+            else:
+                commands, answers = [call[0] for call in run.calls()], answers[0]
+            if duplicates is not None:
+                duplicates.calls.update(commands)
+            else:
+                for command in {*commands}:
+                    command.forwarded_calls -= commands.count(command)
+            for at in compress(range(len(answers)), map(isinstance, answers, repeat(CommandError))):
+                if duplicates is not None:
+                    duplicates.failed_calls[commands[at]] += 1
+                    duplicates.errors.count(answers[at].text)
+                else:
+                    commands[at].failed_calls -= 1
+                    self._statistics.errors.count(answers[at].text, -1)
 
     def record_forwarded(
         self, commands: Sequence[Command | None], answer: bytes, at: int = 0, to: NodeId = NO_NODE
@@ -255,8 +283,8 @@ class StatsRecorder:
     def record_proxied(self, origin: Origin, command: Command, *, in_transaction: bool) -> None:
         """Note a session command of an internal session. Those of a forwarded transaction also ran at its origin."""
         is_repeated = (in_transaction and not command.needs_leader) or EXECUTES_QUEUE in command.traits
-        if is_repeated and self._is_sibling(origin):
-            self.duplicates.calls[command] += 1
+        if is_repeated and (duplicates := self.duplicates_with(origin.node)) is not None:
+            duplicates.calls[command] += 1
 
     def duplicate_commands(self) -> int:
         """How many of `commands_processed` a sibling process has counted as well."""
@@ -265,7 +293,7 @@ class StatsRecorder:
     def distinct_commands(self) -> int:
         """This node's share of the cluster's non-administrative commands: the sum over all nodes counts each once."""
         return sum(
-            each.calls + each.forwarded_calls - self.duplicates.calls[each] - self._remote_duplicates.calls[each]
+            each.calls + each.forwarded_calls - self.duplicates.calls[each] - self.remote_duplicates.calls[each]
             for each in public(self._node.table)
             if "admin" not in each.flags
         )
@@ -276,18 +304,23 @@ class StatsRecorder:
         for shard_ctx in self._node.shards:
             for code, count in shard_ctx.shard.executor.errors.items():
                 found[code] = found.get(code, 0) + count
-        return found
+        return {code: count for code, count in found.items() if count > 0}
+
+    def hits_and_misses(self) -> tuple[int, int]:
+        """The node's keyspace hits and misses."""
+        tallies = [shard_ctx.shard.executor.tally for shard_ctx in self._node.shards]
+        return sum(each.hits for each in tallies), sum(each.misses for each in tallies)
 
     def reset_statistics(self) -> None:
         """Reset the statistics, as CONFIG RESETSTAT asks."""
         self._statistics.reset()
         self.duplicates.reset()
-        self._remote_duplicates.reset()
+        self.remote_duplicates.reset()
         self.acl_log.totals.clear()
         self.reset_slot_stats()
         for shard_ctx in self._node.shards:
             shard_ctx.shard.executor.errors.clear()
-            shard_ctx.shard.executor.lookups.reset()
+            shard_ctx.shard.executor.tally.hits = shard_ctx.shard.executor.tally.misses = 0
             shard_ctx.shard.keyspace.reset_statistics()
         self.was_reset.emit()
         for declared in self._node.table:

@@ -21,7 +21,6 @@ from redraft.node.status import totals, value_cache
 from redraft.node.status.readiness import why_not_ready
 from redraft.node.status.shard_metrics import FOLLOWER_LAG, SHARD_METRICS, follower_lags, shard_values
 from redraft.node.status.transactions import oldest_undecided_ms
-from redraft.shard.lookups import Lookups
 
 SHARDS_PER_CHUNK = 25
 """Shards read between yields; a chunk takes a few hundred microseconds."""
@@ -47,10 +46,6 @@ def _command_durations(node: Node) -> Samples:
         ((each.name,), histogram(each.latency_buckets, COMMAND_BITS, 1e-9, each.nanoseconds / 1e9))
         for each in called(node.table)
     ]
-
-
-def _lookups(node: Node) -> tuple[int, int]:
-    return Lookups.hits_and_misses([shard_ctx.shard.executor.lookups for shard_ctx in node.shards])
 
 
 def _fsync_durations(node: Node) -> Samples:
@@ -110,8 +105,10 @@ NODE_METRICS: tuple[tuple[Metric, Callable[[Node], Samples]], ...] = (
      _command_durations),
     (Metric("redraft_errors_total", COUNTER, "Error replies by error prefix.", ("error",)),
      lambda node: [((code,), count) for code, count in sorted(node.stats.recorder.errors().items())]),
-    _scalar("redraft_hits_total", COUNTER, "Key lookups that found a key.", lambda node: _lookups(node)[0]),
-    _scalar("redraft_misses_total", COUNTER, "Key lookups that found no key.", lambda node: _lookups(node)[1]),
+    _scalar("redraft_hits_total", COUNTER, "Key lookups that found a key.",
+            lambda node: node.stats.recorder.hits_and_misses()[0]),
+    _scalar("redraft_misses_total", COUNTER, "Key lookups that found no key.",
+            lambda node: node.stats.recorder.hits_and_misses()[1]),
     _scalar("redraft_slow_commands", GAUGE, "Entries in the slow log.", lambda node: len(node.stats.recorder.slowlog)),
 
     (Metric("redraft_tick_duration_seconds", HISTOGRAM,

@@ -4,44 +4,24 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterator
 from contextlib import closing
-from typing import NamedTuple
 
 from redraft.commands.command import Command, Kind
 from redraft.error_codes import UNKNOWN_OUTCOME
 from redraft.keyspace.transactions import TransactionHeader
-from redraft.node.base.slot_map import SlotMap, shard_index_of
-from redraft.node.base.state import NodeState
+from redraft.node.base.slot_map import shard_index_of
 from redraft.node.forwarding.forwarder import HOLD_MS
 from redraft.node.replica.min_replicas import TOO_FEW_REPLICAS, needs_replicas
-from redraft.node.shards.context import ShardContext
-from redraft.node.transactions.availability import Availability
 from redraft.node.transactions.ballot import Ballot
 from redraft.node.transactions.calls import RunAborted
-from redraft.node.transactions.execution import Execution, MissingLock, ScriptRunner
-from redraft.node.transactions.local_reads import may_read_locally, read_locally
+from redraft.node.transactions.environment import Environment
+from redraft.node.transactions.execution import Execution, MissingLock
+from redraft.node.transactions.local_reads import read_locally
 from redraft.node.transactions.lock_set import LockSet
-from redraft.node.transactions.messenger import Messenger
 from redraft.node.transactions.operation import Operation
 from redraft.node.transactions.partition import Partition
-from redraft.node.transactions.remote_shard import RemoteShard, ReplyHistory
-from redraft.node.transactions.reply_limits import ReplyLimit
-from redraft.node.transactions.statistics import TransactionStatistics
+from redraft.node.transactions.remote_shard import RemoteShard
 from redraft.node.transport.transaction_messages import Decide, Done, LockReply, Mode, Probed, Revoked, Submit, Vote
 from redraft.shard.trial import Trial
-
-
-class Environment(NamedTuple):
-    """What all attempts of a coordinator share."""
-
-    node: NodeState[ShardContext]
-    slot_map: SlotMap
-    messenger: Messenger
-    availability: Availability
-    run_script: ScriptRunner
-    history: ReplyHistory
-    tickets: Iterator[int]
-    statistics: TransactionStatistics
-    new_reply_limit: Callable[[], ReplyLimit]
 
 
 class _AbortedError(Exception):
@@ -103,7 +83,7 @@ class Attempt:
 
     def steps(self) -> Generator[None, None, list[Operation]]:
         """Run the protocol. Returns the operations to try again; all others have been completed or failed."""
-        if self.locks.is_shared and self._read_without_locks():
+        if self.locks.is_shared and read_locally(self._env, self.operations):
             return []
         try:
             yield from self._wait(self._gather)
@@ -125,24 +105,6 @@ class Attempt:
             self.locks.release(self.locks.claims)
             for shard in sorted(self.locks.lost - self._refusals.keys()):
                 self._env.availability.report_failure(shard)
-
-    def _read_without_locks(self) -> bool:
-        """Complete a batch of direct reads at once, if this node can."""
-        env = self._env
-        if any(each.needs_locks for each in self.operations):
-            return False
-        wanted = set[int]().union(*[each.shards for each in self.operations])
-        if not may_read_locally(env.node, env.slot_map, env.availability, wanted):
-            return False
-        shards = [env.node.shards[shard] for shard in wanted]
-        partition = Partition(self.operations, env.new_reply_limit())
-        if len(partition.sections) < len(shards) or not read_locally(shards, partition):
-            return False
-        env.statistics.reads += len(self.operations)
-        replies = partition.replies()
-        for operation in self.operations:
-            operation.complete(replies[operation])
-        return True
 
     def _wait(self, is_done: Callable[[], bool]) -> Iterator[None]:
         """Wait while no write is submitted. Raises _AbortedError if a lock is lost or slots move."""
@@ -302,6 +264,7 @@ class Attempt:
                 statistics.reads += len(self.operations)
             else:
                 statistics.commits += len(self.operations)
+            self._env.node.shards[0].shard.executor.publish(execution.tally)
             for action in execution.deferred:
                 action()
         again, replies = [], partition.replies()

@@ -45,10 +45,11 @@ class ShardCalls(Protocol):
     def all_shards(self) -> Sequence[int]:
         """All shards of the cluster."""
 
-    def call(self, shard: int, database: int, argv: list[bytes]) -> Reply:
+    def call(self, shard: int, database: int, argv: list[bytes], *, is_counted: bool = True) -> Reply:
         """Execute a data command, possibly an internal one, whose keys are all in `shard`. It sees the earlier calls
         and never blocks. An error is returned as the reply. A write is logged if it changed anything or is internal.
-        Raises RunAborted; if the write does not fit in memory, the whole unit is then refused."""
+        Raises RunAborted; if the write does not fit in memory, the whole unit is then refused. `is_counted`
+        refers to its lookups."""
 
     def execute(self, command: Command, argv: list[bytes], database: int) -> Reply:
         """Like `call`, for any data command or script with a valid arity, wherever its keys are."""

@@ -8,8 +8,9 @@ from __future__ import annotations
 from collections.abc import Callable, Generator
 
 from redraft.error_codes import NO_LEADER, UNKNOWN_OUTCOME
-from redraft.node.transactions.attempt import Attempt, Environment
-from redraft.node.transactions.merged_reads import read_merged
+from redraft.node.transactions.attempt import Attempt
+from redraft.node.transactions.environment import Environment
+from redraft.node.transactions.local_reads import read_merged
 from redraft.node.transactions.operation import Operation
 
 MAX_BATCH_WEIGHT = 4000

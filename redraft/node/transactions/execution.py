@@ -9,6 +9,7 @@ from typing import NoReturn
 
 from redraft.commands.command import Command, Kind, Reply
 from redraft.commands.table import CommandTable
+from redraft.commands.tally import Tally
 from redraft.error_codes import REPLICA_CORRUPT, REPLY_TOO_LARGE, VALUE_LOST
 from redraft.errors import CommandError
 from redraft.node.base.slot_map import SlotMap
@@ -21,7 +22,7 @@ from redraft.node.transactions.remote_shard import RemoteShard
 from redraft.node.transactions.reply_limits import ReplyLimit
 from redraft.node.transactions.sections import EXEC, MULTI
 from redraft.node.transport.transaction_messages import Call, Granted, Section
-from redraft.shard.executor import INTERNAL_ERROR, depends_on_machine
+from redraft.shard.invocation import INTERNAL_ERROR, depends_on_machine
 from redraft.shard.trial import END_OF_UNIT, WAS_CHANGED, Trial
 from redraft.slots import key_slot
 
@@ -88,6 +89,10 @@ class Execution:
         self.used: dict[int, Trial | RemoteShard] = {}
         self.effects: dict[int, list[Section]] = {}
         self.deferred: list[Callable[[], object]] = []
+        self.tally = Tally([])
+        """The lookups of the calls that are not logged."""
+        self._spanning: Command | None = None
+        """The command that is being executed by several calls. Other public commands only stand in for its steps."""
         self._unit_effects: dict[int, list[Call]] = {}
         """The current unit's effects in each shard to which it sent a write."""
         self._unit_bytes = self._effect_count = 0
@@ -205,9 +210,11 @@ class Execution:
     def all_shards(self) -> Sequence[int]:
         return self._slot_map.all_shards()
 
-    def call(self, shard: int, database: int, argv: list[bytes]) -> Reply:
+    def call(self, shard: int, database: int, argv: list[bytes], *, is_counted: bool = True) -> Reply:
         command = self.table.lookup_logged(argv)
         reply, is_logged = self._call(shard, database, argv)
+        if is_counted and not is_logged and (self._spanning in (None, command) or command.internal):
+            self.tally.add_lookups(*self.used[shard].last_lookups())
         if command.kind is Kind.DATA_WRITE:
             effects = self._unit_effects.setdefault(shard, [])
             if isinstance(reply, CommandError) and reply.text.startswith("OOM"):
@@ -230,10 +237,26 @@ class Execution:
                 return self._run_script(self, command, argv, database)
             shards = shards_of(self._slot_map, command, argv)
             if len(shards) > 1:
-                return execute_spanning(self, command, argv, database)
+                return self._execute_spanning(command, argv, database)
             return self.call(shards[0] if shards else min(self._grants), database, argv)
         except CommandError as error:
             return error.with_traceback(None)
+
+    def _execute_spanning(self, command: Command, argv: list[bytes], database: int) -> Reply:
+        """If it raises CommandError, only some parts may have run. It then counts as it would in one shard: all its
+        keys are looked up, and none emits `keymiss`."""
+        outer, parts = self.tally, self.tally.fresh()
+        self.tally, self._spanning = parts, command
+        try:
+            reply = execute_spanning(self, command, argv, database)
+        except CommandError:
+            found = [self._call(self.shard_of(key), database, [b"EXISTS", key])[0] for key in command.looked_up(argv)]
+            outer.add_lookups(found.count(1), found.count(0))
+            raise
+        finally:
+            self.tally, self._spanning = outer, None
+        outer.add_lookups(*parts.lookups())
+        return reply
 
     def refuse_unit(self, text: str) -> NoReturn:
         raise _Refused(text)

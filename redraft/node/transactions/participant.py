@@ -343,8 +343,8 @@ class Participant:
             if section.is_no_touch:
                 enable_exemptions(self._node.touch_exemptions)
         batch = build_batch(self._node.table, sections, coordinator)
-        batch.duplicate_counts = self._node.stats.recorder.duplicates_with(coordinator)
-        batch.defers_counts = coordinator == self._node.id or batch.duplicate_counts is not None
+        if coordinator != NO_NODE:
+            batch.on_executed = partial(self._node.stats.recorder.record_part, coordinator)
         return batch
 
     def _entry(

@@ -30,6 +30,8 @@ def run_probe(
             started_ns = monotonic_ns()
             reply, is_logged = trial.call(database, argv)
             probed.durations_ns.append(monotonic_ns() - started_ns)
+            if any(lookups := trial.last_lookups()):
+                probed.lookups[position] = lookups
             size = reply_bytes(reply)
             if not budget.admits(size <= GUARANTEED_BYTES, size):
                 command = speculator.table.lookup_logged(argv)

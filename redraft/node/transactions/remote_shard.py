@@ -11,6 +11,7 @@ from typing import Any
 
 from redraft.commands.command import Reply
 from redraft.commands.table import CommandTable
+from redraft.commands.tally import Lookups
 from redraft.ids import GroupId
 from redraft.keyspace.waiters import DbKey
 from redraft.node.transactions.shadow_keys import UNKNOWN, ShadowKeys
@@ -57,6 +58,7 @@ class RemoteShard:
         self._results: list[tuple[Any, bool]] = []
         self._durations_ns: list[int] = []
         self._omitted: set[int] = set()
+        self._lookups: dict[int, Lookups] = {}
         self.begin_run()
 
     def begin_run(self) -> None:
@@ -100,6 +102,10 @@ class RemoteShard:
         position = len(self.calls) - 1
         return self._durations_ns[position], position in self._omitted
 
+    def last_lookups(self) -> Lookups:
+        """Like `Trial.last_lookups`."""
+        return self._lookups.get(len(self.calls) - 1, (0, 0, None))
+
     def next_probe(self, group: GroupId, ticket: int) -> Probe:
         """The request for the real results of the last run's calls."""
         self._probes += 1
@@ -111,6 +117,7 @@ class RemoteShard:
         """Take the real results of the last run's calls."""
         results, self._durations_ns, self._omitted = probed.results, probed.durations_ns, probed.omitted
         self._probed, self._results, self._records = self.calls, results, probed.records
+        self._lookups = probed.lookups
         for (_, argv), (portable, _) in zip(self.calls, results, strict=True):
             self._history.record(argv, portable)
 

@@ -14,11 +14,13 @@ from typing import Any
 from redraft.commands import parse
 from redraft.commands.command import Command, Reply
 from redraft.commands.script_state import functions_digest
+from redraft.commands.tally import Tally
 from redraft.errors import CommandError
 from redraft.keyspace.library import sha1
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.transactions.calls import ShardCalls
 from redraft.node.transactions.footprint import shards_of
+from redraft.resp.reply import Status
 
 
 @dataclass(slots=True)
@@ -26,12 +28,6 @@ class FunctionCache:
     """The function libraries that a coordinator saw last. A shard sends its own only if they differ."""
 
     sources: dict[str, bytes] = field(default_factory=dict)
-
-
-def _count_calls(counts: dict[Command, int]) -> None:
-    """Count a script's calls for INFO commandstats, which the participants leave to the coordinator."""
-    for command, count in counts.items():
-        command.forwarded_calls += count
 
 
 class CrossShardContext:
@@ -48,7 +44,8 @@ class CrossShardContext:
         databases: int,
     ) -> None:
         self.calls = calls
-        self._call_counts: dict[Command, int] = {}
+        self.tally = Tally()
+        """The script's calls, which the participants leave to the coordinator."""
         self.table = calls.table
         self.time_ms = calls.time_ms
         self.services = self.scripts = runner
@@ -104,21 +101,18 @@ class CrossShardContext:
     def select(self, number: bytes) -> None:
         self.database = parse.database_number(number, self._databases)
 
-    def write(self, command: Command, argv: list[bytes]) -> Reply:
-        return self.read(command, argv)
+    def type_of(self, key: bytes) -> bytes | None:
+        reply = self.calls.call(self.calls.shard_of(key), self.database, [b"TYPE", key], is_counted=False)
+        return reply.text if isinstance(reply, Status) else None
 
-    def read(self, command: Command, argv: list[bytes], is_counted: bool = True) -> Reply:
-        if is_counted:
-            if not self._call_counts:
-                self.calls.defer(partial(_count_calls, self._call_counts))
-            self._call_counts[command] = self._call_counts.get(command, 0) + 1
+    def read(self, command: Command, argv: list[bytes]) -> Reply:
         shards = shards_of(self._slot_map, command, argv)
         self.shards.update(shards)
         if len(shards) == 1:
-            return self.calls.call(shards[0], self.database, argv)
-        return self.calls.execute(command, argv, self.database)
+            return self.tally.add_call(command, self.calls.call(shards[0], self.database, argv))
+        return self.tally.add_call(command, self.calls.execute(command, argv, self.database))
 
-    apply_blind_writes = write
+    apply_blind_writes = write = read
 
     def flush_blind_writes(self) -> None:
         pass

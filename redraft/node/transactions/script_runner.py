@@ -10,6 +10,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 from redraft.commands.command import Command, Reply
+from redraft.commands.tally import Tally
 from redraft.errors import CommandError
 from redraft.node.clients.session import Session
 from redraft.node.scripts.site import ShardSite
@@ -87,6 +88,9 @@ class CoordinatorRunner:
 
     def report(self, action: Callable[[], None]) -> None:
         self._context.calls.defer(action)
+
+    def tally(self) -> Tally:
+        return self._context.tally
 
     def log(self, level: int, text: bytes) -> None:
         self._context.calls.defer(partial(ShardSite.log, level, text))

@@ -26,7 +26,7 @@ class CrossShardScripts:
         self._functions = FunctionCache()
         self._time_ms = 0
         self._times_us: dict[int, int] = {}
-        """The TIME of each call, by its seed, in the transaction whose timestamp is `_time_ms`."""
+        """The TIME of each unit, by its seed, in the transaction whose timestamp is `_time_ms`."""
 
     def memory_bytes(self) -> int:
         """Return the bytes allocated by Lua."""
@@ -53,8 +53,9 @@ class CrossShardScripts:
             calls, runner.scripts, slot_map, self._functions, home.shard_index, database, home.databases()
         )
         seed = calls.next_seed()
-        reply = runner.run(context, command, argv, self._time_us(calls, home, seed), crc32(b"%d" % seed))
+        reply = runner.run(context, command, argv, self._time_us(calls, home, calls.seed), crc32(b"%d" % seed))
         calls.defer(partial(node.scripting.spanning.record, command, argv, context.shards.difference(declared)))
+        calls.defer(partial(home.shard.executor.publish, context.tally, reply))
         return reply
 
     def _time_us(self, calls: ShardCalls, home: ShardContext, seed: int) -> int:

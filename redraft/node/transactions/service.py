@@ -14,12 +14,12 @@ from redraft.node.base.slot_map import shard_index_of
 from redraft.node.clients.session import Session
 from redraft.node.shards.context import ShardContext
 from redraft.node.shards.services import NodeServices
-from redraft.node.transactions.attempt import Environment
 from redraft.node.transactions.availability import Availability
 from redraft.node.transactions.blocking.notifier import Notifier
 from redraft.node.transactions.blocking.waits import CrossShardWaits
 from redraft.node.transactions.coordinator import Coordinator
 from redraft.node.transactions.cut import Cut, CutOperation
+from redraft.node.transactions.environment import Environment
 from redraft.node.transactions.messenger import Messenger
 from redraft.node.transactions.operation import Operation
 from redraft.node.transactions.participant import Participant
@@ -47,6 +47,7 @@ class TransactionService:
             Environment(
                 node, node.slot_map, self._messenger, self._availability, self.scripts.run, ReplyHistory(), tickets,
                 self.statistics, partial(ReplyLimit, node.table, node.clients.limits.replies.limit_bytes),
+                node.stats.recorder,
             )
         )  # fmt: skip
         self.waits = CrossShardWaits(node, self.submit, self._send)

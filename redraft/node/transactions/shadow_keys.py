@@ -10,6 +10,8 @@ from contextlib import suppress
 
 from redraft.commands.command import Reply
 from redraft.commands.context import Context
+from redraft.commands.footprint import footprint
+from redraft.commands.scopes import Scope
 from redraft.commands.table import CommandTable
 from redraft.errors import CommandError
 from redraft.keyspace import database_memory
@@ -17,6 +19,7 @@ from redraft.keyspace.cold.store import ColdReadError
 from redraft.keyspace.keyspace import Keyspace
 from redraft.keyspace.waiters import DbKey
 from redraft.node.transport.transaction_messages import Call
+from redraft.shard.invocation import invoke
 from redraft.shard.speculation_meter import UNCHECKED_BYTES
 from redraft.shard.trial import WAS_CHANGED
 from redraft.values import codec
@@ -28,18 +31,20 @@ MAX_TOTAL_BYTES = 4 << 20
 UNKNOWN: Reply = object()
 
 
-def _keys_of(table: CommandTable, database: int, argv: list[bytes]) -> list[DbKey]:
+def _scopes_of(table: CommandTable, database: int, argv: list[bytes]) -> list[Scope]:
     with suppress(CommandError):
         command = table.lookup_logged(argv)
         if not command.internal and argv[0] != WAS_CHANGED:
-            return [(database, argv[position]) for position in command.key_positions(argv)]
+            return footprint(command, argv, database).scopes
     return []
 
 
 def copy_keys(table: CommandTable, keyspace: Keyspace, calls: list[Call]) -> dict[DbKey, bytes]:
-    """The records of the small keys that the calls name. A missing key has an empty record."""
+    """The records of the small keys that the calls use. A missing key has an empty record."""
     records, total = {}, 0
-    for number, key in dict.fromkeys(db_key for call in calls for db_key in _keys_of(table, *call)):
+    for number, key in dict.fromkeys(scope for call in calls for scope in _scopes_of(table, *call)):
+        if number is None or key is None:
+            continue
         database = keyspace.maybe_database(number)
         if database is not None and (size := database_memory.usage_bytes(database, key)) <= min(
             MAX_KEY_BYTES, MAX_TOTAL_BYTES - total
@@ -67,7 +72,7 @@ class ShadowKeys:
 
     def call(self, database: int, argv: list[bytes]) -> Reply:
         """Execute a call. Returns UNKNOWN if a key was not copied, or the call would allocate much memory."""
-        keys = _keys_of(self._table, database, argv)
+        keys = _scopes_of(self._table, database, argv)
         if not keys or not all(map(self._records.__contains__, keys)):
             return UNKNOWN
         command = self._table.lookup_logged(argv)
@@ -76,7 +81,4 @@ class ShadowKeys:
             command.growth and command.growth.bytes_for(self._context, argv) > UNCHECKED_BYTES
         ):
             return UNKNOWN
-        try:
-            return command.handler(self._context, argv)
-        except CommandError as error:
-            return error.with_traceback(None)
+        return invoke(self._context, command, argv)

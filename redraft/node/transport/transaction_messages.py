@@ -7,6 +7,7 @@ from typing import Any
 
 import msgspec
 
+from redraft.commands.tally import Lookups
 from redraft.ids import GroupId, Index, Term
 from redraft.keyspace.transactions import TransactionHeader
 from redraft.levels import TRANSACTIONS
@@ -167,6 +168,8 @@ class Probed(_LockMessage, frozen=True):
     """The positions of the replies that were replaced by an error because of their size."""
     records: dict[tuple[int, bytes], bytes] = {}
     """Copies of the calls' keys, by database and name (`transactions.shadow_keys`)."""
+    lookups: dict[int, Lookups] = {}
+    """By position, the lookups that the coordinator counts if this run is the last."""
 
 
 class Done(_LockMessage, frozen=True):

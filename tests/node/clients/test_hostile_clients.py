@@ -11,7 +11,7 @@ from redraft.ids import NodeId
 from redraft.node.transport.framing import FrameError
 from redraft.node.transport.outbox import Frame, Request, decode_frame
 from redraft.shard.entry import pack
-from redraft.shard.executor import INTERNAL_ERROR
+from redraft.shard.invocation import INTERNAL_ERROR
 from support.fleet import Fleet, say
 from support.member import state
 from support.shards import FourShardWorld

@@ -52,15 +52,14 @@ class CrossShardWaits:
         shard_ctx.leadership.lost.subscribe(partial(self._retry_in, shards))
         shard_ctx.leadership.peer_deposed.subscribe(lambda _: self._retry_in(shards))
 
-    def start(self, session: Session, command: Command, argv: list[bytes]) -> None:
-        """Execute a blocking command. The session must have no pending write."""
+    def start(self, session: Session, command: Command, argv: list[bytes]) -> bool:
+        """Execute a blocking command. The session must have no pending write. Returns False for invalid arguments,
+        with which the call fails like any other."""
         began_ms, session.forwarding.wait_began_ms = session.forwarding.wait_began_ms, 0
         try:
             call = parse_blocking(argv)
-        except CommandError as error:
-            self._count(command, error)
-            session.reply(error)
-            return
+        except CommandError:
+            return False
         if not call.consumes:
             began_ms = 0  # XREAD needs no queue position, and its first try resolves `$`
         token = self._node.random.getrandbits(TOKEN_BITS) | 1
@@ -76,6 +75,7 @@ class CrossShardWaits:
             deadline_ns = self._node.clock.monotonic_ns() + call.timeout_ms * 1_000_000
             wait.timer = self._registry.timers.at(deadline_ns, partial(self._end_early, wait, NIL_ARRAY))
         self._try(wait)
+        return True
 
     def is_popping(self, session: Session) -> bool:
         """Whether a pop for a session is being committed, so that its wait can no longer be ended."""

@@ -10,13 +10,15 @@ from redraft.errors import CommandError
 from redraft.keyspace.keyspace import Keyspace
 from redraft.keyspace.waiters import DbKey
 from redraft.shard.event_emitter import EventEmitter
+from redraft.shard.invocation import invoke
 from redraft.values.value import AnyValue
 
 
 def reply_without_keys(command: Command, argv: list[bytes]) -> Reply:
     """A call's reply if none of its keys exist. Raises CommandError for invalid arguments."""
-    assert command.handler is not None
-    return command.handler(Context(Keyspace()), argv)
+    if isinstance(reply := invoke(Context(Keyspace()), command, argv), CommandError):
+        raise reply
+    return reply
 
 
 class ScratchContext(Context):
@@ -28,6 +30,7 @@ class ScratchContext(Context):
         super().__init__(Keyspace(real.keyspace.limit))
         self.keyspace.thresholds = real.keyspace.thresholds
         self.replies = real.replies
+        self.tally = real.tally.fresh()
         self.begin(real.now_ms, real.seed, real.level)
         self.select(real.database)
         self._loaded: set[bytes] = set()
@@ -60,12 +63,8 @@ class ScratchContext(Context):
         for database in self.keyspace.databases.values():
             database.dirty.clear()
         emitter = EventEmitter(self.keyspace, self.events.extend)
-        handler = emitter.maybe_handler(command) or command.handler
-        assert handler is not None
         try:
-            return handler(self, argv)
-        except CommandError as error:
-            return error.with_traceback(None)
+            return invoke(self, command, argv, emitter.maybe_handler(command))
         finally:
             emitter.leave()
 

@@ -100,6 +100,7 @@ def evaluate(context: Context, argv: list[bytes]) -> Reply:
     reply = scratch.run(TABLE.lookup_forwarded(argv[3:]), argv[3:])
     if scratch.unknown_keys:
         return [fingerprint(argv), list(scratch.unknown_keys), None, []]
+    context.tally.add_lookups(*scratch.tally.lookups())
     return [fingerprint(argv), [], reply, _writes(scratch)]
 
 
