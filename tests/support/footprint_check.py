@@ -23,6 +23,7 @@ EXEMPT = frozenset(
         "redraft|reap",
         "redraft|reap-from",
         "redraft|receive",
+        "redraft|generations",  # acts only on an empty shard
         "redraft|bring",
         "redraft|bulk",
         "redraft|own",
