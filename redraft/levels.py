@@ -42,6 +42,7 @@ with an error if restarted on their data directory. A new cluster starts at the 
 | 23    | Confirmation of corrected key sizes after an upgrade       | node.replica.memory.recount_hold      |
 | 24    | New clusters have the reply formats of Redis 8             | node.base.state                |
 | 24    | Only the owner of a slot expires its keys; entry format 4  | node.replica.access.expiry     |
+| 24    | Writes validate and unblock as in Redis 8                  | shard.entry                    |
 """
 
 FIRST = 1
@@ -81,3 +82,6 @@ REDIS_8_FORMATS = 24
 OWNER_EXPIRY = 24
 NEWEST = 24
 """The highest level this version supports."""
+
+KEEPS_REDIS_7 = 1 << 16
+"""A flag in the level of a log entry, from level 24: its commands act like Redis 7.0 where Redis 8 differs."""

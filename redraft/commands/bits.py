@@ -128,6 +128,13 @@ def _edges(value: StringValue, bits: range) -> tuple[int, int]:
     syntax="key index=[start end_index=[end index_unit=[BYTE|BIT]^7.0.0]]", history="8.0.0 Makes `end` optional",
 )  # fmt: skip
 def bitcount(context: Context, argv: list[bytes]) -> Any:
+    if len(argv) > 2 and context.follows_redis_8():  # it validates the range before it looks up the key
+        if len(argv) > 5:
+            raise CommandError(errors.SYNTAX)
+        for word in argv[2:4]:
+            parse.integer(word)
+        if len(argv) == 5:
+            _is_in_bits(argv[4])
     value = context.string(argv[1])
     if value is None:
         return 0
@@ -155,15 +162,11 @@ def bitpos(context: Context, argv: list[bytes]) -> Any:
     bit = parse.integer(argv[2])
     if bit not in (0, 1):
         raise CommandError(_BIT_SOUGHT)
+    span = _bitpos_range(argv) if len(argv) > 3 and context.follows_redis_8() else None
     value = context.string(argv[1])
     if value is None:
         return -1 if bit else 0
-    if len(argv) > 6:
-        raise CommandError(errors.SYNTAX)
-    start = parse.integer(argv[3]) if len(argv) > 3 else 0
-    in_bits = len(argv) == 6 and _is_in_bits(argv[5])
-    end = parse.integer(argv[4]) if len(argv) > 4 else -1
-    bits = _bit_range(len(value), start, end, in_bits)
+    bits = _bit_range(len(value), *(span or _bitpos_range(argv)))
     if not bits:
         return -1
     found = _first(value, bits, bit)
@@ -171,6 +174,15 @@ def bitpos(context: Context, argv: list[bytes]) -> Any:
         return found
     # Without an explicit end, the string is treated as padded with zeros.
     return -1 if bit or len(argv) > 4 else bits.stop
+
+
+def _bitpos_range(argv: list[bytes]) -> tuple[int, int, bool]:
+    """Parse BITPOS's start and end, and whether they count bits."""
+    if len(argv) > 6:
+        raise CommandError(errors.SYNTAX)
+    start = parse.integer(argv[3]) if len(argv) > 3 else 0
+    in_bits = len(argv) == 6 and _is_in_bits(argv[5])
+    return start, parse.integer(argv[4]) if len(argv) > 4 else -1, in_bits
 
 
 def _first(value: StringValue, bits: range, bit: int) -> int:

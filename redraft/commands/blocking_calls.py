@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from redraft.commands import errors, lists, parse, sorted_set_pops
+from redraft.commands import lists, sorted_set_pops
 from redraft.commands.stream_arguments import BLOCKED_COUNT, parse_read_options
+from redraft.commands.timeouts import timeout_ms
 from redraft.common.integers import INT64_MAX
-from redraft.errors import CommandError
 from redraft.values.list import List
 from redraft.values.sorted_set import SortedSet
 from redraft.values.stream import Stream
@@ -67,7 +66,7 @@ class BlockingCall(NamedTuple):
         return argv
 
     def as_blocked(self) -> BlockingCall:
-        """The call after it has blocked, when a stream read has a default COUNT."""
+        """The call after it has blocked, when a stream read has a default COUNT in Redis 7.0."""
         if not self.reads_streams or self.demand != UNLIMITED:
             return self
         at = self.first_key - 1
@@ -75,10 +74,10 @@ class BlockingCall(NamedTuple):
 
 
 def parse_blocking(argv: list[bytes]) -> BlockingCall:
-    """Parse a blocking command with a valid arity, except for its stream ids. Raises CommandError like its handler."""
+    """Parse a blocking command with a valid arity, except for its stream ids. Raises CommandError."""
     name = argv[0].lower()
     if name.startswith(b"x"):
-        read = parse_read_options(argv, in_group=name == b"xreadgroup")
+        read = parse_read_options(None, argv, in_group=name == b"xreadgroup")
         demand = read.max_count or UNLIMITED
         return BlockingCall(
             argv, read.first_key, read.keys, Stream.type_name, read.block_ms or 0, demand, read.group, read.claim_ms
@@ -92,14 +91,3 @@ def parse_blocking(argv: list[bytes]) -> BlockingCall:
             lists.is_left(direction)
         return BlockingCall(argv, 1, argv[1:2], type_name, timeout_ms(argv[-1]), has_destination=True)
     return BlockingCall(argv, 1, argv[1:-1], type_name, timeout_ms(argv[-1]))
-
-
-def timeout_ms(word: bytes) -> int:
-    """Parse a timeout in fractional seconds; 0 means none (timeout.c, getTimeoutFromObjectOrReply)."""
-    seconds = parse.maybe_strtod(word)
-    if seconds is None:
-        raise CommandError(errors.TIMEOUT_NOT_A_FLOAT)
-    milliseconds = seconds * 1000
-    if not -1 < milliseconds < INT64_MAX:  # in Redis, a time that overflows comes out as negative
-        raise CommandError(errors.TIMEOUT_NEGATIVE)
-    return math.ceil(milliseconds)

@@ -1,7 +1,7 @@
 """Blocking list and sorted set pops. Each behaves like its non-blocking form, but waits if there is no data.
 
 When a key gets data, the executor retries the command with `context.serving` set to that key, and the retry considers
-only that key (blocked.c, handleClientsBlockedOnKeys).
+the keys that `context.may_retry` allows (blocked.c, handleClientsBlockedOnKeys).
 """
 
 from __future__ import annotations
@@ -10,12 +10,12 @@ from functools import partial
 from typing import Any
 
 from redraft.commands import lists, parse, sorted_set_pops
-from redraft.commands.blocking_calls import timeout_ms
 from redraft.commands.context import Context
 from redraft.commands.key_finders import numkeys_at
 from redraft.commands.options import block_time_at
 from redraft.commands.reservations import must_queue
 from redraft.commands.table import command
+from redraft.commands.timeouts import timeout_ms
 from redraft.errors import CommandError
 from redraft.values.list import List
 from redraft.values.sorted_set import SortedSet
@@ -43,7 +43,7 @@ def with_remaining_timeout(argv: list[bytes], passed_ms: int) -> list[bytes]:
 
 def _keys_to_try(context: Context, keys: list[bytes], argv: list[bytes]) -> list[bytes]:
     if context.serving is not None:
-        return [context.serving]
+        return keys if len(keys) == 1 else [key for key in keys if context.may_retry(key) and context.exists(key)]
     if context.keyspace.waiters.placeholders:
         return [key for key in keys if not must_queue(context, key, argv)]
     return keys
@@ -56,7 +56,7 @@ _list = partial(command, group="list", acl="list")
 
 
 def _pop(context: Context, argv: list[bytes], *, left: bool) -> Any:
-    timeout = timeout_ms(argv[-1])
+    timeout = timeout_ms(argv[-1], context)
     keys = argv[1:-1]
     for key in _keys_to_try(context, keys, argv):
         if taken := lists.take(context, key, 1, left=left):
@@ -85,7 +85,7 @@ def brpop(context: Context, argv: list[bytes]) -> Any:
 
 
 def _move(context: Context, argv: list[bytes], *, from_left: bool, to_left: bool) -> Any:
-    timeout = timeout_ms(argv[-1])
+    timeout = timeout_ms(argv[-1], context)
     if not must_queue(context, argv[1], argv):
         moved = lists.move(context, argv[1], argv[2], from_left=from_left, to_left=to_left)
         if moved is not None:
@@ -120,7 +120,7 @@ def brpoplpush(context: Context, argv: list[bytes]) -> Any:
 )  # fmt: skip
 def blmpop(context: Context, argv: list[bytes]) -> Any:
     keys, count, left = lists.parse_mpop(argv, 2)
-    timeout = timeout_ms(argv[1])
+    timeout = timeout_ms(argv[1], context)
     for key in _keys_to_try(context, keys, argv):
         if taken := lists.take(context, key, count, left=left):
             return [key, taken]
@@ -134,7 +134,7 @@ _PER_MEMBER = "O(log(N)) where N is the number of members."
 
 
 def _zpop(context: Context, argv: list[bytes], *, highest: bool) -> Any:
-    timeout = timeout_ms(argv[-1])
+    timeout = timeout_ms(argv[-1], context)
     keys = argv[1:-1]
     found = sorted_set_pops.pop_first(context, _keys_to_try(context, keys, argv), 1, highest=highest)
     if found is None:
@@ -171,7 +171,7 @@ def bzpopmax(context: Context, argv: list[bytes]) -> Any:
 )  # fmt: skip
 def bzmpop(context: Context, argv: list[bytes]) -> Any:
     keys, count, highest = sorted_set_pops.parse_mpop(argv, 2)
-    timeout = timeout_ms(argv[1])
+    timeout = timeout_ms(argv[1], context)
     found = sorted_set_pops.pop_first(context, _keys_to_try(context, keys, argv), count, highest=highest)
     if found is None:
         return context.wait(keys, argv, SortedSet.type_name, timeout)

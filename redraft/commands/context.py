@@ -29,7 +29,7 @@ from redraft.keyspace.database import Database
 from redraft.keyspace.key_cursors import KeyCursors
 from redraft.keyspace.keyspace import Keyspace
 from redraft.keyspace.waiters import Waiter
-from redraft.levels import NEWEST
+from redraft.levels import KEEPS_REDIS_7, NEWEST, REDIS_8_FORMATS
 from redraft.redis_version import NEWEST_REDIS, RedisVersion
 from redraft.resp.budget import ReplyBudget
 from redraft.resp.reply import NIL_ARRAY
@@ -45,6 +45,7 @@ class Context:
     """The state available to a data command's handler."""
 
     __slots__ = (
+        "_entry_level",
         "_random",
         "accesses",
         "call",
@@ -82,7 +83,7 @@ class Context:
         """The replicated time that decides expiry: this entry's timestamp, or the last entry's for a read."""
         self.clock_ms = 0
         """The current time, used only to report durations such as TTLs and idle times."""
-        self.level = NEWEST
+        self.level = self._entry_level = NEWEST
         """The feature level whose semantics apply: the entry's for a write, and the newest for a read. Compare it only
         with levels that have their own entry format (`shard.entry`)."""
         self.seed = 0
@@ -94,7 +95,7 @@ class Context:
         self.waiter_began_ms = 0
         """The original start time of a wait that is retried after a failover, otherwise 0."""
         self.serving: bytes | None = None
-        """The key for which a blocked command is being retried. The retry must ignore its other keys."""
+        """The key for which a blocked command is being retried. See `may_retry`."""
         self.replies = ReplyBudget()
         """This node's reply size limit. Replicated state must not depend on it."""
         self.extends_replies: Callable[[], bool] = lambda: True
@@ -118,7 +119,7 @@ class Context:
 
     def begin(self, now_ms: int, seed: int, level: int = NEWEST) -> None:
         """Set the time, random seed and feature level for the next log entry or read."""
-        self.level = level
+        self.level, self._entry_level = level % KEEPS_REDIS_7, level
         self.now_ms = self.clock_ms = now_ms
         self.seed = seed
         self._random = None
@@ -128,6 +129,10 @@ class Context:
         """Raise CommandError if a feature, such as `SET IFEQ`, is newer than the current entry."""
         if self.level < level:
             raise errors.newer_option(feature, level)
+
+    def follows_redis_8(self) -> bool:
+        """Whether to act like Redis 8 where it differs from 7.0. For a write, this depends only on the log entry."""
+        return REDIS_8_FORMATS <= self._entry_level < KEEPS_REDIS_7 if self.writes else self.has_redis_8_formats()
 
     def emit(self, event: str, key: bytes) -> None:
         """Emit a keyspace event that the command does not declare, if events are needed."""
@@ -246,6 +251,15 @@ class Context:
         waiter = Waiter(token, self.database, keys, argv, type_name, timeout_ms, needs_key, not self.writes, began_ms)
         self.keyspace.add_waiter(waiter)
         return waiter
+
+    def may_retry(self, key: bytes) -> bool:
+        """Whether the retry of a blocked command considers one of its keys. Redis 7.0 tries only the served key, and
+        Redis 8 all of them. A key with placeholders is left to its own queue (`commands.reservations`)."""
+        if key == self.serving or not self.follows_redis_8():
+            return key == self.serving
+        waiters = self.keyspace.waiters
+        queue = waiters.by_key.get((self.database, key)) if waiters.placeholders else None
+        return not queue or not any(waiter.node for waiter in queue.values())
 
     def delete(self, key: bytes) -> bool:
         """Delete a key and return whether it existed. An expired key is deleted but counts as missing."""

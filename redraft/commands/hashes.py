@@ -255,11 +255,11 @@ def hrandfield(context: Context, argv: list[bytes]) -> Any:
     traits="opaque_reply",
 )  # fmt: skip
 def hscan(context: Context, argv: list[bytes]) -> Any:
-    cursor = parse.cursor(argv[2])
+    cursor = parse.cursor(argv[2], context.follows_redis_8)
     held = find_hash(context, argv[1])
     if held is None:
         return [b"0", []]
-    matches, count, no_values = scan_options(argv, HSCAN)
+    matches, count, no_values = scan_options(context, argv, HSCAN)
     pairs, following = (zip(held.members, held.values), 0) if held.compact else held.scan_pairs(cursor, count)  # noqa: B905
     found: list[bytes] = []
     for pair in pairs:

@@ -315,8 +315,8 @@ _SCAN_OPTIONS = Grammar(*SCAN_OPTIONS, Option(b"type", bytes.lower))
     syntax="cursor [MATCH pattern] [COUNT count] [TYPE type]^6.0.0", traits="walks_keys scans",
 )  # fmt: skip
 def scan(context: Context, argv: list[bytes]) -> Any:
-    cursor = parse.cursor(argv[1])
-    given = _SCAN_OPTIONS.parse(argv, 2)
+    cursor = parse.cursor(argv[1], context.follows_redis_8)
+    given = _SCAN_OPTIONS.parse(argv, 2, context)
     pattern, count, wanted_type = given.get(b"match", b"*"), given.get(b"count", SCAN_DEFAULT_COUNT), given.get(b"type")
     matches = glob.matcher(pattern)
     prefix = glob.prefix(pattern)

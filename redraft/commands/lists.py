@@ -27,7 +27,7 @@ _RANK_ZERO = (
     "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... or use negative to start from "
     "the end of the list"
 )
-_RANK_OUT_OF_RANGE = f"ERR value is out of range, value must between {-INT64_MAX} and {INT64_MAX}"
+_NOT_NEGATABLE = f"ERR value is out of range, value must between {-INT64_MAX} and {INT64_MAX}"
 _COUNT_NEGATIVE = "ERR COUNT can't be negative"
 _MAXLEN_NEGATIVE = "ERR MAXLEN can't be negative"
 
@@ -264,6 +264,8 @@ def rpoplpush(context: Context, argv: list[bytes]) -> Any:
 )  # fmt: skip
 def lrem(context: Context, argv: list[bytes]) -> Any:
     count = parse.integer(argv[2])
+    if count < -INT64_MAX and context.follows_redis_8():
+        raise CommandError(_NOT_NEGATABLE)
     held = context.collection(argv[1], List)
     if held is None or held.position(argv[3]) < 0:
         return 0
@@ -365,7 +367,7 @@ def lrange(context: Context, argv: list[bytes]) -> Any:
 def _rank(word: bytes) -> int:
     rank = parse.integer(word)
     if rank < -INT64_MAX:
-        raise CommandError(_RANK_OUT_OF_RANGE)
+        raise CommandError(_NOT_NEGATABLE)
     if rank == 0:
         raise CommandError(_RANK_ZERO)
     return rank

@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 from random import Random
 
 from redraft.commands import errors, parse
+from redraft.commands.context import Context
 from redraft.commands.grammar import Grammar, Option, bounded
 from redraft.common import glob
 from redraft.common.integers import INT64_MAX
@@ -22,16 +23,21 @@ _COUNT_OUT_OF_RANGE = f"ERR value is out of range, value must between {-INT64_MA
 Matcher = Callable[[bytes], object]
 
 
-SCAN_OPTIONS = Option(b"match", bytes), Option(b"count", bounded(1, errors.SYNTAX, invalid=errors.NOT_AN_INTEGER))
-"""The options that all scans have."""
+def _refuse_novalues(keyword: bytes, context: Context) -> None:
+    raise CommandError("ERR NOVALUES option can only be used in HSCAN" if context.follows_redis_8() else errors.SYNTAX)
+
+
+_FILTERS = Option(b"match", bytes), Option(b"count", bounded(1, errors.SYNTAX, invalid=errors.NOT_AN_INTEGER))
+SCAN_OPTIONS = *_FILTERS, Option(b"novalues", finish=_refuse_novalues)
+"""The options of all scans but HSCAN. Their state is the context."""
 SSCAN = Grammar(*SCAN_OPTIONS)
-HSCAN = Grammar(*SCAN_OPTIONS, Option(b"novalues", into=b"flag"))
+HSCAN = Grammar(*_FILTERS, Option(b"novalues", into=b"flag"))
 ZSCAN = Grammar(*SCAN_OPTIONS, Option(b"noscores", into=b"flag"))
 
 
-def scan_options(argv: list[bytes], grammar: Grammar) -> tuple[Matcher | None, int, bool]:
+def scan_options(context: Context, argv: list[bytes], grammar: Grammar) -> tuple[Matcher | None, int, bool]:
     """Return a collection scan's MATCH, COUNT, and whether it returns only members. None matches everything."""
-    options = grammar.parse(argv, 3)
+    options = grammar.parse(argv, 3, context)
     pattern, count = options.get(b"match", b"*"), options.get(b"count", SCAN_DEFAULT_COUNT)
     return (None if pattern == b"*" else glob.matcher(pattern)), count, b"flag" in options
 

@@ -13,12 +13,18 @@ from redraft.common.integers import parse_int64
 from redraft.errors import CommandError
 from redraft.keyspace import database_memory
 from redraft.keyspace.undo_log import KeyspaceUndoLog
+from redraft.rdb import listpack
 from redraft.values import string
+from redraft.values.list import List
+from redraft.values.set import Set
 from redraft.values.value import AnyValue
 
 SHARED_INTEGERS = 10_000
-"""Redis shares the objects of the integers below this; their REFCOUNT is INT_MAX."""
+"""Redis 7.0 shares the objects of the integers below this; their REFCOUNT is INT_MAX."""
 INT_MAX = 2**31 - 1
+SET_LISTPACK_ENTRIES, SET_LISTPACK_VALUE_BYTES, LIST_LISTPACK_BYTES = 128, 64, 8192
+EMBEDDED_BYTES = 41
+"""The maximum length of a key and its `embstr` value together, in Redis 8."""
 
 _WHEN_SWITCHING = (
     "Please note that when switching between policies at runtime LRU and LFU data will take some time to adjust."
@@ -37,14 +43,27 @@ container(
 )  # fmt: skip
 
 
-def encoding(value: AnyValue) -> bytes:
+def is_listpack(value: AnyValue) -> bool:
+    """Whether Redis 8, with its default limits, would hold a new list or set of these elements as a listpack."""
+    if isinstance(value, Set):
+        is_short = not value.compact and len(value) <= SET_LISTPACK_ENTRIES
+        return is_short and all(len(member) <= SET_LISTPACK_VALUE_BYTES for member in value.members)
+    if not isinstance(value, List) or len(value) > LIST_LISTPACK_BYTES or sum(map(len, value)) > LIST_LISTPACK_BYTES:
+        return False
+    return len(listpack.write(value)) <= LIST_LISTPACK_BYTES
+
+
+def encoding(key: bytes, value: AnyValue, is_redis_8: bool) -> bytes:
     """A value's encoding, as reported by OBJECT ENCODING."""
-    return string.encoding(value) if isinstance(value, (bytes, bytearray)) else value.encoding()
+    if not isinstance(value, (bytes, bytearray)):
+        return b"listpack" if is_redis_8 and is_listpack(value) else value.encoding()
+    name = string.encoding(value)
+    return b"raw" if is_redis_8 and name == b"embstr" and len(key) + len(value) > EMBEDDED_BYTES else name
 
 
-def refcount(value: AnyValue) -> int:
+def refcount(value: AnyValue, is_redis_8: bool) -> int:
     """A value's reference count, as reported by OBJECT REFCOUNT."""
-    if isinstance(value, bytes) and len(value) <= 4:
+    if not is_redis_8 and isinstance(value, bytes) and len(value) <= 4:
         number = parse_int64(value)
         if number is not None and 0 <= number < SHARED_INTEGERS:
             return INT_MAX
@@ -57,7 +76,7 @@ def refcount(value: AnyValue) -> int:
 )  # fmt: skip
 def object_encoding(context: Context, argv: list[bytes]) -> Any:
     value = context.get(argv[2])
-    return None if value is None else encoding(value)
+    return None if value is None else encoding(argv[2], value, context.follows_redis_8())
 
 
 @_about_key(
@@ -66,7 +85,7 @@ def object_encoding(context: Context, argv: list[bytes]) -> Any:
 )  # fmt: skip
 def object_refcount(context: Context, argv: list[bytes]) -> Any:
     value = context.get(argv[2])
-    return None if value is None else refcount(value)
+    return None if value is None else refcount(value, context.follows_redis_8())
 
 
 @_about_key(

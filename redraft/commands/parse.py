@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import re
+from collections.abc import Callable
 from functools import lru_cache
 
 from redraft.commands import errors
@@ -94,8 +95,13 @@ def database_number(data: bytes, count: int) -> int:
     return number
 
 
-def cursor(data: bytes) -> int:
-    """Parse a 64-bit SCAN cursor like `strtoul`, which also accepts a sign and empty input."""
+def cursor(data: bytes, follows_redis_8: Callable[[], bool]) -> int:
+    """Parse a 64-bit SCAN cursor like `strtoul`, which also accepts a sign. Redis 7.0 rejects leading whitespace;
+    Redis 8 rejects empty input and canonical negative integers instead."""
+    if not data.isdigit() and follows_redis_8():
+        if parse_int64(data) is not None or not data.strip():
+            raise CommandError(errors.INVALID_CURSOR)
+        data = data.lstrip()
     match = _CURSOR.match(data)
     if match is None or (number := int(match[2] or b"0")) > UINT64_MAX:
         raise CommandError(errors.INVALID_CURSOR)

@@ -14,7 +14,6 @@ from redraft.commands.context import Context
 from redraft.commands.reservations import is_reserved, value_of_type
 from redraft.commands.scopes import Footprint
 from redraft.commands.stream_arguments import parse_read
-from redraft.commands.stream_groups import GROUP_GONE
 from redraft.commands.table import command
 from redraft.errors import CommandError
 from redraft.keyspace.waiters import Waiter
@@ -34,7 +33,7 @@ _internal = partial(command, group="server", since="7.0.0", internal=True, level
 def wait_skips(context: Context, argv: list[bytes]) -> int:
     token, began_ms, call = parse.positive(argv[2]), parse.positive(argv[3]), parse_blocking(argv[4:])
     key = call.keys[0]
-    if began_ms:  # once a command has blocked, a key of the wrong type counts as missing
+    if began_ms and not context.follows_redis_8():  # after blocking, a key of the wrong type counts as missing
         value = value_of_type(context, key, call.type_name)
         if call.group is None:
             if value is None and context.exists(key):
@@ -42,7 +41,7 @@ def wait_skips(context: Context, argv: list[bytes]) -> int:
         elif not isinstance(value, Stream):
             raise CommandError(errors.STREAM_GONE)
         elif call.group not in value.groups:
-            raise CommandError(GROUP_GONE)
+            raise CommandError(errors.GROUP_GONE)
     return int(call.consumes and is_reserved(context, key, call, token, began_ms))
 
 

@@ -17,6 +17,7 @@ from redraft.commands.events import Call
 from redraft.commands.grammar import Grammar, Option, bounded
 from redraft.commands.key_finders import numkeys_at
 from redraft.commands.members import SSCAN, draw, draw_count, scan_options, scanned
+from redraft.commands.objects import is_listpack
 from redraft.commands.table import command
 from redraft.common.integers import INT64_MAX
 from redraft.errors import CommandError
@@ -207,12 +208,13 @@ def srandmember(context: Context, argv: list[bytes]) -> Any:
     syntax="key cursor [MATCH pattern] [COUNT count]", traits="opaque_reply",
 )  # fmt: skip
 def sscan(context: Context, argv: list[bytes]) -> Any:
-    cursor = parse.cursor(argv[2])
+    cursor = parse.cursor(argv[2], context.follows_redis_8)
     held = context.collection(argv[1], Set)
     if held is None:
         return [b"0", []]
-    matches, count, _ = scan_options(argv, SSCAN)
-    following, positions = scanned(held, cursor, count, whole=held.encoding() == b"intset")
+    matches, count, _ = scan_options(context, argv, SSCAN)
+    is_small = held.compact or (is_listpack(held) and context.follows_redis_8())
+    following, positions = scanned(held, cursor, count, whole=is_small)
     found = held.in_reply_order([held.members[position] for position in positions])
     return [following, found if matches is None else [member for member in found if matches(member)]]
 

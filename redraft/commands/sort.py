@@ -155,19 +155,20 @@ def _ordered(context: Context, request: _SortOptions, elements: list[bytes]) -> 
     if request.alpha:
         keys = [(weight is not None, weight or b"") for weight in weights]
     else:
-        keys = list(zip(map(_number, weights), elements, strict=True))
+        numbers = map(_number, weights if context.follows_redis_8() else map(_as_in_redis_7_0, weights))
+        keys = list(zip(numbers, elements, strict=True))
     indexes = sorted(range(len(elements)), key=keys.__getitem__, reverse=request.descending)
     return [elements[index] for index in indexes]
 
 
+def _as_in_redis_7_0(weight: bytes | None) -> bytes | None:
+    """Ignore leading whitespace, and treat an empty weight as missing."""
+    return weight.lstrip(b" \t\n\v\f\r") if weight else None
+
+
 def _number(weight: bytes | None) -> float:
     """Parse a weight as a double. A missing weight is 0."""
-    if weight is None:
-        return 0.0
-    number = parse.maybe_float(weight.lstrip(b" \t\n\v\f\r") or weight) if weight else 0.0
-    if number is None:
-        raise CommandError(_NO_DOUBLE)
-    return number
+    return 0.0 if weight is None else parse.floating(weight, _NO_DOUBLE)
 
 
 def _limited(request: _SortOptions, size: int) -> slice:

@@ -253,11 +253,11 @@ def zrandmember(context: Context, argv: list[bytes]) -> Any:
     syntax="key cursor [MATCH pattern] [COUNT count] [NOSCORES]^8.0.0", traits="opaque_reply",
 )  # fmt: skip
 def zscan(context: Context, argv: list[bytes]) -> Any:
-    cursor = parse.cursor(argv[2])
+    cursor = parse.cursor(argv[2], context.follows_redis_8)
     held = context.collection(argv[1], SortedSet)
     if held is None:
         return [b"0", []]
-    matches, count, omits_scores = scan_options(argv, ZSCAN)
+    matches, count, omits_scores = scan_options(context, argv, ZSCAN)
     small = held.encoding() == b"listpack"
     if small:
         following, pairs = b"0", list(held.walk(range(len(held))))

@@ -9,6 +9,7 @@ import msgspec
 
 from redraft.commands import errors, parse
 from redraft.commands.context import Context
+from redraft.commands.timeouts import SAFE_TIMEOUT_MS, check_deadline
 from redraft.errors import CommandError
 from redraft.levels import REDIS_8
 from redraft.values.stream import Stream
@@ -27,7 +28,7 @@ MIN_TRIM_LIMIT, MAX_TRIM_LIMIT = 10_000, 1_000_000
 """A trim with `~` and no LIMIT deletes at most as many entries as `TRIMMED_NODES` nodes hold, and never more than
 `MAX_TRIM_LIMIT`. Where nodes have no limit of entries, it deletes at most `MIN_TRIM_LIMIT`."""
 BLOCKED_COUNT = 1000
-"""The default COUNT for a read that was blocked."""
+"""The default COUNT for a read that was blocked, in Redis 7.0."""
 
 INVALID_ID = "ERR Invalid stream ID specified as stream command argument"
 _ID_CHARACTERS = 127
@@ -35,10 +36,10 @@ _IDMP_ARGUMENTS = {b"idmp": 2, b"idmpauto": 1}
 _SPECIAL_IDS = {NEW: b">", LAST: b"+"}
 _UNSIGNED = re.compile(rb"[ \t\n\v\f\r]*\+?([0-9]+)\Z")
 _MEANINGLESS = (
-    "ERR The $ ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer by "
-    "specifying a proper ID, or use the > ID to get new messages. The $ ID would just return an empty result set."
+    "ERR The {0} ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer by "
+    "specifying a proper ID, or use the > ID to get new messages. The {0} ID would just return an empty result set."
 )
-_UNBALANCED = "ERR Unbalanced XREAD list of streams: for each stream key an ID or '$' must be specified."
+_UNBALANCED = "ERR Unbalanced {} list of streams: for each stream key an {} must be specified."
 _ONLY_GROUPS = "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option."
 
 
@@ -254,8 +255,8 @@ class ReadOptions(NamedTuple):
     claim_ms: int | None
 
 
-def parse_read_options(argv: list[bytes], *, in_group: bool) -> ReadOptions:
-    """Parse XREAD or XREADGROUP up to the ids."""
+def parse_read_options(context: Context | None, argv: list[bytes], *, in_group: bool) -> ReadOptions:
+    """Parse XREAD or XREADGROUP up to the ids. Without a `context`, the errors are those of Redis 7.0."""
     count = 0
     block_ms: int | None = None
     group: bytes | None = None
@@ -270,6 +271,8 @@ def parse_read_options(argv: list[bytes], *, in_group: bool) -> ReadOptions:
             block_ms = parse.integer(argv[at + 1], "ERR timeout is not an integer or out of range")
             if block_ms < 0:
                 raise CommandError(errors.TIMEOUT_NEGATIVE)
+            if block_ms > SAFE_TIMEOUT_MS:
+                check_deadline(context, block_ms)
             at += 2
         elif word == b"count" and left:
             count = max(0, parse.integer(argv[at + 1]))
@@ -297,7 +300,10 @@ def parse_read_options(argv: list[bytes], *, in_group: bool) -> ReadOptions:
         else:
             raise CommandError(errors.SYNTAX)
     if first and (len(argv) - first) % 2:
-        raise CommandError(_UNBALANCED)
+        if context is None or not context.follows_redis_8():
+            raise CommandError(_UNBALANCED.format("XREAD", "ID or '$'"))
+        name, ids = ("'xreadgroup'", "ID or '>'") if in_group else ("'xread'", "ID, '+', or '$'")
+        raise CommandError(_UNBALANCED.format(name, ids))
     if not first:
         raise CommandError(errors.SYNTAX)
     if in_group and group is None:
@@ -308,14 +314,19 @@ def parse_read_options(argv: list[bytes], *, in_group: bool) -> ReadOptions:
 
 def parse_read(context: Context, argv: list[bytes], *, in_group: bool) -> ReadRequest:
     """Parse XREAD or XREADGROUP and resolve `$`. Errors are checked in the same order as in Redis."""
-    first, keys, count, block_ms, group, consumer, no_ack, claim_ms = parse_read_options(argv, in_group=in_group)
+    first, keys, count, block_ms, group, consumer, no_ack, claim_ms = parse_read_options(
+        context, argv, in_group=in_group
+    )
     if claim_ms is not None and context.serving is None:
         context.require_level(REDIS_8, "XREADGROUP CLAIM")
     half = len(keys)
     ids = argv[first + half :]
-    if context.serving is not None:  # a retry reads only the served key, with its first id
-        served = keys.index(context.serving)
-        keys, ids = keys[served : served + 1], ids[served : served + 1]
+    if context.serving is not None:
+        if context.follows_redis_8():
+            tried = [index for index, key in enumerate(keys) if context.may_retry(key)]
+        else:
+            tried, count = [keys.index(context.serving)], count or BLOCKED_COUNT
+        keys, ids = [keys[index] for index in tried], [ids[index] for index in tried]
     after = [_read_after(context, key, word, group) for key, word in zip(keys, ids, strict=True)]
     again = argv
     if block_ms is not None:
@@ -326,21 +337,26 @@ def parse_read(context: Context, argv: list[bytes], *, in_group: bool) -> ReadRe
 
 def _read_after(context: Context, key: bytes, word: bytes, group: bytes | None) -> int:
     stream = context.collection(key, Stream)
-    if group is not None and context.serving is None and (stream is None or group not in stream.groups):
+    if group is not None and (stream is None or group not in stream.groups):
+        if context.serving is not None and not context.follows_redis_8():
+            raise CommandError(errors.GROUP_GONE)
         raise CommandError(
             f"NOGROUP No such key '{errors.printable(key)}' or consumer group '{errors.printable(group)}' in XREADGROUP"
             " with GROUP option"
         )
     if word == b"$":
         if group is not None:
-            raise CommandError(_MEANINGLESS)
+            raise CommandError(_MEANINGLESS.format("$"))
         return 0 if stream is None else stream.last_id
     if word == b">":
         if group is None:
             raise CommandError(_ONLY_GROUPS)
         return NEW
-    if word == b"+" and group is None:
-        return LAST
+    if word == b"+":
+        if group is None:
+            return LAST
+        if context.follows_redis_8():
+            raise CommandError(_MEANINGLESS.format("+"))
     after = strict_id(word)
     # Redis represents `>` as the maximum id, so that id also requests new entries.
     return NEW if group is not None and after == MAX_ID else after

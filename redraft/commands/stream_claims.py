@@ -24,7 +24,7 @@ from redraft.resp.budget import TOO_LARGE_AFTER_WRITE, ReplyBuilder
 from redraft.resp.reply import NIL_ARRAY
 from redraft.values.pending import Pending
 from redraft.values.stream_groups import Group
-from redraft.values.stream_node import MAX_ID, format_id
+from redraft.values.stream_node import ID_BYTES, MAX_ID, format_id
 
 _RANDOM = ("nondeterministic_output",)
 _PER_ENTRY = "O(log(N)) for each entry, where N is the number of pending entries of the group."
@@ -147,9 +147,12 @@ def xclaim(context: Context, argv: list[bytes]) -> Any:
     return claimed.finish(TOO_LARGE_AFTER_WRITE)
 
 
-_XAUTOCLAIM = Grammar(
-    Option(b"count", bounded(1, "ERR COUNT must be > 0", high=INT64_MAX // CLAIM_ATTEMPTS)), Option(b"justid")
-)
+def _claim_count(word: bytes, context: Context) -> int:
+    maximum = INT64_MAX // (ID_BYTES if context.follows_redis_8() else CLAIM_ATTEMPTS)
+    return parse.integer_in(word, 1, maximum, "ERR COUNT must be > 0")
+
+
+_XAUTOCLAIM = Grammar(Option(b"count", bytes, finish=_claim_count), Option(b"justid"))
 
 
 @_single_key(
@@ -162,7 +165,7 @@ _XAUTOCLAIM = Grammar(
 def xautoclaim(context: Context, argv: list[bytes]) -> Any:
     min_idle_ms = _min_idle_ms(argv[4], "XAUTOCLAIM")
     start, _ = interval(argv[5], b"+")
-    options = _XAUTOCLAIM.parse(argv, 6)
+    options = _XAUTOCLAIM.parse(argv, 6, context)
     count, just_ids = options.get(b"count", 100), b"justid" in options
     group_of(context, argv[1], argv[2])
     stream, group = mutable_group(context, argv[1], argv[2], changes=0)

@@ -21,7 +21,6 @@ from redraft.commands.stream_access import (
     touch_consumer,
 )
 from redraft.commands.stream_arguments import (
-    BLOCKED_COUNT,
     NEW,
     ReadRequest,
     any_id,
@@ -47,7 +46,6 @@ _NO_KEY = (
     "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the MKSTREAM option"
     " to create an empty stream automatically."
 )
-GROUP_GONE = "NOGROUP the consumer group this client was blocked on no longer exists"
 _RANDOM = ("nondeterministic_output",)
 _PER_ENTRY = "O(log(N)) for each entry, where N is the number of pending entries of the group."
 
@@ -184,15 +182,13 @@ def xgroup_delconsumer(context: Context, argv: list[bytes]) -> Any:
 def xreadgroup(context: Context, argv: list[bytes]) -> Any:
     request = parse_read(context, argv, in_group=True)
     assert request.group is not None
-    count = request.max_count or (None if context.serving is None else BLOCKED_COUNT)
+    count = request.max_count or None
     found = ReplyBuilder(context.replies, is_measured=len(request.keys) > 1)
     for key, after in zip(request.keys, request.after, strict=True):
         stream = context.collection(key, Stream)
         if stream is None:
             continue
-        group = stream.groups.get(request.group)
-        if group is None:
-            raise CommandError(GROUP_GONE)
+        group = stream.groups[request.group]
         if after != NEW:
             stream, group = mutable_group(context, key, request.group)
             touch_consumer(context, key, group, request.consumer, is_active=False)

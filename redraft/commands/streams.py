@@ -13,7 +13,7 @@ from redraft.commands.events import for_written_keys
 from redraft.commands.grammar import Grammar, Option, bounded
 from redraft.commands.key_finders import StreamsFinder
 from redraft.commands.stream_access import mutable_stream
-from redraft.commands.stream_arguments import BLOCKED_COUNT, LAST, interval, parse_add_options, parse_read, strict_id
+from redraft.commands.stream_arguments import LAST, interval, parse_add_options, parse_read, strict_id
 from redraft.commands.stream_idempotence import apply_defaults, maybe_original, producers_of
 from redraft.commands.table import command
 from redraft.errors import CommandError
@@ -220,8 +220,7 @@ def xread(context: Context, argv: list[bytes]) -> Any:
         if stream is None or stream.top_id <= (0 if after == LAST else after):
             continue
         start = stream.top_id if after == LAST else after + 1
-        count = request.max_count or (0 if context.serving is None else BLOCKED_COUNT)
-        if not reply.append((key, format_entries(stream.walk(start, MAX_ID), count))):
+        if not reply.append((key, format_entries(stream.walk(start, MAX_ID), request.max_count))):
             break
     if found := reply.finish(TOO_LARGE):
         return PairMap(found)

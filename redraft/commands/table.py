@@ -24,7 +24,7 @@ from redraft.commands.key_uses import maybe_finder
 from redraft.commands.syntax import usage
 from redraft.commands.traits import FOR_CLIENTS
 from redraft.errors import CommandError, UserError
-from redraft.levels import FIRST, NEWEST
+from redraft.levels import FIRST, KEEPS_REDIS_7, NEWEST, REDIS_8_FORMATS
 from redraft.resp.reply import Status
 
 MAX_CACHED_ARGC = 32
@@ -46,7 +46,10 @@ class CommandTable:
         self.level = NEWEST
         """The feature level up to which commands may be called."""
         self.log_level = NEWEST
-        """The level of new log entries: `level`, or a higher one that a peer has learned of first."""
+        """The level up to which commands may be logged: `level`, or a higher one that a peer has learned of first."""
+        self.entry_level = NEWEST
+        """The level of new log entries: `log_level`, possibly with the flag `KEEPS_REDIS_7`."""
+        self._entry_flags = 0
         self._peer_level = FIRST
         self.has_redis_8_formats: Callable[[], bool] = lambda: False
         """Selects the text for an unknown command."""
@@ -84,6 +87,15 @@ class CommandTable:
         self._peer_level = max(self._peer_level, level)
         self._refresh()
 
+    def choose_behavior(self, *, follows_redis_8: bool) -> None:
+        """Choose `Context.follows_redis_8` for the entries that this node creates."""
+        self._entry_flags = 0 if follows_redis_8 else KEEPS_REDIS_7
+        self._refresh()
+
+    def follows_redis_8(self) -> bool:
+        """Whether new entries have the behavior of Redis 8."""
+        return self.log_level >= REDIS_8_FORMATS and not self._entry_flags
+
     def _refresh(self) -> None:
         if (level := max(self.level, self._peer_level)) != self.log_level:
             self.log_level = level
@@ -91,6 +103,7 @@ class CommandTable:
             self.calls.clear()
             for command in self._commands.values():
                 self._allow(command)
+        self.entry_level = level | self._entry_flags if level >= REDIS_8_FORMATS else level
 
     def rename(self, names: Iterable[tuple[str, str]]) -> None:
         """Apply lower-case (old, new) renames. An empty new name disables the command. Raises UserError."""

@@ -122,6 +122,8 @@ class Node(NodeServices[ShardContext]):
         for group in sorted(stored):
             self._add_shard(self._builder.build(group, logs[group], stored[group], timing))
         table.allow(config.metadata.level)
+        self.refresh_entry_level()
+        self.settings.on_change("redis-version", self.refresh_entry_level)
 
         self.tracking = TrackingService(self)
         self.input = ClientInput(self, self.tracking.gate)

@@ -1,7 +1,7 @@
 """The payload format of a shard's log entry: a header chosen by the leader, then commands in AOF format.
 
 ```
-byte 0       format version: 2; 3 from feature level 22; 4 from level 24
+byte 0       format version: 2; 3 from feature level 22; 4 from level 24. The high bit is `KEEPS_REDIS_7`.
 8 bytes      timestamp of all commands in the entry: Unix ms by the leader's clock, big endian
 8 bytes      random seed
 4 bytes      number of RESP arrays
@@ -26,10 +26,11 @@ from typing import NamedTuple, cast
 import hiredis
 
 from redraft.errors import CorruptDataError
-from redraft.levels import FIRST, NEWEST, OWNER_EXPIRY, REDIS_8
+from redraft.levels import FIRST, KEEPS_REDIS_7, NEWEST, OWNER_EXPIRY, REDIS_8
 
 VERSION = 4
-_LEVEL_OF_VERSION = {2: FIRST, 3: REDIS_8, 4: OWNER_EXPIRY}
+_KEEPS_BIT = 0x80
+_LEVEL_OF_VERSION = {2: FIRST, 3: REDIS_8, 4: OWNER_EXPIRY, 4 | _KEEPS_BIT: OWNER_EXPIRY | KEEPS_REDIS_7}
 _HEADER = struct.Struct(">BqQI")
 HEADER_BYTES = _HEADER.size
 
@@ -50,7 +51,7 @@ class EntryHeader(NamedTuple):
     commands: int = 0
     """How many commands the entry holds, MULTI, EXEC and SELECT included."""
     level: int = NEWEST
-    """The feature level whose semantics the commands have."""
+    """The feature level whose semantics the commands have, possibly with the flag `KEEPS_REDIS_7`."""
 
 
 class LoggedCommand(NamedTuple):
@@ -90,6 +91,8 @@ def select(database: int) -> bytes:
 def encode(time_ms: int, seed: int, fragments: list[bytes], count: int | None = None, level: int = NEWEST) -> bytes:
     """An entry's data from packed commands; `count` is their number, unless each fragment holds exactly one."""
     version = 4 if level >= OWNER_EXPIRY else 3 if level >= REDIS_8 else 2
+    if level & KEEPS_REDIS_7:
+        version |= _KEEPS_BIT
     return _HEADER.pack(version, time_ms, seed, len(fragments) if count is None else count) + b"".join(fragments)
 
 

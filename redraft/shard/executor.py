@@ -595,7 +595,10 @@ class Executor:
     def _retry(self, waiter: Waiter, key: bytes) -> Reply:
         context = self.write_context
         if value_of_type(context, key, waiter.type_name) is None:
-            return CommandError(errors.STREAM_GONE) if waiter.needs_key else STILL_WAITING
+            if not waiter.needs_key:
+                return STILL_WAITING
+            if not context.follows_redis_8():
+                return CommandError(errors.STREAM_GONE)
         command = self._table.lookup_logged(waiter.argv)
         handler = (self.event_emitter and self.event_emitter.maybe_handler(command)) or command.handler
         assert handler is not None

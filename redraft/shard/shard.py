@@ -429,14 +429,15 @@ class Shard:
         seed = self._seeds.getrandbits(64)
         batch.expire(self._time_ms)
         if not batch.speculative:
-            return batch.encode(self._time_ms, seed, self._table.log_level)
+            return batch.encode(self._time_ms, seed, self._table.entry_level)
+        level = self._table.entry_level  # the batch may change it with CONFIG SET
         started_ns = self._monotonic_ns()
         self.speculator.speculate(batch, self._time_ms, seed, is_preemptible=is_preemptible)
         if self.raft.is_halted:
             raise SpeculationAbortedError
         self.is_speculation_paused = self._monotonic_ns() - started_ns >= MAX_SPECULATION_NS
         if batch.logged or self.has_expiry_by(self._time_ms):
-            batch.data = batch.encode(self._time_ms, seed, self._table.log_level)
+            batch.data = batch.encode(self._time_ms, seed, level)
         return batch.data
 
     def has_expiry_by(self, time_ms: int) -> bool:

@@ -180,7 +180,7 @@ class Speculator:
         """Execute a batch speculatively and fill in its log fragments. `is_preemptible` allows deferring calls to a
         later batch. Raises SpeculationAbortedError."""
         speculative = {each.item for each in batch.speculative}
-        self.begin(batch, time_ms, seed, self.table.log_level)
+        self.begin(batch, time_ms, seed, self.table.entry_level)
         self._applier = EffectApplier(self._apply_executor, self.services.answer, self.verifies_replies)
         try:
             for position in range(batch.speculative[-1].item + 1):

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from redraft.levels import REDIS_8_FORMATS
 from redraft.values import codec
 from support.doubles import print_like_redis_7_0
 from support.processes import RedisServer
@@ -30,7 +31,7 @@ def either(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> I
     """Run the test on both redraft and redis-server, which verifies its expectations."""
     if request.param == "redraft":
         print_like_redis_7_0(monkeypatch)
-        yield Shell()
+        yield Shell(REDIS_8_FORMATS - 1)
         return
     real: RedisServer = request.getfixturevalue("redis_server")
     shell = RealShell(real.port)

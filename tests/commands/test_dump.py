@@ -36,7 +36,7 @@ VALUES: list[tuple[str, list[Any]]] = [
     ("raw", ["SET", "k", "x" * 45]),
     ("quicklist", ["RPUSH", "k", *range(2000), "x" * 9000, ""]),
     ("intset", ["SADD", "k", 3, 1, 70000, -(1 << 40)]),
-    ("hashtable", ["SADD", "k", "b", "a", 1, ""]),
+    ("listpack", ["SADD", "k", "b", "a", 1, ""]),
     ("hashtable", ["SADD", "k", *range(600)]),
     ("listpack", ["HSET", "k", "f", "v", "", "", "n", -5]),
     ("hashtable", ["HSET", "k", "f", "v" * 65, "n", -5]),

@@ -60,13 +60,13 @@ def test_a_double_that_strtod_parses_partly_or_with_loss_is_rejected(text: bytes
 
 @pytest.mark.parametrize(("text", "number"), CURSORS)
 def test_cursor_parsing_matches_strtoul(text: bytes, number: int) -> None:
-    assert parse.cursor(text) == number
+    assert parse.cursor(text, lambda: False) == number
 
 
 @pytest.mark.parametrize("text", NO_CURSORS)
 def test_a_cursor_that_strtoul_parses_only_partly_is_rejected(text: bytes) -> None:
     with pytest.raises(CommandError) as caught:
-        parse.cursor(text)
+        parse.cursor(text, lambda: False)
     assert caught.value.text == "ERR invalid cursor"
 
 

@@ -72,7 +72,7 @@ def test_a_scan_can_filter_by_type(either: AnyShell) -> None:
     assert [key for keys in scan(either, "TYPE", "nothing") for key in keys] == []
 
 
-@pytest.mark.parametrize("cursor", ["18446744073709551615", "-1", "", str(scan_index.POSITIONS)])
+@pytest.mark.parametrize("cursor", ["18446744073709551615", "-01", str(scan_index.POSITIONS)])
 def test_an_unknown_cursor_restarts_the_scan(shell: Shell, cursor: str) -> None:
     shell("MSET", "a", 1, "b", 2)
     assert shell("SCAN", cursor)[1] == [b"a", b"b"]

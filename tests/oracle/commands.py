@@ -171,17 +171,19 @@ transactions = [
     words("MULTI"), words("MULTI"), words("EXEC"), words("EXEC"), words("DISCARD"), several("WATCH", st.tuples(key)),
     words("UNWATCH"),
 ]  # fmt: skip
+# Redis 8.8 accepts NUL in a client name, and omits the reply to a wrong password within a pipeline.
+client_name = value.map(lambda name: name.replace(b"\0", b""))
 others = [
     words("PING"), words("PING", value), words("PING", value, value), words("ECHO", value), words("ECHO"),
-    words("CLIENT", st.just(b"GETNAME")), words("CLIENT", st.just(b"SETNAME"), value), words("CLIENT"),
+    words("CLIENT", st.just(b"GETNAME")), words("CLIENT", st.just(b"SETNAME"), client_name), words("CLIENT"),
     words("CLIENT", st.just(b"REPLY"), value), words("CLIENT", st.just(b"TRACKINGINFO")),
     words("CLIENT", st.just(b"GETREDIR")), words("CLIENT", st.just(b"UNBLOCK"), st.just(b"999")),
     words("NOSUCH"), words("nosuch", value, key), words("CONFIG", st.just(b"SET"), st.just(b"nosuch"), value),
     words("CONFIG", st.just(b"GET"), st.just(b"appendfilename")), words("OBJECT", st.just(b"ENCODING")),
     words("HELLO", st.sampled_from([b"2", b"3", b"4", b"x"])), words("SLOWLOG", st.just(b"LEN"), key),
     words("COMMAND", st.just(b"GETKEYS"), st.just(b"MSET"), key, value), words("COMMAND", st.just(b"COUNT"), key),
-    words("COMMAND", st.just(b"GETKEYS"), st.just(b"PING")), words("LATENCY", st.just(b"HISTORY"), key),
-    words("RESET"), words("AUTH", value), words("AUTH", value, value), words("SCAN", st.just(b"x")),
+    words("COMMAND", st.just(b"GETKEYS"), st.just(b"PING"), key), words("LATENCY", st.just(b"HISTORY"), key),
+    words("RESET"), words("AUTH", value), words("AUTH", st.just(b"default"), value), words("SCAN", st.just(b"x")),
     words("SCAN", st.just(b"0"), st.just(b"COUNT"), st.sampled_from([b"100", b"0", b"-1", b"x"])),
     words("DEBUG", st.just(b"SET-ACTIVE-EXPIRE"), st.just(b"1")),
 ]  # fmt: skip

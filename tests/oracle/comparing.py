@@ -137,6 +137,11 @@ def signless(reply: Typed) -> Typed:
     return [signless(element) for element in reply] if isinstance(reply, list) else reply
 
 
+def any_size(encoding: Typed) -> Typed:
+    """Ignore whether a list or set is a listpack, which in Redis 8 also depends on its earlier size."""
+    return b"listpack" if encoding in (b"quicklist", b"hashtable") else encoding
+
+
 def scanned(elements: Callable[[Typed], Typed]) -> Callable[[Typed], Typed]:
     """Normalize a complete scan reply with `elements`, and reduce a partial one to a marker.
 
@@ -211,6 +216,8 @@ def state(connection: TypedConnection, encodings: bool = True) -> list[Any]:
     for (key, kind), content, encoding, left_ms in zip(held, replies, replies, replies, strict=True):
         if kind == b"string" or not encodings:
             encoding = None  # compared elsewhere; a number made by INCRBYFLOAT differs on purpose
+        elif kind in (b"list", b"set"):
+            encoding = any_size(encoding)
         found.append((key, kind, CONTENTS[kind][1](content), encoding, left_ms > 0))
     return found
 

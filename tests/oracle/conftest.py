@@ -75,7 +75,16 @@ def redis_version(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatc
     version = "7.0.15" if "redis_server" in used else "auto"
     if version != "auto":
         print_like_redis_7_0(monkeypatch)
-    for name in "server", "shared_server", "sharded_server", "each_server", "unflushed", "cold_server":
+    for name in (
+        "server",
+        "shared_server",
+        "sharded_server",
+        "each_server",
+        "unflushed",
+        "cold_server",
+        "telling",
+        "counting",
+    ):
         if name in request.fixturenames:
             with request.getfixturevalue(name).client() as client:
                 client.config_set("redis-version", version)

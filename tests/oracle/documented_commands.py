@@ -123,6 +123,7 @@ OF_COMMAND_AND_NAME: dict[tuple[str, str], tuple[list[bytes], list[bytes]]] = {
     ("xread", "milliseconds"): ([b"1"], [b"-1", b"x"]),
     ("xreadgroup", "milliseconds"): ([b"1"], [b"-1", b"x"]),
     ("lpos", "rank"): (INTEGERS, [b"x", b"", b"-9223372036854775807"]),  # Redis 7.0 overflows on the lowest rank
+    ("lset", "index"): (INTEGERS, [b"x", b"", b"+1"]),  # Redis 8.8 truncates a large index
     ("lcs", "len"): ([b"1", b"3"], ODD),
     **{(name, side): (INTEGERS, ODD) for name in ("zrevrange", "zremrangebyrank") for side in ("start", "stop")},
     **{(name, side): ([*INTEGERS, *SCORES, *MEMBERS], ODD) for name in ("zrange", "zrangestore")

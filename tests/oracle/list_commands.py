@@ -18,6 +18,8 @@ TIMEOUTS = [b"0.01", b"0.001", b"x", b"-1", b"1e400", b"nan"]
 key = st.sampled_from(KEYS)
 element = st.sampled_from(ELEMENTS)
 index = st.sampled_from(INDEXES)
+int32 = st.sampled_from([word for word in INDEXES if len(word) < 10])
+"""Redis 8.8 truncates a larger index of LSET, and so replaces another element."""
 rank = st.sampled_from([word for word in INDEXES if word != b"-9223372036854775808"])
 """Redis 7.0 overflows on the lowest rank, which later versions and redraft reject."""
 side = st.sampled_from([b"LEFT", b"RIGHT", b"left", b"x"])
@@ -33,7 +35,7 @@ command: st.SearchStrategy[Command] = st.one_of(
     words("LPOP", key), words("RPOP", key), words("LPOP", key, index), words("RPOP", key, index),
     words("LPOP", key, index, index), words("LLEN", key), words("LRANGE", key, index, index),
     words("LRANGE", key, st.just(b"0"), st.just(b"-1")), words("LRANGE", key, index), words("LINDEX", key, index),
-    words("LSET", key, index, element), words("LINSERT", key, st.sampled_from([b"BEFORE", b"after", b"x"]), element,
+    words("LSET", key, int32, element), words("LINSERT", key, st.sampled_from([b"BEFORE", b"after", b"x"]), element,
     element), words("LREM", key, index, element), words("LTRIM", key, index, index),
     with_options(
         words("LPOS", key, element), words("RANK", rank), words("COUNT", index), words("MAXLEN", index), words("RANK"),

@@ -25,7 +25,7 @@ UNORDERED = {b"keys"}
 SLACK_MS = 2000
 
 same_examples = settings(
-    max_examples=tries(50),
+    max_examples=tries(25),
     deadline=None,
     print_blob=True,
     suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow, HealthCheck.data_too_large],
@@ -94,8 +94,8 @@ def fresh(port: int) -> Connection:
 
 @given(commands=sequence(40))
 @same_examples
-def test_one_client_sees_the_same_replies(server: Server, redis_server: RedisServer, commands: list[Command]) -> None:
-    ours, theirs = fresh(server.port), fresh(redis_server.port)
+def test_one_client_sees_the_same_replies(server: Server, oracle: RedisServer, commands: list[Command]) -> None:
+    ours, theirs = fresh(server.port), fresh(oracle.port)
     try:
         compare(ours, theirs, commands)
         assert state(ours) == state(theirs)
@@ -107,9 +107,9 @@ def test_one_client_sees_the_same_replies(server: Server, redis_server: RedisSer
 @given(turns=st.lists(st.tuples(st.integers(0, 2), sequence(6)), max_size=12))
 @same_examples
 def test_three_interleaved_clients_see_the_same_replies(
-    server: Server, redis_server: RedisServer, turns: list[tuple[int, list[Command]]]
+    server: Server, oracle: RedisServer, turns: list[tuple[int, list[Command]]]
 ) -> None:
-    clients = [(fresh(server.port), fresh(redis_server.port)) for _ in range(3)]
+    clients = [(fresh(server.port), fresh(oracle.port)) for _ in range(3)]
     try:
         for client, commands in turns:
             compare(*clients[client], commands)
@@ -126,7 +126,7 @@ def test_a_restart_in_the_middle_changes_nothing(
     """Restarts one data directory several times, after a kill or a graceful shutdown."""
 
     def live() -> Server:
-        return start("--flush-dirty-keys", "3", directory=tmp_path / "data")
+        return start("--flush-dirty-keys", "3", "--redis-version", "7.0.15", directory=tmp_path / "data")
 
     lives = [live()]
 

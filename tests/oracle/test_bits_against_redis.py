@@ -8,15 +8,13 @@ from hypothesis import strategies as st
 
 from oracle.bit_commands import sequence
 from oracle.commands import Command
-from oracle.comparing import agree, same_examples
+from oracle.comparing import agree, divided_examples
 from support.processes import RedisServer, Server
 
 pytestmark = pytest.mark.redis_server
 
 
 @given(protocol=st.sampled_from([2, 3]), commands=sequence(60))
-@same_examples
-def test_bit_commands_match_redis(
-    server: Server, redis_server: RedisServer, protocol: int, commands: list[Command]
-) -> None:
-    agree(server.port, redis_server.port, protocol, commands, {})
+@divided_examples
+def test_bit_commands_match_redis(server: Server, oracle: RedisServer, protocol: int, commands: list[Command]) -> None:
+    agree(server.port, oracle.port, protocol, commands, {})

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from oracle.blocking_commands import sequence
 from oracle.commands import Command
-from oracle.comparing import Allowances, same_examples
+from oracle.comparing import Allowances, divided_examples
 from oracle.waiting import agree
 from support.processes import RedisServer, Server
 
@@ -20,8 +20,8 @@ DATABASES = 2
 
 
 @given(protocol=st.sampled_from([2, 3]), steps=sequence(40))
-@same_examples
+@divided_examples
 def test_blocking_commands_match_redis(
-    server: Server, redis_server: RedisServer, protocol: int, steps: list[Command]
+    server: Server, oracle: RedisServer, protocol: int, steps: list[Command]
 ) -> None:
-    agree(server.port, redis_server.port, protocol, steps, ALLOWANCES, DATABASES)
+    agree(server.port, oracle.port, protocol, steps, ALLOWANCES, DATABASES)

@@ -95,8 +95,8 @@ def agree(ours_port: int, theirs_port: int, commands: Sequence[Command]) -> None
 
 
 @given(commands=of_one_family(60))
-@settings(same_examples, max_examples=tries(15))
+@settings(same_examples, max_examples=tries(8))
 def test_key_changes_hits_and_misses_match_redis(
-    counting: Server, redis_server: RedisServer, commands: list[Command]
+    counting: Server, oracle: RedisServer, commands: list[Command]
 ) -> None:
-    agree(counting.port, redis_server.port, commands)
+    agree(counting.port, oracle.port, commands)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import closing
+from itertools import cycle
 from random import Random
 
 import pytest
@@ -53,20 +54,20 @@ def between_flushes(port: int, commands: list[Command]) -> Iterator[list[Command
             assert connection("SAVE") == b"OK"
 
 
-@pytest.mark.parametrize("family", SEQUENCES)
-def test_data_commands_match_redis(port: int, redis_server: RedisServer, family: str) -> None:
+@pytest.mark.parametrize(("family", "oracle_name"), [*zip(SEQUENCES, cycle(["redis8", "redis_server"]))])
+def test_data_commands_match_redis(port: int, oracle: RedisServer, family: str) -> None:
     for seed in range(tries(1)):
         random = Random(f"{family}/{seed}")
         protocol = random.choice((2, 3))
-        with closing(connect(port, protocol)) as ours, closing(connect(redis_server.port, protocol)) as theirs:
+        with closing(connect(port, protocol)) as ours, closing(connect(oracle.port, protocol)) as theirs:
             for commands in between_flushes(port, draw(SEQUENCES[family](MAX_COMMANDS), random)):
                 compare(ours, theirs, commands, ALLOWANCES)
             assert state(ours) == state(theirs), f"seed {seed}"
 
 
-def test_string_and_key_commands_and_transactions_match_redis(port: int, redis_server: RedisServer) -> None:
-    for seed in range(tries(3)):
-        with closing(sessions.fresh(port)) as ours, closing(sessions.fresh(redis_server.port)) as theirs:
+def test_string_and_key_commands_and_transactions_match_redis(port: int, oracle: RedisServer) -> None:
+    for seed in range(tries(2)):
+        with closing(sessions.fresh(port)) as ours, closing(sessions.fresh(oracle.port)) as theirs:
             # The size of a SCAN page is unspecified, and a page ends with its shard.
             drawn = [each for each in draw(sequence(MAX_COMMANDS), Random(seed)) if each[0].upper() != b"SCAN"]
             for commands in between_flushes(port, drawn):

@@ -16,7 +16,7 @@ from oracle import test_sorted_sets_against_redis as sorted_sets
 from oracle import test_streams_against_redis as streams
 from oracle import test_strings_against_redis as strings
 from oracle.commands import Command
-from oracle.comparing import Allowances, Typed, TypedConnection, agree, only_shape, same_examples
+from oracle.comparing import Allowances, Typed, TypedConnection, agree, divided_examples, only_shape, same_examples
 from oracle.documented_commands import sequence
 from support.processes import RedisServer, Server
 from support.tries import tries
@@ -49,11 +49,11 @@ ALLOWANCES: Allowances = {
 
 
 @given(protocol=st.sampled_from([2, 3]), commands=sequence(40))
-@same_examples
+@divided_examples
 def test_every_command_and_option_matches_redis(
-    server: Server, redis_server: RedisServer, protocol: int, commands: list[Command]
+    server: Server, oracle: RedisServer, protocol: int, commands: list[Command]
 ) -> None:
-    agree(server.port, redis_server.port, protocol, commands, ALLOWANCES, DATABASES)
+    agree(server.port, oracle.port, protocol, commands, ALLOWANCES, DATABASES)
 
 
 def payloads(connection: TypedConnection) -> list[tuple[int, bytes, Typed, Typed]]:

@@ -60,11 +60,13 @@ def _is_left_open(command: Command, reply: Typed) -> bool:
     return isinstance(reply, ReplyError) or command[0].upper() in (b"SORT", b"SORT_RO", b"BITFIELD")
 
 
-def agree(ours_port: int, theirs_port: int, commands: Sequence[Command]) -> None:
+def agree(ours_port: int, theirs_port: int, commands: Sequence[Command], *, is_7_0: bool = False) -> None:
     """Assert that each command has the same events on both servers."""
     pairs = zip(commands, events(ours_port, commands), events(theirs_port, commands), strict=True)
     for position, (command, mine, real) in enumerate(pairs):
-        assert _without_new_consumers(mine) == _without_new_consumers(real), f"command {position}, {command!r}"
+        if is_7_0:
+            mine, real = _without_new_consumers(mine), _without_new_consumers(real)
+        assert mine == real, f"command {position}, {command!r}"
 
 
 def _without_new_consumers(heard: Heard) -> Heard:
@@ -98,6 +100,8 @@ def test_overwrite_and_consumer_events_match_redis_8(each_server, redis8, before
 
 
 @given(commands=of_one_family(60))
-@settings(same_examples, max_examples=tries(15))
-def test_keyspace_events_match_redis(telling: Server, redis_server: RedisServer, commands: list[Command]) -> None:
-    agree(telling.port, redis_server.port, commands)
+@settings(same_examples, max_examples=tries(8))
+def test_keyspace_events_match_redis(
+    telling: Server, oracle: RedisServer, redis_version: str, commands: list[Command]
+) -> None:
+    agree(telling.port, oracle.port, commands, is_7_0=redis_version != "auto")

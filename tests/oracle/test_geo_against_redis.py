@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from oracle.commands import Command
-from oracle.comparing import agree, same_examples
+from oracle.comparing import agree, divided_examples
 from oracle.geo_commands import sequence
 from support.processes import RedisServer, Server
 
@@ -15,8 +15,6 @@ pytestmark = pytest.mark.redis_server
 
 
 @given(protocol=st.sampled_from([2, 3]), commands=sequence(40))
-@same_examples
-def test_geo_commands_match_redis(
-    server: Server, redis_server: RedisServer, protocol: int, commands: list[Command]
-) -> None:
-    agree(server.port, redis_server.port, protocol, commands, {})
+@divided_examples
+def test_geo_commands_match_redis(server: Server, oracle: RedisServer, protocol: int, commands: list[Command]) -> None:
+    agree(server.port, oracle.port, protocol, commands, {})

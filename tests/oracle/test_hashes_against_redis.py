@@ -7,7 +7,15 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from oracle.commands import Command
-from oracle.comparing import Allowances, agree, only_shape, same_examples, scanned, unordered, unordered_pairs
+from oracle.comparing import (
+    Allowances,
+    agree,
+    divided_examples,
+    only_shape,
+    scanned,
+    unordered,
+    unordered_pairs,
+)
 from oracle.hash_commands import sequence
 from support.processes import RedisServer, Server
 
@@ -23,8 +31,6 @@ ALLOWANCES: Allowances = {
 
 
 @given(protocol=st.sampled_from([2, 3]), commands=sequence(100))
-@same_examples
-def test_hash_commands_match_redis(
-    server: Server, redis_server: RedisServer, protocol: int, commands: list[Command]
-) -> None:
-    agree(server.port, redis_server.port, protocol, commands, ALLOWANCES)
+@divided_examples
+def test_hash_commands_match_redis(server: Server, oracle: RedisServer, protocol: int, commands: list[Command]) -> None:
+    agree(server.port, oracle.port, protocol, commands, ALLOWANCES)

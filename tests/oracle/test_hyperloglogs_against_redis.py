@@ -13,7 +13,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from oracle.commands import Command
-from oracle.comparing import agree, same_examples
+from oracle.comparing import agree, divided_examples
 from oracle.hyperloglog_commands import sequence
 from support.processes import Connection, RedisServer, Server
 
@@ -21,31 +21,29 @@ pytestmark = pytest.mark.redis_server
 
 
 @given(protocol=st.sampled_from([2, 3]), commands=sequence(30))
-@same_examples
+@divided_examples
 def test_hyperloglog_commands_match_redis(
-    server: Server, redis_server: RedisServer, protocol: int, commands: list[Command]
+    server: Server, oracle: RedisServer, protocol: int, commands: list[Command]
 ) -> None:
-    agree(server.port, redis_server.port, protocol, commands, {})
+    agree(server.port, oracle.port, protocol, commands, {})
 
 
 @pytest.mark.parametrize("end", [b"\x7f", b"?", b"\x41", b"\x80"])
 @pytest.mark.parametrize("opcodes", [250, 254, 255, 256])
 def test_a_value_with_a_truncated_opcode_is_updated_as_in_redis(
-    server: Server, redis_server: RedisServer, opcodes: int, end: bytes
+    server: Server, oracle: RedisServer, opcodes: int, end: bytes
 ) -> None:
     forged = b"HYLL\x01" + bytes(10) + b"\x80" + b"?" * opcodes + end
     commands: list[Command] = [(b"SET", b"h", forged), (b"PFADD", b"h", b"x"), (b"GET", b"h"), (b"STRLEN", b"h")]
-    agree(server.port, redis_server.port, 2, commands, {})
+    agree(server.port, oracle.port, 2, commands, {})
 
 
 @pytest.mark.parametrize("elements", [3, 300, 5000])
-def test_corrupt_values_get_the_same_replies_as_in_redis(
-    server: Server, redis_server: RedisServer, elements: int
-) -> None:
+def test_corrupt_values_get_the_same_replies_as_in_redis(server: Server, oracle: RedisServer, elements: int) -> None:
     """Changes, deletes or inserts a few bytes in short sparse, long sparse and dense values."""
     seed = 20 + elements
     chance = Random(seed)
-    client = Connection(redis_server.port)
+    client = Connection(oracle.port)
     client(b"DEL", b"h")
     client(b"PFADD", b"h", *(b"%d" % number for number in range(elements)))
     sound = client(b"GET", b"h")
@@ -60,4 +58,4 @@ def test_corrupt_values_get_the_same_replies_as_in_redis(
             (b"PFMERGE", b"merged:%d" % number, b"sound", b"h"), (b"PFADD", b"h", b"%d" % number), (b"GET", b"h"),
         ]  # fmt: skip
     print("seed", seed)
-    agree(server.port, redis_server.port, 2, commands, {})
+    agree(server.port, oracle.port, 2, commands, {})

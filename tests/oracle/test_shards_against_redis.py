@@ -39,11 +39,11 @@ ALLOWANCES = hashes.ALLOWANCES | sets.ALLOWANCES | sort.ALLOWANCES | sorted_sets
 
 
 @pytest.fixture(scope="module", params=[1, 2], ids=["one process", "two processes"])
-def port(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
+def shared_port(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
     """The port of a server with eight shards. With two processes, each holds only half of them."""
     port = free_port(3)
     layout = ("--processes", "2", "--replicas", "1") if request.param == 2 else ()
-    options = ("--initial-shards", "8", "--redis-version", "7.0.15", *layout)
+    options = ("--initial-shards", "8", *layout)
     server = Server(tmp_path_factory.mktemp("redraft"), "--port", str(port), *options)
     try:
         server.wait_printed("ready; try") if layout else server.wait_ready()
@@ -55,21 +55,28 @@ def port(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactor
         server.stop()
 
 
+@pytest.fixture
+def port(shared_port: int, redis_version: str) -> int:
+    with closing(Connection(shared_port)) as connection:
+        assert connection("CONFIG", "SET", "redis-version", redis_version) == b"OK"
+    return shared_port
+
+
 @pytest.mark.parametrize("family", SEQUENCES)
 @given(protocol=st.sampled_from([2, 3]), data=st.data())
 @settings(same_examples, max_examples=tries(2))
 def test_data_commands_match_redis(
-    port: int, redis_server: RedisServer, family: str, protocol: int, data: st.DataObject
+    port: int, oracle: RedisServer, family: str, protocol: int, data: st.DataObject
 ) -> None:
-    agree(port, redis_server.port, protocol, data.draw(SEQUENCES[family](60)), ALLOWANCES)
+    agree(port, oracle.port, protocol, data.draw(SEQUENCES[family](60)), ALLOWANCES)
 
 
 @given(turns=st.lists(st.tuples(st.integers(0, 1), sequence(12)), max_size=6))
-@settings(same_examples, max_examples=tries(5))
+@settings(same_examples, max_examples=tries(3))
 def test_key_commands_and_transactions_of_two_clients_match_redis(
-    port: int, redis_server: RedisServer, turns: list[tuple[int, list[Command]]]
+    port: int, oracle: RedisServer, turns: list[tuple[int, list[Command]]]
 ) -> None:
-    clients = [(sessions.fresh(port), sessions.fresh(redis_server.port)) for _ in range(2)]
+    clients = [(sessions.fresh(port), sessions.fresh(oracle.port)) for _ in range(2)]
     try:
         for client, commands in turns:
             # The size of a SCAN page is unspecified, and a page ends with its shard.

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from oracle.commands import Command
-from oracle.comparing import Allowances, agree, same_examples, unordered
+from oracle.comparing import Allowances, agree, divided_examples, unordered
 from oracle.sort_commands import sequence
 from support.processes import RedisServer, Server
 
@@ -18,8 +18,6 @@ ALLOWANCES: Allowances = {b"sort": unordered, b"sort_ro": unordered}
 
 
 @given(protocol=st.sampled_from([2, 3]), commands=sequence(40))
-@same_examples
-def test_sort_and_lcs_match_redis(
-    server: Server, redis_server: RedisServer, protocol: int, commands: list[Command]
-) -> None:
-    agree(server.port, redis_server.port, protocol, commands, ALLOWANCES)
+@divided_examples
+def test_sort_and_lcs_match_redis(server: Server, oracle: RedisServer, protocol: int, commands: list[Command]) -> None:
+    agree(server.port, oracle.port, protocol, commands, ALLOWANCES)

@@ -7,7 +7,15 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from oracle.commands import Command
-from oracle.comparing import Allowances, Typed, agree, same_examples, scanned, signless, unordered_pairs
+from oracle.comparing import (
+    Allowances,
+    Typed,
+    agree,
+    divided_examples,
+    scanned,
+    signless,
+    unordered_pairs,
+)
 from oracle.sorted_set_commands import sequence
 from support.processes import RedisServer, Server
 
@@ -34,8 +42,8 @@ ALLOWANCES: Allowances = {
 
 
 @given(protocol=st.sampled_from([2, 3]), commands=sequence(40))
-@same_examples
+@divided_examples
 def test_sorted_set_commands_match_redis(
-    server: Server, redis_server: RedisServer, protocol: int, commands: list[Command]
+    server: Server, oracle: RedisServer, protocol: int, commands: list[Command]
 ) -> None:
-    agree(server.port, redis_server.port, protocol, commands, ALLOWANCES)
+    agree(server.port, oracle.port, protocol, commands, ALLOWANCES)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import pairwise
 from typing import Any
 
 import pytest
@@ -9,19 +10,22 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from oracle.commands import Command
-from oracle.comparing import Allowances, Typed, agree, same_examples
+from oracle.comparing import Allowances, Typed, agree, divided_examples, same_examples
 from oracle.stream_commands import sequence
 from support.processes import RedisServer, Server
 from support.tries import tries
 
 pytestmark = pytest.mark.redis_server
 
+NEWER_FIELDS = b"inactive", b"active-time", b"nacked-count"
+
 
 def without_newer_fields(reply: Typed) -> Typed:
-    """Remove the field that XINFO appends to each consumer since Redis 7.2."""
+    """Remove the XINFO fields that `test_newer_streams_against_redis` compares."""
     if not isinstance(reply, tuple) or not isinstance(reply[1], list):
         return reply
-    elements = reply[1][:-2] if reply[1][-2:-1] in ([b"inactive"], [b"active-time"]) else reply[1]
+    pairs = pairwise([None, *reply[1]])
+    elements = [each for before, each in pairs if before not in NEWER_FIELDS and each not in NEWER_FIELDS]
     return reply[0], list(map(without_newer_fields, elements))
 
 
@@ -68,20 +72,20 @@ ALLOWANCES: Allowances = {
 
 
 @given(protocol=st.sampled_from([2, 3]), commands=sequence(40))
-@same_examples
+@divided_examples
 def test_stream_commands_match_redis(
-    server: Server, redis_server: RedisServer, protocol: int, commands: list[Command]
+    server: Server, oracle: RedisServer, protocol: int, commands: list[Command]
 ) -> None:
-    agree(server.port, redis_server.port, protocol, commands, ALLOWANCES)
+    agree(server.port, oracle.port, protocol, commands, ALLOWANCES)
 
 
 @given(entries=st.integers(0, 12), size=st.sampled_from([0, 100, 4096]), commands=sequence(30))
-@settings(same_examples, max_examples=tries(15))
+@settings(same_examples, max_examples=tries(8))
 def test_trims_remove_whole_nodes_of_the_configured_size(
-    server: Server, redis_server: RedisServer, entries: int, size: int, commands: list[Command]
+    server: Server, oracle: RedisServer, entries: int, size: int, commands: list[Command]
 ) -> None:
     sizes = (b"CONFIG", b"SET", b"stream-node-max-entries", b"%d" % entries, b"stream-node-max-bytes", b"%d" % size)
     added = [(b"XADD", b"s1", b"%d-1" % number, b"f", b"v") for number in range(20, 60)]
     trims = [(b"XTRIM", b"s1", b"MAXLEN", b"~", b"%d" % most, b"LIMIT", b"25") for most in (35, 20, 3)]
     back = (b"CONFIG", b"SET", b"stream-node-max-entries", b"100", b"stream-node-max-bytes", b"4096")
-    agree(server.port, redis_server.port, 2, [sizes, *added, *trims, *commands, back], ALLOWANCES)
+    agree(server.port, oracle.port, 2, [sizes, *added, *trims, *commands, back], ALLOWANCES)

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from oracle.commands import Command, sequence
-from oracle.comparing import Allowances, Typed, agree, same_examples, scanned, unordered
+from oracle.comparing import Allowances, Typed, agree, divided_examples, scanned, unordered
 from support.processes import RedisServer, Server
 
 pytestmark = pytest.mark.redis_server
@@ -35,8 +35,8 @@ ALLOWANCES: Allowances = {
 
 
 @given(protocol=st.sampled_from([2, 3]), commands=sequence(40))
-@same_examples
+@divided_examples
 def test_string_and_key_commands_match_redis(
-    server: Server, redis_server: RedisServer, protocol: int, commands: list[Command]
+    server: Server, oracle: RedisServer, protocol: int, commands: list[Command]
 ) -> None:
-    agree(server.port, redis_server.port, protocol, commands, ALLOWANCES, DATABASES)
+    agree(server.port, oracle.port, protocol, commands, ALLOWANCES, DATABASES)

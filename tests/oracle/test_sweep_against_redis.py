@@ -6,6 +6,8 @@ import pytest
 
 from oracle.commands import Command, has_newer_arity
 from oracle.comparing import Typed, TypedConnection, connect
+from redraft.commands.command import Kind
+from redraft.node.commands.all import TABLE
 from support.processes import RedisServer, ReplyError, Server
 
 pytestmark = pytest.mark.redis_server
@@ -36,11 +38,16 @@ def only_error(reply: Typed) -> Typed:
     return reply if isinstance(reply, ReplyError) else "no error"
 
 
-def test_invalid_arguments_get_the_same_errors_as_in_redis(server: Server, redis_server: RedisServer) -> None:
-    """Uses transactions so that nothing blocks. Commands that cannot be queued fail immediately."""
-    ours, theirs = connect(server.port, 2), connect(redis_server.port, 2)
+def test_invalid_arguments_get_the_same_errors_as_in_redis(
+    server: Server, oracle: RedisServer, redis_version: str
+) -> None:
+    """Uses transactions so that nothing blocks. Commands that cannot be queued fail immediately. With Redis 8.8
+    it covers only the data commands."""
+    ours, theirs = connect(server.port, 2), connect(oracle.port, 2)
     both = names(ours) & names(theirs)
     assert len(both) > 250
+    if redis_version == "auto":
+        both = {name for name in both if TABLE.find(name.encode()).kind is not Kind.SESSION}
     differences = []
     for name in sorted(both - ENDS):
         if name.split("|")[0] in OTHERWISE:
@@ -59,7 +66,7 @@ def test_invalid_arguments_get_the_same_errors_as_in_redis(server: Server, redis
             if command == (b"EXEC",) and "no error" == left == right:
                 left, right = ([only_error(each) for each in reply[1]] for reply in replies)
             if left != right:
-                differences.append(f"{command!r}: redraft answers {left!r}, Redis {right!r}")
+                differences.append(f"{name}, {command!r}: redraft answers {left!r}, Redis {right!r}")
     ours.close()
     theirs.close()
     assert not differences, "\n".join(differences)

@@ -7,6 +7,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from redraft.errors import CorruptDataError
+from redraft.levels import KEEPS_REDIS_7
 from redraft.shard import entry
 from redraft.shard.entry import LoggedCommand
 from support.tries import tries
@@ -147,3 +148,9 @@ def test_an_entry_with_a_changed_byte_is_corrupt_or_holds_other_commands(positio
             continue
         assert all(type(database) is int and database >= 0 for database, _ in commands)
         assert all(argv and all(type(word) is bytes for word in argv) for _, argv in commands)
+
+
+@pytest.mark.parametrize(("level", "version"), [(1, 2), (22, 3), (24, 4), (24 | KEEPS_REDIS_7, 0x84)])
+def test_the_first_byte_records_the_level_and_its_flag(level: int, version: int) -> None:
+    data = entry.encode(0, 0, [], level=level)
+    assert (data[0], entry.header(data).level) == (version, level)

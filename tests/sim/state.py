@@ -12,7 +12,7 @@ from redraft.cluster.metadata_group import decode_proposal
 from redraft.errors import CommandError
 from redraft.ids import FIRST_SHARD_GROUP, METADATA_GROUP, NO_NODE, GroupId, Index
 from redraft.keyspace.keyspace import Keyspace, KeyspaceMeta
-from redraft.levels import FIRST
+from redraft.levels import FIRST, KEEPS_REDIS_7
 from redraft.raft.messages import ConfState, Entry, EntryKind
 from redraft.raft.status import Role
 from redraft.shard.entry import commands, header
@@ -52,7 +52,7 @@ def level_of(machine: Machine, entry: Entry) -> int:
     """The feature level that a node needs for the format and the commands of a shard's entry."""
     if entry.kind is not EntryKind.NORMAL or not entry.data:
         return FIRST
-    level = header(entry.data).level
+    level = header(entry.data).level % KEEPS_REDIS_7
     for _, argv in commands(entry.data):
         with suppress(CommandError):  # a transaction marker or an invalid command
             level = max(level, machine.node.table.lookup_logged(argv).level)

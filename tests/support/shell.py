@@ -19,6 +19,7 @@ from redraft.commands.command import Kind
 from redraft.commands.context import Context
 from redraft.errors import CommandError
 from redraft.keyspace.keyspace import Keyspace
+from redraft.levels import NEWEST
 from redraft.resp.reply import NIL_ARRAY, DoubleText, Status
 from redraft.values import codec
 from support.databases import by_number
@@ -118,16 +119,17 @@ class _Shell:
 class Shell(_Shell):
     """Runs redraft's handlers with a test-controlled clock."""
 
-    def __init__(self) -> None:
+    def __init__(self, level: int = NEWEST) -> None:
         self.keyspace = Keyspace()
         self.context = Context(self.keyspace)
         self.now_ms = NOW_MS
         self.entries = 0
+        self.level = level
 
     def __call__(self, *words: Any) -> Any:
         argv = [as_bytes(word) for word in words]
         self.entries += 1
-        self.context.begin(self.now_ms, seed=self.entries)
+        self.context.begin(self.now_ms, self.entries, self.level)
         self.context.select(self.context.database)
         before = self.maybe_contents()
         writes = True

@@ -128,6 +128,10 @@ class NodeState(Generic[S_co]):
         """Whether replies also have the fields, field order and error texts of Redis 8.6."""
         return self._follows((8, 6), is_cluster_older=self.config.metadata.predates_redis_8_formats)
 
+    def refresh_entry_level(self) -> None:
+        """Make new log entries follow `has_redis_8_formats`."""
+        self.table.choose_behavior(follows_redis_8=self.has_redis_8_formats())
+
     def _follows(self, version: tuple[int, int], *, is_cluster_older: bool) -> bool:
         """Clients may rely on the replies that their cluster began with, so those change only with `redis-version`."""
         if is_cluster_older and self.settings.redis_version == AUTO:

@@ -160,6 +160,10 @@ def _value(context: SessionContext, key: bytes) -> AnyValue:
     return value
 
 
+def _encoding(context: SessionContext, key: bytes) -> bytes:
+    return objects.encoding(key, _value(context, key), context.node.has_redis_8_formats())
+
+
 @_sub("DEBUG OBJECT", 3, summary="Show a value's encoding and serialized length")
 def object_(context: SessionContext, argv: list[bytes]) -> Any:
     value = _value(context, argv[2])
@@ -168,14 +172,20 @@ def object_(context: SessionContext, argv: list[bytes]) -> Any:
     idle_s = shard_ctx.shard.executor.accesses.idle_s(database, argv[2])
     return Status(
         b"Value at:0x%x refcount:%d encoding:%b serializedlength:%d lru:0 lru_seconds_idle:%d"
-        % (id(value), objects.refcount(value), objects.encoding(value), size, idle_s)
+        % (
+            id(value),
+            objects.refcount(value, context.node.has_redis_8_formats()),
+            _encoding(context, argv[2]),
+            size,
+            idle_s,
+        )
     )
 
 
 @_sub("DEBUG SDSLEN", 3, summary="Show the length and allocated size of a string and its key")
 def sdslen(context: SessionContext, argv: list[bytes]) -> Any:
     key, value = argv[2], _value(context, argv[2])
-    if objects.encoding(value) not in (b"raw", b"embstr"):
+    if _encoding(context, argv[2]) not in (b"raw", b"embstr"):
         raise CommandError("ERR Not an sds encoded string.")
     return Status(
         b"key_sds_len:%d, key_sds_avail:0, key_zmalloc: %d, val_sds_len:%d, val_sds_avail:0, val_zmalloc: %d"
@@ -186,7 +196,7 @@ def sdslen(context: SessionContext, argv: list[bytes]) -> Any:
 @_sub("DEBUG HTSTATS-KEY", -3, summary="Count the members of a value that Redis would store in a hash table")
 def htstats_key(context: SessionContext, argv: list[bytes]) -> Any:
     value = _value(context, argv[2])
-    if objects.encoding(value) not in (b"hashtable", b"skiplist"):
+    if _encoding(context, argv[2]) not in (b"hashtable", b"skiplist"):
         raise CommandError("ERR The value stored at the specified key is not represented using an hash table")
     return Verbatim("txt", b"Hash table 0 stats (main hash table):\n number of elements: %d\n" % len(value))
 
@@ -299,8 +309,7 @@ def _record(database: Database, key: bytes, now_ms: int) -> bytes:
 
 @_sub("DEBUG LISTPACK", 3, summary="Check whether Redis would encode a value as a listpack")
 def listpack(context: SessionContext, argv: list[bytes]) -> Any:
-    value = _value(context, argv[2])
-    if objects.encoding(value) != b"listpack":
+    if _encoding(context, argv[2]) != b"listpack":
         raise CommandError("ERR Not a listpack encoded object.")
     return Status(b"Listpack structure printed on stdout")
 

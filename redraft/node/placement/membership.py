@@ -286,6 +286,7 @@ class Membership:
             self._node.table.allow(level)
             for shard_ctx in self._node.shards:
                 shard_ctx.leadership.refresh_thresholds()
+        self._node.refresh_entry_level()
         self._node.slots_changed.emit()
         self._reconciler.reconcile_soon()
         self.step()

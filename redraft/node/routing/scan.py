@@ -20,7 +20,6 @@ from collections.abc import Set as AbstractSet
 from itertools import compress, count
 from typing import TYPE_CHECKING
 
-from redraft.commands import parse
 from redraft.commands.keys import SCAN_DEFAULT_COUNT
 from redraft.ids import SLOT_COUNT
 from redraft.keyspace.scan_index import CRC_BITS, FIRST_POSITION
@@ -40,11 +39,11 @@ MAX_RANGES = 64
 class Scan:
     """One SCAN call: a sequence of sub-requests, and the keys that they have found."""
 
-    def __init__(self, slot_map: SlotMap, covered: AbstractSet[int], argv: list[bytes]) -> None:
+    def __init__(self, slot_map: SlotMap, covered: AbstractSet[int], argv: list[bytes], cursor: int) -> None:
         """`covered` holds the indexes of the covered shards. Raises CommandError."""
         is_partial = len(covered) < len(slot_map.all_shards())
         current_view = _view(slot_map, covered) if is_partial else scan_cursor.ALL_SLOTS
-        self._view, position = scan_cursor.unpack(parse.cursor(argv[1]), current_view)
+        self._view, position = scan_cursor.unpack(cursor, current_view)
         self._owners = slot_map.owners
         self._covered = covered if self._view == current_view else {*self._owners}
         self._argv = argv

@@ -22,7 +22,7 @@ from functools import partial
 from itertools import chain
 from operator import attrgetter
 
-from redraft.commands import errors
+from redraft.commands import errors, parse
 from redraft.commands.command import Command, Kind
 from redraft.commands.traits import (
     AWAITS_LEADER,
@@ -519,7 +519,7 @@ class ShardRouter:
             return split_by_keys(command, argv, lambda key: shard_indexes[key_slot(key)])
         if SCANS in command.traits:
             covered = set(self._local_shards.shard_indexes(command, session))
-            return Scan(self._slot_map, covered, argv)
+            return Scan(self._slot_map, covered, argv, parse.cursor(argv[1], self._node.has_redis_8_formats))
         merge_replies = self._pick if PICKS in command.traits else all_shards_merger(command)
         if IN_ANY_SHARD in command.traits and self._cross_shard.serves(session):
             merge_replies = logical_or  # EVALSHA finds a script in any shard

@@ -41,7 +41,7 @@ class Attempt:
         """Set once writes are submitted."""
         self._map_version = env.slot_map.version
         self._seed = env.node.random.getrandbits(62)
-        self._level = env.node.table.log_level
+        self._level = env.node.table.entry_level
         self._time_ms = 0
         self._remote: dict[int, RemoteShard] = {}
         self._probing: set[int] = set()

@@ -208,11 +208,12 @@ def test_no_op_subcommands_are_accepted(client: Client, line: str) -> None:
         ("HTSTATS 16", "ERR Out of range database"),
         ("HTSTATS x", "ERR value is not an integer or out of range"),
         ("LISTPACK none", "ERR no such key"),
-        ("LISTPACK list", "ERR Not a listpack encoded object."),
+        ("LISTPACK text", "ERR Not a listpack encoded object."),
     ],
 )
 def test_errors_match_redis(client: Client, line: str, text: str) -> None:
     client("RPUSH list a")
+    client("SET text a")
     assert client(f"DEBUG {line}") == ReplyError(text)
 
 

@@ -10,7 +10,7 @@ from support.fleet import Fleet, say
 LOWER = "CONFIG SET hash-max-listpack-entries 2 set-max-intset-entries 2 zset-max-listpack-entries 2"
 MEMBERS = ["HSET h a 1 b 2 c 3", "SADD s 1 2 3", "ZADD z 1 a 2 b 3 c"]
 ENCODINGS = [f"OBJECT ENCODING {key}" for key in "hsz"]
-SMALL, LARGE = [b"listpack", b"intset", b"listpack"], [b"hashtable", b"hashtable", b"skiplist"]
+SMALL, LARGE = [b"listpack", b"intset", b"listpack"], [b"hashtable", b"listpack", b"skiplist"]
 
 
 def records(fleet: Fleet, place: int) -> list[bytes]:

@@ -134,7 +134,7 @@ class TryOperation(Operation):
         return bool(reply == 1)
 
     def _register(self, calls: ShardCalls, by_shard: dict[int, list[int]]) -> None:
-        call = self._wait.call.as_blocked()
+        call = self._wait.call if calls.table.follows_redis_8() else self._wait.call.as_blocked()
         resolved = call.argv.copy()
         for shard, indexes in by_shard.items():
             local = call.as_placeholder(indexes)

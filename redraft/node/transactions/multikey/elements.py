@@ -12,7 +12,7 @@ from redraft.node.transactions.multikey.scratch import reply_without_keys
 
 def pop_first(calls: ShardCalls, command: Command, argv: list[bytes], database: int) -> Reply:
     """Try a multi-key pop on one key after another."""
-    nothing = reply_without_keys(command, argv)
+    nothing = reply_without_keys(calls, command, argv)
     positions = command.key_positions(argv)
     before, after = argv[: positions[0]], argv[positions[-1] + 1 :]
     if isinstance(command.find_keys, NumkeysFinder):
@@ -27,7 +27,7 @@ def pop_first(calls: ShardCalls, command: Command, argv: list[bytes], database: 
 
 def move_element(calls: ShardCalls, command: Command, argv: list[bytes], database: int) -> Reply:
     """Execute LMOVE, RPOPLPUSH or one of their blocking forms."""
-    nothing = reply_without_keys(command, argv)
+    nothing = reply_without_keys(calls, command, argv)
     source, target = argv[1:3]
     from_left, to_left = move_ends(argv)
     if isinstance(error := _call(calls, database, b"LLEN", target), CommandError):

@@ -84,7 +84,7 @@ def broadcast(calls: ShardCalls, command: Command, argv: list[bytes], database: 
 def scan(calls: ShardCalls, command: Command, argv: list[bytes], database: int) -> Reply:
     """Scan every shard from the cursor, and return the keys below the lowest position reached. Cursors are scan
     positions, as outside a transaction."""
-    cursor = parse.cursor(argv[1])
+    cursor = parse.cursor(argv[1], calls.table.follows_redis_8)
     start = cursor if FIRST_POSITION <= cursor < POSITIONS else FIRST_POSITION
     pages = _call_all(calls, [argv[0], b"%d" % start, *argv[2:]], database)
     end = min(int(reached) or POSITIONS for reached, _ in pages)

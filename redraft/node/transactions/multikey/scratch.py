@@ -9,14 +9,18 @@ from redraft.commands.events import Event
 from redraft.errors import CommandError
 from redraft.keyspace.keyspace import Keyspace
 from redraft.keyspace.waiters import DbKey
+from redraft.levels import KEEPS_REDIS_7
+from redraft.node.transactions.calls import ShardCalls
 from redraft.shard.event_emitter import EventEmitter
 from redraft.shard.invocation import invoke
 from redraft.values.value import AnyValue
 
 
-def reply_without_keys(command: Command, argv: list[bytes]) -> Reply:
+def reply_without_keys(calls: ShardCalls, command: Command, argv: list[bytes]) -> Reply:
     """A call's reply if none of its keys exist. Raises CommandError for invalid arguments."""
-    if isinstance(reply := invoke(Context(Keyspace()), command, argv), CommandError):
+    context = Context(Keyspace())
+    context.begin(calls.time_ms, 0, calls.table.entry_level)
+    if isinstance(reply := invoke(context, command, argv), CommandError):
         raise reply
     return reply
 
@@ -31,7 +35,7 @@ class ScratchContext(Context):
         self.keyspace.thresholds = real.keyspace.thresholds
         self.replies = real.replies
         self.tally = real.tally.fresh()
-        self.begin(real.now_ms, real.seed, real.level)
+        self.begin(real.now_ms, real.seed, real.level if real.follows_redis_8() else real.level | KEEPS_REDIS_7)
         self.select(real.database)
         self._loaded: set[bytes] = set()
         self.unknown_keys: dict[bytes, None] = {}

@@ -23,7 +23,7 @@ def read_streams(calls: ShardCalls, command: Command, argv: list[bytes], databas
     positions = command.key_positions(argv)
     options, count = argv[: positions[0]], len(positions)
     if len(options) + 2 * count != len(argv):
-        return reply_without_keys(command, argv)  # a syntax error
+        return reply_without_keys(calls, command, argv)  # a syntax error
     parts = [(calls.shard_of(argv[at]), [*options, argv[at], argv[at + count]]) for at in positions]
     if command.kind is Kind.DATA_WRITE:
         checked(calls, [calls.call(shard, database, [b"REDRAFT", b"CHECK-READ", *part]) for shard, part in parts])

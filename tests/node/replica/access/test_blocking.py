@@ -17,6 +17,12 @@ def blocked(world: World, *commands: str) -> Client:
     return client
 
 
+@pytest.fixture
+def as_redis_7_0(client: Client) -> None:
+    """`oracle.test_changed_behavior` has the corresponding cases of Redis 8."""
+    assert client("CONFIG SET redis-version 7.0.15") == b"OK"
+
+
 # Serving.
 
 
@@ -57,6 +63,7 @@ def test_a_transaction_completes_before_blocked_clients_are_served(world: World,
     assert waiting.replies() == [[b"list", b"b"]]
 
 
+@pytest.mark.usefixtures("as_redis_7_0")
 def test_the_key_that_became_ready_first_is_served_first(world: World, client: Client) -> None:
     waiting = blocked(world, "BLPOP one two 0")
     client.pipeline("MULTI", "RPUSH two b", "RPUSH one a", "EXEC")
@@ -325,6 +332,7 @@ def test_blocked_stream_readers_consume_nothing_and_are_all_served(world: World,
     assert [each.replies() for each in readers] == [[[[b"s", [[b"1-2", [b"f", b"w"]]]]]]] * 3
 
 
+@pytest.mark.usefixtures("as_redis_7_0")
 def test_a_reader_gets_the_ready_stream_regardless_of_the_others(world: World, client: Client) -> None:
     reader = blocked(world, "XREAD BLOCK 0 STREAMS s other $ $")
     for name in ("s", "other"):
@@ -336,6 +344,7 @@ def test_a_reader_gets_the_ready_stream_regardless_of_the_others(world: World, c
     assert reader.replies() == consumer.replies() == [[[b"s", [[b"1-1", [b"f", b"v"]]]]]]
 
 
+@pytest.mark.usefixtures("as_redis_7_0")
 def test_a_reader_of_one_stream_from_two_ids_gets_it_once(world: World, client: Client) -> None:
     reader = blocked(world, "XREAD BLOCK 0 STREAMS s s 1-1 $")
     client("XADD s 1-2 f v")
@@ -375,6 +384,7 @@ def test_group_entries_go_to_the_first_blocked_consumer(world: World, client: Cl
         ("XGROUP DESTROY s g", "NOGROUP the consumer group this client was blocked on no longer exists"),
     ],
 )
+@pytest.mark.usefixtures("as_redis_7_0")
 def test_deleting_a_stream_unblocks_its_group_readers(world: World, client: Client, command: str, error: str) -> None:
     client("XGROUP CREATE s g $ MKSTREAM")
     waiting = blocked(world, "XREADGROUP GROUP g c BLOCK 0 STREAMS s >")
