@@ -47,4 +47,4 @@ class SubSessions:
         """Make a sub-session idle. It keeps its watches and its proxy session at the leader."""
         self._registry.unlist(part)
         part.out.clear()
-        part.parent = part  # it must not keep its last client alive
+        part.parent = None  # it must not keep its last client alive

@@ -9,7 +9,8 @@ import pytest
 
 from redraft.node.base.timers import MIN_COMPACTION_SIZE, Timers
 from redraft.node.clients.session import Session
-from support.fleet import Fleet
+from support.cross_shard import A, B, sharded_fleet
+from support.fleet import Fleet, say
 from support.world import World
 
 
@@ -81,3 +82,18 @@ def test_a_client_that_disconnects_during_a_forwarded_command_is_freed(command: 
         assert sessions() - before <= 1
     finally:
         gc.enable()
+
+
+@pytest.mark.parametrize("layout", ["one node", "remote"])
+def test_the_sub_sessions_of_a_watch_are_freed(layout: str) -> None:
+    fleet = sharded_fleet(layout)
+    client = fleet[1].connect()
+    counts = []
+    gc.disable()
+    try:
+        for _ in range(5):
+            assert say(fleet, client, f"WATCH {A} {B}", "MULTI", f"SET {A} 1", "EXEC")[-1] == [b"OK"]
+            counts.append(sum(type(each) is Session for each in gc.get_objects()))
+    finally:
+        gc.enable()
+    assert counts[-1] <= counts[1]
