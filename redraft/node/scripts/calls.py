@@ -122,7 +122,10 @@ class WritingCall(Call):
             elif command.denies_oom and self._policy.site.is_full() and self._quota_applies():
                 raise self._policy.rejection(argv, self._policy.site.refusal)
             elif needs_replicas(command):
-                self._policy.site.check_replicas()
+                try:
+                    self._policy.site.check_replicas()
+                except CommandError as error:
+                    raise self._policy.rejection(argv, error.text) from None
             return self._speculation.write(command, argv)
         if PUBLISHES in command.traits:
             if "no-writes" in self._flags:

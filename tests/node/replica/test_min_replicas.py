@@ -154,3 +154,12 @@ def test_an_upgraded_cluster_enforces_the_option_once_it_is_set_again(caplog: py
 def test_check_config_warns_of_the_option(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     report(Settings(dir=str(tmp_path), min_replicas_to_write=1))
     assert "warning: min-replicas-to-write 1 refuses writes" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize("call", ["call", "pcall"])
+def test_a_scripts_refused_write_is_counted_once(call: str) -> None:
+    fleet = three_nodes()
+    ask(fleet, 1, "CONFIG SET min-replicas-to-write 3", f"EVAL redis.{call}('INCR','n') 0")
+    info = ask(fleet, 1, "INFO everything").decode().split()
+    assert "errorstat_NOREPLICAS:count=1" in info
+    assert any(line.startswith("cmdstat_incr:") and "rejected_calls=1" in line for line in info)
