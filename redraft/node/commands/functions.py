@@ -123,7 +123,7 @@ def function_flush(speculation: ScriptContext, argv: list[bytes]) -> Any:
 @_function(
     "FUNCTION LIST", -2, "noscript", summary="List the libraries", tips=("nondeterministic_output_order",),
     complexity="O(N) where N is the number of functions", syntax="[LIBRARYNAME library-name-pattern] [WITHCODE]",
-    traits="for_leader reads_library",
+    traits="for_leader in_place reads_library",
 )  # fmt: skip
 def function_list(context: SessionContext, argv: list[bytes]) -> Any:
     with_code, matches = False, None
@@ -157,7 +157,7 @@ def function_list(context: SessionContext, argv: list[bytes]) -> Any:
 
 
 @_function(
-    "FUNCTION DUMP", 2, "noscript", summary="Serialize all libraries", traits="for_leader reads_library",
+    "FUNCTION DUMP", 2, "noscript", summary="Serialize all libraries", traits="for_leader in_place reads_library",
     complexity="O(N) where N is the number of functions",
 )  # fmt: skip
 def function_dump(context: SessionContext, argv: list[bytes]) -> Any:

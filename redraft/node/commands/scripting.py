@@ -112,7 +112,7 @@ def script_flush(speculation: ScriptContext, argv: list[bytes]) -> Any:
 
 @_script(
     "SCRIPT EXISTS", -3, "noscript", summary="Check which SHA-1s are in the script cache",
-    traits="for_leader reads_library in_any_shard",
+    traits="for_leader in_place reads_library in_any_shard",
     complexity="O(N) where N is the number of scripts asked for.",
     tips=("request_policy:all_shards", "response_policy:agg_logical_and"), syntax="sha1...",
 )  # fmt: skip
@@ -122,7 +122,7 @@ def script_exists(context: SessionContext, argv: list[bytes]) -> Any:
 
 @_script(
     "SCRIPT SHOW", 3, "noscript stale", since="8.0.0", summary="Return the source of a cached script", syntax="sha1",
-    traits="for_leader reads_library in_any_shard", level=REDIS_8,
+    traits="for_leader in_place reads_library in_any_shard", level=REDIS_8,
 )  # fmt: skip
 def script_show(context: SessionContext, argv: list[bytes]) -> Any:
     source = runner_of(context).policy.site.source_of(argv[2])

@@ -265,3 +265,20 @@ def test_a_handover_is_all_or_nothing_when_its_leader_is_cut_off(ticks):
     [counts] = say(fleet, fleet[3].connect(), f"MGET {B} {C} {{{B}}}y")
     assert counts[0] == counts[1] == counts[2]
     assert int(counts[0] or 0) >= sum(isinstance(each[1], list) for each in replies)
+
+
+@pytest.mark.parametrize("is_sharded", [False, True])
+def test_a_transaction_sees_its_own_scripts_and_functions(is_sharded):
+    fleet = sharded_fleet() if is_sharded else Fleet()
+    if not is_sharded:
+        fleet.elect()
+        know_each_other(fleet)
+    sha = sha1(b"return 1")
+    reads = f"SCRIPT EXISTS {sha}", f"SCRIPT SHOW {sha}", "FUNCTION LIST", "FUNCTION DUMP"
+    for node in 1, 2:
+        client = fleet[node].connect()
+        for writes in ("SCRIPT LOAD 'return 1'", f'FUNCTION LOAD "{LIBRARY}"'), ("SCRIPT FLUSH", "FUNCTION FLUSH"):
+            before = say(fleet, client, *reads)
+            replies = say(fleet, client, "MULTI", *reads, *writes, *reads, "EXEC")[-1]
+            assert str(replies[:4]) == str(before)
+            assert str(replies[6:]) == str(say(fleet, client, *reads)) != str(before)
