@@ -36,7 +36,7 @@ from redraft.commands.traits import ALONE, MAY_WAIT, URGENT
 from redraft.error_codes import NO_LEADER, UNKNOWN_OUTCOME
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE, NodeId, Term
-from redraft.node.admission.redirect import Redirect, gets_redirects
+from redraft.node.admission.redirect import gets_redirects
 from redraft.node.base.events import Event
 from redraft.node.base.read_permit import ReadPermit
 from redraft.node.base.slot_map import SlotMap
@@ -93,7 +93,6 @@ class Forwarder:
         recorder: StatsRecorder,
         peers: Outbox,
         reads: ReadIndexReads,
-        redirect: Redirect,
         resolver: Resolver,
         memory_quota: MemoryQuota,
         dispatcher: Dispatcher,
@@ -113,7 +112,6 @@ class Forwarder:
         self._recorder = recorder
         self._peers = peers
         self._reads = reads
-        self._redirect = redirect
         self._resolver = resolver
         self._memory_quota = memory_quota
         self._dispatcher = dispatcher

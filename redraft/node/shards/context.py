@@ -228,7 +228,6 @@ class ShardContext(ShardState):
             node.stats.recorder,
             node.peers,
             self.reads,
-            self.redirect,
             self.resolver,
             self.memory_quota,
             self.dispatcher,

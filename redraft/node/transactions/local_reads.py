@@ -143,7 +143,7 @@ def read_locally(env: Environment, operations: list[Operation]) -> bool:
 def _holds_leases(env: Environment, shards: Iterable[int]) -> bool:
     """Whether this node may read all these shards for the commands received so far."""
     return not env.slot_map.is_any_frozen() and all(
-        (each.leadership.sole_voter_permit or each.leadership.permit())
+        each.leadership.permit()
         and env.availability.is_routed(each.shard_index, logged_slots(env.slot_map, each.shard))
         for each in map(env.node.shards.__getitem__, shards)
     )

@@ -76,7 +76,7 @@ class Watches:
         self.sessions: dict[int, Session] = {}
         """The watchers by id."""
         self.sub_watches_ended: Event[[Session]] = Event()
-        """A session that has `sub_watchers` stopped watching."""
+        """A session that has `watch.sub_sessions` stopped watching."""
 
     def attach(self, keyspace: Keyspace) -> None:
         """Switch to a reloaded keyspace."""
