@@ -253,6 +253,7 @@ def bitop(context: Context, argv: list[bytes]) -> Any:
         result = bytearray(sources[0].translate(_INVERTED))
     else:
         result = _combined(_OPERATIONS[name], sources, size)
+    context.db.count_if_expired(argv[2], context.now_ms)
     context.db.put(argv[2], result, keeps_deadline=False)
     return size
 

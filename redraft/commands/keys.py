@@ -107,7 +107,8 @@ def dbsize(context: Context, argv: list[bytes]) -> Any:
 # Renaming, copying, moving.
 
 
-def _set(db: Database, key: bytes, value: AnyValue, deadline_ms: int | None) -> None:
+def _set(db: Database, key: bytes, value: AnyValue, deadline_ms: int | None, now_ms: int) -> None:
+    db.count_if_expired(key, now_ms)
     db.put(key, value, keeps_deadline=False)
     if deadline_ms is not None:
         db.set_deadline(key, deadline_ms)
@@ -125,7 +126,7 @@ def _rename(context: Context, source: bytes, target: bytes, *, overwrite: bool) 
         context.delete(target)
     deadline_ms = context.db.deadline(source)
     context.db.take(source)
-    _set(context.db, target, value, deadline_ms)
+    _set(context.db, target, value, deadline_ms, context.now_ms)
     return True
 
 
@@ -194,7 +195,7 @@ def copy(context: Context, argv: list[bytes]) -> Any:
     if db.exists(target, context.now_ms) and b"replace" not in given:
         return 0
     clone: AnyValue = value if isinstance(value, bytes) else value.copy()
-    _set(db, target, clone, context.db.deadline(source))
+    _set(db, target, clone, context.db.deadline(source), context.now_ms)
     return 1
 
 
@@ -224,7 +225,7 @@ def move(context: Context, argv: list[bytes]) -> Any:
         return 0
     deadline_ms = context.db.deadline(key)
     context.db.take(key)
-    _set(target, key, value, deadline_ms)
+    _set(target, key, value, deadline_ms, context.now_ms)
     return 1
 
 

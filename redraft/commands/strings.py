@@ -61,12 +61,20 @@ def _set_events(call: Call) -> None:
             call.emit("g expire", key)
 
 
+def _set_all(context: Context, keys: list[bytes], values: list[bytes]) -> None:
+    db = context.db
+    if db.expiry_index.floor_ms <= context.now_ms:
+        for key in {*keys}:
+            db.count_if_expired(key, context.now_ms)
+    db.replace_all(keys, values)
+
+
 def set_run(context: Context, argvs: list[list[bytes]]) -> list[Any] | None:
     """Fast path for a run of SETs without options."""
     for argv in argvs:
         if len(argv) != 3:
             return None
-    context.db.replace_all([argv[1] for argv in argvs], [argv[2] for argv in argvs])
+    _set_all(context, [argv[1] for argv in argvs], [argv[2] for argv in argvs])
     return [OK] * len(argvs)
 
 
@@ -81,6 +89,7 @@ def set_run(context: Context, argvs: list[list[bytes]]) -> list[Any] | None:
 )  # fmt: skip
 def set_(context: Context, argv: list[bytes]) -> Any:
     if len(argv) == 3:
+        context.db.count_if_expired(argv[1], context.now_ms)
         context.db.put(argv[1], argv[2], keeps_deadline=False)
         return OK
     key = argv[1]
@@ -112,14 +121,14 @@ def _condition_of(context: Context, argv: list[bytes]) -> Condition:
 def store_string(context: Context, key: bytes, value: bytes, options: int, deadline_ms: int | None) -> None:
     """Overwrite a key, with the time to live that SET's options ask for."""
     db = context.db
-    if deadline_ms is not None:
-        db.put(key, value)
-        db.set_deadline(key, deadline_ms)
-    elif options & expiry.KEEPTTL:
+    if options & expiry.KEEPTTL:
         db.delete_if_expired(key, context.now_ms)
         db.put(key, value)
-    else:
-        db.put(key, value, keeps_deadline=False)
+        return
+    db.count_if_expired(key, context.now_ms)
+    db.put(key, value, keeps_deadline=deadline_ms is not None)
+    if deadline_ms is not None:
+        db.set_deadline(key, deadline_ms)
 
 
 @command(
@@ -129,6 +138,7 @@ def store_string(context: Context, key: bytes, value: bytes, options: int, deadl
 def setnx(context: Context, argv: list[bytes]) -> Any:
     if context.exists(argv[1]):
         return 0
+    context.db.count_if_expired(argv[1], context.now_ms)
     context.db.put(argv[1], argv[2], keeps_deadline=False)
     return 1
 
@@ -152,6 +162,7 @@ def psetex(context: Context, argv: list[bytes]) -> Any:
 
 def _set_with_ttl(context: Context, argv: list[bytes], option: int) -> Any:
     deadline_ms = expiry.parse_deadline(context, argv[0], option, argv[2])
+    context.db.count_if_expired(argv[1], context.now_ms)
     context.db.put(argv[1], argv[3])
     context.db.set_deadline(argv[1], deadline_ms)
     return OK
@@ -164,6 +175,7 @@ def _set_with_ttl(context: Context, argv: list[bytes], option: int) -> Any:
 )  # fmt: skip
 def getset(context: Context, argv: list[bytes]) -> Any:
     old = _immutable(context.string(argv[1]))
+    context.db.count_if_expired(argv[1], context.now_ms)
     context.db.put(argv[1], argv[2], keeps_deadline=False)
     return old
 
@@ -232,7 +244,7 @@ def _mset_events(call: Call) -> None:
 def mset(context: Context, argv: list[bytes]) -> Any:
     if len(argv) % 2 == 0:
         raise errors.wrong_arity("mset")
-    context.db.replace_all(argv[1::2], argv[2::2])
+    _set_all(context, argv[1::2], argv[2::2])
     return OK
 
 

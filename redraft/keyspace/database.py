@@ -502,14 +502,20 @@ class Database:
 
     def delete_if_expired(self, key: bytes, now_ms: int) -> bool:
         """Delete the key if it has expired, and return whether it had. Writes call this for the keys they access."""
-        if self.expiry_index.floor_ms <= now_ms and self._is_expired(key, now_ms):
-            if self.deadlines.get(key, NEVER_MS) <= now_ms:
-                self.expired += 1
-            elif summary := ttl_summary(self.stored(key)):
-                self.expired_fields += summary.fields
+        if self.expiry_index.floor_ms <= now_ms and self.count_if_expired(key, now_ms):
             self.changes -= 1  # clients already saw the key as deleted
             return self.delete(key)
         return False
+
+    def count_if_expired(self, key: bytes, now_ms: int) -> bool:
+        """Count the expiry of a key that is about to be deleted or overwritten, and return whether it had expired."""
+        if self.expiry_index.floor_ms > now_ms or not self._is_expired(key, now_ms):
+            return False
+        if self.deadlines.get(key, NEVER_MS) <= now_ms:
+            self.expired += 1
+        elif summary := ttl_summary(self.stored(key)):
+            self.expired_fields += summary.fields
+        return True
 
     def has_expired(self, now_ms: int) -> bool:
         """Whether any key has expired."""

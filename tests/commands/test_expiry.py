@@ -276,3 +276,17 @@ def test_an_unremoved_expired_key_reappears_if_time_goes_back(shell: Shell) -> N
     assert shell("GET", "k") is None
     shell.now_ms -= 1
     assert shell("GET", "k") == b"v"
+
+
+def test_overwriting_an_expired_key_counts_its_expiry_once() -> None:
+    for line in (
+        "SET k v", "SET k v NX PX 5", "SET k v GET", "SET k v KEEPTTL", "SETNX k v", "SETEX k 5 v", "GETSET k v",
+        "MSET k v k w", "MSETNX k v", "MSETEX 1 k v EX 5", "BITOP NOT k other", "COPY other k", "RENAME other k",
+        "APPEND k v", "SETRANGE k 1 v", "INCR k", "LPUSH k v", "PFADD k v", "SUNIONSTORE k none", "DEL k",
+    ):  # fmt: skip
+        shell = Shell()
+        shell.run("SET other v")
+        shell.run("SET k old PX 1")
+        shell.now_ms += 2
+        shell.run(line)
+        assert shell.keyspace.statistics()["expired"] == 1, line
