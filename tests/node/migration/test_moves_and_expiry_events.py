@@ -145,6 +145,16 @@ def test_keys_in_frozen_slots_are_not_evicted(fleet: Fleet, step: str) -> None:
     assert (source.evictor.evicted_keys, say(fleet, fleet[CONFIG].connect(), "GET k")) == (0, [b"v"])
 
 
+def test_an_incoming_hash_with_field_ttls_is_not_evicted(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
+    configure(fleet, "maxmemory-policy volatile-ttl")
+    say(fleet, fleet[SOURCE].connect(), "SET k v EX 90", "HSETEX {k}h EX 60 FIELDS 1 f v", "EXPIRE {k}h 60")
+    move_until(fleet, "brought")
+    destination = shard_ctx(fleet, DESTINATION)
+    monkeypatch.setattr(destination.evictor.candidates, "duplicate_slots", frozenset)  # as without the source
+    assert destination.shard.keyspace.databases[0].size == 2
+    assert [key for (_, key), _ in destination.evictor.candidates.ranked(())] == [b"k"]
+
+
 @pytest.mark.parametrize(("level", "deleted"), [(REDIS_8, 1), (OWNER_EXPIRY, 0)])
 def test_only_old_entries_remove_hidden_keys(level: int, deleted: int) -> None:
     context = Context(Keyspace())

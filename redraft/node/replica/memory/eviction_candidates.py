@@ -18,6 +18,7 @@ from redraft.node.replica.memory.duplicate_keys import DuplicateKeys
 from redraft.node.replica.memory.key_accesses import KeyAccesses
 from redraft.shard.shard import Shard
 from redraft.slots import key_slot
+from redraft.values.expiring_hash import ExpiringHash
 
 POOL_KEYS = 16
 """How many candidates the pool keeps beyond those of the current sample (EVPOOL_SIZE)."""
@@ -81,14 +82,22 @@ class EvictionCandidates:
         if frozen := self.frozen_slots():
             exempt |= frozen
         is_by_deadline = self._node.settings.maxmemory_policy == "volatile-ttl"
-        skips_left = MAX_SKIPPED_KEYS
+        skips_left, hidden = MAX_SKIPPED_KEYS, self._shard.keyspace.hidden()
         for db_key, rank in self._by_deadline() if is_by_deadline else self._by_sampling(taken, exempt):
-            if exempt and key_slot(db_key[1]) in exempt:
+            if (exempt and key_slot(db_key[1]) in exempt) or (hidden and self._may_be_partial(db_key, hidden)):
                 skips_left -= 1
                 if not skips_left:
                     return
             elif db_key not in taken:
                 yield db_key, rank
+
+    def _may_be_partial(self, db_key: DbKey, hidden: frozenset[int]) -> bool:
+        """Whether a key is a migrating hash with field TTLs. Its later portions would recreate it after an eviction,
+        because the earlier ones might just have expired (`commands.slot_moves`)."""
+        database, key = self._shard.keyspace.database(db_key[0]), db_key[1]
+        return key_slot(key) in hidden and (
+            key in database.field_deadlines or type(database.stored(key)) is ExpiringHash
+        )
 
     def _by_deadline(self) -> Iterator[tuple[DbKey, int]]:
         def deadlines(number: int, database: Database) -> Iterator[tuple[DbKey, int]]:
