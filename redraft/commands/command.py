@@ -242,6 +242,10 @@ class Command:
     """Whether the first key is read, whether it is written, and the same for the other keys."""
     uses_first_key_only: bool = field(init=False)
     """Whether the footprint is just `argv[1]`, in the selected database."""
+    is_scripting: bool = field(init=False)
+    """Whether the command runs or manages scripts or functions."""
+    runs_script: bool = field(init=False)
+    """Whether it is a form of EVAL or FCALL."""
     has_inner_calls: bool = field(init=False)
     """Whether the command may execute other commands, as a script does."""
     touches_keys: bool = field(init=False)
@@ -310,7 +314,9 @@ class Command:
         self.is_speculative = SPECULATIVE in self.traits
         self.key_modes = self._key_modes()
         self.uses_first_key_only = self.has_keys and one_key and self.first_key == 1 and self.footprint_rule is None
-        self.has_inner_calls = self.is_speculative or self.group == "scripting"
+        self.is_scripting = self.group == "scripting"
+        self.runs_script = self.is_scripting and self.has_keys
+        self.has_inner_calls = self.is_speculative or self.is_scripting
         self.touches_keys = self.has_keys and NO_TOUCH not in self.traits and not self.has_inner_calls
         self.touches_first_key = (
             self.touches_keys and one_key and self.first_key == 1 and CROSS_DATABASE not in self.traits
@@ -401,7 +407,7 @@ class Command:
         found = set(self.categories)
         if "write" in self.flags:
             found.add("write")
-        if "readonly" in self.flags and self.group != "scripting":
+        if "readonly" in self.flags and not self.is_scripting:
             found.add("read")
         if "admin" in self.flags:
             found |= {"admin", "dangerous"}

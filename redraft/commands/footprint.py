@@ -47,6 +47,6 @@ def footprint(command: Command, argv: list[bytes], database: int) -> Footprint:
 def _without_keys(command: Command, database: int) -> Footprint:
     if command.kind is Kind.DATA_READ:
         return Footprint(reads=[ALL_DATABASES if command.internal else (database, None)])
-    if command.kind is Kind.SESSION or command.internal or command.group == "scripting":
+    if command.kind is Kind.SESSION or command.internal or command.is_scripting:
         return NOTHING
     return Footprint(writes=[ALL_DATABASES])

@@ -38,4 +38,4 @@ def option_level(command: Command, argv: list[bytes]) -> int:
 
 def is_opaque(command: Command) -> bool:
     """Whether a command takes a script or a payload, so that its arguments do not show which level it needs."""
-    return command.has_keys and (command.is_speculative or command.group == "scripting" or command.name == "restore")
+    return command.has_keys and (command.has_inner_calls or command.name == "restore")

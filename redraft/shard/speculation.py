@@ -455,7 +455,7 @@ class Speculator:
         effects: list[Effect] = []
         executor.enter_transaction(inside=True)
         for position, (command, argv, database, _) in enumerate(steps):
-            if command is None or not (command.kind is WRITE or command.group == "scripting"):
+            if command is None or not (command.kind is WRITE or command.is_scripting):
                 continue
             if command.kind is WRITE and not command.is_speculative:
                 if transaction.is_metered:

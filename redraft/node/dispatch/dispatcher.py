@@ -401,16 +401,16 @@ class Dispatcher:
         if command.kind is Kind.SESSION:
             session.reply(self._session_commands.execute(session, command, argv, permit))
         elif where is Destination.NO_DATA:
-            self.feed_monitors(session, command, argv)
+            self._recorder.feed_monitors(session, command, argv)
             run = partial(self._scripts.run_without_data, command)
             session.reply(self._session_commands.execute(session, command, argv, None, handler=run))
             return True
         elif permit is None:
             raise AssertionError(f"{command.name} needs data, which this node does not serve")
-        elif command.group == "scripting":
+        elif command.is_scripting:
             self._read_batcher.execute()  # a script may take long
             self._busy.caller = session.id  # other clients' commands may just have been dispatched
-            self.feed_monitors(session, command, argv)  # before the commands that the script calls
+            self._recorder.feed_monitors(session, command, argv)  # before the commands that the script calls
             if command.kind is READ and self._scripts.handover.serves(session):
                 session.reply(self._scripts.handover.read(session, command, argv))
             else:
@@ -427,7 +427,7 @@ class Dispatcher:
                 return False
         else:
             self._read(session, command, argv)
-        self.feed_monitors(session, command, argv)
+        self._recorder.feed_monitors(session, command, argv)
         return True
 
     def _refuse_http(self, session: Session) -> None:
@@ -449,16 +449,8 @@ class Dispatcher:
         for command, argv in calls:
             if SELECTS in command.traits:
                 database = database_after(argv, self._state.databases(), database)
-            self.feed_monitors(session, command, argv, database)
+            self._recorder.feed_monitors(session, command, argv, database)
         self._recorder.mark_shown(session, [REQUEUED_EXEC, *(argv for _, argv in calls)])
-
-    def feed_monitors(self, session: Session, command: Command, argv: list[bytes], database: int | None = None) -> None:
-        """Feed an executed or batched command to MONITOR clients. Scripts are included despite `skip_monitor`, which
-        Redis sets only because it reports them earlier than other commands."""
-        if not self._recorder.monitors or "admin" in command.flags or self._recorder.was_shown(session, argv):
-            return
-        if "skip_monitor" not in command.flags or command.group == "scripting":
-            self._recorder.feed_monitors(session, command.redacted(argv), database)
 
     def refuse(self, session: Session, argv: list[bytes], error: CommandError) -> CommandError:
         """Reject a command and return the error reply. Inside MULTI this marks the transaction as failed. A rejected

@@ -106,7 +106,7 @@ class Transactions:
         """Forward a transaction's data commands to the leader."""
         self._dispatcher.feed_forwarded(session, queued)
         split = TransactionPlan(queued, session.database, self._state.databases(), session.protocol, self._node.users)
-        if any(command.group == "scripting" for command, _ in queued):
+        if any(command.is_scripting for command, _ in queued):
             split.commands = [*map(self._scripts.sources.for_forwarding, split.commands)]
         request = ForwardedRequest(session, split.commands)
         request.split, request.watches = split, session.watch.is_remote
@@ -150,7 +150,7 @@ class Transactions:
                 writes = writes or command.kind is Kind.DATA_WRITE
                 grows = grows or command.growth is not None
                 steps.append(TransactionStep(command, argv, session.database))
-                if command.group == "scripting" and not command.is_speculative:
+                if command.is_scripting and not command.is_speculative:
                     may_leave_shard = self._scripts.handover.serves(session)
             else:
                 answer = partial(self.step_reply, session, command, argv)
@@ -158,7 +158,7 @@ class Transactions:
                     reply = answer()
                     answer = partial(_same, reply)
                 steps.append(TransactionStep(None, argv, session.database, answer))
-            self._dispatcher.feed_monitors(session, command, argv)
+            self._recorder.feed_monitors(session, command, argv)
         is_metered = False
         if grows:
             calls = [(step.command, step.argv, step.database) for step in steps if step.command is not None]

@@ -161,7 +161,7 @@ class FollowerDispatch:
         return self._dispatcher.transaction_step(session, None, argv, None)
 
     def _join(self, gathered: ForwardedRequest, command: Command, argv: list[bytes]) -> None:
-        if command.group == "scripting":
+        if command.is_scripting:
             argv = self._script_cache.for_forwarding(self._shard, command, argv)
         gathered.commands.append(argv)
         gathered.writes = gathered.writes or command.kind is Kind.DATA_WRITE

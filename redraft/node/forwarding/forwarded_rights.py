@@ -38,7 +38,7 @@ def with_rights(table: CommandTable, request: ForwardedRequest, packed: bytes) -
 
 
 def _needs_user(session: Session, command: Command) -> bool:
-    if command.group == "scripting":
+    if command.is_scripting:
         return command.has_keys and session.permissions is not None
     return command.is_speculative and (session.permissions is not None or session.user != DEFAULT_USER)
 

@@ -29,7 +29,7 @@ from redraft.node.transactions.client_operations import (
     Unit,
     needs_speculation,
 )
-from redraft.node.transactions.footprint import is_script, shards_of
+from redraft.node.transactions.footprint import shards_of
 from redraft.node.transactions.local_reads import MAX_OPERATION_KEYS, MergeableReads, is_mergeable
 from redraft.node.transactions.operation import Operation
 from redraft.node.transactions.service import TransactionService
@@ -75,7 +75,7 @@ class CrossShardRequests:
             is_expected = any(
                 watchers_of(session) or self._node.scripting.spanning.expected_shards(*call)
                 for call in session.multi or ()
-                if is_script(call[0])
+                if call[0].has_inner_calls
             )
         return is_expected and not session.is_internal and self.serves(session)
 
@@ -198,7 +198,7 @@ class CrossShardRequests:
 
     def _step(self, session: Session, command: Command, argv: list[bytes], database: int) -> Step:
         shard_ctx = self._node.shards[session.shard_index]
-        shard_ctx.dispatcher.feed_monitors(session, command, argv, database)
+        self._node.stats.recorder.feed_monitors(session, command, argv, database)
         if command.kind is Kind.SESSION and READS_LIBRARY not in command.traits:
             return Step(command, argv, database, partial(shard_ctx.exec.step_reply, session, command, argv))
         return Step(command, [bytes(argv[0]), *argv[1:]], database)  # a renamed command's name is a subclass

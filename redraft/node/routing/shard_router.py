@@ -42,7 +42,6 @@ from redraft.node.admission.checks import Admission
 from redraft.node.admission.redirect import gets_redirects
 from redraft.node.base.read_permit import ReadPermit
 from redraft.node.base.slot_map import FROZEN, SlotMap
-from redraft.node.base.state import NodeState
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.scheduler import Scheduler
 from redraft.node.clients.session import Session
@@ -58,6 +57,7 @@ from redraft.node.routing.scatter_gather import Repeat, ScatterGather
 from redraft.node.scripts.handover import HANDED_OVER
 from redraft.node.scripts.script_cache import ReceivedScripts
 from redraft.node.shards.context import ShardContext
+from redraft.node.shards.services import NodeServices
 from redraft.node.transactions.splitting import (
     ReplyMerger,
     SubRequest,
@@ -91,7 +91,7 @@ class ShardRouter:
 
     def __init__(
         self,
-        node: NodeState[ShardContext],
+        node: NodeServices[ShardContext],
         admission: Admission,
         registry: SessionRegistry,
         pipeline_batcher: PipelineBatcher,
@@ -233,7 +233,7 @@ class ShardRouter:
                     begin = position
                     if session.is_blocked():
                         break
-                if command is not None and command.group == "scripting":
+                if command is not None and command.is_scripting:
                     self._script_cache.record_source(session, command, argv)
                 found = 0 if command is None else self._shard_index(session, command, argv)
             if position == begin:
@@ -470,7 +470,7 @@ class ShardRouter:
                 is_once = NOT_TWICE in found.command.traits
                 shard_indexes = partial(self._local_shards.shard_indexes, found.command) if is_once else None
                 again = None if found.command.has_keys else Repeat(argv, shard_indexes)
-                shard_ctx.dispatcher.feed_monitors(session, found.command, argv)
+                self._node.stats.recorder.feed_monitors(session, found.command, argv)
                 if isinstance(divided, Scan):
                     self._scatter_gather.begin_scan(session, found.command, divided, Repeat(argv, None))
                 else:
@@ -500,9 +500,9 @@ class ShardRouter:
             return False
         if session.multi is not None:
             self._cross_shard.submit_queue(session)
-            self._node.shards[0].dispatcher.feed_monitors(session, command, argv)
+            self._node.stats.recorder.feed_monitors(session, command, argv)
         elif WATCHES in command.traits:
-            self._node.shards[0].dispatcher.feed_monitors(session, command, argv)
+            self._node.stats.recorder.feed_monitors(session, command, argv)
             spanning_watches.watch(self._scatter_gather, self._slot_map, session, command, argv)
         else:
             self._cross_shard.submit_command(session, command, argv)

@@ -207,7 +207,7 @@ class Scripts:
 
     def allows_stale(self, command: Command, argv: list[bytes]) -> bool:
         """Whether a command calls a script or a function that this node knows, and that may run without a leader."""
-        if "stale" not in command.flags or command.group != "scripting" or not command.has_keys:
+        if "stale" not in command.flags or not command.runs_script:
             return False
         try:
             return self._look_up_locally(command, argv)[0] >= LEADERLESS_FLAGS

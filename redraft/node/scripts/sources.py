@@ -100,7 +100,7 @@ class ScriptSources:
     def _declared_flags(self, command: Command, argv: list[bytes]) -> frozenset[str] | None:
         """Look up flags without running the call. Loading reaches all shards, so any local replica can stand in for a
         shard that this node lacks."""
-        if command.group != "scripting" or not command.has_keys:
+        if not command.runs_script:
             return None
         shards = chain([self._shard], (each.shard for each in self._node.shards))
         libraries = (shard.keyspace.library for shard in shards if shard.is_held)

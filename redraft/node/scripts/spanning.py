@@ -60,8 +60,8 @@ class SpanningScripts:
 
 def _name(command: Command, argv: list[bytes]) -> bytes:
     """The SHA-1 or function name of a call; empty if it runs no script."""
-    if command.is_speculative and command.group != "scripting" and len(argv) > 3:  # REDRAFT ONCE
+    if command.is_speculative and not command.is_scripting and len(argv) > 3:  # REDRAFT ONCE
         command, argv = TABLE.find(argv[3]) or command, argv[3:]
-    if command.group != "scripting" or not command.has_keys or len(argv) < 2:
+    if not command.runs_script or len(argv) < 2:
         return b""
     return sha1(argv[1]).encode() if CARRIES_SCRIPT in command.traits else argv[1].lower()

@@ -93,14 +93,15 @@ class StatsRecorder:
         """Remember the calls that a client is forwarding, because they may be dispatched again."""
         self._shown[session] = {id(argv): argv for argv in argvs}
 
-    def was_shown(self, session: Session, argv: list[bytes]) -> bool:
-        """Whether the monitors saw this very call when it was forwarded."""
-        return id(argv) in self._shown.get(session, ())
-
-    def feed_monitors(self, session: Session, argv: list[bytes], database: int | None = None) -> None:
-        """Show a command to the monitoring sessions."""
-        if session.address != MIGRATE_CLIENT_ADDRESS and session.parent is None:  # not each shard's sub-request
-            self._show(session.database if database is None else database, session, argv)
+    def feed_monitors(self, session: Session, command: Command, argv: list[bytes], database: int | None = None) -> None:
+        """Show an executed or batched call to the monitors, unless they saw it when it was forwarded. Scripts are
+        included despite `skip_monitor`, which Redis sets only because it reports them earlier than other commands."""
+        if not self.monitors or "admin" in command.flags or id(argv) in self._shown.get(session, ()):
+            return
+        if session.address == MIGRATE_CLIENT_ADDRESS or session.parent is not None:  # not each shard's sub-request
+            return
+        if "skip_monitor" not in command.flags or command.is_scripting:
+            self._show(session.database if database is None else database, session, command.redacted(argv))
 
     def feed_monitors_of_script(self, database: int, argv: list[bytes]) -> None:
         """Show the monitors a command that a script has called."""

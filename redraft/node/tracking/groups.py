@@ -124,7 +124,7 @@ def _maybe_command(table: CommandTable, argv: list[bytes]) -> Command | None:
 
 
 def _is_cacheable(command: Command) -> bool:
-    return "readonly" in command.flags or command.group == "scripting"
+    return "readonly" in command.flags or command.is_scripting
 
 
 def _reads_own_write(group: CommandGroup, command: Command, used: Footprint) -> bool:
@@ -134,7 +134,7 @@ def _reads_own_write(group: CommandGroup, command: Command, used: Footprint) -> 
 def _add(group: CommandGroup, session: Session, mode: TrackingMode, call: Call, used: Footprint) -> None:
     command, argv = call
     if _is_cacheable(command) and mode.tracks_next_read:
-        group.has_scripts |= command.group == "scripting" and command.has_keys
+        group.has_scripts |= command.runs_script
         for _, key in used.reads:  # as in Redis, tracking ignores databases
             if key is not None and is_trackable(session, mode, key):
                 group.reads.setdefault(key, argv)

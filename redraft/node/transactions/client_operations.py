@@ -17,7 +17,7 @@ from redraft.node.clients.session import Session
 from redraft.node.clients.unknown_outcome import is_lost_leader_error
 from redraft.node.stats.recorder import StatsRecorder
 from redraft.node.transactions.execution import MAX_UNIT_BYTES, TOO_LARGE, Execution, MissingLock, UnitState
-from redraft.node.transactions.footprint import is_script, shards_of
+from redraft.node.transactions.footprint import shards_of
 from redraft.node.transactions.operation import Operation
 from redraft.node.transactions.sections import EXEC, MULTI
 from redraft.node.transactions.splitting import ERRORS, ReplyMerger, SubRequest, all_shards_merger, split_by_keys
@@ -65,7 +65,7 @@ class Unit(UnitState):
 
 def needs_speculation(command: Command) -> bool:
     """Whether a data command cannot be logged unseen: it is a script, or may allocate far more than its size."""
-    return is_script(command) or (command.growth is not None and command.growth.basis is not Basis.RELOCATION)
+    return command.has_inner_calls or (command.growth is not None and command.growth.basis is not Basis.RELOCATION)
 
 
 class Pipeline(Operation):

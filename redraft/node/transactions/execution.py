@@ -16,7 +16,7 @@ from redraft.node.base.slot_map import SlotMap
 from redraft.node.clients.session import Session
 from redraft.node.replica.min_replicas import TOO_FEW_REPLICAS, needs_replicas
 from redraft.node.transactions.calls import RunAborted, ShardCalls
-from redraft.node.transactions.footprint import is_script, shards_of
+from redraft.node.transactions.footprint import shards_of
 from redraft.node.transactions.multikey.dispatch import execute_spanning
 from redraft.node.transactions.remote_shard import RemoteShard
 from redraft.node.transactions.reply_limits import ReplyLimit
@@ -132,7 +132,7 @@ class Execution:
         """Execute a client's command. Returns its reply, within the limit, and its duration on all nodes in ns."""
         self.session = session
         self._remote_ns, started_ns = 0, self._monotonic_ns()
-        self._passes_reply = not is_script(command) and len(shards_of(self._slot_map, command, argv)) == 1
+        self._passes_reply = not command.has_inner_calls and len(shards_of(self._slot_map, command, argv)) == 1
         try:
             reply = self.execute(command, argv, database)
         finally:
@@ -233,7 +233,7 @@ class Execution:
 
     def execute(self, command: Command, argv: list[bytes], database: int) -> Reply:
         try:
-            if is_script(command):
+            if command.has_inner_calls:
                 return self._run_script(self, command, argv, database)
             shards = shards_of(self._slot_map, command, argv)
             if len(shards) > 1:

@@ -11,11 +11,6 @@ from redraft.node.transactions.splitting import spans_all_shards
 from redraft.slots import key_slot
 
 
-def is_script(command: Command) -> bool:
-    """Whether a data command needs the script runner, and may use more shards than it declares."""
-    return command.is_speculative or command.group == "scripting"
-
-
 def shards_of(slot_map: SlotMap, command: Command, argv: list[bytes]) -> Sequence[int]:
     """The distinct shard indexes of a data command; empty if any shard can answer it. A frozen slot counts for its
     last owner, whose lock is unusable until the migration is decided."""

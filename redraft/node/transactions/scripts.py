@@ -42,7 +42,7 @@ class CrossShardScripts:
         return [shard for shard in self._node.slot_map.all_shards() if shard not in outages and leader_of(shard)]
 
     def run(self, calls: ShardCalls, command: Command, argv: list[bytes], database: int) -> Reply:
-        """Execute a command for which `footprint.is_script` holds, and return its reply or error."""
+        """Execute a command for which `Command.has_inner_calls` holds, and return its reply or error."""
         node, slot_map = self._node, self._node.slot_map
         runner = self._runner = self._runner or CoordinatorRunner(node, self._available_shards)
         declared = shards_of(slot_map, command, argv) or calls.all_shards()[:1]

@@ -175,7 +175,7 @@ class ShardAccess:
             owner = session.segment_for(batch) if session.reply_mode is _REPLIES_ON else session.reply_segment(batch)
             if is_metered:
                 shard.add_metered(owner, command, argvs[0], session.database)
-            elif command.is_speculative or command.group == "scripting":
+            elif command.has_inner_calls:
                 shard.add_speculative(owner, command, argvs, session.database)
                 return  # its keys are known only after speculative execution
             else:
