@@ -1,7 +1,7 @@
 """XINFO: introspection of streams, consumer groups and consumers (Redis: t_stream.c).
 
 Some clients read fields by position, and go-redis rejects those that it does not know. So without the formats of
-Redis 8, newer fields follow those of Redis 7.0, and the newest appear only once their feature is used.
+Redis 8, newer fields follow those of Redis 7.0, and below version 8.8 the newest appear only once they are used.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ _xinfo = partial(
 def _reports_feature(context: Context, since: tuple[int, int], *, is_used: bool) -> bool:
     if is_used:
         return context.redis_version() >= (7, 2)
-    return context.has_redis_8_formats() and context.redis_version() >= since
+    return context.redis_version() >= (since if context.has_redis_8_formats() else (8, 8))
 
 
 def _ordered(context: Context, before: _Fields, newer: _Fields, after: _Fields) -> Map:

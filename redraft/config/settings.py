@@ -157,6 +157,7 @@ class Settings:
     pipeline_order: str
     redirect: str
     redis_version: str
+    keep_reply_formats: bool
     rename_command: tuple[tuple[str, str], ...]
     requirepass: bytes
     scan_order: str

@@ -446,7 +446,7 @@ def _follow_version(node: Node) -> None:
     """Make the process print doubles like the Redis version whose replies the node gives."""
 
     def refresh() -> None:
-        doubles.is_shortest = node.extends_replies()
+        doubles.is_shortest = node.has_redis_8_formats()
 
     node.settings.on_change("redis-version", refresh)
     node.network.proposals.applied.subscribe(refresh)

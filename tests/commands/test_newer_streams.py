@@ -80,6 +80,8 @@ def test_the_older_formats_append_newer_fields_once_their_feature_is_used(shell)
     shell.context.redis_version = lambda: (8, 8, 0)
     assert [*map(len, names())] == [16, 15, 8]
     shell.context.has_redis_8_formats = lambda: False
+    assert [*map(len, names())] == [16, 15, 8]
+    shell.context.redis_version = lambda: (8, 6, 0)
     old = names()
     run(shell, "XADD s IDMPAUTO p * f v; XNACK s g FAIL IDS 1 1")
     new = names()

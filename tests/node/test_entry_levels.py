@@ -7,6 +7,8 @@ import pytest
 from redraft.error_codes import LEVEL_TOO_LOW, NO_LEADER
 from redraft.levels import NEWEST, REDIS_8
 from redraft.node.clients.level_wait import TIMEOUT_MS
+from redraft.resp import doubles
+from redraft.server.app import _follow_version
 from support.cross_shard import A, B
 from support.fleet import Fleet, deaf, say
 from support.shards import FourShardWorld
@@ -153,12 +155,12 @@ def test_an_upgraded_cluster_keeps_its_xinfo_fields_until_the_version_is_set() -
         for node in 2, 3:  # the leader runs the script
             say(fleet, fleet[node].connect(), f"CONFIG SET redis-version {version}")
         stream, popped = say(fleet, client, "XINFO STREAM s", "EVAL return(redis.call(unpack(ARGV))) 0 BLPOP l 0")
-        assert (b"idmp-duration" in stream) == (popped is None) == bool(added)
+        assert (b"idmp-duration" in stream, popped is None) == (False, bool(added))
 
 
-@pytest.mark.parametrize("first_level", [REDIS_8, NEWEST])
-def test_all_nodes_keep_the_formats_that_the_cluster_began_with(first_level: int) -> None:
-    fleet = Fleet(world=FourShardWorld)
+@pytest.mark.parametrize(("first_level", "keeps"), [(REDIS_8, True), (REDIS_8 - 1, False), (NEWEST, True)])
+def test_all_nodes_keep_the_formats_that_the_cluster_began_with(first_level: int, keeps: bool) -> None:
+    fleet = Fleet(world=FourShardWorld, keep_reply_formats=keeps)
     restart(fleet, 3, first_level)
     fleet.pass_time(5000)
     for node in fleet.worlds:
@@ -170,7 +172,8 @@ def test_all_nodes_keep_the_formats_that_the_cluster_began_with(first_level: int
         [info], [f"INCR {B}", info], ["MULTI", f"XADD {A} * f v", info, "EXEC"], ["MULTI", f"INCR {B}", info, "EXEC"],
         ["MULTI", f"GET {B}", info, "EXEC"], [f"EVAL return(redis.call(unpack(ARGV))) 2 {A} {B} {info}"],
     )  # fmt: skip
-    for version, is_shown in ("auto", first_level == NEWEST), ("8.6.0", True), ("8.4.0", False):
+    is_new = first_level == NEWEST or not keeps
+    for version, is_shown in ("auto", is_new), ("8.6.0", is_new), ("8.4.0", False), ("8.8.0", True):
         clients = [world.connect() for world in fleet.worlds.values()]
         for client in clients:
             say(fleet, client, f"CONFIG SET redis-version {version}")
@@ -179,3 +182,19 @@ def test_all_nodes_keep_the_formats_that_the_cluster_began_with(first_level: int
                 replies = str(say(fleet, client, *lines))
                 assert ("last-entry" in replies, "idmp-duration" in replies) == (True, is_shown), (version, lines)
         assert all(world.node.extends_replies() for world in fleet.worlds.values())
+
+
+@pytest.mark.parametrize("version", ["auto", "8.6.0", "8.8.0"])
+def test_an_upgraded_cluster_keeps_its_doubles_and_accepts_its_calls(
+    monkeypatch: pytest.MonkeyPatch, version: str
+) -> None:
+    monkeypatch.setattr(doubles, "is_shortest", True)
+    fleet = Fleet(redis_version=version)
+    for level in REDIS_8, NEWEST:
+        restart(fleet, 3, level)
+        fleet.pass_time(5000)
+    _follow_version(fleet[1].node)
+    client = fleet[1].connect()
+    calls = "HSET h 0.10000000000000001 v", "EVAL return(redis.call('HGET','h',0.1)) 0", "ZINCRBY z 19.99 m"
+    assert say(fleet, client, *calls) == [1, b"v", b"19.989999999999998"]
+    assert say(fleet, client, "BITCOUNT none a b", f"LREM none {-(2**63)} x") == [0, 0]

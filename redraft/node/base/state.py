@@ -121,22 +121,20 @@ class NodeState(Generic[S_co]):
         return reported_version(self.settings.redis_version, level)
 
     def extends_replies(self) -> bool:
-        """Whether replies follow Redis 7.2 and later: appended fields, shortest doubles, blocking pops in scripts."""
-        return self._follows((7, 2), is_cluster_older=self.config.metadata.predates_redis_8)
+        """Whether replies follow Redis 7.2 and later: appended fields, and blocking pops in scripts."""
+        settings = self.settings
+        is_kept = self.config.metadata.predates_redis_8 and settings.keep_reply_formats
+        return not (is_kept and settings.redis_version == AUTO) and self.redis_version() >= (7, 2)
 
     def has_redis_8_formats(self) -> bool:
-        """Whether replies also have the fields, field order and error texts of Redis 8.6."""
-        return self._follows((8, 6), is_cluster_older=self.config.metadata.predates_redis_8_formats)
+        """Whether replies also have the doubles, fields and errors of Redis 8.6. Earlier releases accepted that
+        `redis-version` without these formats, so it does not enable them in an upgraded cluster."""
+        is_kept = self.config.metadata.predates_redis_8_formats and self.settings.keep_reply_formats
+        return not is_kept and self.redis_version() >= (8, 6)
 
     def refresh_entry_level(self) -> None:
         """Make new log entries follow `has_redis_8_formats`."""
         self.table.choose_behavior(follows_redis_8=self.has_redis_8_formats())
-
-    def _follows(self, version: tuple[int, int], *, is_cluster_older: bool) -> bool:
-        """Clients may rely on the replies that their cluster began with, so those change only with `redis-version`."""
-        if is_cluster_older and self.settings.redis_version == AUTO:
-            return False
-        return self.redis_version() >= version
 
     def is_sharded(self) -> bool:
         """Whether more than one shard is listed."""

@@ -9,7 +9,6 @@ from typing import Any
 
 from redraft.commands import errors, parse
 from redraft.commands.table import command, container
-from redraft.common.integers import INT64_MAX
 from redraft.errors import CommandError
 from redraft.ids import NodeId
 from redraft.levels import REDIS_8
@@ -188,8 +187,6 @@ def client_pause(context: SessionContext, argv: list[bytes]) -> Any:
     milliseconds = parse.integer(argv[2], "ERR timeout is not an integer or out of range")
     if milliseconds < 0:
         raise CommandError(errors.TIMEOUT_NEGATIVE)
-    if milliseconds > INT64_MAX - context.node.now_ms and context.node.has_redis_8_formats():
-        raise CommandError("ERR timeout is out of range")
     now_ns = context.node.clock.monotonic_ns()
     _share_pause(context, PauseChange(now_ns, now_ns + milliseconds * 1_000_000, writes_only))
     return context.gather(pause_clients, (milliseconds, writes_only), acknowledge)
