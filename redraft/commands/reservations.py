@@ -39,9 +39,11 @@ class Action(enum.Enum):
 class QueueScan:
     """One pass over the waiters of a key, in order. The context must have the key's database selected."""
 
-    def __init__(self, context: Context, key: bytes) -> None:
+    def __init__(self, context: Context, key: bytes, *, has_changed: bool) -> None:
         self._context = context
         self._key = key
+        self._retries_readers = has_changed and context.follows_redis_8()
+        """Whether an XREAD runs again even if this key has nothing for it, since it may now fail on another key."""
         self._woken: dict[bytes | None, tuple[int, int]] = {}
         """The node and total demand of the woken placeholders, by consumer group (None for pops)."""
         self._stopped: set[bytes | None] = set()
@@ -61,7 +63,8 @@ class QueueScan:
         if isinstance(value, Stream):
             if call.group is None:
                 after = _id_for(call, self._key)
-                return proceed if value.top_id > (0 if after == b"+" else strict_id(after)) else Action.SKIP
+                has_entries = value.top_id > (0 if after == b"+" else strict_id(after))
+                return proceed if has_entries or self._retries_readers else Action.SKIP
             if call.group not in value.groups:
                 return proceed
         node, reserved = self._woken.get(call.group, (waiter.node, 0))

@@ -19,11 +19,12 @@ def mutable_stream(context: Context, key: bytes, *, notify: bool = False, wakes:
     its placeholder (`commands.reservations`), so new readers would be stuck behind it.
     """
     waiters = context.keyspace.waiters
-    is_quiet = waiters.by_key and not wakes and context.level >= REDIS_8 and waiters.may_untouch(context.database, key)
+    is_quiet = waiters.by_key and not wakes and context.level >= REDIS_8
+    state = waiters.touch_state((context.database, key)) if is_quiet else None
     stream = context.mutable(key, Stream, notify=notify)
     assert stream is not None
     if is_quiet:
-        waiters.untouch(context.database, key)
+        waiters.untouch((context.database, key), state)
     return stream
 
 

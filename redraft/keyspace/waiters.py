@@ -61,7 +61,7 @@ class Waiters:
         self.by_key: dict[DbKey, dict[int, Waiter]] = {}
         self.placeholders: dict[int, Waiter] = {}
         """The placeholders by token, in no particular order."""
-        self._touched: dict[DbKey, None] = {}
+        self._touched: dict[DbKey, bool] = {}
         self._claim_keys: set[DbKey] = set()
         self.claim_changes: dict[DbKey, None] = {}
         """The keys given to `watch_claims` whose value or waiters have changed. This is not replicated state."""
@@ -101,7 +101,7 @@ class Waiters:
                 del self.by_key[db_key]
                 self._touched.pop(db_key, None)
             elif waiter.node:
-                self._touched[db_key] = None  # the waiters behind it may be next
+                self._touched.setdefault(db_key, False)  # the waiters behind it may be next
         return waiter
 
     def copy(self) -> Waiters:
@@ -123,18 +123,20 @@ class Waiters:
         """Record that a key is about to change."""
         db_key = (database, key)
         if db_key in self.by_key:
-            self._touched[db_key] = None
+            self._touched[db_key] = True
             if db_key in self._claim_keys:
                 self.claim_changes[db_key] = None
 
-    def may_untouch(self, database: int, key: bytes) -> bool:
-        """Whether a key is untouched so far, and has no placeholder."""
-        queue = self.by_key.get((database, key), {})
-        return (database, key) not in self._touched and self.placeholders.keys().isdisjoint(queue.keys())
+    def touch_state(self, db_key: DbKey) -> bool | None:
+        """A key's value in `take_touched`; None if it is untouched."""
+        return self._touched.get(db_key)
 
-    def untouch(self, database: int, key: bytes) -> None:
-        """Cancel the retry of a key's waiters."""
-        self._touched.pop((database, key), None)
+    def untouch(self, db_key: DbKey, state: bool | None) -> None:
+        """Restore an earlier `touch_state`. A queue with a placeholder is scanned all the same."""
+        if state is None and self.placeholders.keys().isdisjoint(self.by_key.get(db_key, {}).keys()):
+            self._touched.pop(db_key, None)
+        elif db_key in self._touched:
+            self._touched[db_key] = bool(state)
 
     def watch_claims(self, waiter: Waiter) -> None:
         """Report the keys of a blocked XREADGROUP CLAIM in `claim_changes`, for as long as they have waiters."""
@@ -155,10 +157,10 @@ class Waiters:
                 for key in waiter.keys:
                     self.touch(database, key)
 
-    def take_touched(self) -> list[DbKey]:
-        """Return and reset the awaited keys touched since the last call, in order."""
-        touched = list(self._touched)
-        self._touched.clear()
+    def take_touched(self) -> dict[DbKey, bool]:
+        """Return and reset the awaited keys touched since the last call, in order. The value is False if a key has
+        no new data, and only its reservations may have changed."""
+        touched, self._touched = self._touched, {}
         return touched
 
     def replicated(self) -> list[Waiter]:

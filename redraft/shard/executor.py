@@ -574,11 +574,11 @@ class Executor:
         """Retry the commands blocked on touched keys. The selected database stays the same."""
         waiters, context = self.keyspace.waiters, self.write_context
         selected = context.database, context.db
-        places = deque(waiters.take_touched())
+        places = deque(waiters.take_touched().items())
         while places:
-            place = places.popleft()
+            place, has_changed = places.popleft()
             self.write_context.select(place[0])
-            scan = QueueScan(self.write_context, place[1]) if waiters.placeholders else None
+            scan = QueueScan(context, place[1], has_changed=has_changed) if waiters.placeholders else None
             for waiter in waiters.at(place):
                 if scan is not None and (action := scan.action_for(waiter)) is not Action.RETRY:
                     if action is Action.WAKE:
@@ -589,7 +589,7 @@ class Executor:
                 if reply is not STILL_WAITING:
                     self.keyspace.remove_waiter(waiter.token)
                     self.write_context.served.append((waiter.token, reply))
-                    places += touched
+                    places += touched.items()
         context.database, context.db = selected
 
     def _retry(self, waiter: Waiter, key: bytes) -> Reply:

@@ -82,7 +82,7 @@ def test_observers_and_waiters_cover_databases_created_later() -> None:
     keyspace.observe(observer)
     keyspace.add_waiter(Waiter(1, 9, [b"k"], [b"BLPOP", b"k", b"0"], b"list", 0))
     keyspace.database(9).put(b"k", b"v")
-    assert (observer.heard, keyspace.waiters.take_touched()) == ([b"k"], [(9, b"k")])
+    assert (observer.heard, list(keyspace.waiters.take_touched())) == ([b"k"], [(9, b"k")])
 
 
 def test_speculation_sees_and_then_discards_a_database_that_it_creates() -> None:

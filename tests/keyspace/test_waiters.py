@@ -43,15 +43,15 @@ def test_only_keys_with_waiters_are_signaled() -> None:
     keyspace.add_waiter(waiter(2, b"a", database=1))
     for key in (b"a", b"x", b"b", b"a"):
         keyspace.databases[0].put(key, b"2")
-    assert keyspace.waiters.take_touched() == [(0, b"a"), (0, b"b")]
-    assert keyspace.waiters.take_touched() == []
+    assert list(keyspace.waiters.take_touched()) == [(0, b"a"), (0, b"b")]
+    assert list(keyspace.waiters.take_touched()) == []
     keyspace.database(1).put(b"b", b"2")
-    assert keyspace.waiters.take_touched() == []
+    assert list(keyspace.waiters.take_touched()) == []
     keyspace.swap(0, 1)
-    assert keyspace.waiters.take_touched() == [(0, b"b"), (0, b"a"), (1, b"a")]
+    assert list(keyspace.waiters.take_touched()) == [(0, b"b"), (0, b"a"), (1, b"a")]
     keyspace.flush_all()
     keyspace.database(1).put(b"a", b"3")
-    assert keyspace.waiters.take_touched()[-1] == (1, b"a"), "a database that was emptied still tells"
+    assert list(keyspace.waiters.take_touched())[-1] == (1, b"a"), "a database that was emptied still tells"
     keyspace.check()
 
 
@@ -66,8 +66,8 @@ def test_a_whole_database_signals_keys_in_current_waiter_order() -> None:
     loaded = Keyspace.load(keyspace.meta(), [])
     for each in (keyspace, loaded):
         each.swap(0, 1)
-    assert keyspace.waiters.take_touched() == [(0, b"q"), (0, b"s"), (0, b"r"), (0, b"local")]
-    assert loaded.waiters.take_touched() == [(0, b"q"), (0, b"s"), (0, b"r")]
+    assert list(keyspace.waiters.take_touched()) == [(0, b"q"), (0, b"s"), (0, b"r"), (0, b"local")]
+    assert list(loaded.waiters.take_touched()) == [(0, b"q"), (0, b"s"), (0, b"r")]
 
 
 def test_a_keyspace_without_waiters_sends_no_notifications() -> None:
@@ -86,13 +86,13 @@ def test_observers_and_waiters_are_all_notified() -> None:
         keyspace.observe(each)
     keyspace.add_waiter(waiter(1, b"a"))
     keyspace.databases[0].put(b"a", b"1")
-    assert keyspace.waiters.take_touched() == [(0, b"a")]
+    assert list(keyspace.waiters.take_touched()) == [(0, b"a")]
     keyspace.stop_observing(observers[0])
     keyspace.databases[0].put(b"b", b"2")
     keyspace.stop_observing(observers[1])
     keyspace.databases[0].put(b"a", b"2")
     assert [each.heard for each in observers] == [[b"a"], [b"a", b"b"]]
-    assert keyspace.waiters.take_touched() == [(0, b"a")]
+    assert list(keyspace.waiters.take_touched()) == [(0, b"a")]
 
 
 def test_an_image_keeps_replicated_waiters() -> None:
@@ -103,7 +103,7 @@ def test_an_image_keeps_replicated_waiters() -> None:
     loaded = Keyspace.load(keyspace.meta(), [])
     assert loaded.waiters.replicated() == [first, second]
     loaded.database(1).put(b"a", b"1")
-    assert loaded.waiters.take_touched() == [(1, b"a")]
+    assert list(loaded.waiters.take_touched()) == [(1, b"a")]
     loaded.check()
 
 

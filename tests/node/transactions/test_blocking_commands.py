@@ -66,9 +66,13 @@ SCENARIOS = [
     f"BZPOPMIN {A} {B} 0; BLPOP {B} {C} 0; BZPOPMAX {C} {B} 0; BZMPOP 0 2 {D} {B} MIN; ZADD {B} 1 a 2 b 3 c",
     f"BLMOVE {A} {B} LEFT LEFT 0; BRPOPLPUSH {B} {C} 0; BLPOP {C} 0; RPUSH {A} 1; DBSIZE",
     f"BRPOPLPUSH {A} {B} 0; BLPOP {A} 0; SET {B} x; RPUSH {A} 1",
-    f"XADD {B} 1 f v; XREAD BLOCK 0 STREAMS {B} {C} $ $; XREAD BLOCK 0 STREAMS {A} {B} 0 1; SET {A} x;"
+    f"XADD {B} 1 f v; XREAD BLOCK 0 STREAMS {B} {C} $ $; XREAD BLOCK 0 STREAMS {A} {B} 0 2; SET {A} x;"
     f"XADD {B} 2 f v; XADD {B} 3 f v; XADD {C} 1 f v; XREAD COUNT 1 BLOCK 0 STREAMS {C} {B} 0 0",
     f"XREAD BLOCK 0 STREAMS {A} {B} 0 2; XADD {B} 2 f v; XADD {B} 3 f v",
+    f"XREAD BLOCK 0 STREAMS {A} {B} 0 2; SET {A} x; XADD {C} 1 f v; RENAME {C} {B}",
+    f"XADD {B} 1 f v; XREAD BLOCK 0 STREAMS {A} {B} 0 5; XREAD BLOCK 0 STREAMS {B} {C} 5 0; SET {A} x;"
+    f"XADD {C} 1 f v; XGROUP CREATE {B} g 0; XDEL {B} 1; XADD {B} 2 f v",
+    f"{GROUPS}; {READ_GROUP}; SET {C} x",
     f"{GROUPS}; {READ_GROUP}; XREADGROUP GROUP g d COUNT 1 BLOCK 0 STREAMS {B} >; {READ_GROUP};"
     f"XREAD BLOCK 0 STREAMS {B} $; MULTI, XADD {B} 1 f v, XADD {B} 2 f v, EXEC; XADD {C} 1 f v; XPENDING {B} g",
     f"{GROUPS}; {READ_GROUP}; XADD {B} 1 f v, XREADGROUP GROUP g d BLOCK 0 STREAMS {B} >",
