@@ -12,7 +12,8 @@ FAR_MS = 1 << 42
 OFFSETS = 1 << 18
 """Imports use different offsets, so that concurrent ones do not restore each other's keys."""
 IMPORTED = b"IMPORTED"
-"""Follows the time in HPEXPIREAT to lift Redis's limit, which postponed deadlines and those of Valkey exceed."""
+"""Follows the time in HPEXPIREAT to lift Redis's limit, which postponed deadlines and those of Valkey exceed.
+SORT has an option of the same name."""
 
 
 def real_deadline_ms(deadline_ms: int) -> int:

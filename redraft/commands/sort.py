@@ -19,7 +19,7 @@ from redraft.commands.key_finders import KeywordFinder
 from redraft.commands.scopes import Footprint
 from redraft.commands.table import command
 from redraft.errors import CommandError
-from redraft.levels import FIRST, NEWEST, REDIS_8
+from redraft.levels import FIRST, NEWEST, REDIS_8, REDIS_8_FORMATS
 from redraft.resp.budget import collect
 from redraft.slots import key_slot, maybe_pattern_slot
 from redraft.values.hash import Hash
@@ -49,6 +49,8 @@ class _SortOptions:
     descending: bool = False
     alpha: bool = False
     target: bytes | None = None
+    is_imported: bool = False
+    """Whether to accept the weights that Redis 7.0 accepts, because an import replays the call."""
     accessed: dict[bytes, None] = field(default_factory=dict)
     """The existing keys that the patterns have named."""
     hits: int = 0
@@ -70,12 +72,13 @@ _READ_OPTIONS = (
     Option(b"get", bytes, repeats=True),
 )
 _SORT_RO = Grammar(*_READ_OPTIONS)
-_SORT = Grammar(*_READ_OPTIONS, Option(b"store", bytes))
+_SORT = Grammar(*_READ_OPTIONS, Option(b"store", bytes), Option(b"imported"))
 
 
 def _options(argv: list[bytes], level: int, *, may_store: bool) -> _SortOptions:
     given = (_SORT if may_store else _SORT_RO).parse(argv, 2)
     request = _SortOptions(patterns=given.get(b"get", []), alpha=b"alpha" in given, target=given.get(b"store"))
+    request.is_imported = b"imported" in given
     request.descending = given.get(b"order") == b"desc"
     request.start, request.count = given.get(b"limit", (0, -1))
     for at in given.get(b"by", ()):
@@ -155,7 +158,8 @@ def _ordered(context: Context, request: _SortOptions, elements: list[bytes]) -> 
     if request.alpha:
         keys = [(weight is not None, weight or b"") for weight in weights]
     else:
-        numbers = map(_number, weights if context.follows_redis_8() else map(_as_in_redis_7_0, weights))
+        is_strict = context.follows_redis_8() and not request.is_imported
+        numbers = map(_number, weights if is_strict else map(_as_in_redis_7_0, weights))
         keys = list(zip(numbers, elements, strict=True))
     indexes = sorted(range(len(elements)), key=keys.__getitem__, reverse=request.descending)
     return [elements[index] for index in indexes]
@@ -206,6 +210,8 @@ def stored_bytes(context: Context, argv: list[bytes]) -> int:
 
 def _sorted(context: Context, argv: list[bytes], *, may_store: bool) -> Any:
     request = _options(argv, context.level, may_store=may_store)
+    if request.is_imported and context.level < REDIS_8_FORMATS:
+        raise CommandError(errors.SYNTAX)
     elements = _selected(context, request, argv[1])
     found: list[bytes | None] = list(elements)
     if request.patterns:

@@ -66,7 +66,7 @@ def oldest_format(features: Set[Feature]) -> Format:
     return next(each for each in FORMATS.values() if features - {Feature.ACTIVE_TIMES} <= each.features)
 
 
-def reduced(content: Content, features: Set[Feature]) -> Content:
+def reduced(content: Content, features: Set[str]) -> Content:
     """A value with only the given features."""
     if isinstance(content, HashContent) and content.deadlines and Feature.FIELD_TTLS not in features:
         return replace(content, deadlines=[])
@@ -76,7 +76,7 @@ def reduced(content: Content, features: Set[Feature]) -> Content:
     return content
 
 
-def _reduced_group(group: StreamGroup, features: Set[Feature]) -> StreamGroup:
+def _reduced_group(group: StreamGroup, features: Set[str]) -> StreamGroup:
     if group.released and Feature.RELEASED_ENTRIES not in features:
         adopted = [StreamPending(number, PLACEHOLDER_CONSUMER, 0, count) for number, count in group.released.items()]
         pending = sorted(group.pending + adopted, key=lambda each: each.number)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -227,3 +228,18 @@ def test_the_incomplete_tail_of_a_crashed_redis_is_skipped(
     found = TypedConnection(again.port)("GET", "n")
     again.stop()
     assert found == last
+
+
+def test_commands_that_only_redis_7_0_accepts_are_replayed(each_server: Server, tmp_path: Path) -> None:
+    commands = [
+        ("RPUSH", "l", "a", "b", "c", "a"), ("MSET", "wa", " 2", "wb", "", "wc", "-1"),
+        ("SORT", "l", "BY", "w*", "STORE", "sorted"), ("LREM", "l", str(-(2**63)), "a"),
+    ]  # fmt: skip
+    path = tmp_path / "appendonly.aof"
+    path.write_text("".join(f"*{len(c)}\r\n" + "".join(f"${len(w)}\r\n{w}\r\n" for w in c) for c in commands))
+    with closing(TypedConnection(each_server.port)) as ours:
+        ours("FLUSHALL")
+        status, output = redraft("import", path, "-a", f"127.0.0.1:{each_server.port}")
+        assert status == 0, output
+        assert [b"".join(ours("LRANGE", key, 0, -1)[1]) for key in ("sorted", "l")] == [b"cbaa", b"bc"]
+        assert all(isinstance(ours(*command), ReplyError) for command in commands[2:])

@@ -1,4 +1,4 @@
-"""Finds out whether a target stores the data that Redis 7.0 lacks."""
+"""Finds out whether a target stores the data that Redis 7.0 lacks, and which extensions it has for imports."""
 
 from __future__ import annotations
 
@@ -9,27 +9,32 @@ from redraft.cli.common.client import Connector, NodeClient, RefusedError
 from redraft.cli.transfer.field_commands import expire_fields
 from redraft.cli.transfer.selection import Selection
 from redraft.cli.transfer.shards import feature_level
-from redraft.levels import REDIS_8
+from redraft.commands.postponed_deadlines import IMPORTED
+from redraft.levels import REDIS_8, REDIS_8_FORMATS
 from redraft.rdb.formats import Feature
 
-Features = frozenset[Feature]
-ALL_FEATURES: Features = frozenset(Feature)
+IMPORTED_SORT = "imported-sort"
+"""SORT has the option IMPORTED. Older targets do not need it."""
+Features = frozenset[str]
+ALL_FEATURES: Features = frozenset({*Feature, IMPORTED_SORT})
 
 
 def target_features(connector: Connector, selection: Selection) -> Features:
     """The features that an import keeps: none below feature level 22, or at another server. Raises UserError."""
+    key = b"redraft:probe:" + secrets.token_hex().encode()
     with connector() as node:
-        if not _has_redis_8_level(node):
+        if not _has_level(node, REDIS_8, expire_fields(key, 1, [b""])):
             return frozenset()
-    return ALL_FEATURES - {Feature.FIELD_TTLS} if selection.drops_field_ttls else ALL_FEATURES
+        features = ALL_FEATURES if _has_level(node, REDIS_8_FORMATS, [b"SORT", key, IMPORTED]) else frozenset(Feature)
+    return features - {Feature.FIELD_TTLS} if selection.drops_field_ttls else features
 
 
-def _has_redis_8_level(node: NodeClient) -> bool:
+def _has_level(node: NodeClient, level: int, probe: list[bytes]) -> bool:
     with suppress(RefusedError):
-        if feature_level(node) >= REDIS_8:
+        if feature_level(node) >= level:
             return True
     try:  # the user may lack access to the status, and a new cluster may be about to reach the level
-        node(*expire_fields(b"redraft:probe:" + secrets.token_hex().encode(), 1, [b""]))
+        node(*probe)
     except RefusedError:
         return False
     return True

@@ -16,7 +16,9 @@ from collections.abc import Callable
 from redraft.cli.transfer.command_stream import Change
 from redraft.cli.transfer.field_commands import expire_each, expire_fields, fields_clause, split_fields
 from redraft.cli.transfer.key_writer import restore_payload
-from redraft.cli.transfer.target_features import ALL_FEATURES, Features
+from redraft.cli.transfer.target_features import ALL_FEATURES, IMPORTED_SORT, Features
+from redraft.commands.postponed_deadlines import IMPORTED
+from redraft.common.integers import INT64_MAX
 from redraft.rdb import newer, payload, types
 from redraft.rdb.contents import HashContent
 from redraft.rdb.errors import PayloadError
@@ -150,6 +152,11 @@ def _restore(argv: Argv, features: Features) -> list[Argv]:
     return commands
 
 
+def _lrem(argv: Argv) -> list[Argv]:
+    name, key, count, element = argv
+    return [[name, key, b"%d" % -INT64_MAX, element] if int(count) == -INT64_MAX - 1 else argv]  # Redis 8 rejects -2^63
+
+
 def _only_with(feature: Feature) -> Callable[[Argv, Features], list[Argv]]:
     """The rule for a command that changes nothing but a feature's data."""
     return lambda argv, features: [argv] if feature in features else []
@@ -173,6 +180,7 @@ _RULES: dict[bytes, Callable[[Argv], list[Argv]]] = {
     b"MSETNX": lambda argv: [[b"MSET", *argv[1:]]],  # which can be divided among shards
     b"MSETEX": _msetex,
     b"HGETDEL": lambda argv: [[b"HDEL", argv[1], *argv[4:]]],
+    b"LREM": _lrem,
     b"FUNCTION": _function,
 }
 _FEATURE_RULES: dict[bytes, Callable[[Argv, Features], list[Argv]]] = {
@@ -181,5 +189,6 @@ _FEATURE_RULES: dict[bytes, Callable[[Argv, Features], list[Argv]]] = {
     **dict.fromkeys((b"XCFGSET", b"XIDMPRECORD"), _only_with(Feature.IDEMPOTENCY)),
     b"HPERSIST": _only_with(Feature.FIELD_TTLS),
     b"HSETEX": _hsetex,
+    b"SORT": lambda argv, features: [[*argv, IMPORTED] if IMPORTED_SORT in features else argv],
     b"XDELEX": _xdelex,
 }
