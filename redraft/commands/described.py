@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from dataclasses import replace
 from functools import cache
 from typing import Any
 
@@ -10,10 +11,22 @@ from redraft.commands import syntax
 from redraft.commands.command import FLAGS, Command
 from redraft.commands.key_finders import KeywordFinder, MigrateFinder, NumkeysFinder, StreamsFinder
 from redraft.commands.syntax import Argument
+from redraft.commands.traits import MAY_WAIT
 from redraft.resp.reply import Map, SetReply, Status
 
 _FOR_DEVELOPERS = ("debug", "pfdebug", "pfselftest", "replconf", "restore-asking")
 """The commands that COMMAND DOCS flags as `syscmd`."""
+_REDIS_8_TIPS: dict[str, tuple[str, ...]] = {
+    **dict.fromkeys(
+        ("acl|deluser", "acl|save", "acl|setuser", "client|setname", "config|resetstat", "config|rewrite"),
+        ("request_policy:all_nodes", "response_policy:all_succeeded"),
+    ),
+    "latency|reset": ("request_policy:all_nodes", "response_policy:agg_sum"),
+    "msetnx": (),
+    "randomkey": ("request_policy:all_shards", "response_policy:special", "nondeterministic_output"),
+    "scan": ("nondeterministic_output", "request_policy:special", "response_policy:special"),
+}
+"""The tips that differ from the declared ones, which are those of Redis 7.0."""
 
 
 def _statuses(words: Iterable[str]) -> list[Status]:
@@ -25,9 +38,23 @@ def flags(declared: Command, *, is_extended: bool) -> frozenset[str]:
     return declared.flags - {"noscript"} if is_extended and declared.blocking else declared.flags
 
 
-def entry(declared: Command, *, is_extended: bool = False) -> list[Any]:
+def for_version(declared: Command, *, as_redis_8: bool) -> Command:
+    """The declaration that COMMAND shows. It may be a copy, which must not be executed."""
+    if as_redis_8 and declared.name in _REDIS_8_TIPS:
+        return replace(declared, tips=_REDIS_8_TIPS[declared.name])
+    if as_redis_8 and declared.name == "sinterstore":
+        return replace(declared, key_access="OW update; RO access")
+    if not as_redis_8 and declared.name in ("command|getkeys", "command|getkeysandflags"):
+        return replace(declared, arity=-4)
+    return declared
+
+
+def entry(declared: Command, *, is_extended: bool, as_redis_8: bool) -> list[Any]:
     """A command's ten-element COMMAND INFO entry."""
+    declared = for_version(declared, as_redis_8=as_redis_8)
     shown = flags(declared, is_extended=is_extended)
+    if as_redis_8 and MAY_WAIT in declared.traits:
+        shown = shown - {"noscript"} | {"blocking"}
     return [
         declared.name.encode(),
         declared.arity,
@@ -38,7 +65,7 @@ def entry(declared: Command, *, is_extended: bool = False) -> list[Any]:
         SetReply(_statuses(f"@{category}" for category in declared.acl_categories())),
         SetReply([tip.encode() for tip in declared.tips]),
         SetReply(_key_specs(declared)),
-        SetReply([entry(sub, is_extended=is_extended) for sub in declared.public_subcommands()]),
+        SetReply([entry(sub, is_extended=is_extended, as_redis_8=as_redis_8) for sub in declared.public_subcommands()]),
     ]
 
 

@@ -38,6 +38,15 @@ def test_every_command_is_declared_as_an_oracle_declares_it(server: Server) -> N
     assert not differences, "\n".join(differences)
 
 
+def test_command_info_differs_from_redis_8_only_as_documented(server: Server) -> None:
+    ours, theirs = read_table(server.port).entries, release_table("redis8").entries
+    different = {
+        (name, at) for name in ours.keys() & theirs for at in range(9) if ours[name][1][at] != theirs[name][1][at]
+    }
+    flags = {(name, 2) for name in ours if name.startswith((b"cluster|", b"subscribe", b"psubscribe", b"ssubscribe"))}
+    assert different - flags == {(b"wait", 6), (b"waitaof", 6)}
+
+
 def structure(document: dict[bytes, Any]) -> list[Any]:
     """A COMMAND DOCS entry without its prose."""
     return [history(document), *(field for field in document.items() if field[0] not in TEXTS)]

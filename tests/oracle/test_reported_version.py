@@ -65,6 +65,17 @@ def test_blocking_pops_in_scripts_match(ports: tuple[int, int]) -> None:
     agree(*ports, 2, split([f"COMMAND INFO {line.split()[0]}" for line in POPS]), {})
 
 
+def test_command_introspection_matches(ports: tuple[int, int]) -> None:
+    calls = "PING", "GET", "nosuch", "OBJECT", "SINTERSTORE a b"
+    lines = [f"COMMAND {question} {call}" for question in ("GETKEYS", "GETKEYSANDFLAGS") for call in calls]
+    agree(*ports, 2, split([*lines, "COMMAND INFO command|getkeys scan msetnx sinterstore acl|save"]), {})
+
+
+def test_the_errors_of_waits_match(each_server: Server, redis8: RedisServer) -> None:
+    lines = ["WAITAOF 2 0 0", "WAITAOF -1 0 0", "WAITAOF x 0 0", f"WAITAOF 0 0 {2**63 - 1}", f"WAIT 0 {2**63 - 1}"]
+    on_each_route((each_server.port, redis8.port), split(lines))
+
+
 def test_every_node_of_a_cluster_matches(tmp_path: Path, redis8: RedisServer) -> None:
     cluster = RealCluster(tmp_path)
     try:

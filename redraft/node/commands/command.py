@@ -26,7 +26,8 @@ _sub = partial(command, flags="loading stale", group="server", acl="connection")
 
 
 def _entry(context: SessionContext, declared: Command) -> list[Any]:
-    return described.entry(declared, is_extended=context.node.extends_replies())
+    node = context.node
+    return described.entry(declared, is_extended=node.extends_replies(), as_redis_8=node.has_redis_8_formats())
 
 
 def _all(context: SessionContext) -> Iterator[Command]:
@@ -111,7 +112,7 @@ def list_(context: SessionContext, argv: list[bytes]) -> Any:
 
 @_sub(
     "COMMAND GETKEYS",
-    -4,
+    -3,
     since="2.8.13",
     summary="List the keys in a full command line",
     secrets=partial(wrapped_secrets, start=2),
@@ -123,14 +124,14 @@ def getkeys(context: SessionContext, argv: list[bytes]) -> Any:
 
 @_sub(
     "COMMAND GETKEYSANDFLAGS",
-    -4,
+    -3,
     since="7.0.0",
     summary="List a command line's keys and access flags",
     secrets=partial(wrapped_secrets, start=2),
 )
 def getkeysandflags(context: SessionContext, argv: list[bytes]) -> Any:
     declared, words, positions = _keys_of(context, argv)
-    uses = key_uses.uses(declared, words)
+    uses = key_uses.uses(described.for_version(declared, as_redis_8=context.node.has_redis_8_formats()), words)
     return [
         [words[position], SetReply([Status(flag.encode()) for flag in uses[-1 if number else 0]])]
         for number, position in enumerate(positions)
@@ -140,6 +141,8 @@ def getkeysandflags(context: SessionContext, argv: list[bytes]) -> Any:
 def _keys_of(context: SessionContext, argv: list[bytes]) -> tuple[Command, list[bytes], list[int]]:
     words = argv[2:]
     table = context.node.table
+    if len(words) == 1 and not context.node.has_redis_8_formats():
+        raise errors.wrong_arity(table.lookup(argv).name)
     declared = table.maybe_get(words[0])
     if declared is not None and declared.subcommands and len(words) > 1:
         declared = declared.subcommands.get(words[1].lower())

@@ -18,10 +18,12 @@ _TIMEOUT_NOT_AN_INTEGER = "ERR timeout is not an integer or out of range"
 _NOT_ALWAYS = "ERR WAITAOF cannot be used when numlocal is set but appendfsync is not always."
 
 
-def _timeout_ms(word: bytes) -> int:
+def _timeout_ms(context: SessionContext, word: bytes) -> int:
     timeout = parse.integer(word, _TIMEOUT_NOT_AN_INTEGER)
     if timeout < 0:
         raise CommandError(errors.TIMEOUT_NEGATIVE)
+    if timeout > INT64_MAX - context.node.now_ms and context.node.has_redis_8_formats():
+        raise CommandError(errors.TIMEOUT_OUT_OF_RANGE)
     return timeout
 
 
@@ -48,7 +50,7 @@ def _wait(context: SessionContext, wanted: DurabilityTarget, timeout_ms: int) ->
 )  # fmt: skip
 def wait(context: SessionContext, argv: list[bytes]) -> Any:
     others = parse.integer(argv[1])
-    timeout_ms = _timeout_ms(argv[2])
+    timeout_ms = _timeout_ms(context, argv[2])
     return _wait(context, DurabilityTarget(_last_write(context), 0, others, lambda durable: durable.others), timeout_ms)
 
 
@@ -58,9 +60,11 @@ def wait(context: SessionContext, argv: list[bytes]) -> Any:
     tips=("request_policy:all_shards", "response_policy:agg_min"), traits="after_replies for_leader may_wait",
 )  # fmt: skip
 def waitaof(context: SessionContext, argv: list[bytes]) -> Any:
+    if context.node.has_redis_8_formats() and parse.integer(argv[1]) not in (0, 1):
+        raise CommandError(f"{errors.OUT_OF_RANGE}, value must between 0 and 1")
     here = parse.integer_in(argv[1], 0, 1, errors.OUT_OF_RANGE)
     others = parse.integer_in(argv[2], 0, INT64_MAX, errors.MUST_BE_POSITIVE)
-    timeout_ms = _timeout_ms(argv[3])
+    timeout_ms = _timeout_ms(context, argv[3])
     if here and context.node.settings.appendfsync != "always":
         raise CommandError(_NOT_ALWAYS)
     return _wait(context, DurabilityTarget(_last_write(context), here, others, list), timeout_ms)

@@ -116,7 +116,7 @@ def test_a_single_node_has_no_replicas_to_wait_for() -> None:
         ("WAIT a 0", "ERR value is not an integer or out of range"),
         ("WAIT 1 a", "ERR timeout is not an integer or out of range"),
         ("WAIT 1 -1", "ERR timeout is negative"),
-        ("WAITAOF 2 0 0", "ERR value is out of range"),
+        ("WAITAOF 2 0 0", "ERR value is out of range, value must between 0 and 1"),
         ("WAITAOF 0 -1 0", "ERR value is out of range, must be positive"),
     ],
 )
