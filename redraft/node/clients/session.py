@@ -419,7 +419,7 @@ class Session:
             "qbuf": self.input_bytes(),
             "multi": -1 if self.multi is None else len(self.multi),
             "multi-mem": self.multi_bytes if self.multi else 0,
-            "watch": len(self.watch.keys),
+            "watch": len(self.watch.keys.union(*(each.watch.keys for each in self.watch.sub_sessions))),
             "backlog": len(self.backlog),
             "segments": len(self.segments),
         }

@@ -12,13 +12,16 @@ import platform
 import sys
 from collections import Counter
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
 import msgspec
 
 from redraft import __version__
+from redraft.commands.blocking_calls import parse_blocking
 from redraft.commands.table import command
+from redraft.errors import CommandError
 from redraft.node.admission.redirect import host_and_port, server_mode
 from redraft.node.clients.client_info import SESSION_BYTES
 from redraft.node.clients.gather import node_operation
@@ -152,13 +155,22 @@ def _clients(node: Node) -> Lines:
         "client_recent_max_output_buffer": max(map(_unsent_bytes, clients), default=0),
         "blocked_clients": sum(session.is_waiting() for session in node.registry.clients.values()),
         "tracking_clients": len(node.tracking.clients),
-        "clients_in_timeout_table": sum(
-            client.blocked is not None and client.blocked.deadline_ns is not None for client in clients
-        ),
+        "clients_in_timeout_table": sum(map(_has_timeout, clients)),
         "pubsub_clients": sum(client.subscriptions is not None for client in clients),
-        "watching_clients": sum(bool(session.watch.keys) for session in node.registry.clients.values()),
+        "watching_clients": sum(client.watch.is_active() or bool(client.watch.sub_sessions) for client in clients),
         "monitors": sum(not each.is_internal for each in node.stats.recorder.monitors.values()),
     }
+
+
+def _has_timeout(client: Session) -> bool:
+    """Whether a client is blocked for a limited time. The timer of a wait for data may be at another node."""
+    blocked, call = client.blocked, client.waiting_call
+    if blocked is None:
+        return False
+    if blocked.on_timeout is not None and call is not None and call[0] is client.last_command and call[0].blocking:
+        with suppress(CommandError):  # the leader has yet to reject the call
+            return parse_blocking(call[1]).timeout_ms > 0
+    return blocked.deadline_ns is not None
 
 
 def _sessions(node: Node) -> list[Session]:

@@ -318,3 +318,15 @@ def test_a_wait_can_be_ended_while_a_shard_is_unavailable():
     fleet.pass_time(500)
     assert run(fleet, f"LLEN {A}") == [1]
     assert not has_waiters(fleet)
+
+
+def test_info_counts_timeouts_and_watches_on_every_route(fleet):
+    for keys in A, B, f"{A} {B}":
+        for timeout in 0, 100_000:
+            block(fleet, f"BLPOP {keys} {timeout}")
+            block(fleet, f"XREAD BLOCK {timeout} STREAMS {keys}" + " 0" * len(keys.split()))
+        run(fleet, f"WATCH {keys}")
+    info, listing = run(fleet, "INFO clients", "CLIENT LIST")
+    assert {b"blocked_clients:12", b"clients_in_timeout_table:6", b"watching_clients:3"} <= set(info.split())
+    if len(fleet.worlds) == 1:
+        assert b" watch=2 " in listing
