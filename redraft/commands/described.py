@@ -49,7 +49,7 @@ def for_version(declared: Command, *, as_redis_8: bool) -> Command:
     return declared
 
 
-def entry(declared: Command, *, is_extended: bool, as_redis_8: bool) -> list[Any]:
+def entry(declared: Command, *, is_extended: bool = False, as_redis_8: bool = False) -> list[Any]:
     """A command's ten-element COMMAND INFO entry."""
     declared = for_version(declared, as_redis_8=as_redis_8)
     shown = flags(declared, is_extended=is_extended)
