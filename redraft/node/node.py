@@ -393,9 +393,9 @@ class Node(NodeServices[ShardContext]):
     def _advance_internal_sessions(self) -> None:
         """Advance the work that waits on internal sessions: multi-shard commands and migrations."""
         routing = self.routing
+        if routing.scatter_gather.in_flight:  # `bulk_writer` uses it even with one shard
+            routing.scatter_gather.answer_finished()
         if routing.router is not None:
-            if routing.scatter_gather.in_flight:
-                routing.scatter_gather.answer_finished()
             if routing.pipeline_batcher.in_flight:
                 routing.pipeline_batcher.answer_finished()
             self.migration.manager.step()

@@ -6,7 +6,7 @@ import pytest
 
 from redraft.node.routing import bulk_writer
 from support.cross_shard import sharded_fleet
-from support.fleet import say
+from support.fleet import Fleet, say
 from support.shards import finish_moves, fleet_of_two_shards
 
 
@@ -43,3 +43,13 @@ def test_it_stops_at_an_error_or_when_the_client_leaves() -> None:
     fleet.pass_time(500)
     assert str(staying.replies()[0]).startswith("OOM")
     assert not fleet[1].node.registry.sub_sessions
+
+
+@pytest.mark.parametrize("node", [1, 2])
+def test_it_finishes_with_a_single_shard(node: int) -> None:
+    fleet = Fleet()
+    fleet.elect()
+    client = fleet[node].connect()
+    client.ask("DEBUG POPULATE 100", "DBSIZE")
+    fleet.pass_time(600)
+    assert client.replies() == [b"OK", 100]
