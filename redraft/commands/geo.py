@@ -21,7 +21,6 @@ UNITS_M = {b"m": 1.0, b"km": 1000.0, b"ft": 0.3048, b"mi": 1609.34}
 _NO_UNIT = "ERR unsupported unit provided. please use M, KM, FT, MI"
 _NO_MEMBER = "ERR could not decode requested zset member"
 
-_SEARCH = "O(N+log(M)) where N is the number of members near the area and M those inside it."
 _PER_MEMBER = "O(N) where N is the number of members asked for."
 _ADD = "O(log(N)) for each member, where N is the number of members of the sorted set."
 

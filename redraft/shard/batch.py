@@ -304,9 +304,9 @@ class Batch:
         """Whether the last item was added by `add_metered`: no other call may join it."""
         command = self.items[-1].command
         return (
-            self.speculative[-1].item == len(self.items) - 1
-            and isinstance(command, Command)
+            isinstance(command, Command)
             and not command.is_speculative
+            and self.speculative[-1].item == len(self.items) - 1
         )
 
     def add_metered(self, owner: Any, command: Command, argv: list[bytes], database: int) -> None:

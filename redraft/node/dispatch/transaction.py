@@ -108,8 +108,7 @@ class Transactions:
         split = TransactionPlan(queued, session.database, self._state.databases(), session.protocol, self._node.users)
         if any(command.is_scripting for command, _ in queued):
             split.commands = [*map(self._scripts.sources.for_forwarding, split.commands)]
-        request = ForwardedRequest(session, split.commands)
-        request.split, request.watches = split, session.watch.is_remote
+        request = ForwardedRequest(session, split.commands, split=split, watches=session.watch.is_remote)
         request.writes = any(command.kind is Kind.DATA_WRITE for command, _ in queued)
         if session.watch.is_remote:
             self._watches.unwatch(session)

@@ -100,9 +100,7 @@ class FollowerDispatch:
                 return False
             self._reads.enqueue(session, commands, run)
         elif not (writes and packed and self._write_batcher.enqueue(session, run, called, commands, packed)):
-            request = ForwardedRequest(session, commands)
-            request.writes, request.packed, request.called = writes, packed, called
-            self._forwarder.forward(request)
+            self._forwarder.forward(ForwardedRequest(session, commands, writes=writes, packed=packed, called=called))
         session.last_command = called[-1]
         return True
 

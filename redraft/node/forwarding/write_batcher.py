@@ -114,8 +114,7 @@ class WriteBatcher:
         batch_session.database = first.database
         if batch_session.protocol != first.protocol:
             batch_session.set_protocol(first.protocol)
-        request = ForwardedRequest(batch_session, [])
-        request.writes, request.called, request.packed = True, batch.called, bytes(batch.packed)
+        request = ForwardedRequest(batch_session, [], writes=True, called=batch.called, packed=bytes(batch.packed))
         request.client_writes = batch.client_writes
         self._registry.batched_calls[batch_session.id] = partial(_calls_of, batch.client_writes)
         return request
@@ -135,8 +134,7 @@ class WriteBatcher:
     def _forward_individually(self, client_writes: list[ClientWrites], refused_by: tuple[NodeId, Term, int]) -> None:
         for session, commands, packed in client_writes:
             if not session.closed:
-                alone = ForwardedRequest(session, commands)
-                alone.writes, alone.packed, alone.refused_by = True, packed, refused_by
+                alone = ForwardedRequest(session, commands, writes=True, packed=packed, refused_by=refused_by)
                 self._needs_leader.emit(alone)
 
     def answer(self, request: ForwardedRequest, data: bytes) -> None:

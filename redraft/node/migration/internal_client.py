@@ -77,9 +77,7 @@ class InternalClient:
 
     def submit(self, argv: list[bytes]) -> None:
         """Submit a command to the shard's leader, forwarding it if necessary."""
-        request = ForwardedRequest(self._session, [argv])
-        request.is_internal = request.writes = True
-        request.packed = pack_large(argv)
+        request = ForwardedRequest(self._session, [argv], is_internal=True, writes=True, packed=pack_large(argv))
         self._shard_ctx.forwarder.forward(request)
         self._shard_ctx.activate()
         self._shard_ctx.forwarder.step()  # send now: the node might otherwise sleep until the next Raft tick

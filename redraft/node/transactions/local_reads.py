@@ -165,12 +165,5 @@ def _one_instant(env: Environment, reads: dict[int, list[Run]]) -> Iterator[bool
 
 
 def _must_wait(shard_ctx: ShardContext, runs: list[Run]) -> bool:
-    clock, prepared = shard_ctx.shard.read_clock, shard_ctx.shard.keyspace.ledger.prepared
-    for run in runs:
-        if prepared is not None or clock.is_any_newly_expired(run.database):
-            for command, argv, database in run.calls():
-                if clock.has_newly_expired(command, [argv], database) or shard_ctx.access.reads_prepared(
-                    command, argv, database
-                ):
-                    return True
-    return False
+    access = shard_ctx.access
+    return any(access.may_hold_reads(run.database) and any(access.check_reads(run)) for run in runs)

@@ -310,12 +310,7 @@ class Participant:
     def _sees_expiry(self, batch: Batch, submit: Submit) -> bool:
         """Whether reads at the transaction's time may miss a key that the log has not expired yet."""
         return self._shard.has_expiry_by(submit.header.time_ms) and (
-            submit.was_speculated
-            or any(
-                self._shard.read_clock.has_newly_expired(command, [argv], database)
-                for run in batch.items
-                for command, argv, database in run.calls()
-            )
+            submit.was_speculated or any(self._shard_ctx.access.check_reads(run)[0] for run in batch.items)
         )
 
     # Writing.

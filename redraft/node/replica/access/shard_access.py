@@ -15,8 +15,8 @@ from redraft.node.replica.access.expiry import ActiveExpiry
 from redraft.node.replica.access.prepared_keys import PreparedKeys
 from redraft.node.replica.access.session_prefetch import SessionPrefetch
 from redraft.node.replica.access.watches import Watches
-from redraft.shard.batch import Recipients, Transaction
-from redraft.shard.mixed import READ, UNLIMITED_NS, WRITE, Mixed
+from redraft.shard.batch import Recipients, Run, Transaction
+from redraft.shard.mixed import UNLIMITED_NS, WRITE, Mixed
 from redraft.shard.shard import Shard
 
 _REPLIES_ON = ReplyMode.ON
@@ -74,13 +74,14 @@ class ShardAccess:
         """
         if isinstance(command, Mixed):
             has_expired = is_prepared = False
-            if self._shard.read_clock.is_any_newly_expired(database) or self._executor.keyspace.ledger.prepared:
-                has_expired, is_prepared = self._check_mixed(command, argvs, database)
+            if self.may_hold_reads(database):
+                has_expired, is_prepared = self.check_reads(Run(command, argvs, database, recipients))
             if not (has_expired or is_prepared or (queue_for and queue_for.segments)):
                 return self._executor.execute(recipients, command.commands, argvs, database, until_ns)
         elif isinstance(command, Transaction):
-            has_expired = self._reads_expired_keys(command)
-            if not (has_expired or (queue_for and queue_for.segments) or self._reads_prepared_keys(command)):
+            has_expired, is_prepared = self.check_reads(Run(command, argvs, database, recipients))
+            is_prepared = is_prepared or self._prepared.includes_any(command.watched)
+            if not (has_expired or is_prepared or (queue_for and queue_for.segments)):
                 return [self._shard.executor.transaction(recipients[0][0], command)]
         elif wait_token:
             return [self._shard.read_blocking(wait_token, recipients[0][0], command, argvs[0], database)]
@@ -105,11 +106,15 @@ class ShardAccess:
                 shard.add_unlogged(owner, command, argvs[0], database)
         return None
 
-    def _check_mixed(self, mixed: Mixed, argvs: list[list[bytes]], database: int) -> tuple[bool, bool]:
-        """Whether mixed reads need a newly expired key, and whether they need a key of the prepared transaction."""
+    def may_hold_reads(self, database: int) -> bool:
+        """Whether `check_reads` can find anything in a database."""
+        return self._shard.read_clock.is_any_newly_expired(database) or bool(self._executor.keyspace.ledger.prepared)
+
+    def check_reads(self, run: Run) -> tuple[bool, bool]:
+        """Whether reads need a newly expired key, and whether they need a key of the prepared transaction."""
         has_expired = is_prepared = False
-        for command, argv in zip(mixed.commands, argvs, strict=True):
-            if command.role is READ:
+        for command, argv, database in run.calls():
+            if command.kind is not Kind.SESSION:
                 has_expired = has_expired or self._has_newly_expired(command, [argv], database)
                 is_prepared = is_prepared or self._prepared.blocks(command, [argv], database)
         return has_expired, is_prepared
@@ -120,18 +125,6 @@ class ShardAccess:
             return False
         session.segment_for(self._expiry.propose_cycle(session.database))
         return True
-
-    def _reads_prepared_keys(self, transaction: Transaction) -> bool:
-        return self._prepared.includes_any(transaction.watched) or any(
-            step.command is not None and self._prepared.blocks(step.command, [step.argv], step.database)
-            for step in transaction.steps
-        )
-
-    def _reads_expired_keys(self, transaction: Transaction) -> bool:
-        return any(
-            step.command is not None and self._has_newly_expired(step.command, [step.argv], step.database)
-            for step in transaction.steps
-        )
 
     def write(
         self,
