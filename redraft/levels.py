@@ -5,44 +5,44 @@ change therefore gets a new level and is rejected until the cluster reaches it. 
 node has announced support (`cluster.changes.RaiseLevel`), and never falls. Older versions then cannot join, and exit
 with an error if restarted on their data directory. A new cluster starts at the level its initial members share.
 
-| Level | Adds                                                       | Module                         |
-|-------|------------------------------------------------------------|--------------------------------|
-| 1     | Baseline, and the oldest supported level                   |                                |
-| 2     | Introductions in the peer handshake                        | node.transport.handshake       |
-| 3     | Stream node sizes among the replicated thresholds          | values.thresholds              |
-| 4     | Scripts and functions                                      | shard.speculation              |
-| 5     | Evictions logged as distinct from deletions                | node.replica.memory.eviction          |
-| 5     | Retried blocking commands keep their queue position        | node.replica.access.blocking          |
-| 6     | Multiple shards                                            | cluster.table                  |
-| 7     | Idempotent writes                                          | keyspace.idempotency           |
-| 8     | Slot prefixes on image keys                                | keyspace.image_keys            |
-| 9     | Shards replicated on a subset of the nodes                 | cluster.replica_placement      |
-| 10    | Slot migration                                             | cluster.slot_moves             |
-| 11    | Slot ownership recovery                                    | node.migration.slot_recovery   |
-| 11    | Shard quiescence                                           | node.loop.quiescence           |
-| 12    | RESTORE-ASKING; chunked migration of large values          | node.migration.chunks          |
-| 13    | Joining nodes receive the members' incarnations            | node.placement.membership      |
-| 14    | Log entry checksums                                        | storage.log_records            |
-| 15    | Bulk migration, with payloads elided for nodes having them | node.migration.payload_elision |
-| 16    | Quiescence of the first shard and the metadata group       | node.loop.quiescence           |
-| 17    | Joint consensus when adding to an even number of voters    | raft.membership                |
-| 17    | Merges and splits independent of the proposer's metadata   | cluster.slot_moves             |
-| 18    | Split-off shards inherit generations, to share image files | node.replica.flush.flusher           |
-| 18    | Sideloaded log entries                                     | storage.sideloaded             |
-| 19    | Confirmation of eviction after an upgrade                  | node.replica.memory.eviction_hold     |
-| 19    | Migration of LRU and LFU history                           | node.migration.usage_transfer  |
-| 19    | Handshakes report the level, for use at bootstrap          | node.placement.reconciler      |
-| 20    | Transactions across shards                                 | node.transactions              |
-| 20    | Eviction from shards that other nodes lead                 | node.replica.memory.node_eviction     |
-| 21    | ACL users in the cluster metadata                          | cluster.users                  |
-| 21    | Queries between nodes                                      | node.transport.queries         |
-| 21    | Events and changed keys of shards without a local replica  | node.feed                      |
-| 22    | Redis 8 and Valkey 9 commands; entry format 3              | shard.entry                    |
-| 23    | User changes record what configuration files declare       | cluster.users                  |
-| 23    | Confirmation of corrected key sizes after an upgrade       | node.replica.memory.recount_hold      |
-| 24    | New clusters have the reply formats of Redis 8             | node.base.state                |
-| 24    | Only the owner of a slot expires its keys; entry format 4  | node.replica.access.expiry     |
-| 24    | Writes validate and unblock as in Redis 8                  | shard.entry                    |
+| Level | Adds                                                       | Module                             |
+|-------|------------------------------------------------------------|------------------------------------|
+| 1     | Baseline, and the oldest supported level                   |                                    |
+| 2     | Introductions in the peer handshake                        | node.transport.handshake           |
+| 3     | Stream node sizes among the replicated thresholds          | values.thresholds                  |
+| 4     | Scripts and functions                                      | shard.speculation                  |
+| 5     | Evictions logged as distinct from deletions                | node.replica.memory.eviction       |
+| 5     | Retried blocking commands keep their queue position        | node.replica.access.blocking       |
+| 6     | Multiple shards                                            | cluster.table                      |
+| 7     | Idempotent writes                                          | keyspace.idempotency               |
+| 8     | Slot prefixes on image keys                                | keyspace.image_keys                |
+| 9     | Shards replicated on a subset of the nodes                 | cluster.replica_placement          |
+| 10    | Slot migration                                             | cluster.slot_moves                 |
+| 11    | Slot ownership recovery                                    | node.migration.slot_recovery       |
+| 11    | Shard quiescence                                           | node.loop.quiescence               |
+| 12    | RESTORE-ASKING; chunked migration of large values          | node.migration.chunks              |
+| 13    | Joining nodes receive the members' incarnations            | node.placement.membership          |
+| 14    | Log entry checksums                                        | storage.log_records                |
+| 15    | Bulk migration, with payloads elided for nodes having them | node.migration.payload_elision     |
+| 16    | Quiescence of the first shard and the metadata group       | node.loop.quiescence               |
+| 17    | Joint consensus when adding to an even number of voters    | raft.membership                    |
+| 17    | Merges and splits independent of the proposer's metadata   | cluster.slot_moves                 |
+| 18    | Split-off shards inherit generations, to share image files | node.replica.flush.flusher         |
+| 18    | Sideloaded log entries                                     | storage.sideloaded                 |
+| 19    | Confirmation of eviction after an upgrade                  | node.replica.memory.eviction_hold  |
+| 19    | Migration of LRU and LFU history                           | node.migration.usage_transfer      |
+| 19    | Handshakes report the level, for use at bootstrap          | node.placement.reconciler          |
+| 20    | Transactions across shards                                 | node.transactions                  |
+| 20    | Eviction from shards that other nodes lead                 | node.replica.memory.node_eviction  |
+| 21    | ACL users in the cluster metadata                          | cluster.users                      |
+| 21    | Queries between nodes                                      | node.transport.queries             |
+| 21    | Events and changed keys of shards without a local replica  | node.feed                          |
+| 22    | Redis 8 and Valkey 9 commands; entry format 3              | shard.entry                        |
+| 23    | User changes record what configuration files declare       | cluster.users                      |
+| 23    | Confirmation of corrected key sizes after an upgrade       | node.replica.memory.recount_hold   |
+| 24    | New clusters have the reply formats of Redis 8             | node.base.state                    |
+| 24    | Only the owner of a slot expires its keys; entry format 4  | node.replica.access.expiry         |
+| 24    | Writes validate and unblock as in Redis 8                  | shard.entry                        |
 """
 
 FIRST = 1
