@@ -44,8 +44,6 @@ def for_version(declared: Command, *, as_redis_8: bool) -> Command:
         return replace(declared, tips=_REDIS_8_TIPS[declared.name])
     if as_redis_8 and declared.name == "sinterstore":
         return replace(declared, key_access="OW update; RO access")
-    if not as_redis_8 and declared.name in ("command|getkeys", "command|getkeysandflags"):
-        return replace(declared, arity=-4)
     return declared
 
 

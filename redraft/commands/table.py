@@ -88,7 +88,10 @@ class CommandTable:
         self._refresh()
 
     def choose_behavior(self, *, follows_redis_8: bool) -> None:
-        """Choose `Context.follows_redis_8` for the entries that this node creates."""
+        """Choose `Context.follows_redis_8` for the entries that this node creates, and the arities that differ."""
+        for name in (b"command|getkeys", b"command|getkeysandflags"):
+            if declared := self.find(name):
+                declared.arity = -3 if follows_redis_8 else -4
         self._entry_flags = 0 if follows_redis_8 else KEEPS_REDIS_7
         self._refresh()
 

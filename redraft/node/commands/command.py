@@ -141,8 +141,6 @@ def getkeysandflags(context: SessionContext, argv: list[bytes]) -> Any:
 def _keys_of(context: SessionContext, argv: list[bytes]) -> tuple[Command, list[bytes], list[int]]:
     words = argv[2:]
     table = context.node.table
-    if len(words) == 1 and not context.node.has_redis_8_formats():
-        raise errors.wrong_arity(table.lookup(argv).name)
     declared = table.maybe_get(words[0])
     if declared is not None and declared.subcommands and len(words) > 1:
         declared = declared.subcommands.get(words[1].lower())
