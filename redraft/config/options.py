@@ -239,7 +239,7 @@ _EFFECTIVE = (
          "7.0.15 until all nodes are upgraded. A lower version disables no commands."),
     _row(GENERAL, "keep-reply-formats", _YES_NO, "yes",
          "Whether a cluster that an earlier release created keeps that release's replies. no: reply like a new "
-         "cluster, with the doubles, fields and errors of Redis 8.", mutable=False),
+         "cluster, with the doubles, fields and errors of Redis 8.", is_fixed=True),
     _row(GENERAL, "scan-order", Enum(("slot", "key")), "slot",
          "The order of SCAN across calls. slot: a cursor is valid at every node and after a restart. key: ascending "
          "keys, but only the node that issued a cursor knows it, and an unknown cursor restarts the scan. A cluster "
