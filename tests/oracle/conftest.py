@@ -49,6 +49,8 @@ def sharded_server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]
 def each_server(request: pytest.FixtureRequest) -> Server:
     """Runs a test on one shard and on eight."""
     one: Server = request.getfixturevalue(request.param)
+    with one.client() as client:
+        client.function_flush()
     return one
 
 

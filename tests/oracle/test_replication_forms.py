@@ -205,7 +205,7 @@ def test_unsupported_types_can_be_left_out(source: RedisServer, server: Server, 
 def test_an_older_target_loses_field_ttls_only_on_request(
     source: RedisServer, server: Server, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("redraft.cli.transfer.target_features._has_redis_8_level", lambda _: False)
+    monkeypatch.setattr("redraft.cli.transfer.target_features._has_level", lambda *_: False)
     lines = "HSETEX h EX 9000 FIELDS 2 f 1 g 1", "HINCRBY h f 1", "HINCRBYFLOAT h g 0.5", "HPERSIST h FIELDS 1 f"
     run_commands(source, [line.split() for line in lines])
     for words in ([tmp_path / "appendonlydir"], [f"redis://127.0.0.1:{source.port}", "--cut-over"]):
