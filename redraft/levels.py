@@ -80,7 +80,8 @@ DECLARED_USERS = 23
 EXACT_SIZES = 23
 REDIS_8_FORMATS = 24
 OWNER_EXPIRY = 24
-NEWEST = 24
+KEY_LOCKS = 25
+NEWEST = 25
 """The highest level this version supports."""
 
 KEEPS_REDIS_7 = 1 << 16

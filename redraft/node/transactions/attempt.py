@@ -20,7 +20,8 @@ from redraft.node.transactions.lock_set import LockSet
 from redraft.node.transactions.operation import Operation
 from redraft.node.transactions.partition import Partition
 from redraft.node.transactions.remote_shard import RemoteShard
-from redraft.node.transport.transaction_messages import Decide, Done, LockReply, Mode, Probed, Revoked, Submit, Vote
+from redraft.node.transport.probe_messages import Probed
+from redraft.node.transport.transaction_messages import Decide, Done, LockReply, Mode, Revoked, Submit, Vote
 from redraft.shard.trial import Trial
 
 

@@ -21,7 +21,8 @@ from redraft.node.transactions.multikey.dispatch import execute_spanning
 from redraft.node.transactions.remote_shard import RemoteShard
 from redraft.node.transactions.reply_limits import ReplyLimit
 from redraft.node.transactions.sections import EXEC, MULTI
-from redraft.node.transport.transaction_messages import Call, Granted, Section
+from redraft.node.transport.probe_messages import Call
+from redraft.node.transport.transaction_messages import Granted, Section
 from redraft.shard.invocation import INTERNAL_ERROR, depends_on_machine
 from redraft.shard.trial import END_OF_UNIT, WAS_CHANGED, Trial
 from redraft.slots import key_slot

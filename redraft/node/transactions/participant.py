@@ -27,6 +27,7 @@ from redraft.node.transactions.reply_limits import ReplyLimit
 from redraft.node.transactions.sections import batch_of_entry, build_batch, encode_replies
 from redraft.node.transactions.shard_lock import LockRequest, ShardLock
 from redraft.node.transactions.statistics import TransactionStatistics
+from redraft.node.transport.probe_messages import Probe
 from redraft.node.transport.transaction_messages import (
     Available,
     Capture,
@@ -37,7 +38,6 @@ from redraft.node.transport.transaction_messages import (
     Lock,
     Mode,
     Poll,
-    Probe,
     Release,
     Renew,
     Renewed,

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from contextlib import closing
 
 from redraft.node.transactions.shadow_keys import copy_keys
-from redraft.node.transport.transaction_messages import Probe, Probed
+from redraft.node.transport.probe_messages import Probe, Probed
 from redraft.resp.budget import GUARANTEED_BYTES, ReplyBudget, reply_bytes
 from redraft.resp.portable import to_portable
 from redraft.shard.executor import too_large

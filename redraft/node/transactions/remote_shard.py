@@ -15,7 +15,7 @@ from redraft.commands.tally import Lookups
 from redraft.ids import GroupId
 from redraft.keyspace.waiters import DbKey
 from redraft.node.transactions.shadow_keys import UNKNOWN, ShadowKeys
-from redraft.node.transport.transaction_messages import Call, Probe, Probed
+from redraft.node.transport.probe_messages import Call, Probe, Probed
 from redraft.resp.budget import SMALL_REPLY_BYTES, reply_bytes
 from redraft.resp.portable import from_portable
 from redraft.shard.trial import END_OF_UNIT

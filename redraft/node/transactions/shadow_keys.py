@@ -18,7 +18,7 @@ from redraft.keyspace import database_memory
 from redraft.keyspace.cold.store import ColdReadError
 from redraft.keyspace.keyspace import Keyspace
 from redraft.keyspace.waiters import DbKey
-from redraft.node.transport.transaction_messages import Call
+from redraft.node.transport.probe_messages import Call
 from redraft.shard.invocation import invoke
 from redraft.shard.speculation_meter import UNCHECKED_BYTES
 from redraft.shard.trial import WAS_CHANGED

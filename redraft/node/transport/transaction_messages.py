@@ -3,18 +3,15 @@
 from __future__ import annotations
 
 import enum
-from typing import Any
 
 import msgspec
 
-from redraft.commands.tally import Lookups
-from redraft.ids import GroupId, Index, Term
+from redraft.ids import Index, Term
 from redraft.keyspace.transactions import TransactionHeader
 from redraft.levels import TRANSACTIONS
+from redraft.node.transport.probe_messages import Probe, Probed
+from redraft.node.transport.shard_message import LockMessage, ShardMessage
 from redraft.slots import SlotRanges
-
-Call = tuple[int, list[bytes]]
-"""A database and a command."""
 
 
 class Section(msgspec.Struct, frozen=True, array_like=True):
@@ -46,19 +43,10 @@ class Mode(enum.IntEnum):
     PREPARE = 2
 
 
-class _Message(msgspec.Struct, frozen=True, array_like=True, tag=True):
-    group: GroupId
-
-
-class _LockMessage(_Message, frozen=True):
-    ticket: int
-    """Identifies one lock request of a coordinator. It is never reused."""
-
-
 # To a shard's leader.
 
 
-class Lock(_LockMessage, frozen=True):
+class Lock(LockMessage, frozen=True):
     """Requests the shard's lock."""
 
     is_shared: bool
@@ -70,25 +58,15 @@ class Lock(_LockMessage, frozen=True):
     """Whether it may be granted during CLIENT PAUSE WRITE."""
 
 
-class Renew(_LockMessage, frozen=True):
+class Renew(LockMessage, frozen=True):
     """Keeps a lock request from timing out."""
 
 
-class Release(_LockMessage, frozen=True):
+class Release(LockMessage, frozen=True):
     """Withdraws a lock request for which nothing was submitted."""
 
 
-class Probe(_LockMessage, frozen=True):
-    """Requests the speculative execution of calls (`shard.trial`)."""
-
-    time_ms: int
-    seed: int
-    calls: list[Call]
-    wants_records: bool = False
-    level: int = TRANSACTIONS
-
-
-class Submit(_LockMessage, frozen=True):
+class Submit(LockMessage, frozen=True):
     """The shard's part of a batch."""
 
     mode: Mode
@@ -101,14 +79,14 @@ class Submit(_LockMessage, frozen=True):
     """The feature level of the speculative execution. The participant may know a different one."""
 
 
-class Decide(_Message, frozen=True):
+class Decide(ShardMessage, frozen=True):
     """The outcome of a prepared transaction."""
 
     transaction_id: int
     commits: bool
 
 
-class Inquire(_Message, frozen=True):
+class Inquire(ShardMessage, frozen=True):
     """Requests a `Vote` from a leader of at least `term`, the term of the transaction's lock."""
 
     transaction_id: int
@@ -116,21 +94,21 @@ class Inquire(_Message, frozen=True):
     coordinator: int
 
 
-class Capture(_Message, frozen=True):
+class Capture(ShardMessage, frozen=True):
     """Tells a replica that is reserved under `token` its index in the cut (`transactions.cut`)."""
 
     token: bytes
     index: Index
 
 
-class Poll(_Message, frozen=True):
+class Poll(ShardMessage, frozen=True):
     """Requests `Available` as soon as the shard can grant locks."""
 
 
 # From a shard's leader.
 
 
-class Granted(_LockMessage, frozen=True):
+class Granted(LockMessage, frozen=True):
     """The lock is held, and the shard's data stay as they are at `index`."""
 
     term: Term
@@ -144,49 +122,36 @@ class Granted(_LockMessage, frozen=True):
     """Whether `min-replicas-to-write` refuses writes."""
 
 
-class Contended(_LockMessage, frozen=True):
+class Contended(LockMessage, frozen=True):
     """Another request is waiting for this lock."""
 
 
-class Renewed(_LockMessage, frozen=True):
+class Renewed(LockMessage, frozen=True):
     """The reply to `Renew` for a request that is still known."""
 
 
-class Revoked(_LockMessage, frozen=True):
+class Revoked(LockMessage, frozen=True):
     """The request was refused or has ended. This says nothing about the outcome of a `Submit`."""
 
     refusal: str = ""
     """The error for the submitted writes if the transaction aborts, when a retry would fail too."""
 
 
-class Probed(_LockMessage, frozen=True):
-    """For each call of a `Probe`, its reply (`resp.portable`) and whether it must be logged."""
-
-    results: list[tuple[Any, bool]]
-    durations_ns: list[int] = []
-    omitted: set[int] = set()
-    """The positions of the replies that were replaced by an error because of their size."""
-    records: dict[tuple[int, bytes], bytes] = {}
-    """Copies of the calls' keys, by database and name (`transactions.shadow_keys`)."""
-    lookups: dict[int, Lookups] = {}
-    """By position, the lookups that the coordinator counts if this run is the last."""
-
-
-class Done(_LockMessage, frozen=True):
+class Done(LockMessage, frozen=True):
     """The submitted commands were executed, and the lock is released."""
 
     replies: list[bytes]
     index: Index
 
 
-class Vote(_Message, frozen=True):
+class Vote(ShardMessage, frozen=True):
     """Whether the shard has prepared or committed a transaction. If not, it never will commit it."""
 
     transaction_id: int
     accepts: bool
 
 
-class Available(_Message, frozen=True):
+class Available(ShardMessage, frozen=True):
     """The reply to `Poll`."""
 
     slots: SlotRanges
@@ -195,13 +160,13 @@ class Available(_Message, frozen=True):
 # Blocking commands (`node.transactions.blocking`).
 
 
-class Wake(_Message, frozen=True):
+class Wake(ShardMessage, frozen=True):
     """Tells a client's node to try a blocking command again."""
 
     token: int
 
 
-class Withdraw(_Message, frozen=True):
+class Withdraw(ShardMessage, frozen=True):
     """Tells a shard's leader to remove the placeholder of a wait that has ended."""
 
     token: int
