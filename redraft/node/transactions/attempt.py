@@ -207,7 +207,7 @@ class Attempt:
     def _probe(self, execution: Execution) -> Iterator[None]:
         self._env.statistics.probes += 1
         for shard, target in execution.used.items():
-            if isinstance(target, RemoteShard) and target.predictions:
+            if isinstance(target, RemoteShard) and target.needs_probe:
                 claim = self.locks.claims[shard]
                 self._env.messenger.send(claim.leader, target.next_probe(claim.group, claim.ticket))
                 self._probing.add(shard)

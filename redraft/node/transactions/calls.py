@@ -6,16 +6,25 @@ side effect. While `is_predicting`, replies may be wrong and of any type; an exc
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import NoReturn, Protocol
 
 from redraft.commands.command import Command, Reply
 from redraft.commands.table import CommandTable
 from redraft.node.clients.session import Session
+from redraft.node.transactions.remote_shard import RemoteShard
+from redraft.node.transactions.script_memo import ScriptMemo
+from redraft.shard.trial import Trial
 
 
 class RunAborted(BaseException):
     """The run cannot continue and will be repeated. Not an `Exception`, so that no handler turns it into a reply."""
+
+
+class ScriptUnit(Protocol):
+    """The part of a unit's state that belongs to its scripts."""
+
+    script_memo: ScriptMemo | None
 
 
 class ShardCalls(Protocol):
@@ -32,6 +41,17 @@ class ShardCalls(Protocol):
     """Set once this run has executed SCRIPT FLUSH, which the node's script cache does not know yet."""
     is_predicting: bool
     """Whether this run has used a predicted reply, and will therefore be repeated."""
+
+    @property
+    def unit(self) -> ScriptUnit:
+        """The state of the current unit, which outlives the run."""
+
+    @property
+    def used(self) -> Mapping[int, Trial | RemoteShard]:
+        """The shards that this run has used."""
+
+    def remote_shard(self, shard: int) -> RemoteShard | None:
+        """Count a shard as used if it is locked, and return it if it has no usable local replica."""
 
     def next_seed(self) -> int:
         """A number for a script of the current unit: unique to it, and the same in every run."""

@@ -20,6 +20,7 @@ from redraft.node.transactions.footprint import shards_of
 from redraft.node.transactions.multikey.dispatch import execute_spanning
 from redraft.node.transactions.remote_shard import RemoteShard
 from redraft.node.transactions.reply_limits import ReplyLimit
+from redraft.node.transactions.script_memo import ScriptMemo
 from redraft.node.transactions.sections import EXEC, MULTI
 from redraft.node.transport.probe_messages import Call
 from redraft.node.transport.transaction_messages import Granted, Section
@@ -46,6 +47,7 @@ class UnitState:
     refusal: CommandError | None = None
     probes: int = 0
     probing_since_ns: int = 0
+    script_memo: ScriptMemo | None = None
 
 
 class _Refused(RunAborted):
@@ -84,6 +86,7 @@ class Execution:
         self._open_shard = open_shard
         self.time_ms = time_ms
         self.seed = seed
+        self.unit: UnitState
         self._seeds_taken = 0
         self.is_predicting = False
         self.has_flushed_scripts = False
@@ -107,6 +110,7 @@ class Execution:
     def run_unit(self, state: UnitState, body: Callable[[], Reply]) -> Reply:
         """Run a unit and return its reply. Raises RunAborted, after setting `state.refusal` if the unit is refused."""
         was_predicting, reply = self.is_predicting, None
+        self.unit = state
         self.seed += 1
         self._seeds_taken = 0
         self._unit_effects, self._unit_bytes = {}, 0
@@ -204,6 +208,10 @@ class Execution:
     def cancel_unit(self, text: str) -> NoReturn:
         self.is_predicting = False
         raise _Refused(text)
+
+    def remote_shard(self, shard: int) -> RemoteShard | None:
+        target = self._use(shard) if shard in self._grants else None
+        return target if isinstance(target, RemoteShard) else None
 
     def shard_of(self, key: bytes) -> int:
         return self._slot_map.owners[key_slot(key)]

@@ -69,6 +69,15 @@ class RemoteShard:
         self._later: dict[tuple[bytes, ...], deque[Any]] | None = None
         """The unused replies of the last probe, once this run has diverged from it."""
 
+    def restart(self, time_ms: int) -> None:
+        """Change the transaction's time. Earlier results then count only as predictions."""
+        self._time_ms, self._probed, self._results = time_ms, [], []
+
+    @property
+    def needs_probe(self) -> bool:
+        """Whether the next round of probes must include this shard."""
+        return self.predictions > 0
+
     @property
     def may_predict(self) -> bool:
         """Whether the run may go on. The limit ends loops that only a real reply would end."""

@@ -13,6 +13,7 @@ from redraft.node.transactions.availability import Availability
 from redraft.node.transactions.calls import ShardCalls
 from redraft.node.transactions.footprint import shards_of
 from redraft.node.transactions.script_context import CrossShardContext, FunctionCache
+from redraft.node.transactions.script_memo import ScriptMemo
 from redraft.node.transactions.script_runner import CoordinatorRunner
 
 
@@ -24,9 +25,6 @@ class CrossShardScripts:
         self._availability = availability
         self._runner: CoordinatorRunner | None = None
         self._functions = FunctionCache()
-        self._time_ms = 0
-        self._times_us: dict[int, int] = {}
-        """The TIME of each unit, by its seed, in the transaction whose timestamp is `_time_ms`."""
 
     def memory_bytes(self) -> int:
         """Return the bytes allocated by Lua."""
@@ -53,14 +51,15 @@ class CrossShardScripts:
             calls, runner.scripts, slot_map, self._functions, home.shard_index, database, home.databases()
         )
         seed = calls.next_seed()
-        reply = runner.run(context, command, argv, self._time_us(calls, home, calls.seed), crc32(b"%d" % seed))
+        reply = runner.run(context, command, argv, _memo(calls, home).time_us, crc32(b"%d" % seed))
         calls.defer(partial(node.scripting.spanning.record, command, argv, context.shards.difference(declared)))
         calls.defer(partial(home.shard.executor.publish, context.tally, reply))
         return reply
 
-    def _time_us(self, calls: ShardCalls, home: ShardContext, seed: int) -> int:
-        if calls.time_ms != self._time_ms:
-            self._time_ms, self._times_us = calls.time_ms, {}
-        if seed not in self._times_us:
-            self._times_us[seed] = home.scripts.policy.site.next_us(calls.time_ms)
-        return self._times_us[seed]
+
+def _memo(calls: ShardCalls, home: ShardContext) -> ScriptMemo:
+    memo = calls.unit.script_memo
+    if memo is None or (memo.time_ms, memo.seed) != (calls.time_ms, calls.seed):
+        time_us = home.scripts.policy.site.next_us(calls.time_ms)
+        memo = calls.unit.script_memo = ScriptMemo(calls.time_ms, calls.seed, time_us)
+    return memo
