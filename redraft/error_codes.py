@@ -107,6 +107,7 @@ NOT_PROPOSED = "CLUSTERDOWN the write was refused: this node leads no more"
 NO_LEADER = "CLUSTERDOWN no leader was found in time: the command was not executed"
 IS_MOVING = "CLUSTERDOWN the slot is on its way to another shard, which takes too long"
 """A slot migration takes too long, for example because one of the two shards has no leader."""
+EARLIER_WRITE_FAILED = "CLUSTERDOWN an earlier write in the pipeline failed: the command was not executed"
 STALE_MIGRATION = "ERR the move goes on otherwise"
 """The command belongs to a migration attempt that has been superseded."""
 NO_DISK = (

@@ -105,6 +105,9 @@ def test_texts_that_are_compared_byte_for_byte_are_frozen() -> None:
     assert codes.NOT_PROPOSED == "CLUSTERDOWN the write was refused: this node leads no more"
     assert codes.NO_LEADER == "CLUSTERDOWN no leader was found in time: the command was not executed"
     assert codes.IS_MOVING == "CLUSTERDOWN the slot is on its way to another shard, which takes too long"
+    assert codes.EARLIER_WRITE_FAILED == (
+        "CLUSTERDOWN an earlier write in the pipeline failed: the command was not executed"
+    )
     assert codes.STALE_MIGRATION == "ERR the move goes on otherwise"
     assert codes.NO_DISK == (
         "MISCONF the disks of this shard's nodes are nearly full: commands that need room are refused until there is "

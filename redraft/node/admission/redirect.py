@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from redraft.commands.command import Command
 from redraft.common.addresses import is_wildcard
-from redraft.config.settings import Settings
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE, NodeId, Slot
 from redraft.node.base.state import NodeState, ShardState
@@ -50,9 +49,7 @@ class Redirect:
         return CommandError(f"MOVED {slot} {host}:{port}")
 
 
-def gets_redirects(session: Session, settings: Settings) -> bool:
-    """Whether a session gets redirects instead of having its commands forwarded."""
-    return (session.forwarding.redirect or settings.redirect) == "moved"
+gets_redirects = Session.gets_redirects
 
 
 def server_mode(node: NodeState[ShardState]) -> str:

@@ -23,13 +23,10 @@ from redraft.node.base.events import Event
 from redraft.node.base.timers import Timers
 from redraft.node.clients.blocked import Blocked
 from redraft.node.clients.client_ids import ID_LIMIT, client_ids
+from redraft.node.clients.origin import SessionKind
 from redraft.node.clients.session import NO_REPLY, ReplyMode, Session
-from redraft.node.clients.unknown_outcome import (
-    ends_with_lost_leader,
-    is_lost_leader_error,
-    may_contain_lost_leader,
-    without_lost_leader,
-)
+from redraft.node.clients.unknown_outcome import before_lost_leader, is_lost_leader_error
+from redraft.node.clients.write_refusal import is_cluster_down
 from redraft.resp.encoder import encode
 from redraft.resp.parser import Limits, RequestParser
 from redraft.resp.reply import NIL_ARRAY
@@ -155,6 +152,15 @@ class SessionRegistry:
         session.kill()
         self.outgoing[session] = None
 
+    def refuse_queued_writes(self, session: Session) -> None:
+        """After a write has failed with CLUSTERDOWN, fail the writes received behind it, if the session's order is
+        strict (`write_refusal`). Must be called before the session resumes; it does not unblock it."""
+        if session.closed or session.close_after_reply or not session.has_strict_order(self._settings):
+            return
+        if session.kind in (SessionKind.CLIENT, SessionKind.PROXY):
+            session.begin_write_refusal()
+            (self.outgoing if session.is_internal else self.woken)[session] = None  # ends it if nothing is queued
+
     def apply_query_buffer_limit(self) -> None:
         """Apply a new `client-query-buffer-limit` to all clients."""
         for session in self.clients.values():
@@ -166,6 +172,8 @@ class SessionRegistry:
         proxies = self.proxies
         for proxy in [session for session in self.outgoing if session in proxies]:
             del self.outgoing[proxy]
+            if proxy.write_refusal is not None and proxy.is_done():
+                proxy.end_write_refusal()
             proxies[proxy](proxy)
 
     def take_outgoing(self) -> dict[Session, None]:
@@ -257,6 +265,8 @@ class SessionRegistry:
             self.disconnect(session)
         elif reply is not NO_REPLY:
             session.reply(reply)
+            if is_cluster_down(reply) and session.last_command is not None and "write" in session.last_command.flags:
+                self.refuse_queued_writes(session)
         elif session.held_messages is not None:
             session.release_messages()
         self.outgoing[session] = None
@@ -269,18 +279,14 @@ class SessionRegistry:
             self.unblock(session, NO_REPLY)
 
     def finish_pipeline(self, session: Session, replies: list[bytes]) -> None:
-        """Like `finish`, for replies from several shards, where a lost-leader error need not come last."""
-        data = b"".join(replies)
-        if self.should_disconnect(session) and may_contain_lost_leader(data):
-            lost = next((number for number, each in enumerate(replies, 1) if ends_with_lost_leader(each)), None)
-            data = b"".join(replies[:lost])
-        self.finish(session, data)
+        """Like `finish`, for a list of replies."""
+        self.finish(session, b"".join(replies))
 
     def finish(self, session: Session, data: bytes) -> None:
         """Give a blocked session its encoded replies and schedule it to resume."""
-        disconnects = ends_with_lost_leader(data) and self.should_disconnect(session)
-        if disconnects:
-            data = without_lost_leader(data)
+        kept = before_lost_leader(data) if self.should_disconnect(session) else data
+        if disconnects := len(kept) < len(data):
+            data = kept
         elif session.blocked is not None and session.blocked.is_abandoned and data in _NIL_REPLIES:
             disconnects, data = True, b""
         if session.reply_mode is ReplyMode.ON:

@@ -36,6 +36,7 @@ from redraft.keyspace.keyspace import Keyspace
 from redraft.node.base.events import Event
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import Segment, Session
+from redraft.node.clients.write_refusal import END_OF_REFUSAL
 
 log = logging.getLogger("redraft.node")
 
@@ -202,6 +203,12 @@ class Scheduler:
             if session.closed or session.close_after_reply:
                 unread.clear()
                 return
+            if unread[0] is END_OF_REFUSAL:
+                if session.segments:
+                    return  # a batched write may yet return to the backlog
+                unread.popleft()
+                session.end_write_refusal()
+                continue
             if self.is_exhausted():
                 self.preempt(session)
                 return

@@ -28,6 +28,7 @@ from redraft.ids import NodeId
 from redraft.node.clients.blocked import UNBOUNDED_WAITS, Blocked
 from redraft.node.clients.origin import Origin, SessionKind
 from redraft.node.clients.session_state import ConnectionDetails, ForwardingState, WatchState
+from redraft.node.clients.write_refusal import END_OF_REFUSAL, WriteRefusal
 from redraft.resp.encoder import encode
 from redraft.resp.parser import RequestParser
 from redraft.shard.batch import Batch
@@ -53,6 +54,7 @@ class ReplyMode(enum.Enum):
 
 
 _REPLIES_ON = ReplyMode.ON  # an enum member lookup costs as much as a call
+_REFUSES_TRANSACTION = WriteRefusal.TRANSACTION
 
 
 class Segment:
@@ -118,6 +120,7 @@ class Session:
         "user",
         "waiting_call",
         "watch",
+        "write_refusal",
         "written",
     )
 
@@ -166,6 +169,8 @@ class Session:
         self.multi_bytes = 0
         """The total size of the queued commands' arguments."""
         self.multi_failed = False
+        self.write_refusal: WriteRefusal | None = None
+        """Which writes fail because an earlier one did, if any."""
         self.exec_time_us = 0
         """What TIME returns in the running EXEC; 0 until it is first called."""
         self.reads_stale = False
@@ -219,6 +224,7 @@ class Session:
             and not self.close_after_reply
             and not self.closed
             and not self.is_over_limit
+            and self.write_refusal is None
         )
 
     def is_only_queuing(self) -> bool:
@@ -260,6 +266,22 @@ class Session:
         self.multi = None
         self.exec_time_us = 0
         self.multi_failed = False
+        if self.write_refusal is _REFUSES_TRANSACTION:
+            self.write_refusal = None
+        self.fast_path = self._allows_fast_path()
+
+    def begin_write_refusal(self) -> None:
+        """Refuse the writes that have arrived so far (`SessionRegistry.refuse_queued_writes`)."""
+        self.write_refusal = WriteRefusal.QUEUED
+        self.fast_path = False
+        if END_OF_REFUSAL in self.unread:
+            self.unread.remove(END_OF_REFUSAL)
+        if not self.is_internal:
+            self.unread.append(END_OF_REFUSAL)
+
+    def end_write_refusal(self) -> None:
+        """Accept writes again, after the open transaction if there is one."""
+        self.write_refusal = None if self.multi is None else _REFUSES_TRANSACTION
         self.fast_path = self._allows_fast_path()
 
     def mark_over_limit(self) -> None:
@@ -289,6 +311,14 @@ class Session:
     def accepts_stale(self, settings: Settings) -> bool:
         """Whether its reads may use a local replica without asking the leader."""
         return self.reads_stale or settings.read_consistency == "stale"
+
+    def gets_redirects(self, settings: Settings) -> bool:
+        """Whether it gets redirects instead of having its commands forwarded."""
+        return (self.forwarding.redirect or settings.redirect) == "moved"
+
+    def has_strict_order(self, settings: Settings) -> bool:
+        """Whether its writes must not run behind one that failed (`write_refusal`)."""
+        return settings.pipeline_order == "strict" and not self.gets_redirects(settings)
 
     # Commands and replies.
 
@@ -339,9 +369,11 @@ class Session:
         return self.blocked is None and not self.segments and not self.backlog
 
     def is_waiting(self) -> bool:
-        """Whether the session is blocked on something other than a peer's response or a disk read."""
+        """Whether the session is blocked on something other than a peer's response, a disk read or a key lock."""
         blocked = self.blocked
-        return blocked is not None and (blocked.kind not in ("leader", "disk") or blocked.on_timeout is not None)
+        return blocked is not None and (
+            blocked.kind not in ("leader", "disk", "lock") or blocked.on_timeout is not None
+        )
 
     def segment_for(self, batch: Batch) -> Segment:
         """The segment at the end of the queue for replies that wait for `batch`, created if necessary."""

@@ -3,20 +3,21 @@
 Client libraries do not know `-UNKNOWN` and treat it as a definite failure, so a job queue would fail the job. They do
 handle a broken connection: they reconnect, and retry as configured.
 
-Leader loss affects all of a client's later commands too, so these errors always come last in a response. Nodes compare
-their texts byte for byte, including across versions.
+Nodes compare the texts of these errors byte for byte, including across versions.
 """
 
 from __future__ import annotations
 
+from itertools import takewhile
 from typing import Any
 
 from redraft.commands.errors import UNBLOCKED_BY_CHANGE
-from redraft.error_codes import IS_MOVING, NO_LEADER, NOT_PROPOSED, UNKNOWN_OUTCOME
+from redraft.error_codes import EARLIER_WRITE_FAILED, IS_MOVING, NO_LEADER, NOT_PROPOSED, UNKNOWN_OUTCOME
 from redraft.errors import CommandError
+from redraft.resp.elements import replies
 from redraft.resp.encoder import encode
 
-_TEXTS = {UNKNOWN_OUTCOME, NOT_PROPOSED, NO_LEADER, IS_MOVING, UNBLOCKED_BY_CHANGE}
+_TEXTS = {UNKNOWN_OUTCOME, NOT_PROPOSED, NO_LEADER, IS_MOVING, EARLIER_WRITE_FAILED, UNBLOCKED_BY_CHANGE}
 _ENCODED = tuple(encode(CommandError(text), 2) for text in sorted(_TEXTS))
 
 
@@ -35,8 +36,8 @@ def ends_with_lost_leader(data: bytes) -> bool:
     return data.endswith(_ENCODED)
 
 
-def without_lost_leader(data: bytes) -> bytes:
-    """Strip trailing lost-leader errors from encoded replies."""
-    while (answer := next((each for each in _ENCODED if data.endswith(each)), None)) is not None:
-        data = data[: -len(answer)]
-    return data
+def before_lost_leader(data: bytes) -> bytes:
+    """The encoded replies that precede the first lost-leader error; all of them if there is none."""
+    if not may_contain_lost_leader(data):
+        return data
+    return b"".join(takewhile(lambda reply: reply not in _ENCODED, replies(data)))

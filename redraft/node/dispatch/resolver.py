@@ -6,7 +6,7 @@ row applies:
 | outcome | condition |
 |---|---|
 | `IGNORED`  | the session is closing |
-| `REFUSED`  | an admission check or `min-replicas-to-write` fails; the reply is an error |
+| `REFUSED`  | an admission check or `min-replicas-to-write` fails, or an earlier write did (`write_order`) |
 | `LEVEL_UNKNOWN` | it needs a feature level that the cluster may turn out to have (`level_wait`) |
 | `PAUSED`   | CLIENT PAUSE or a write stall applies |
 | `LATER`    | an earlier command of the session must finish first |
@@ -45,6 +45,7 @@ from redraft.node.clients.pause import Pause
 from redraft.node.clients.scheduler import CHECK_INTERVAL_NS, walk_ns
 from redraft.node.clients.session import Session
 from redraft.node.dispatch.transaction_plan import Queued
+from redraft.node.dispatch.write_order import WriteOrder
 from redraft.node.peers.bootstrap import Bootstrap
 from redraft.node.replica.memory.memory_quota import MemoryQuota
 from redraft.node.replica.min_replicas import TOO_FEW_REPLICAS, MinReplicas, needs_replicas
@@ -115,6 +116,7 @@ class Resolver:
         self._scripts = scripts
         self._slot_map = slot_map
         self._min_replicas = min_replicas
+        self.write_order = WriteOrder(node.table, scripts.sources.declares_no_writes)
 
     def resolve(self, session: Session, argv: list[bytes], *, may_serve: bool, in_shard: bool = True) -> Resolved:
         """Decide where a command executes. `may_serve` says whether this node holds a read permit. `in_shard` is
@@ -138,6 +140,8 @@ class Resolver:
             return Resolved(Destination.REFUSED, None, error.with_traceback(None))  # avoids a reference cycle
         if command.handler is None:  # a container named without a sub-command
             return Resolved(Destination.REFUSED, command, errors.wrong_arity(command.name))
+        if session.write_refusal is not None and self.write_order.refuses(session, argv):
+            return Resolved(Destination.REFUSED, command, self.write_order.error(session))
         if self._min_replicas.refusing and in_shard and self._lacks_replicas([(command, argv)]):
             return Resolved(Destination.REFUSED, command, CommandError(TOO_FEW_REPLICAS))
         if self._pause.defers_writes and self._pause.defers(

@@ -74,11 +74,18 @@ class FollowerDispatch:
     def route(self, session: Session, commands: list[list[bytes]], packed: bytes | None) -> None:
         """Dispatch a session's commands in order; those that must wait go to its backlog. See `Dispatcher.route` for
         `packed`."""
-        if session.segments and self._shard.has_pending_speculation():
-            session.backlog.extend(commands)  # a request could overtake a script that is yet to leave the shard
+        if session.segments and self._awaits_own_writes(session):
+            session.backlog.extend(commands)
             return
         if not self._route_chunk(session, commands, packed):
             self._route_each(session, commands)
+
+    def _awaits_own_writes(self, session: Session) -> bool:
+        """Whether a request could overtake a script that is yet to leave the shard, or a write that may yet fail."""
+        if self._shard.has_pending_speculation():
+            return True
+        is_ordered = not session.is_internal and session.has_strict_order(self._node.settings)
+        return is_ordered and session.segments[0].batch in self._shard.unapplied()
 
     def _route_chunk(self, session: Session, commands: list[list[bytes]], packed: bytes | None) -> bool:
         """Route ordinary data commands as a unit, without resolving or encoding each. Returns whether it did."""

@@ -246,7 +246,7 @@ class ShardRouter:
                 if not session.is_internal and self._scheduler.is_exhausted():  # a dispatcher always takes one command
                     self._scheduler.preempt(session, commands[position:])
                     return
-            if found == FROZEN:
+            if found == FROZEN and not self._node.shards[0].resolver.write_order.refuses(session, argv):
                 session.backlog.extend(commands[position:])
                 self.held.hold(session, argv)
                 return
@@ -254,7 +254,7 @@ class ShardRouter:
                 if self._refuse_outdated(session, argv):
                     return
                 begin = position + 1
-            elif found == MULTI_SHARD:
+            elif found in (MULTI_SHARD, FROZEN):  # a refused write does not wait for its slot
                 if not self._scatter(session, argv):
                     session.backlog.extend(commands[position:])
                     return

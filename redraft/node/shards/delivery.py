@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+from redraft.commands.command import Command, Reply
+from redraft.errors import CommandError
 from redraft.node.base.state import ShardState
-from redraft.node.clients.session import Session
+from redraft.node.clients.pause import changes_data
+from redraft.node.clients.session import Segment, Session
 from redraft.node.clients.unknown_outcome import is_lost_leader_error
+from redraft.node.clients.write_refusal import is_cluster_down
 from redraft.node.forwarding.requeue import reroute
 from redraft.node.replica.access.blocking import FOLLOW_MS, Blocking
 from redraft.node.replica.access.proxy_sessions import ProxySessions
@@ -13,8 +17,29 @@ from redraft.node.replica.memory.memory_quota import MemoryQuota
 from redraft.node.shards.services import NodeServices
 from redraft.resp.encoder import ENCODED_OK, encode, encode_all
 from redraft.resp.reply import OK
-from redraft.shard.batch import Batch
+from redraft.shard.batch import Batch, EffectReplay, Transaction
+from redraft.shard.mixed import Mixed
 from redraft.shard.shard import Outcome
+
+
+def _writers(batch: Batch) -> set[Session]:
+    """The sessions with a write in a batch, not counting blocking commands, which may be retried."""
+    writers = set()
+    for run in batch.items:
+        position = 0
+        for segment, count in run.recipients:
+            if type(segment) is Segment and _may_write(run.command, slice(position, position + count)):
+                writers.add(segment.session)
+            position += count
+    return writers
+
+
+def _may_write(command: Command | Mixed | Transaction | EffectReplay, calls: slice) -> bool:
+    if isinstance(command, Mixed):
+        return any(map(changes_data, command.commands[calls]))
+    if isinstance(command, Transaction):
+        return any(step.command is not None and changes_data(step.command) for step in command.steps)
+    return isinstance(command, EffectReplay) or changes_data(command)
 
 
 class ReplyDelivery:
@@ -47,8 +72,8 @@ class ReplyDelivery:
         for batch, replies, _ in outcomes:
             if batch.is_exclusive:
                 continue
-            if replies and is_lost_leader_error(replies[0][-1]):
-                self._disconnect_clients(batch)
+            if replies and type(replies[0][-1]) is CommandError:
+                self._on_error(batch, replies)
             for run, answers in zip(batch.items, replies, strict=True):
                 recipients = run.recipients
                 if answers[0] is OK and answers[-1] is OK and answers.count(OK) == len(answers):
@@ -76,12 +101,26 @@ class ReplyDelivery:
                     continue
                 session.drain()
                 outgoing[session] = None
-                if session.backlog and not session.segments and not self._scheduler.is_preempted(session):
+                if (
+                    (session.backlog or session.unread)
+                    and not session.segments
+                    and not self._scheduler.is_preempted(session)
+                ):
                     resumed.append(session)
         if resumed:  # reply to the clients that these batches unblocked before resuming others
             self._blocking.on_served(self._shard.executor.take_served())
             for session in resumed:
                 self._registry.resume(session)
+
+    def _on_error(self, batch: Batch, replies: list[list[Reply]]) -> None:
+        """Handle a batch that may have failed as a whole."""
+        if is_lost_leader_error(replies[0][-1]):
+            self._disconnect_clients(batch)
+        if all(is_cluster_down(answers[-1]) for answers in replies):
+            writers = _writers(batch)
+            for segment in batch.owners:  # excludes the sessions whose commands were requeued
+                if segment.session in writers:
+                    self._registry.refuse_queued_writes(segment.session)
 
     def _disconnect_clients(self, batch: Batch) -> None:
         registry = self._registry
