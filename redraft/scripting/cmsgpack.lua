@@ -1,7 +1,7 @@
 -- MessagePack compatible with lua-cmsgpack 0.4. Tables nested deeper than 16 levels are encoded as nil.
 
 local private = ...
-local select, type, next, tonumber, unpack = select, type, next, tonumber, unpack
+local select, type, next, tonumber, unpack = select, type, private.next or next, tonumber, unpack
 local byte, char, sub, concat, floor = string.byte, string.char, string.sub, table.concat, math.floor
 local float, double, read_float, read_double = private.float, private.double, private.read_float, private.read_double
 local raise = private.raise

@@ -9,6 +9,7 @@ from redraft.errors import CommandError
 from redraft.redis_version import NEWEST_REDIS, RedisVersion
 from redraft.scripting.host import Host, LoadingHost
 from redraft.scripting.library import Function, Library, name_of
+from redraft.scripting.replay import Replay
 from redraft.scripting.script import Script, body, flags_of, sha1
 from redraft.scripting.state import Failed, Series, State
 
@@ -34,6 +35,8 @@ class Interpreter:
         """The Redis version that scripts see."""
         self.as_redis_8 = as_redis_8
         """Whether errors have the texts of Redis 8."""
+        self.replay: Replay | None = None
+        """Makes the runs of a script repeatable. It must be set before the first script is compiled."""
         self._take_seed = take_seed
         self._memory_limit = memory_limit
         self._seed = seed
@@ -146,7 +149,12 @@ class Interpreter:
             self.reset()
         if self._state is None:
             self._state = State(
-                self._memory_limit, self._seed, self._take_seed, self.version, as_redis_8=self.as_redis_8
+                self._memory_limit,
+                self._seed,
+                self._take_seed,
+                self.version,
+                as_redis_8=self.as_redis_8,
+                replay=self.replay,
             )
             self._seed += 1  # give each Lua state a different random sequence
         return self._state

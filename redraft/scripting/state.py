@@ -30,10 +30,11 @@ from redraft.resp.budget import reply_bytes
 from redraft.resp.reply import OK, Status
 from redraft.scripting.bytecode import TooComplex, patch_bytecode
 from redraft.scripting.host import Host
+from redraft.scripting.replay import Replay
 from redraft.scripting.replies import error_text, from_lua, from_series, integer, status, to_lua
 
 FILES = (
-    "errors", "sandbox", "patterns", "random", "bit", "floats", "cjson", "cmsgpack", "struct",
+    "errors", "sandbox", "replay", "patterns", "random", "bit", "floats", "cjson", "cmsgpack", "struct",
     "redis", "libraries", "run",
 )  # fmt: skip
 """The Lua modules of this package, in dependency order."""
@@ -95,6 +96,7 @@ class State:
         version: RedisVersion,
         *,
         as_redis_8: bool,
+        replay: Replay | None = None,
     ) -> None:
         self.exhausted = False
         """Whether memory ran out. Such a state must not be used again."""
@@ -148,6 +150,9 @@ class State:
                 b"take_seed": take_seed,
             }
         )
+        if replay is not None:
+            host[b"replay_options"] = replay.options
+            host[b"clock_s"], host[b"memory_kb"] = replay.clock_s, replay.memory_kb
         load = runtime.eval(b"loadstring")
         for name in FILES:
             functions = load(Path(__file__).with_name(f"{name}.lua").read_bytes(), CHUNK_NAME)(private, host)

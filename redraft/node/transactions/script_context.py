@@ -15,11 +15,15 @@ from redraft.commands import parse
 from redraft.commands.command import Command, Reply
 from redraft.commands.script_state import functions_digest
 from redraft.commands.tally import Tally
+from redraft.commands.traits import SCANS
 from redraft.errors import CommandError
 from redraft.keyspace.library import sha1
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.transactions.calls import ShardCalls
+from redraft.node.transactions.expected_keys import ExpectedKeys
 from redraft.node.transactions.footprint import shards_of
+from redraft.node.transactions.script_memo import ScriptMemo
+from redraft.node.transactions.script_scans import ScriptScans
 from redraft.resp.reply import Status
 
 
@@ -36,6 +40,7 @@ class CrossShardContext:
     def __init__(
         self,
         calls: ShardCalls,
+        memo: ScriptMemo,
         runner: Any,
         slot_map: SlotMap,
         functions: FunctionCache,
@@ -44,6 +49,9 @@ class CrossShardContext:
         databases: int,
     ) -> None:
         self.calls = calls
+        self.memo = memo
+        self.expected = ExpectedKeys(calls)
+        self._scans = ScriptScans(calls, self.expected.note_reply)
         self.tally = Tally()
         """The script's calls, which the participants leave to the coordinator."""
         self.table = calls.table
@@ -108,9 +116,15 @@ class CrossShardContext:
     def read(self, command: Command, argv: list[bytes]) -> Reply:
         shards = shards_of(self._slot_map, command, argv)
         self.shards.update(shards)
+        self._scans.note_call(command, argv, self.database)
         if len(shards) == 1:
-            return self.tally.add_call(command, self.calls.call(shards[0], self.database, argv))
-        return self.tally.add_call(command, self.calls.execute(command, argv, self.database))
+            reply = self.expected.note_reply(self.calls.call(shards[0], self.database, argv))
+        elif SCANS in command.traits:
+            reply = self._scans.scan(command, argv, self.database, self.type_of)
+        else:
+            reply = self.expected.note_reply(self.calls.execute(command, argv, self.database))
+        self.memo.confirmed_calls += not self.calls.is_predicting
+        return self.tally.add_call(command, reply)
 
     apply_blind_writes = write = read
 

@@ -1,7 +1,7 @@
 """The coordinator's script runner, whose calls are run repeatedly.
 
-Each run of a call gets the same TIME and random seed, and side effects wait for the commit. A predicted reply may send
-a script into a loop that the real one would not, so a predicting script has a step limit.
+Each run of a call gets the same TIME, random seed and clock readings, and side effects wait for the commit. A predicted
+reply may send a script into a loop that the real one would not, so a predicting script has a step limit.
 """
 
 from __future__ import annotations
@@ -18,11 +18,9 @@ from redraft.node.shards.context import ShardContext
 from redraft.node.shards.services import NodeServices
 from redraft.node.transactions.calls import RunAborted
 from redraft.node.transactions.script_context import CrossShardContext
+from redraft.scripting.replay import Replay
 from redraft.scripting.script import Script
 from redraft.shard.script_context import ScriptContext
-
-PREDICTED_STEPS = 50
-"""A script may take this many steps (about 5 ms) after its first predicted reply, plus as many as it took before."""
 
 
 class CoordinatorRunner:
@@ -33,12 +31,15 @@ class CoordinatorRunner:
         self._available_shards = available_shards
         self._context: CrossShardContext
         self._seed: int | None = None
-        self._time_us = self._steps_left = 0
+        self._time_us = 0
+        self._replay = Replay()
         self.scripts = node.shards[0].new_scripts(node, self)
 
     def run(self, context: CrossShardContext, command: Command, argv: list[bytes], time_us: int, seed: int) -> Reply:
         """Execute a call and return its reply or error. Raises RunAborted."""
-        self._context, self._time_us, self._seed, self._steps_left = context, time_us, seed, PREDICTED_STEPS
+        self._context, self._time_us, self._seed = context, time_us, seed
+        self._replay.recording, self._replay.seed = context.memo.recording, seed
+        self.scripts.sources.interpreter.replay = self._replay  # a change of settings replaces the interpreter
         try:
             return context.attempt(command, argv)
         finally:
@@ -68,8 +69,7 @@ class CoordinatorRunner:
 
     def step(self) -> None:
         calls = self._context.calls
-        self._steps_left += -1 if calls.is_predicting else 1
-        if self._steps_left < 0:
+        if not self._context.memo.take_step(is_predicting=calls.is_predicting):
             raise RunAborted
         try:
             self._busy.step()

@@ -7,6 +7,8 @@ from functools import partial
 from zlib import crc32
 
 from redraft.commands.command import Command, Reply
+from redraft.commands.footprint import footprint
+from redraft.commands.scopes import key_names
 from redraft.node.shards.context import ShardContext
 from redraft.node.shards.services import NodeServices
 from redraft.node.transactions.availability import Availability
@@ -47,19 +49,22 @@ class CrossShardScripts:
         home = node.shards[min(declared)]
         if runner.scripts.policy.allows_admin != home.scripts.policy.allows_admin:
             runner.scripts.policy.allow_admin(yes=home.scripts.policy.allows_admin)
+        memo = calls.unit.script_memo = calls.unit.script_memo or ScriptMemo()
+        memo.begin_script(calls)
         context = CrossShardContext(
-            calls, runner.scripts, slot_map, self._functions, home.shard_index, database, home.databases()
+            calls, memo, runner.scripts, slot_map, self._functions, home.shard_index, database, home.databases()
         )
-        seed = calls.next_seed()
-        reply = runner.run(context, command, argv, _memo(calls, home).time_us, crc32(b"%d" % seed))
+        time_us = memo.time_us(calls.time_ms, calls.seed, home.scripts.policy.site.next_us)
+        was_predicting = calls.is_predicting
+        try:
+            reply = runner.run(context, command, argv, time_us, crc32(b"%d" % calls.next_seed()))
+        finally:
+            if calls.is_predicting:
+                keys = key_names(footprint(command, argv, database).scopes)
+                context.expected.request(keys, context.database, memo.confirmed_calls)
+                if not was_predicting:
+                    memo.on_diverged(has_found_keys=context.expected.has_found_keys())
+                    context.expected.request_database(context.database, memo.discoveries)
         calls.defer(partial(node.scripting.spanning.record, command, argv, context.shards.difference(declared)))
         calls.defer(partial(home.shard.executor.publish, context.tally, reply))
         return reply
-
-
-def _memo(calls: ShardCalls, home: ShardContext) -> ScriptMemo:
-    memo = calls.unit.script_memo
-    if memo is None or (memo.time_ms, memo.seed) != (calls.time_ms, calls.seed):
-        time_us = home.scripts.policy.site.next_us(calls.time_ms)
-        memo = calls.unit.script_memo = ScriptMemo(calls.time_ms, calls.seed, time_us)
-    return memo

@@ -29,11 +29,12 @@ def evaluate(fleet, source):
 def test_a_read_modify_write_loop_needs_no_probe_per_iteration(step):
     fleet = sharded_fleet("remote")
     assert evaluate(fleet, f"local n for i = 1, 300 do {step} end return n") == 300
-    assert fleet[1].node.transactions.statistics.probes <= 8
+    assert fleet[1].node.transactions.statistics.probes <= 3
 
 
 def test_a_script_that_probes_for_too_long_writes_nothing(monkeypatch):
     monkeypatch.setattr(execution, "MAX_PROBING_NS", -1)
+    monkeypatch.setattr(execution, "GUARANTEED_PROBES", 4)
     fleet = sharded_fleet("remote")
     client = fleet[1].connect()
     say(fleet, client, *[f"SET {{{B}}}{number} {{{B}}}{number + 1}" for number in range(40)])
