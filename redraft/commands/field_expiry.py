@@ -7,7 +7,7 @@ decide what an entry removes, so they must be the same in every version and must
 from __future__ import annotations
 
 from collections.abc import Container
-from itertools import islice
+from itertools import filterfalse, islice
 
 from redraft.commands.context import Context
 from redraft.commands.hash_access import HashEditor
@@ -24,9 +24,12 @@ FREED_FIELDS_PER_UNIT = 32
 """A hash whose fields have all expired is deleted whole, which is this much cheaper per field."""
 
 
-def _due_hashes(database: Database, now_ms: int, budget: int, start: Position) -> list[bytes]:
+def _due_hashes(
+    database: Database, now_ms: int, budget: int, start: Position, locked: Container[bytes] = ()
+) -> list[bytes]:
     fields = database.field_deadlines
-    return list(islice(fields.firsts.index.due(now_ms, start), -(-budget // HASH_COST))) if fields.size else []
+    due = filterfalse(locked.__contains__, fields.firsts.index.due(now_ms, start))
+    return list(islice(due, -(-budget // HASH_COST))) if fields.size else []
 
 
 def cold_hashes(database: Database, now_ms: int, budget: int, start: Position = START) -> list[ColdKey]:
@@ -35,12 +38,16 @@ def cold_hashes(database: Database, now_ms: int, budget: int, start: Position = 
 
 
 def remove_expired_fields(
-    context: Context, budget: int, start: Position = START, skipped_slots: Container[int] = ()
+    context: Context,
+    budget: int,
+    start: Position = START,
+    skipped_slots: Container[int] = (),
+    locked: Container[bytes] = (),
 ) -> int:
     """Run a cycle in the selected database. Returns the number of hashes that it deleted."""
     database, ownership = context.db, context.keyspace.ownership
     deleted = 0
-    for key in _due_hashes(database, context.now_ms, budget, start):
+    for key in _due_hashes(database, context.now_ms, budget, start, locked):
         if budget <= 0:
             break
         if skipped_slots and key_slot(key) in skipped_slots:

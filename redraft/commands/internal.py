@@ -8,8 +8,9 @@ In the log, a blocking command is preceded by a REDRAFT WAITER that assigns its 
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from functools import partial
-from itertools import islice
+from itertools import filterfalse, islice
 
 from redraft.commands import errors, parse
 from redraft.commands.command import Reply
@@ -18,7 +19,7 @@ from redraft.commands.field_expiry import remove_expired_fields
 from redraft.commands.table import command, container
 from redraft.errors import CommandError
 from redraft.keyspace.expiry_index import START, Position
-from redraft.levels import EVICTIONS, IDEMPOTENT_WRITES, OWNER_EXPIRY, SCRIPTS, STREAM_NODES
+from redraft.levels import EVICTIONS, IDEMPOTENT_WRITES, KEY_LOCKS, OWNER_EXPIRY, SCRIPTS, STREAM_NODES
 from redraft.resp.reply import NIL_ARRAY, OK, Status
 from redraft.slots import key_slot
 from redraft.values.thresholds import FIRST_FIELDS, Thresholds, fields_at
@@ -26,8 +27,9 @@ from redraft.values.thresholds import FIRST_FIELDS, Thresholds, fields_at
 MAX_DATABASES = 1 << 20
 
 ALL_WAITS = 0
-"""A token in `Context.served` that ends all waits started before a Raft term, which is given in place of the reply.
-Each registered wait is also listed, with its `Waiter` as the reply: it consumed nothing and can be retried."""
+"""A token in `Context.served` that ends all waits started before a Raft term. Its reply is that term and the
+tokens of the waits that stay, because a prepared transaction may serve them. Each other registered wait is also listed,
+with its `Waiter` as the reply: it consumed nothing and can be retried."""
 _ENDINGS = {
     b"TIMEOUT": NIL_ARRAY,
     b"ERROR": CommandError(errors.UNBLOCKED),
@@ -91,16 +93,35 @@ def reap_from(context: Context, argv: list[bytes]) -> int:
     return _reap(context, parse.positive(argv[2]), (parse.integer(argv[3]), argv[4]), (parse.integer(argv[5]), argv[6]))
 
 
-def _reap(context: Context, limit: int, first_key: Position, first_hash: Position) -> int:
+@_internal(
+    "REDRAFT REAP-UNLOCKED", -4, level=KEY_LOCKS, complexity="O(N) with N keys examined",
+    summary="Like REAP or REAP-FROM, up to a deadline and except for prepared keys: <count> [<positions>] <ms>",
+)  # fmt: skip
+def reap_unlocked(context: Context, argv: list[bytes]) -> int:
+    count, now_ms = parse.positive(argv[2]), context.now_ms
+    starts = [(parse.integer(argv[at]), argv[at + 1]) for at in (3, 5)] if len(argv) > 7 else [START, START]
+    locked = {key for number, key in context.keyspace.ledger.locked_keys().writes if number == context.database}
+    context.now_ms = min(now_ms, parse.integer(argv[-1]))
+    try:
+        return _reap(context, count, starts[0], starts[1], locked)
+    finally:
+        context.now_ms = now_ms
+
+
+def _reap(
+    context: Context, limit: int, first_key: Position, first_hash: Position, locked: Collection[bytes] = ()
+) -> int:
     """Run a cycle of active expiry. Keys in hidden slots count against `limit`, but only their owner removes them."""
     database, now_ms = context.db, context.now_ms
     context.keyspace.idempotency_records.delete_expired(now_ms, limit)
-    if context.level < OWNER_EXPIRY or not (hidden := context.keyspace.hidden()):
+    hidden = context.keyspace.hidden() if context.level >= OWNER_EXPIRY else frozenset()
+    if not (hidden or locked):
         return database.delete_expired(now_ms, limit) + remove_expired_fields(context, limit)
-    keys = [key for key in islice(database.expiry_index.due(now_ms, first_key), limit) if key_slot(key) not in hidden]
+    due = filterfalse(locked.__contains__, database.expiry_index.due(now_ms, first_key))
+    keys = [key for key in islice(due, limit) if not hidden or key_slot(key) not in hidden]
     for key in keys:
         database.delete_if_expired(key, now_ms)
-    return len(keys) + remove_expired_fields(context, limit, first_hash, hidden)
+    return len(keys) + remove_expired_fields(context, limit, first_hash, hidden, locked)
 
 
 @_internal(
@@ -185,20 +206,24 @@ def receipt(context: Context, argv: list[bytes]) -> Status:
 
 @_internal(
     "REDRAFT UNBLOCK", -3, traits="must_log",
-    summary="Unblock a waiter by token with a timeout or an error, or ALL waiters from before a term",
+    summary="Unblock a waiter by token with a timeout, an error or a retry, or ALL waiters from before a term",
 )  # fmt: skip
 def unblock(context: Context, argv: list[bytes]) -> int:
     waiters = context.keyspace.waiters
     before: list[tuple[int, Reply]] = []
     replies: dict[int, Reply] = {}
     if argv[2] == b"ALL":
-        before = [(ALL_WAITS, parse.positive(argv[3]) if len(argv) > 3 else 0)]
-        replies = {each.token: each for each in waiters.replicated()}
+        locked = context.keyspace.ledger.locked_keys().names()
+        kept = {each.token for key in locked & waiters.by_key.keys() for each in waiters.at(key) if not each.local}
+        before = [(ALL_WAITS, (parse.positive(argv[3]) if len(argv) > 3 else 0, kept))]
+        replies = {each.token: each for each in waiters.replicated() if each.token not in kept}
         ended = list(replies)
         reply: Reply = None
     else:
         ended = [token] if (token := parse.positive(argv[2])) in waiters.by_token else []
         reply = _ENDINGS.get(argv[3] if len(argv) > 3 else b"TIMEOUT", NIL_ARRAY)
+        if argv[3:] == [b"RETRY"]:
+            reply = waiters.by_token.get(token)
     for token in ended:
         context.keyspace.remove_waiter(token)
     context.served += [(token, replies.get(token, reply)) for token in ended] + before

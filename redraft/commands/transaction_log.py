@@ -6,6 +6,7 @@ from functools import partial
 
 import msgspec
 
+from redraft.commands import parse
 from redraft.commands.context import Context
 from redraft.commands.table import command
 from redraft.errors import CommandError
@@ -23,19 +24,19 @@ def _header(data: bytes) -> TransactionHeader:
         raise CommandError(f"ERR invalid transaction header: {error}") from error
 
 
-@_internal("REDRAFT PREPARE", 4, summary="Store the entry that would commit a transaction: <header> <entry>")
+@_internal("REDRAFT PREPARE", -4, summary="Store the entry that would commit a transaction: <header> <entry> [<keys>]")
 def prepare(context: Context, argv: list[bytes]) -> Status:
-    context.keyspace.ledger = context.keyspace.ledger.with_prepared(Prepared(_header(argv[2]), argv[3]))
+    context.keyspace.ledger = context.keyspace.ledger.with_prepared(Prepared(_header(argv[2]), *argv[3:5]))
     return OK
 
 
-@_internal("REDRAFT COMMIT", 3, summary="Record that the rest of this entry commits a transaction: <header>")
+@_internal("REDRAFT COMMIT", -3, summary="Record that the rest of this entry commits a transaction: [<time>] <header>")
 def commit(context: Context, argv: list[bytes]) -> Status:
-    context.keyspace.ledger = context.keyspace.ledger.with_commit(_header(argv[2]))
+    context.keyspace.ledger = context.keyspace.ledger.with_commit(_header(argv[-1]))
     return OK
 
 
-@_internal("REDRAFT ABORT", 2, summary="Discard the prepared transaction")
+@_internal("REDRAFT ABORT", -2, summary="Discard a prepared transaction: [<id>]")
 def abort(context: Context, argv: list[bytes]) -> Status:
-    context.keyspace.ledger = context.keyspace.ledger.with_prepared(None)
+    context.keyspace.ledger = context.keyspace.ledger.without(*map(parse.positive, argv[2:3]))
     return OK

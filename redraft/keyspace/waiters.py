@@ -54,13 +54,15 @@ class Waiter(msgspec.Struct, array_like=True):
 class Waiters:
     """The waiters of one shard."""
 
-    __slots__ = ("_claim_keys", "_touched", "by_key", "by_token", "claim_changes", "placeholders")
+    __slots__ = ("_claim_keys", "_touched", "by_key", "by_token", "claim_changes", "placeholders", "version")
 
     def __init__(self) -> None:
         self.by_token: dict[int, Waiter] = {}
         self.by_key: dict[DbKey, dict[int, Waiter]] = {}
         self.placeholders: dict[int, Waiter] = {}
         """The placeholders by token, in no particular order."""
+        self.version = object()
+        """Replaced whenever a waiter is added or removed."""
         self._touched: dict[DbKey, bool] = {}
         self._claim_keys: set[DbKey] = set()
         self.claim_changes: dict[DbKey, None] = {}
@@ -73,6 +75,7 @@ class Waiters:
         """Queue a waiter behind all that have waited at least as long. Its token must be new."""
         is_last = not self.by_token or next(reversed(self.by_token.values())).began_ms <= waiter.began_ms
         self.by_token[waiter.token] = waiter
+        self.version = object()
         if waiter.node:
             self.placeholders[waiter.token] = waiter
         if not is_last:
@@ -90,6 +93,7 @@ class Waiters:
         if waiter is None:
             return None
         self.placeholders.pop(token, None)
+        self.version = object()
         for key in dict.fromkeys(waiter.keys):
             db_key = (waiter.database, key)
             others = self.by_key[db_key]
@@ -108,6 +112,7 @@ class Waiters:
         """An independent copy with the same waiters in the same order."""
         clone = Waiters()
         if self.by_token:
+            clone.version = self.version
             clone.by_token = self.by_token.copy()
             clone.placeholders = self.placeholders.copy()
             clone.by_key = {db_key: waiters.copy() for db_key, waiters in self.by_key.items()}

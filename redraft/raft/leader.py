@@ -96,6 +96,8 @@ class Leader:
         """Index of this term's no-op. Once it is applied, so are all writes acknowledged in earlier terms."""
         self._to_send = False
         self._defers_commit = False
+        self._commit_needs: dict[NodeId, Index] = {}
+        """The commit index for which each follower is waiting."""
         self._sync_followers(confs.current)
         self._append(b"", EntryKind.NOOP)
 
@@ -236,6 +238,8 @@ class Leader:
             # With entries in flight, a later message carries the commit index soon enough.
             lacks_commit = progress.match == last_index and progress.commit_sent < self._log.applying
             has_advanced = lacks_commit and not self._defers_commit
+            if member in self._commit_needs and self._commit_needs[member] <= self._log.applying:
+                has_advanced |= progress.commit_sent < self._commit_needs.pop(member)
             needs_probe = progress.state is PROBE and not progress.awaiting
             if progress.next > last_index and (has_advanced or needs_probe):
                 self._send(member, progress, empty=True)
@@ -243,6 +247,11 @@ class Leader:
     def defer_commit_broadcast(self) -> None:
         """Send the commit index only with entries and heartbeats, until `broadcast_commit`."""
         self._defers_commit = True
+
+    def send_commit(self, member: NodeId) -> None:
+        """Send a follower the current commit index, even if that is deferred or entries are in flight."""
+        if member in self.followers and self.followers[member].commit_sent < self._log.committed:
+            self._commit_needs[member], self._to_send = self._log.committed, True
 
     def broadcast_commit(self) -> None:
         """Send any deferred commit index and stop deferring."""

@@ -416,6 +416,11 @@ class RaftNode:
         if self.leader is not None:
             self.leader.defer_commit_broadcast()
 
+    def send_commit(self, member: NodeId) -> None:
+        """Send the commit index to a follower that is waiting for it."""
+        if self.leader is not None:
+            self.leader.send_commit(member)
+
     def broadcast_commit(self) -> None:
         """Resume sending the commit index as soon as it advances."""
         if self.leader is not None:

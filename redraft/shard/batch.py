@@ -22,6 +22,7 @@ from redraft.commands.command import Command, Kind, Reply
 from redraft.commands.joined import Joined
 from redraft.errors import CommandError
 from redraft.ids import Index, Term
+from redraft.keyspace.key_set import KeySet
 from redraft.keyspace.undo_log import KeyspaceUndoLog
 from redraft.keyspace.waiters import DbKey
 from redraft.levels import NEWEST
@@ -154,6 +155,7 @@ class Batch:
         "joined_end",
         "joined_start",
         "joins",
+        "keys",
         "logged",
         "logged_bytes",
         "on_executed",
@@ -161,6 +163,7 @@ class Batch:
         "relocates",
         "replies",
         "reserved_bytes",
+        "scanned",
         "speculation_ns",
         "speculative",
         "term",
@@ -189,7 +192,7 @@ class Batch:
         self.is_urgent = False
         """Whether to propose without waiting for more writes or for the in-flight entry."""
         self.is_exclusive = False
-        """Whether the batch belongs to the holder of the shard's lock, which collects its `replies`."""
+        """Whether the batch is a step of a cross-shard transaction, which collects its `replies`."""
         self.on_executed: Callable[[list[Run], list[list[Reply]]], None] | None = None
         """Called with the items and their replies."""
         self.replies: list[list[Reply]] | None = None
@@ -213,6 +216,14 @@ class Batch:
         """The encoded entry, kept so that speculation is not repeated if Raft defers the proposal."""
         self.owners: list[Any] = []
         """For the node: the distinct owners of the items, in order of arrival."""
+        self.keys: KeySet | None = None
+        self.scanned = 0, 0
+        """For the lock table: the keys found so far, and the item and call at which to continue."""
+
+    def add_keys(self, keys: KeySet) -> None:
+        """Record keys that a command uses without naming them."""
+        self.keys = self.keys or KeySet()
+        self.keys.update(keys)
 
     def items_at_entry_time(self) -> int:
         """How many leading items execute at the entry's timestamp: all but the reads at the end, which may have joined
@@ -364,18 +375,6 @@ class Batch:
             if any(owner is not None for owner, _ in run.recipients)
         )
 
-    def has_watchers(self) -> bool:
-        """Whether any of its transactions watches keys."""
-        return any(isinstance(run.command, Transaction) and run.command.watched for run in self.items)
-
-    def abort_watching(self, is_changed: Callable[[DbKey], bool]) -> None:
-        """Leave out the transactions that watch a key which was changed ahead of this batch."""
-        for item in [each.item for each in self.expiring] + [each.item for each in self.speculative]:
-            run = self.items[item]
-            if isinstance(run.command, Transaction) and any(map(is_changed, run.command.watched)):
-                self.items[item] = run._replace(command=run.command._replace(until_ms=0))
-        self.expire(0)
-
     def add_speculative(self, owner: Any, command: Command, argvs: list[list[bytes]], database: int, size: int) -> None:
         """Append a run of speculative commands totaling `size` bytes."""
         items = len(self.items)
@@ -430,6 +429,7 @@ class Batch:
         self.items, self.fragments, self.speculative, self.expiring = [], [], [], []
         self.joined = self.joins = None
         self.logged = self.database = 0
+        self.scanned = 0, 0
         for at, run in enumerate(items):
             self.items.append(run)
             if at in speculative:

@@ -56,9 +56,11 @@ def _of_expiry_cycles(keyspace: Keyspace, data: bytes) -> list[ColdKey]:
     found: list[ColdKey] = []
     for number, argv in entry.commands(data):
         match argv if number in databases else None:
-            case [b"REDRAFT", b"REAP", count] if _NUMBER.fullmatch(count):
+            case [b"REDRAFT", b"REAP", count] | [b"REDRAFT", b"REAP-UNLOCKED", count, _] if _NUMBER.fullmatch(count):
                 found += cold_hashes(databases[number], time_ms, int(count))
-            case [b"REDRAFT", b"REAP-FROM", count, _, _, start_ms, key] if count.isdigit() and start_ms.isdigit():
+            case [b"REDRAFT", b"REAP-FROM" | b"REAP-UNLOCKED", count, _, _, start_ms, key, *_] if (
+                count.isdigit() and start_ms.isdigit()
+            ):
                 found += cold_hashes(databases[number], time_ms, int(count), (int(start_ms), key))
     return found
 

@@ -96,6 +96,12 @@ def encode(time_ms: int, seed: int, fragments: list[bytes], count: int | None = 
     return _HEADER.pack(version, time_ms, seed, len(fragments) if count is None else count) + b"".join(fragments)
 
 
+def with_time(data: bytes, time_ms: int) -> bytes:
+    """An entry's data with a timestamp of at least `time_ms`."""
+    version, own_ms, seed, count = _HEADER.unpack_from(data)
+    return data if own_ms >= time_ms else _HEADER.pack(version, time_ms, seed, count) + data[HEADER_BYTES:]
+
+
 def header(data: bytes) -> EntryHeader:
     """The header of an entry's data. Raises CorruptDataError."""
     if len(data) < HEADER_BYTES:

@@ -26,13 +26,16 @@ from redraft.commands.traits import WALKS_KEYS
 class ReadClock:
     """The clocks of a shard's reads; all times are Unix ms."""
 
-    __slots__ = ("_context", "_state_ms", "is_stale")
+    __slots__ = ("_context", "_state_ms", "is_stale", "may_be_locked")
 
     def __init__(self, context: Context) -> None:
         self._context = context
         self._state_ms = 0
         self.is_stale = False
         """Whether stale reads are executing (`as_of`)."""
+        self.may_be_locked = False
+        """Whether expired keys count as newly expired until they are deleted. A follower cannot tell whether one is
+        locked by a transaction that executes before its deadline, and may extend it."""
 
     def set_state(self, time_ms: int) -> None:
         """Set the replicated time, and advance the current time to it if needed."""
@@ -83,14 +86,17 @@ class ReadClock:
         if db is None:
             return False
         deadlines, fields = db.deadlines, db.field_deadlines
-        if not (deadlines.size or fields.size) or not db.expires_between(context.now_ms, context.clock_ms):
+        if not (deadlines.size or fields.size):
+            return False
+        after_ms = 0 if self.may_be_locked else context.now_ms
+        if not db.expires_between(after_ms, context.clock_ms):
             return False
         if WALKS_KEYS in command.traits:
             return True
         for argv in argvs:
             for _, key in footprint(command, argv, database).scopes if command.has_keys else ():
-                if key is None or context.now_ms < deadlines.get(key, 0) <= context.clock_ms:
+                if key is None or after_ms < deadlines.get(key, 0) <= context.clock_ms:
                     return True
-                if fields.size and fields.expires_between(key, context.now_ms, context.clock_ms):
+                if fields.size and fields.expires_between(key, after_ms, context.clock_ms):
                     return True
         return False

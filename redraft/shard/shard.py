@@ -49,6 +49,7 @@ from redraft.shard.batch import Batch, Recipients, Transaction
 from redraft.shard.executor import Executor
 from redraft.shard.mixed import Mixed
 from redraft.shard.speculation import SpeculationAbortedError, Speculator
+from redraft.shard.transaction_entries import TIMED_COMMIT, execution_header
 
 BATCH_BYTES = 4 * 1024 * 1024
 """Size at which a batch is closed. An entry exceeds it by at most its last addition."""
@@ -145,6 +146,8 @@ class Shard:
         """The open batch, which receives new commands."""
         self._closed: deque[Batch] = deque()
         self._in_flight: deque[Batch] = deque()
+        self._steps_in_flight = 0
+        """How many of those belong to cross-shard transactions. Their keys are locked, so no batch waits for them."""
         self._writes_answered = 0
         """Writes in the last executed batch: an estimate of how many clients are about to write again."""
         self._is_applying = False
@@ -156,7 +159,7 @@ class Shard:
         self.closed: frozenset[int] = frozenset()
         """Slots that accept no new commands because their seal is pending (see `keyspace.ownership`)."""
         self.is_locked = False
-        """Whether a cross-shard transaction has the exclusive right to propose (`node.transactions.shard_lock`)."""
+        """Whether a cross-shard transaction has locked the whole shard, which stops all other entries."""
         self.logged_bytes_since_flush = 0
         self.flushed = applied.index
         """The log index of the image on disk."""
@@ -260,7 +263,10 @@ class Shard:
             return self.batch
         if self._closed:
             return self._closed[-1]
-        return self._in_flight[-1] if self._in_flight and not self._in_flight[-1].is_exclusive else self.batch
+        for batch in reversed(self._in_flight):
+            if not batch.is_exclusive:
+                return batch
+        return self.batch
 
     def read(self, recipients: Recipients, command: Command, argvs: list[list[bytes]], database: int) -> list[Reply]:
         """Execute a run of reads now, for one or more owners."""
@@ -330,11 +336,11 @@ class Shard:
     def _is_batch_due(self) -> bool:
         if self._closed and self._closed[0].is_early:
             return True
-        if not self._in_flight:
+        if not (in_flight := len(self._in_flight) - self._steps_in_flight):
             return bool(self.batch.items or (self._closed and self._closed[0].speculative))
         if self.batch.speculative:
             return False
-        return len(self._in_flight) < MAX_IN_FLIGHT and (self.batch.logged_bytes >= FULL_BYTES or self.batch.is_urgent)
+        return in_flight < MAX_IN_FLIGHT and (self.batch.logged_bytes >= FULL_BYTES or self.batch.is_urgent)
 
     def holds_back(self) -> bool:
         """Whether batches must wait for a cross-shard transaction, which a new leader may yet find in its log."""
@@ -346,18 +352,32 @@ class Shard:
         """Return the batches that are waiting to be proposed, in order."""
         return [*self._closed, self.batch] if self.batch.items else [*self._closed]
 
+    @property
+    def time_ms(self) -> int:
+        """The latest timestamp that this replica has applied or assigned."""
+        return self._time_ms
+
     def propose_exclusive(self, batch: Batch) -> None:
-        """Propose the lock holder's encoded batch ahead of all others. Its replies are left in `batch.replies`.
-        Raises RaftError."""
-        assert self.is_locked
+        """Propose a lock holder's encoded batch ahead of all others. Its replies are left in `batch.replies`.
+
+        It gets no index while the scripts of a deferred batch depend on that batch's timestamp. Raises RaftError.
+        """
+        if self._closed and self._closed[0].data:
+            return
         batch.index, batch.term, batch.is_exclusive = self.raft.propose(batch.data), self.raft.term, True
+        self._time_ms = max(self._time_ms, entry.header(batch.data).time_ms)
         self.logged_bytes_since_flush += len(batch.data)
         self._in_flight.append(batch)
+        self._steps_in_flight += 1
 
-    def read_exclusive(self, batch: Batch) -> None:
-        """Execute the lock holder's batch of reads without a log entry."""
-        batch.is_exclusive = True
-        self._execute(batch, entry.EntryHeader(self.applied.time_ms, 0))
+    def read_exclusive(self, batch: Batch, time_ms: int) -> None:
+        """Execute a lock holder's batch of reads at its transaction's time, without a log entry."""
+        batch.is_exclusive, clock, clock_ms = True, self.read_clock, self.read_clock.clock_ms
+        clock.set_state(state_ms := min(time_ms, self.applied.time_ms))
+        clock.set_clock(time_ms)
+        self._execute(batch, entry.EntryHeader(state_ms, 0))
+        clock.set_state(self.applied.time_ms)
+        clock.set_clock(clock_ms)
 
     def expects_more(self) -> bool:
         """Whether to delay the open batch briefly for the clients just answered. Never true for a single voter."""
@@ -391,7 +411,7 @@ class Shard:
             if not batch.writes:
                 outcomes.append(self._execute(batch, entry.EntryHeader(self.applied.time_ms, 0)))
                 continue
-            if batch.speculative and (self._in_flight or self.is_speculation_paused):
+            if batch.speculative and (len(self._in_flight) > self._steps_in_flight or self.is_speculation_paused):
                 self._closed.appendleft(batch)
                 break
             self._time_ms = max(self._time_ms, now_ms)
@@ -475,12 +495,16 @@ class Shard:
                 if header.time_ms < time_ms:
                     header = header._replace(time_ms=time_ms)
                 time_ms = header.time_ms
+                if committed.data.startswith(TIMED_COMMIT, entry.HEADER_BYTES):
+                    header = execution_header(committed.data, header)
                 if self._in_flight and self._in_flight[0].index == committed.index:
                     outcomes.append(self._execute(self._in_flight[0], header))
-                    self._in_flight.popleft()
+                    self._pop_in_flight()
                 else:
                     self.logged_bytes_since_flush += len(committed.data)
                     self.executor.apply_logged(header, list(entry.runs(committed.data)))
+                if header.time_ms < time_ms:
+                    self.read_clock.set_state(time_ms)
                 self._time_ms = max(self._time_ms, time_ms)
                 keyspace = self.executor.keyspace
                 has_grown, self.executor.has_grown = self.executor.has_grown, False
@@ -525,7 +549,7 @@ class Shard:
         """Time out the batches proposed in `term` or earlier, with an unknown outcome."""
         outcomes: list[Outcome] = []
         while self._in_flight and (self._in_flight[0].term or 0) <= term:
-            outcomes.append(_refused(self._in_flight.popleft(), UNKNOWN_OUTCOME))
+            outcomes.append(_refused(self._pop_in_flight(), UNKNOWN_OUTCOME))
         return outcomes
 
     def abandon_in_flight(self) -> list[Outcome]:
@@ -542,6 +566,12 @@ class Shard:
                 placeholder.is_exclusive = placeholder.is_abandoned = True
                 outcomes.append(_refused(batch, UNKNOWN_OUTCOME))
         return outcomes
+
+    def _pop_in_flight(self) -> Batch:
+        batch = self._in_flight.popleft()
+        if batch.is_exclusive and not batch.is_abandoned:
+            self._steps_in_flight -= 1
+        return batch
 
     def _close_batch(self) -> None:
         self._closed.append(self.batch)
@@ -573,7 +603,7 @@ class Shard:
                 outcomes.append(_refused(batch, UNKNOWN_OUTCOME))
             else:
                 break
-            self._in_flight.popleft()
+            self._pop_in_flight()
         return outcomes
 
     # The image.

@@ -123,7 +123,7 @@ INTERNAL = (
     "generations", "usage", "prepare", "commit", "abort", "store", "wait-add", "wait-remove", "wait-retry",
     "pin-script",
     "clear-library",
-    "reap-from",
+    "reap-from", "reap-unlocked",
 )  # fmt: skip
 INTERNAL_READS = (
     "wait-skips", "has-script", "get-script", "get-functions", "get-receipt", "fetch", "locate", "evaluate", "draw",

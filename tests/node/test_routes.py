@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 import pytest
 
 from oracle.routes import (
@@ -15,6 +17,7 @@ from oracle.routes import (
 )
 from redraft.commands import tally
 from redraft.commands.all import TABLE
+from redraft.levels import NEWEST
 from redraft.node.transactions.shadow_keys import UNKNOWN, ShadowKeys
 
 
@@ -91,4 +94,4 @@ def test_a_script_keeps_a_bounded_number_of_keymiss_events(monkeypatch):
 
 @pytest.mark.parametrize("call", lines("SORT_RO a GET w*", "MOVE a 1", "COPY a a DB 1"))
 def test_shadow_keys_predict_nothing_for_a_call_that_uses_other_keys(call):
-    assert ShadowKeys(TABLE, {(0, b"a"): b""}, 0, 0).call(0, [*call]) is UNKNOWN
+    assert ShadowKeys(TABLE, SimpleNamespace(records={(0, b"a"): b""}), 0, 0, NEWEST).call(0, [*call]) is UNKNOWN

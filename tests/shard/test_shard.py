@@ -377,8 +377,9 @@ def test_an_entry_abandoned_at_shutdown_stays_in_flight_until_it_is_applied(foll
 
 def test_shutdown_does_not_abandon_the_entry_of_a_lock_holder(follower: Follower) -> None:
     """The participant would vote against a transaction whose PREPARE can still commit."""
-    follower.shard.is_locked = True
-    follower.shard.propose_exclusive(batch := Batch())
+    batch = Batch()
+    batch.data = batch.encode(1, 0)
+    follower.shard.propose_exclusive(batch)
     assert follower.shard.abandon_in_flight() == []
     assert not batch.applied
 

@@ -1,12 +1,12 @@
 """Checks the commit protocol against the shards' logs and votes, independently of their ledgers.
 
-* A shard logs nothing between the grant of a lock and its holder's entry.
+* A shard logs nothing between the grant of a lock on all its keys and its holder's entry.
 * No replica answers a GET of a key that its prepared transaction writes, unless stale reads are allowed.
-* The next entry with commands after a PREPARE is the prepared entry or an ABORT.
+* Between a PREPARE and its outcome, which is the prepared entry or an ABORT, no entry uses its keys.
 * A transaction commits only if all its shards have prepared, and aborts only if they never do.
 * A shard prepares in the term of its lock, votes for a transaction only after accepting it, and never accepts one that
   it has voted against.
-* All entries of a transaction have its timestamp, which is not behind any of its shards.
+* A transaction executes at one time in all shards, and no COMMIT is stamped before one of its PREPAREs.
 * In the end nothing is locked or prepared, and the ledgers count exactly the logged commits.
 """
 
@@ -15,9 +15,12 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from typing import TYPE_CHECKING
 
+from redraft.commands.lock_keys import keys_of
+from redraft.commands.table import TABLE
 from redraft.ids import GroupId
+from redraft.keyspace.key_set import KeySet
 from redraft.keyspace.transactions import Prepared, TransactionHeader, decode_header
-from redraft.node.transport.transaction_messages import Granted, Submit, TransactionMessage, Vote
+from redraft.node.transport.transaction_messages import Granted, Lock, Submit, TransactionMessage, Vote
 from redraft.raft.messages import Entry, EntryKind
 from redraft.shard import entry as entries
 
@@ -34,13 +37,20 @@ def step_of(data: bytes) -> list[bytes]:
     return []
 
 
+def used_keys(step: list[bytes], data: bytes) -> KeySet:
+    """The keys that an entry writes or locks."""
+    if step[:1] == [b"PREPARE"]:
+        return Prepared(decode_header(step[1]), *step[2:]).locked_keys()
+    return keys_of([(TABLE.lookup_logged(argv), argv, database) for database, argv in entries.commands(data)])
+
+
 def is_resolved(node: Node) -> bool:
     """Whether a node has no lock, prepared transaction or unfinished operation."""
     service = node.transactions
     return (
-        not (service.coordinator.attempt or service.coordinator.queue)
-        and not any(each.lock.requests for each in service.participants)
-        and not any(each.shard.is_locked or each.shard.keyspace.ledger.prepared for each in node.shards)
+        not (service.coordinator.attempts or service.coordinator.queue)
+        and all(each.is_idle for each in service.participants)
+        and not any(each.shard.is_locked or each.shard.keyspace.ledger.all_prepared() for each in node.shards)
     )
 
 
@@ -56,7 +66,8 @@ class TransactionInvariants:
     def __init__(self) -> None:
         self._applied: dict[GroupId, int] = defaultdict(int)
         self._time_ms: dict[GroupId, int] = defaultdict(int)
-        self._prepared: dict[GroupId, Prepared] = {}
+        self._prepared: dict[GroupId, dict[int, Prepared]] = defaultdict(dict)
+        self._prepared_ms: dict[int, int] = defaultdict(int)
         self._granted_at: dict[int, int] = {}
         """The log index of each lock, by ticket."""
         self._tickets: dict[tuple[int, GroupId], int] = {}
@@ -70,7 +81,9 @@ class TransactionInvariants:
         """Check a message to another node."""
         if isinstance(message, Vote):
             self._on_vote(message)
-        elif isinstance(message, Granted):
+        elif isinstance(message, Lock) and (message.keys is None or message.keys.is_whole):
+            self._granted_at[message.ticket] = 0
+        elif isinstance(message, Granted) and message.ticket in self._granted_at:
             self._granted_at[message.ticket] = message.index
         elif isinstance(message, Submit):
             self._tickets[message.header.id, message.group] = message.ticket
@@ -87,24 +100,26 @@ class TransactionInvariants:
             return
         previous, self._applied[group] = self._applied[group], entry.index
         time_ms = self._time_ms[group] = max(self._time_ms[group], entries.header(entry.data).time_ms)
-        step, prepared = step_of(entry.data), self._prepared.pop(group, None)
+        step = step_of(entry.data)
+        prepared = self._take_resolved(group, step, entry.data)
+        for other in self._prepared[group].values():
+            is_apart = other.keys and not used_keys(step, entry.data).conflicts(other.locked_keys())
+            assert is_apart, f"shard {group} logs entry {entry.index} between a PREPARE and its outcome"
         if prepared is not None:
             header = prepared.header
-            is_outcome = step == [b"ABORT"] or entry.data == prepared.entry
-            assert is_outcome, f"shard {group} logs entry {entry.index} between a PREPARE and its outcome"
         elif not step:
             return
         else:
-            assert step != [b"ABORT"], f"shard {group} aborts without a prepared transaction"
-            header = decode_header(step[1])
+            assert step[0] != b"ABORT", f"shard {group} aborts without a prepared transaction"
+            header = decode_header(step[1 if step[0] == b"PREPARE" else -1])
             assert step[0] == b"PREPARE" or len(header.terms) == 1, f"shard {group} commits without a PREPARE"
             locked_at = self._granted_at.get(self._tickets.get((header.id, group), 0), previous)
             assert previous <= locked_at, f"shard {group} logs entry {previous} although it was locked at {locked_at}"
             self._accept(group, entry, header)
-        assert time_ms == header.time_ms, f"shard {group} is {time_ms - header.time_ms} ms off its transaction's time"
+        self._check_time(group, step, header, time_ms)
         is_unanimous = self._accepted[header.id] == set(header.terms)
         if step[0] == b"PREPARE":
-            self._prepared[group] = Prepared(header, step[2])
+            self._prepared[group][header.id] = Prepared(header, *step[2:])
         elif step[0] == b"ABORT":
             self.aborted.add(header.id)
         else:
@@ -112,6 +127,22 @@ class TransactionInvariants:
             self.committed.add(header.id)
             self._shared[group].update(list(header.terms))
         assert not (is_unanimous and header.id in self.aborted), f"all shards prepared, but one aborts: {header}"
+
+    def _take_resolved(self, group: GroupId, step: list[bytes], data: bytes) -> Prepared | None:
+        for number, each in self._prepared[group].items():
+            is_commit = entries.with_time(each.entry, entries.header(data).time_ms) == data
+            if is_commit or step in ([b"ABORT"], [b"ABORT", b"%d" % number]):
+                return self._prepared[group].pop(number)
+        return None
+
+    def _check_time(self, group: GroupId, step: list[bytes], header: TransactionHeader, time_ms: int) -> None:
+        if header.marks and step[0] == b"PREPARE":
+            self._prepared_ms[header.id] = max(self._prepared_ms[header.id], time_ms)
+        if header.marks and step[0] != b"COMMIT":
+            return
+        assert time_ms >= self._prepared_ms[header.id], f"shard {group} stamps a COMMIT before a PREPARE"
+        off_ms = (int.from_bytes(step[1]) if header.marks else time_ms) - header.time_ms
+        assert not off_ms, f"shard {group} is {off_ms} ms off its transaction's time"
 
     def _accept(self, group: GroupId, entry: Entry, header: TransactionHeader) -> None:
         assert entry.term == header.terms[group], f"shard {group} uses the lock of an earlier term: {header}"

@@ -255,15 +255,16 @@ class WatchedShard(Shard):
             cluster.on_commit_step(step[0].decode(), self._machine, None)
         super().propose_exclusive(batch)
 
-    def read_exclusive(self, batch: Batch) -> None:
+    def read_exclusive(self, batch: Batch, time_ms: int) -> None:
         """Execute a lock holder's reads, which need a lease unless a quorum has confirmed the leadership for them."""
         shard_ctx = self._machine.shard_ctx(self.group)
-        lock = self._machine.node.transactions.participants[shard_ctx.shard_index].lock
+        branches = self._machine.node.transactions.participants[shard_ctx.shard_index].branches
         if not any(
-            each.batch is batch and 0 < each.arrival <= shard_ctx.reads.confirmed_as_of for each in lock.holders
+            each.batch is batch and 0 < each.arrival <= shard_ctx.reads.confirmed_as_of
+            for each in branches.by_ticket.values()
         ):
             self._machine.cluster.invariants.read(self._machine, self.group)
-        super().read_exclusive(batch)
+        super().read_exclusive(batch, time_ms)
 
     def begin_flush(self, writer: Any) -> Any:
         """Start a flush. If it writes imported keys, have the image checked: few such images are ever loaded."""
@@ -291,8 +292,8 @@ class WatchedShard(Shard):
         has_asked = shard_ctx.forwarder.by_majority or shard_ctx.reads.by_index
         if self.raft.leader is not None and not has_asked:
             self._machine.cluster.invariants.read(self._machine, self.group)
-        prepared = self.keyspace.ledger.prepared
-        if prepared is not None and command.name == "get" and not self.read_clock.is_stale:
-            check_gets(prepared, argvs)
+        if command.name == "get" and not self.read_clock.is_stale:
+            for prepared in self.keyspace.ledger.all_prepared():
+                check_gets(prepared, argvs)
         self._machine.works()
         return super().read(recipients, command, argvs, database)

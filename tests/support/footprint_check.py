@@ -22,6 +22,7 @@ EXEMPT = frozenset(
     {
         "redraft|reap",
         "redraft|reap-from",
+        "redraft|reap-unlocked",
         "redraft|receive",
         "redraft|generations",  # acts only on an empty shard
         "redraft|bring",

@@ -165,19 +165,20 @@ class _Dump:
 
     def _show_point(self, group: GroupId, form: int, point: FlushPoint) -> None:
         applied, keyspace = point.applied, point.keyspace
-        prepared = str(keyspace.ledger.prepared.header.id) if keyspace.ledger.prepared else None
+        prepared = [str(each.header.id) for each in keyspace.ledger.all_prepared()]
         if self._options.json:
             print_json(
                 record="image", group=group, format=form,
                 applied={"index": applied.index, "term": applied.term, "time_ms": applied.time_ms},
                 members=json_members(applied.conf), databases=keyspace.limit,
-                waiting=len(keyspace.waiters), prepared_transaction=prepared,
+                waiting=len(keyspace.waiters), prepared_transaction=next(iter(prepared), None),
+                prepared_transactions=prepared,
             )  # fmt: skip
             return
         print(f"group {group}: as of entry {applied.index} of term {applied.term}, {format_time(applied.time_ms)}")
         print(f"  format {form}; {members(applied.conf)}; {keyspace.limit} databases")
-        if prepared:
-            print(f"  cross-shard transaction {prepared} is prepared; the keys below do not include its writes")
+        for number in prepared:
+            print(f"  cross-shard transaction {number} is prepared; the keys below do not include its writes")
         for waiter in keyspace.waiters:
             print(f"  waiting in database {waiter.database}: {' '.join(map(quoted, waiter.argv))}")
 

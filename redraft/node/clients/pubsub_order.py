@@ -11,6 +11,9 @@ For example, a client of node 2 runs a script that publishes message 7 on node 1
 receives message 7 no later than the script's reply, so its own message depends on (1, 7), and node 3 holds it until 7
 arrives.
 
+A cross-shard transaction's messages count as proxied. They also depend on the recent messages that its shards' leaders
+know, and are sent before its locks are released, so conflicting transactions publish in commit order.
+
 Messages can be lost, so none waits for a disconnected node or longer than `HOLD_NS`. Messages from older versions are
 unnumbered and are never waited for.
 
@@ -20,7 +23,8 @@ Invariant (`check`): no hold queue is empty, and a timer is running while any ex
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 
 from redraft.ids import NodeId
 from redraft.node.base.state import NodeState, ShardState
@@ -57,11 +61,33 @@ class MessageOrder:
         self._held: dict[NodeId, deque[tuple[Published, int]]] = {}
         """Held messages and their deadlines, by origin (including this node)."""
         self._timer_runs = False
+        self._last: dict[NodeId, tuple[int, int]] = {}
+        """The number and arrival time of each peer's last message."""
+        self._is_following = False
+
+    def recent(self) -> list[tuple[NodeId, int]]:
+        """The last message of each peer, unless it has arrived everywhere by now, or never will."""
+        since_ns = self._node.clock.monotonic_ns() - HOLD_NS
+        return [(node, number) for node, (number, arrival_ns) in self._last.items() if arrival_ns >= since_ns]
+
+    @contextmanager
+    def following(self, messages: list[tuple[NodeId, int]]) -> Iterator[None]:
+        """Make the messages of this block follow the `recent` ones of other nodes. Those nodes' own messages have
+        arrived before their reports."""
+        for node, number in messages:
+            if node != self._node.id and number > self._dependencies.get(node, (0, 0))[0]:
+                self._dependencies[node] = number, self._node.clock.monotonic_ns()
+        self._is_following = True
+        try:
+            yield
+        finally:
+            self._is_following = False
 
     def stamp(self, channel: bytes, message: bytes, *, sharded: bool, is_proxied: bool) -> Published:
         """Build an outgoing message with its sequence number and dependencies."""
         # Start at the time in microseconds, so that numbers keep increasing across restarts.
         self._number = (self._number or self._node.clock.now_us()) + 1
+        is_proxied = is_proxied or self._is_following
         dependencies = self._dependencies if is_proxied else self._proxied_dependencies
         follows: tuple[tuple[NodeId, int], ...] = ()
         if dependencies:
@@ -73,12 +99,12 @@ class MessageOrder:
 
     def hold_own(self, published: Published) -> bool:
         """Hold a message of this node if it must follow one that is held. Returns whether it was held."""
-        return bool(self._held) and self._hold_if_early(self._node.id, published)
+        return bool(self._held or published.follows) and self._hold_if_early(self._node.id, published)
 
     def on_published(self, sender: NodeId, published: Published) -> None:
         """Deliver a peer's message, or hold it until its dependencies are delivered."""
         self._received[sender] = published.number
-        self._dependencies[sender] = published.number, self._node.clock.monotonic_ns()
+        self._last[sender] = self._dependencies[sender] = published.number, self._node.clock.monotonic_ns()
         if published.is_proxied:
             self._proxied_dependencies[sender] = self._dependencies[sender]
         if not self._hold_if_early(sender, published):

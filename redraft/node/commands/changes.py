@@ -27,7 +27,7 @@ from redraft.raft.errors import CompactedError
 from redraft.raft.member import RaftNode
 from redraft.raft.messages import Entry, EntryKind
 from redraft.shard import entry as entries
-from redraft.shard.transaction_entries import is_abort, is_prepare, readable
+from redraft.shard.transaction_entries import execution_header, is_abort, is_prepare, readable
 
 _FLAGS = "noscript no_multi admin"
 MAX_BYTES = 1 << 20
@@ -68,7 +68,7 @@ def _format_changes(found: list[Entry], count: int) -> list[Any]:
         if _is_change(entry):
             logged = entries.commands(entry.data)
             commands = [[each.database, *as_client_command(readable(each.argv))] for each in logged]
-            reply.append([entry.index, entries.header(entry.data).time_ms, commands])
+            reply.append([entry.index, execution_header(entry.data, entries.header(entry.data)).time_ms, commands])
             if len(reply) == count:
                 break
     return reply

@@ -291,7 +291,7 @@ def _persistence(node: Node) -> Lines:
 def _stats(node: Node) -> Lines:
     counts = node.stats.counters
     hits, misses = node.stats.recorder.hits_and_misses()
-    cycles = filter(None, map(node.table.find, (b"redraft|reap", b"redraft|reap-from")))
+    cycles = filter(None, map(node.table.find, (b"redraft|reap", b"redraft|reap-from", b"redraft|reap-unlocked")))
     # The shards exceed the node's limit together, so their times overlap.
     total_exceeded_ms, current_exceeded_ms = node.memory.eviction.exceeded_ms()
     return {

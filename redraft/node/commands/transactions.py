@@ -40,6 +40,9 @@ def exec_(context: SessionContext, argv: list[bytes]) -> Any:
     node, session = context.node, context.session
 
     def wake() -> None:
+        if not session.closed and context.shard_ctx.access.gate.delays(session, argv):
+            node.registry.timers.at(node.clock.monotonic_ns() + node.settings.heartbeat_interval * 1_000_000, wake)
+            return
         node.registry.unblock(session, NO_REPLY)
         session.reply(context.shard_ctx.exec.execute(session, context.shard_ctx.leadership.permit()))
 

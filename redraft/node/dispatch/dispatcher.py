@@ -26,6 +26,7 @@ from operator import itemgetter
 from redraft.commands import errors
 from redraft.commands.command import Command, Kind
 from redraft.commands.traits import EXECUTES_QUEUE, NOT_QUEUED, SELECTS, STATELESS
+from redraft.error_codes import NO_LEADER
 from redraft.errors import CommandError
 from redraft.node.admission.access_control import AccessDeniedError
 from redraft.node.admission.checks import Admission
@@ -46,6 +47,7 @@ from redraft.node.dispatch.transaction_plan import REQUEUED_EXEC, Queued, databa
 from redraft.node.replica.access.blocking import Blocking
 from redraft.node.replica.access.shard_access import ShardAccess
 from redraft.node.replica.access.watches import Watches
+from redraft.node.replica.locks.gate import UNSHARE, Refusal
 from redraft.node.replica.memory.memory_quota import MemoryQuota
 from redraft.node.replica.memory.write_quota import Verdict, WriteQuota
 from redraft.node.scripts.busy_script import BusyScript
@@ -112,6 +114,9 @@ class Dispatcher:
         self._state = state
         self._shard = state.shard
         self._access = access
+        self._locks = access.locks
+        self._unlocked: list[list[bytes]] | None = None
+        """The commands that have just passed the lock gate."""
         self._cold_databases = state.shard.keyspace.cache.cold_databases
         self._admit_run = admission.admit_run
         self._admit_in_multi = admission.admit_in_multi
@@ -151,6 +156,8 @@ class Dispatcher:
             return
         if permit.as_of < session.arrival:
             raise StalePermitError(permit, session.arrival)
+        if self._locks.is_active and commands and self._awaits_locks(session, commands, permit):
+            return
         if self._cold_databases and commands and self._awaits_values(session, commands, permit):
             return
         command = self._admit_run(session, commands)
@@ -199,6 +206,24 @@ class Dispatcher:
             packed = pack_all(commands)
         self._access.write(session, command, commands, packed)
 
+    def _awaits_locks(self, session: Session, commands: list[list[bytes]], permit: ReadPermit) -> bool:
+        """Whether some commands must wait for locks. If so, the ones before them have been dispatched."""
+        if commands is self._unlocked or (count := self._access.gate.admit(session, commands)) == len(commands):
+            return False
+        if count is Refusal.SHARED:
+            session.out.append(UNSHARE * len(commands))
+        elif count is Refusal.OVERDUE:
+            error = CommandError(NO_LEADER)
+            self._statistics.errors.count(error.text)
+            session.backlog.extend(commands[1:])
+            self.refuse(session, commands[0], error)
+            self._registry.unblock(session, error)
+        elif count:
+            self._route_prefix(session, commands[:count], commands[count:], permit)
+        else:
+            session.backlog.extend(commands)
+        return True
+
     def _awaits_values(self, session: Session, commands: list[list[bytes]], permit: ReadPermit) -> bool:
         """Whether some commands must wait for cold values. If so, the ones before them have been dispatched."""
         count = self._access.prefetch.admit(session, commands)
@@ -208,16 +233,24 @@ class Dispatcher:
             session.backlog.extend(commands)
             return True
         session.prefetched = commands[0], count
-        self.route(session, commands[:count], None, permit)
-        if session.is_blocked():
-            session.backlog.extend(commands[count:])
-        elif not (session.closed or session.close_after_reply):
-            self._scheduler.preempt(session, commands[count:])
+        self._route_prefix(session, commands[:count], commands[count:], permit)
         return True
 
+    def _route_prefix(
+        self, session: Session, prefix: list[list[bytes]], rest: list[list[bytes]], permit: ReadPermit
+    ) -> None:
+        """Dispatch commands that have passed the lock gate, and leave the rest for later."""
+        self._unlocked = prefix
+        self.route(session, prefix, None, permit)
+        self._unlocked = None
+        if session.is_blocked():
+            session.backlog.extend(rest)
+        elif not (session.closed or session.close_after_reply):
+            self._scheduler.preempt(session, rest)
+
     def may_defer(self) -> bool:
-        """Whether a command may have to wait before it starts, for CLIENT PAUSE or for cold values."""
-        return self._pause.defers_writes or self._access.prefetch.is_active
+        """Whether a command may have to wait before it starts: for CLIENT PAUSE, locks or cold values."""
+        return self._pause.defers_writes or self._locks.is_active or self._access.prefetch.is_active
 
     def _route_each(
         self, session: Session, run: Command | None, commands: list[list[bytes]], permit: ReadPermit, start: int = 0
@@ -411,7 +444,7 @@ class Dispatcher:
             self._read_batcher.execute()  # a script may take long
             self._busy.caller = session.id  # other clients' commands may just have been dispatched
             self._recorder.feed_monitors(session, command, argv)  # before the commands that the script calls
-            if command.kind is READ and self._scripts.handover.serves(session):
+            if command.kind is READ and self._scripts.handover.is_enabled:
                 session.reply(self._scripts.handover.read(session, command, argv))
             else:
                 (self._write if command.kind is Kind.DATA_WRITE else self._read)(session, command, argv)
@@ -457,6 +490,8 @@ class Dispatcher:
         EXEC discards the transaction and returns EXECABORT, even outside MULTI, as in Redis."""
         if isinstance(error, AccessDeniedError):
             error.record()
+        if self._resolver.write_order.starts_refusal(session, argv, error):
+            self._registry.refuse_queued_writes(session)
         command = self._node.table.maybe_called(argv)
         if command is not None and not command.accepts(len(argv)) and not command.internal:
             self._node.table.reject(command)

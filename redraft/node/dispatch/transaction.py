@@ -150,7 +150,7 @@ class Transactions:
                 grows = grows or command.growth is not None
                 steps.append(TransactionStep(command, argv, session.database))
                 if command.is_scripting and not command.is_speculative:
-                    may_leave_shard = self._scripts.handover.serves(session)
+                    may_leave_shard = self._scripts.handover.is_enabled
             else:
                 answer = partial(self.step_reply, session, command, argv)
                 if IN_PLACE not in command.traits:

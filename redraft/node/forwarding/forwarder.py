@@ -58,6 +58,7 @@ from redraft.node.forwarding.write_batcher import WriteBatcher
 from redraft.node.replica.access.blocking import FOLLOW_MS, TOKEN_BITS, BlockedCall, Blocking
 from redraft.node.replica.access.watches import Watches
 from redraft.node.replica.leadership import Leadership
+from redraft.node.replica.locks.gate import UNSHARE
 from redraft.node.replica.memory.memory_quota import MemoryQuota
 from redraft.node.scripts.busy_script import is_kill
 from redraft.node.stats.recorder import StatsRecorder
@@ -383,9 +384,16 @@ class Forwarder:
                 session.written.get(group, 0), request.token, term if request.token or request.watches else 0,
                 group, request.began_ms, epoch, request.is_internal, gets_redirects(session, self._node.settings),
                 session.user, permissions, session.reports_reads, self._node.table.log_level,
-                is_no_touch=NO_TOUCH_FLAG in session.flags,
+                is_no_touch=NO_TOUCH_FLAG in session.flags, is_shared=self._is_shared(request),
             ),
         )  # fmt: skip
+
+    def _is_shared(self, request: ForwardedRequest) -> bool:
+        """Whether a request has all remaining calls of a batch of several clients."""
+        if len(request.client_writes) > 1:
+            return True
+        session = request.client_writes[0][0] if request.client_writes else request.session
+        return session.id in self._registry.batched_calls and not session.backlog
 
     def _execute_locally(self, request: ForwardedRequest, permit: ReadPermit) -> None:
         """Execute a request locally. The session's backlog arrived later and needs a newer read permit."""
@@ -510,7 +518,11 @@ class Forwarder:
         if request.split is not None:
             self._finish_transaction(request, request.split, data)
             return
-        if not request.is_internal:
+        if data.startswith(UNSHARE) and self._is_shared(request):
+            if request.client_writes:
+                self._on_refused(request)
+                return
+        elif not request.is_internal:
             called = request.called or list(map(self._node.table.lookup_forwarded, request.commands))
             self._recorder.record_forwarded(called, data, 0, request.to)
         self._finish(request, data)
@@ -529,6 +541,8 @@ class Forwarder:
 
     def _finish(self, request: ForwardedRequest, data: bytes) -> None:
         session = request.session
+        for writer in self._resolver.write_order.failed_writers(request, data):
+            self._registry.refuse_queued_writes(writer)
         if request.client_writes:
             self._write_batcher.answer(request, data)
             self._end(request)

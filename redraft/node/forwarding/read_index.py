@@ -207,6 +207,7 @@ class ReadIndexReads:
 
     def _execute(self, reads: list[PendingReads], time_ms: int, permit: ReadPermit) -> None:
         self._shard.read_clock.set_clock(self._state.state_ms if self._state.holds_lease else time_ms)
+        self._shard.read_clock.may_be_locked = len(self._node.shards) > 1 and self._shard.raft.leader is None
         if self._node.fast_path:
             reads = self._read_batcher.execute_batched(reads, permit)
         if not self._state.holds_lease:
@@ -218,6 +219,7 @@ class ReadIndexReads:
                 else:
                     present.append(reading)
             reads = present
+        self._shard.read_clock.may_be_locked = False
         self.execute_individually(reads, permit)
 
     def execute_individually(self, reads: list[PendingReads], permit: ReadPermit | None) -> None:
@@ -356,7 +358,7 @@ class ReadIndexReads:
 
     def _answer(self, sender: NodeId, number: int, index: Index) -> None:
         shard = self._shard
-        shard.raft.broadcast_commit()  # the follower needs the commit index before it can read
+        shard.raft.send_commit(sender)  # the follower needs the commit index before it can read
         shard.read_clock.set_clock(self._clocks.now_ms())
         answer = ReadIndex(number, index, shard.read_clock.clock_ms, group=shard.group)
         self._peers.send_read_index(sender, answer)

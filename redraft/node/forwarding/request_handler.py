@@ -57,7 +57,7 @@ def _commands_of(request: Request, parser: RequestParser) -> tuple[list[list[byt
 
 
 def _is_paused(proxy: Session) -> bool:
-    return proxy.blocked is not None and proxy.blocked.kind in ("pause", "disk")
+    return proxy.blocked is not None and proxy.blocked.kind in ("pause", "disk", "lock")
 
 
 class RequestHandler:

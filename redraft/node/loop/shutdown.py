@@ -73,7 +73,7 @@ class GracefulShutdown:
             self.on_last_input()
         pending = [session for session in self._registry.clients.values() if session.has_pending_replies()]
         has_pending_proxies = any(proxy.segments for proxy in self._registry.proxies)
-        is_locked = any(shard_ctx.shard.is_locked for shard_ctx in self._shards)
+        is_locked = any(shard_ctx.locks.holders for shard_ctx in self._shards)
         if (pending or has_pending_proxies or is_locked) and now_ns < self._drain_deadline_ns:
             return False
         for session in pending:

@@ -124,9 +124,9 @@ class MigrationManager:
         if source.shard.closed or is_sealed(source, number):
             return False
         return node.is_write_stalled or any(
-            (prepared := each.shard.keyspace.ledger.prepared) is not None
-            and each.clocks.now_ms() - prepared.header.time_ms >= STALLED_TICKS * node.settings.heartbeat_interval
+            each.clocks.now_ms() - prepared.header.time_ms >= STALLED_TICKS * node.settings.heartbeat_interval
             for each in (source, destination)
+            for prepared in each.shard.keyspace.ledger.all_prepared()
         )
 
     def tick(self) -> None:

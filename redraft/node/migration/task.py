@@ -25,7 +25,7 @@ Cancellation works the same way. The destination's log alone decides the outcome
 Only the leader that has tracked changes since the attempt began knows what remains to be copied. So it must propose the
 source's commands itself, in its own term, or abandon the attempt; they are never forwarded to a later leader.
 
-All steps are ordinary log entries, so they wait for a cross-shard transaction that has locked or prepared their shard.
+The seal waits for the source's cross-shard transactions. Other steps wait only for a lock on their whole shard.
 Its writes therefore precede the seal and are copied as changes. After the seal, no transaction can use the source until
 the slots have an owner. A flush or swap of a source database restarts the attempt.
 
@@ -48,6 +48,7 @@ from redraft.keyspace.bulk import CONTINUATION_SUFFIX, IDEMPOTENCY_DB, Bulk, Por
 from redraft.keyspace.cold.marker import Cold
 from redraft.keyspace.cold.store import ColdKey, ColdReadError
 from redraft.keyspace.database import Database
+from redraft.keyspace.key_set import whole_shard
 from redraft.keyspace.usage import KeyspaceUsage
 from redraft.levels import TRANSACTIONS, USAGE_HISTORY
 from redraft.node.base.slot_map import SlotMap, shard_index_of
@@ -57,6 +58,7 @@ from redraft.node.migration.payload_elision import PayloadElision
 from redraft.node.migration.throttle import MAX_URGENCY, MigrationThrottle
 from redraft.node.migration.usage_transfer import UsageTransfer
 from redraft.node.peers.metadata_proposals import MetadataProposals
+from redraft.node.replica.locks.table import Turn
 from redraft.node.shards.context import ShardContext
 from redraft.node.shards.services import NodeServices
 from redraft.resp.encoder import encode
@@ -287,6 +289,7 @@ class MigrationTask:
 
     def _seal(self) -> Steps:
         """Freeze the slots in memory and log the seal, which keeps them frozen from then on."""
+        yield from self._await_transactions()
         self._shard_ctx.shard.closed |= self._slots
         self._node.slots_changed.emit()
         self._shard_ctx.blocking.end_straddling(self._slots)
@@ -298,6 +301,17 @@ class MigrationTask:
             self._shard_ctx.shard.closed -= self._slots
             self._node.slots_changed.emit()
         expect(answer)
+
+    def _await_transactions(self) -> Steps:
+        """Wait until the shard has no locks. It grants none while slots are closed."""
+        locks = self._shard_ctx.locks
+        while locks.held():
+            wait = Wait()
+            locks.enqueue(turn := Turn(whole_shard(), wait.end))
+            try:
+                yield wait
+            finally:
+                locks.remove(turn)
 
     def _decline(self, attempt: int) -> InternalCommand:
         return self._for_destination(

@@ -31,6 +31,7 @@ from collections.abc import Collection
 from contextlib import suppress
 
 from redraft.ids import NO_NODE, NodeId, Term
+from redraft.keyspace.key_set import whole_shard
 from redraft.node.base.events import Event
 from redraft.node.base.read_permit import ALWAYS, PermitKind, ReadPermit
 from redraft.node.base.state import NodeState, ShardState
@@ -38,6 +39,7 @@ from redraft.node.base.timers import Timer
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.peers.clock_offsets import ClockOffsets
 from redraft.node.replica.leader_history import LeaderHistory
+from redraft.node.replica.locks.table import LockTable
 from redraft.node.replica.shard_clock import ShardClock
 from redraft.node.transport.outbox import Outbox
 from redraft.raft.errors import RaftError
@@ -74,6 +76,7 @@ class Leadership:
         self,
         node: NodeState[ShardState],
         state: ShardState,
+        locks: LockTable,
         clocks: ShardClock,
         registry: SessionRegistry,
         peers: Outbox,
@@ -82,6 +85,7 @@ class Leadership:
         self._node = node
         self._state = state
         self._shard = state.shard
+        self._locks = locks
         self._clocks = clocks
         self._registry = registry
         self._peers = peers
@@ -178,7 +182,7 @@ class Leadership:
         raft = self._shard.raft
         raft.defer_commit_broadcast()
         self._commit_timer.cancel()
-        hold_ns = LOCKED_HOLD_NS if self._shard.is_locked else HOLD_NS
+        hold_ns = LOCKED_HOLD_NS if self._locks.holders else HOLD_NS
         self._commit_timer = self._registry.timers.at(self._node.clock.monotonic_ns() + hold_ns, self._send_commit)
 
     def _send_commit(self) -> None:
@@ -211,7 +215,7 @@ class Leadership:
 
     def _delays_transfer(self) -> bool:
         """Whether a transfer would lose the replies of batched scripts or of a cross-shard transaction."""
-        return self._shard.has_pending_speculation() or self._shard.is_locked
+        return self._shard.has_pending_speculation() or bool(self._locks.holders)
 
     def is_pinned(self) -> bool:
         """Whether this node leads by an operator's choice (`node.placement.leader_transfer`)."""
@@ -311,12 +315,15 @@ class Leadership:
 
     def replicate_thresholds(self) -> None:
         """If this node leads, replicate the sizes at which collections change their encoding."""
-        node = self._node
-        if self._leader_and_term[0] == node.id:
-            command = node.table.find(b"redraft|thresholds")
-            assert command is not None
-            argv = [b"REDRAFT", b"THRESHOLDS", *(b"%d" % limit for limit in self._thresholds())]
-            self._shard.add_write(None, command, argv, 0)
+        if self._leader_and_term[0] == self._node.id:
+            self._log_setting(b"THRESHOLDS", *self._thresholds())
+
+    def _log_setting(self, name: bytes, *values: int) -> None:
+        """Log a setting that affects commands on any key. A new leader must first know which keys are locked."""
+        if self._shard.has_applied_earlier_terms():
+            self._locks.log([b"REDRAFT", name, *(b"%d" % each for each in values)], 0, whole_shard())
+        else:
+            self._must_recheck_settings = True
 
     def _thresholds(self) -> list[int]:
         return [getattr(self._node.settings, name) for name in fields_at(self._node.config.metadata.level)]
@@ -325,9 +332,7 @@ class Leadership:
         """Replicate this leader's `databases` setting if it differs from the keyspace's."""
         node = self._node
         if node.settings.databases != self._shard.keyspace.limit:
-            command = node.table.find(b"redraft|databases")
-            assert command is not None
-            self._shard.add_write(None, command, [b"REDRAFT", b"DATABASES", b"%d" % node.settings.databases], 0)
+            self._log_setting(b"DATABASES", node.settings.databases)
 
     def check_wall_clock(self) -> None:
         """Transfer leadership, with backoff, while this node's wall clock disagrees with the majority's."""

@@ -79,13 +79,6 @@ class CrossShardRequests:
             )
         return is_expected and not session.is_internal and self.serves(session)
 
-    def _predict_shards(self, units: list[Unit]) -> list[Unit]:
-        for unit in units:
-            for command, argv, _, _ in unit.steps:
-                if command.is_unbatched and (shards := self._service.scripts.expected_shards(command, argv)):
-                    unit.expected_shards = [*unit.expected_shards, *shards]
-        return units
-
     # Pipelines.
 
     def submit_pipeline(
@@ -192,7 +185,7 @@ class CrossShardRequests:
     def _submit_units(
         self, session: Session, respond: Respond, units: list[Unit], watchers: Sequence[Session] = ()
     ) -> None:
-        operation = Pipeline(session, respond, self._node.stats.recorder, self._predict_shards(units), watchers)
+        operation = Pipeline(session, respond, self._node.stats.recorder, units, watchers)
         operation.check_script_flags(self._node.shards[self._node.default_index].scripts.sources.declares_no_writes)
         self._submit(operation)
 

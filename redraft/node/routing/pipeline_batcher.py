@@ -39,6 +39,7 @@ from redraft.node.clients.origin import Origin
 from redraft.node.clients.registry import HELD, SessionRegistry
 from redraft.node.clients.scheduler import Scheduler
 from redraft.node.clients.session import Session
+from redraft.node.replica.locks.gate import UNSHARE
 from redraft.node.routing.sub_sessions import SubSessions
 from redraft.node.shards.context import ShardContext
 from redraft.node.stats.recorder import StatsRecorder
@@ -281,6 +282,20 @@ class PipelineBatcher:
             batch.may_fail = batch.may_fail or data.startswith(b"-") or b"\n-" in data
             if batch.is_shared and not batch.reads:
                 _note_written(batch, sub_request)
+            if batch.is_shared and data.endswith(UNSHARE):
+                self._unshare(batch, sub_request)
+
+    def _unshare(self, batch: _PipelineBatch, shared: _SubRequest) -> None:
+        """Repeat the calls that have met a lock, with one sub-request for each client."""
+        by_sender: defaultdict[Session, list[int]] = defaultdict(list)
+        for position in shared.positions:
+            if batch.replies[position] == UNSHARE and not batch.senders[position].closed:
+                by_sender[batch.senders[position]].append(position)
+        for sender, positions in by_sender.items():
+            part = self._sub_sessions.open(sender, shared.shard_index, None)
+            part.arrival = next(self._registry.sequence)
+            batch.sub_requests.append(_SubRequest(shared.shard_index, part, positions))
+            self._registry.reroute(part, [batch.commands[position] for position in positions])
 
     def _drop_excess(self, batch: _PipelineBatch, sub_request: _SubRequest) -> None:
         """Replace a sub-request's last replies with errors until the batch fits the reply limit. Each leader has
@@ -303,12 +318,12 @@ class PipelineBatcher:
 
     def _answer(self, batch: _PipelineBatch) -> None:
         registry, waiting = self._registry, []
-        undone = {sub_request.shard_index for sub_request in batch.sub_requests}
+        undone = set[int]().union(*[sub_request.positions for sub_request in batch.sub_requests])
         for client in batch.clients:
             session, start, end = client
             if session.closed:
                 continue
-            if undone and not undone.isdisjoint(batch.shard_indexes[start:end]):
+            if undone and not undone.isdisjoint(range(start, end)):
                 waiting.append(client)
             elif batch.may_fail:
                 registry.finish_pipeline(session, batch.replies[start:end])

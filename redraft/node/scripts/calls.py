@@ -107,7 +107,7 @@ class WritingCall(Call):
 
     def call(self, argv: list[bytes]) -> Any:
         """`redis.call`."""
-        command = self._policy.find(argv)
+        command = self._policy.find(argv, self)
         if command.in_script is not None:
             argv = command.in_script(argv, self._speculation.type_of)
         kind = command.kind
@@ -181,7 +181,7 @@ class ReadingCall(Call):
 
     def call(self, argv: list[bytes]) -> Any:
         """`redis.call`."""
-        command = self._policy.find(argv)
+        command = self._policy.find(argv, self)
         if command.kind is Kind.DATA_WRITE or PUBLISHES in command.traits:
             raise self._policy.rejection(argv, READ_ONLY)
         if command.kind is Kind.DATA_READ:

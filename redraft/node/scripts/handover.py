@@ -1,4 +1,4 @@
-"""Passes a script that needs other shards to this node's coordinator, after its writes were rolled back.
+"""Passes a script that needs other shards, or a locked key, to this node's coordinator after rolling it back.
 
 The session's later commands may already be in the shard's batches. They are withdrawn and follow the script in one
 operation (`node.routing.handed_over`). Until that ends, the session's first segment waits for `HANDED_OVER`, which
@@ -14,6 +14,7 @@ from collections.abc import Callable
 from typing import Any
 
 from redraft.commands.command import Command, Reply
+from redraft.commands.lock_keys import keys_of
 from redraft.config.settings import Settings
 from redraft.levels import TRANSACTIONS
 from redraft.node.admission.redirect import gets_redirects
@@ -50,20 +51,26 @@ class Handover:
         self._reader: Session | None = None
         self._reports: list[Callable[[], None]] = []
 
-    def serves(self, session: Session) -> bool:
-        """Whether a session's scripts may use other shards."""
-        return (
-            self.submit is not None
-            and self._level.expects(TRANSACTIONS)
-            and not gets_redirects(session, self._settings)
-        )
+    @property
+    def is_enabled(self) -> bool:
+        """Whether any script may be handed over."""
+        return self.submit is not None and self._level.expects(TRANSACTIONS)
 
     def leave(self) -> None:
         """Raise LeftShard if the running script may use other shards."""
         owner = self._shard.speculator.current_owner()
         session = owner.session if type(owner) is Segment else self._reader
-        if session is not None and self.serves(session):
+        if session is not None and self.is_enabled and not gets_redirects(session, self._settings):
             raise LeftShard
+
+    def check_locks(self, command: Command, argv: list[bytes], database: Callable[[], int]) -> None:
+        """Raise LeftShard if a call of the running script needs a key that is locked, or that a blocked cross-shard
+        command must get first."""
+        locks = self._access.locks
+        if locks.is_active and not self._shard.read_clock.is_stale:
+            keys = keys_of([(command, argv, database())])
+            if locks.blocks(keys) or (self._reader is None and keys.uses(locks.waiter_keys.awaited())):
+                raise LeftShard
 
     def report(self, action: Callable[[], None]) -> None:
         """Run `action` once the running script cannot leave the shard any more. Drop it if the script does."""
@@ -75,7 +82,7 @@ class Handover:
             action()
 
     def read(self, session: Session, command: Command | Transaction, argv: list[bytes]) -> Reply:
-        """Execute a read-only script, or a read-only transaction with one, for a session that this `serves`. Returns
+        """Execute a read-only script, or a read-only transaction with one, if this `is_enabled`. Returns
         the reply or NO_REPLY. If it must wait for an entry it is speculated, since a logged batch cannot be changed."""
         if not session.segments:
             self._reader = session

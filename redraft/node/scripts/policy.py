@@ -6,7 +6,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import Any
+from typing import Any, Protocol
 
 from redraft.acl.messages import script_denial_text
 from redraft.acl.permissions import Permissions
@@ -38,6 +38,13 @@ NO_CLUSTER = "ERR Can not run script on cluster, 'no-cluster' flag is set."
 QUOTA_EXEMPT_FLAGS = ("no-writes", "allow-oom")
 NOT_ALLOWED = "ERR This Redis command is not allowed from script"
 MAX_VALIDATED = 1000
+
+
+class SelectsDatabase(Protocol):
+    """A running script."""
+
+    def database(self) -> int:
+        """Return the selected database."""
 
 
 @dataclass(eq=False)
@@ -84,8 +91,9 @@ class CallPolicy:
         if flags.isdisjoint(QUOTA_EXEMPT_FLAGS) and self.site.is_full():
             raise CommandError(self.site.refusal)
 
-    def find(self, argv: list[bytes]) -> Command:
-        """Look up a command and check that a script may call it. Raises CommandError."""
+    def find(self, argv: list[bytes], host: SelectsDatabase | None = None) -> Command:
+        """Look up a command and check that a script may call it; with the script's `host`, also that its keys are not
+        locked. Raises CommandError."""
         try:
             command = self._callable.get((argv[0], len(argv))) or self._validate(argv)
             if self.permissions is not None and (violation := self.permissions.check(command, argv)):
@@ -95,6 +103,8 @@ class CallPolicy:
                 raise CommandError(script_denial_text(violation, user, as_redis_8=self._node.has_redis_8_formats()))
             if self.check_keys is not None:
                 self.confine(command, argv)
+                if host is not None:
+                    self.handover.check_locks(command, argv, host.database)
         except CommandError as error:
             self.rejection(argv, error.text)
             raise

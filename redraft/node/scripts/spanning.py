@@ -1,7 +1,7 @@
 """Remembers which scripts use shards beyond those of their declared keys.
 
-Their later calls go straight to the coordinator, which locks those shards at once. This is only a prediction: a wrong
-one costs time. A script returns to the single-shard path once it has stopped leaving its shard.
+Their later calls go straight to the coordinator. This is only a prediction: a wrong one costs time.
+A script returns to the single-shard path once it has stopped leaving its shard.
 """
 
 from __future__ import annotations

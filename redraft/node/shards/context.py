@@ -42,6 +42,8 @@ from redraft.node.replica.flush.image_repair import ImageRepair
 from redraft.node.replica.flush.replica_repair import ReplicaRepair
 from redraft.node.replica.flush.storage import ShardStorage
 from redraft.node.replica.leadership import Leadership
+from redraft.node.replica.locks.gate import LockGate
+from redraft.node.replica.locks.table import LockTable
 from redraft.node.replica.memory.eviction import Evictor
 from redraft.node.replica.memory.eviction_candidates import EvictionCandidates
 from redraft.node.replica.memory.key_accesses import KeyAccesses
@@ -58,6 +60,7 @@ from redraft.node.shards.replica_lifecycle import ReplicaLifecycle
 from redraft.node.shards.services import Factories, NodeServices
 from redraft.node.shards.upkeep import ShardUpkeep
 from redraft.raft.messages import SnapshotMeta
+from redraft.shard.batch import Batch
 from redraft.shard.shard import AppliedPoint, Shard
 from redraft.values.thresholds import Thresholds
 
@@ -87,15 +90,21 @@ class ShardContext(ShardState):
 
         # The replica.
         self.clocks = factories.clocks(node, self, node.peers, node.network.clock_offsets)
-        self.leadership = Leadership(node, self, self.clocks, node.registry, node.peers, node.network.clock_offsets)
+        self.locks = LockTable(shard, node.table)
+        self.leadership = Leadership(
+            node, self, self.locks, self.clocks, node.registry, node.peers, node.network.clock_offsets
+        )
         self.watches = Watches(shard.keyspace, node.table, shard.unapplied)
         self.proxies = ProxySessions(node, self, node.registry, node.peers)
-        self.active_expiry = ActiveExpiry(node, self, node.clients.pause, node.memory.prefetcher)
-        self.prepared_keys = PreparedKeys(shard, self.watches)
+        self.active_expiry = ActiveExpiry(node, self, self.locks, node.clients.pause, node.memory.prefetcher)
+        self.prepared_keys = PreparedKeys(shard, self.watches, self.locks)
         shard.raft.apply_gate = ApplyPrefetch(node, self, node.memory.prefetcher).admit
         prefetch = SessionPrefetch(shard, node.table, node.registry, node.memory.prefetcher)
-        self.access = ShardAccess(shard, self.active_expiry, self.watches, self.prepared_keys, prefetch)
-        claim_timers = ClaimTimers(node, self, node.registry.timers, node.clients.pause, self.clocks.now_ms)
+        gate = LockGate(shard, node.table, self.locks, node.registry, self.proxies)
+        self.access = ShardAccess(
+            shard, self.active_expiry, self.watches, self.prepared_keys, prefetch, self.locks, gate
+        )
+        claim_timers = ClaimTimers(node, self, self.locks, node.registry.timers, node.clients.pause, self.clocks.now_ms)
         self.blocking = Blocking(
             node, self, self.access, node.registry, node.stats.recorder, self.proxies, claim_timers
         )
@@ -122,7 +131,7 @@ class ShardContext(ShardState):
         )
         self.quota = WriteQuota(node.settings, node.clients.limits, self.memory_quota, shard)
         self.key_accesses = KeyAccesses(node, shard, node.peers)
-        candidates = EvictionCandidates(node, shard, self.key_accesses, node.memory.duplicates)
+        candidates = EvictionCandidates(node, shard, self.locks, self.key_accesses, node.memory.duplicates)
         self.evictor = Evictor(node, self, candidates, node.peers, self.watches)
 
         node.memory.value_cache.add(
@@ -286,6 +295,7 @@ class ShardContext(ShardState):
             self.reads,
             self.forwarder,
             self.durability_waits,
+            self.locks,
         )
         self.upkeep = ShardUpkeep(
             node,
@@ -311,10 +321,11 @@ class ShardContext(ShardState):
         self.read_batcher.unbatched.subscribe(self.reads.execute_individually)
         self.repair.started.subscribe(self.ready_loop.request_drive)
         self.repair.halted.subscribe(self.reads.reroute, self.blocking.retry_reads, self._node.slots_changed.emit)
+        self.locks.logged.subscribe(self._on_logged)
         leadership = self.leadership
         for part in (
             self.delivery, self.blocking, self.forwarder, self.watches, self.reads, self.durability_waits,
-            self.request_handler, self.evictor,
+            self.request_handler, self.evictor, self.locks,
         ):  # fmt: skip
             leadership.lost.subscribe(part.on_leadership_lost)
         leadership.peer_deposed.subscribe(self.forwarder.on_leader_lost, self.reads.on_lost)
@@ -325,6 +336,11 @@ class ShardContext(ShardState):
         self.shard.raft.on_wake_needed = self.activate
         self.shard.speculator.quota = self.quota
         self.scripts.follow(self.shard)
+
+    def _on_logged(self, batch: Batch, argv: list[bytes], database: int) -> None:
+        if self.watches.watchers:
+            self.watches.on_batched(self._node.table.lookup_logged(argv), argv, database, batch)
+        self.ready_loop.request_drive()
 
     def new_scripts(self, node: NodeServices[ShardContext], site: ScriptSite) -> Scripts:
         """Assemble a script runner with a Lua state of its own."""

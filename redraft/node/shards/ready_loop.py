@@ -15,6 +15,7 @@ from redraft.node.replica.access.blocking import Blocking
 from redraft.node.replica.durability_waits import DurabilityWaits
 from redraft.node.replica.flush.replica_repair import ReplicaRepair
 from redraft.node.replica.leadership import Leadership
+from redraft.node.replica.locks.table import LockTable
 from redraft.node.replica.shard_clock import ShardClock
 from redraft.node.shards.delivery import ReplyDelivery
 from redraft.node.shards.replica_lifecycle import ReplicaLifecycle
@@ -71,7 +72,9 @@ class ReadyLoop:
         reads: ReadIndexReads,
         forwarder: Forwarder,
         durability_waits: DurabilityWaits,
+        locks: LockTable,
     ) -> None:
+        self._locks = locks
         self._node = node
         self._state = state
         self._shard = state.shard
@@ -108,6 +111,7 @@ class ReadyLoop:
         self.is_behind = False
         if self._repair.is_active:
             lifecycle.step_repair()
+            self._locks.refresh()
         while raft.has_ready() and not node.is_repairing_log:
             self.has_advanced = True
             if self._applied_ms == node.steady_ms and self._is_over_apply_budget():
@@ -125,6 +129,7 @@ class ReadyLoop:
             if ready.committed or ready.snapshot is not None:
                 self._applied_ms = node.steady_ms
                 outcomes = shard.apply_committed(ready)
+                self._locks.refresh()
                 if self._repair.is_active:
                     self._repair.step()  # before anything can see a partly applied entry
                 while node.loading and shard.keyspace.lazy_free:  # no tick frees deleted data during a replay

@@ -15,7 +15,7 @@ def undecided_ages_ms(node: Node) -> dict[int, int]:
     return {
         prepared.header.id: max(0, shard_ctx.clocks.now_ms() - prepared.header.time_ms)
         for shard_ctx in node.shards
-        if (prepared := shard_ctx.shard.keyspace.ledger.prepared) is not None
+        for prepared in shard_ctx.shard.keyspace.ledger.all_prepared()
     }
 
 

@@ -2,27 +2,34 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterator
-from contextlib import closing
+from collections.abc import Callable, Generator, Hashable, Iterator, Mapping
+
+from msgspec import structs
 
 from redraft.commands.command import Command, Kind
-from redraft.error_codes import UNKNOWN_OUTCOME
-from redraft.keyspace.transactions import TransactionHeader
+from redraft.error_codes import NO_LEADER, UNKNOWN_OUTCOME
+from redraft.ids import GroupId
+from redraft.keyspace.transactions import Mark, TransactionHeader
+from redraft.keyspace.waiters import DbKey
 from redraft.node.base.slot_map import shard_index_of
 from redraft.node.forwarding.forwarder import HOLD_MS
 from redraft.node.replica.min_replicas import TOO_FEW_REPLICAS, needs_replicas
 from redraft.node.transactions.ballot import Ballot
-from redraft.node.transactions.calls import RunAborted
+from redraft.node.transactions.batching import batches_of
 from redraft.node.transactions.environment import Environment
-from redraft.node.transactions.execution import Execution, MissingLock
+from redraft.node.transactions.execution import Execution
 from redraft.node.transactions.local_reads import read_locally
 from redraft.node.transactions.lock_set import LockSet
 from redraft.node.transactions.operation import Operation
-from redraft.node.transactions.partition import Partition
-from redraft.node.transactions.remote_shard import RemoteShard
+from redraft.node.transactions.partition import Partition, execution_order
+from redraft.node.transactions.speculation import RestartError, Speculation
 from redraft.node.transport.probe_messages import Probed
-from redraft.node.transport.transaction_messages import Decide, Done, LockReply, Mode, Revoked, Submit, Vote
-from redraft.shard.trial import Trial
+from redraft.node.transport.transaction_messages import Decide, Done, LockReply, Mode, Revoked, Submit, Vote, Waiting
+
+MAX_RETRIES = 100
+"""Only failures and migrations count as retries; contention does not."""
+MAX_EXPIRED_ATTEMPTS = 3
+TOO_SLOW = "TRYAGAIN the node was busy for longer than election-timeout while other clients waited for these keys"
 
 
 class _AbortedError(Exception):
@@ -32,105 +39,198 @@ class _AbortedError(Exception):
 class Attempt:
     """Locks, executes and commits a batch. The speculative operations are ordered before the direct ones."""
 
-    def __init__(self, env: Environment, operations: list[Operation]) -> None:
+    def __init__(
+        self, env: Environment, operations: list[Operation], others: Mapping[int, Attempt], *, locks_keys: bool
+    ) -> None:
         self._env = env
+        self.id = next(env.tickets.numbers)
         self.operations = operations
-        self.is_open = True
-        """Whether more operations may join, because the attempt is still waiting for its first locks."""
-        self.locks = LockSet(env.messenger, env.availability, env.tickets, operations)
+        self._others = others
+        self.locks_keys = locks_keys
+        self.locks = LockSet(env, self.id, operations, locks_keys=locks_keys)
+        self._speculation: Speculation
         self.ballot: Ballot | None = None
         """Set once writes are submitted."""
         self._map_version = env.slot_map.version
-        self._seed = env.node.random.getrandbits(62)
-        self._level = env.node.table.entry_level
-        self._time_ms = 0
-        self._remote: dict[int, RemoteShard] = {}
-        self._probing: set[int] = set()
+        self._ticks = 0
+        self._reports: list[Waiting] = []
         self._partition: Partition
         self._done: dict[int, Done] = {}
         self._refusals: dict[int, str] = {}
+        self._has_expired = self._publishes = False
         self._inquired: set[int] = set()
-        self._doubt_ms = 0
-        """How long a vote has been missing from a lost participant, counted in ticks."""
+
+    @property
+    def is_stuck(self) -> bool:
+        """Whether it is not expected to end soon."""
+        return self._env.messenger.is_late(self._ticks) or self.locks.is_blocked
+
+    @property
+    def must_poll(self) -> bool:
+        """Whether it waits for something other than a message."""
+        return self._speculation.awaits_replica
 
     def receive(self, message: LockReply) -> None:
         """Handle a participant's reply."""
-        if not self.locks.receive(message):
-            return
+        self.locks.receive(message)
         shard = shard_index_of(message.group)
         if isinstance(message, Probed):
-            self._remote[shard].on_probed(message)
-            self._probing.discard(shard)
-        elif isinstance(message, Revoked) and message.refusal:
-            self._refusals[shard] = message.refusal
+            self._speculation.on_probed(shard, message)
+        elif isinstance(message, Waiting):
+            self._reports.append(message)
+        elif isinstance(message, Revoked):
+            self._has_expired |= message.has_expired
+            if message.refusal:
+                self._refusals[shard] = message.refusal
         elif isinstance(message, Done):
             self._partition.store(shard, message.replies)
             self._done[shard] = message
-            del self.locks.claims[shard]
+            if not self._publishes:
+                self.locks.forget(shard)
             if self.ballot is not None:
-                self.ballot.commits = True
+                self.ballot.conclude(message.time_ms, commits=True)
 
     def on_vote(self, vote: Vote) -> None:
         """Count a vote on this attempt's transaction."""
-        if self.ballot is not None and self.ballot.header.id == vote.transaction_id:
-            self.ballot.count(vote.group, accepts=vote.accepts)
+        if self.ballot is not None:
+            self.ballot.count(vote)
 
     def tick(self) -> None:
         """Enforce timeouts. Called once per heartbeat interval."""
+        self._ticks += 1
         self.locks.tick()
-        if self._inquired:
+        if self._inquired and self.ballot is not None:
             self._inquired.clear()
-            self._doubt_ms += self._env.node.settings.heartbeat_interval
+            self.ballot.waited_ms += self._env.node.settings.heartbeat_interval
 
     def steps(self) -> Generator[None, None, list[Operation]]:
-        """Run the protocol. Returns the operations to try again; all others have been completed or failed."""
+        """Run the protocol. Returns the operations to queue again; all others have been completed or failed."""
+        postponed = [each for each in self.operations if each.is_postponed]
         if self.locks.is_shared and read_locally(self._env, self.operations):
-            return []
+            return postponed
+        self._speculation = Speculation(self._env, self.locks, self._wait, self._on_locked)
         try:
-            yield from self._wait(self._gather)
-            self.is_open = False
+            self.locks.want(set().union(*[each.shards for each in self.operations]))
+            yield from self._wait(self.locks.acquire)
             self._on_locked()
-            execution = yield from self._speculate()
+            execution = yield from self._speculation.run(self.operations)
+            self._check_found_shards()
             partition = self._partition = Partition(self.operations, execution.reply_limit)
             self._submit(execution, partition)
             if self.ballot is None:
-                yield from self._wait(lambda: not self.locks.claims)
+                yield from self._wait(self._is_done)
             else:
                 yield from self._decide(self.ballot)
             return self._report(execution, partition)
+        except RestartError:
+            return self._replanned(self.operations)
         except _AbortedError:
             if self._refusals:
                 self._on_entry_refused()
-            return self.operations
+            return self._retried(self.operations)
         finally:
+            del self._speculation  # it refers to this object
             self.locks.release(self.locks.claims)
             for shard in sorted(self.locks.lost - self._refusals.keys()):
                 self._env.availability.report_failure(shard)
 
+    def _replanned(self, operations: list[Operation]) -> list[Operation]:
+        for operation in operations:
+            if operation.is_speculative:
+                operation.map_version = 0
+        return operations
+
+    def _retried(self, operations: list[Operation]) -> list[Operation]:
+        """Count a retry, and return the operations that are worth it."""
+        self._env.statistics.retries += len(operations)
+        again = []
+        for operation in self._replanned(operations):
+            operation.retries += 1
+            operation.expired_attempts += self._has_expired
+            if operation.retries > MAX_RETRIES:
+                operation.fail(NO_LEADER)
+            elif operation.expired_attempts >= MAX_EXPIRED_ATTEMPTS:
+                operation.fail(TOO_SLOW)
+            else:
+                again.append(operation)
+        return again
+
+    # Locking.
+
     def _wait(self, is_done: Callable[[], bool]) -> Iterator[None]:
-        """Wait while no write is submitted. Raises _AbortedError if a lock is lost or slots move."""
-        while not self.locks.lost and self._env.slot_map.version == self._map_version:
+        """Wait while no write is submitted. Raises _AbortedError if a lock is lost or slots move, or RestartError."""
+        locks = self.locks
+        while not locks.lost and self._env.slot_map.version == self._map_version:
             if is_done():
                 return
-            if not self.locks.lost:
+            while self._reports:
+                self._on_waiting(self._reports.pop())
+            if self._ticks and locks.silent_shards() and any(each.is_contended for each in locks.claims.values()):
+                raise RestartError  # a stalled leader must not hold up other shards
+            if not locks.lost:
                 yield
         raise _AbortedError
 
-    def _gather(self) -> bool:
-        """Request the locks of the operations so far, and return whether all are held."""
-        self.locks.want(set().union(*[each.shards for each in self.operations]))
-        return self.locks.acquire()
+    def _on_waiting(self, report: Waiting) -> None:
+        """Raise RestartError if some operations need not wait, or must not."""
+        shard, affected = shard_index_of(report.group), []
+        if shard in self.locks.grants:
+            return
+        for each in self.operations:
+            if any(watcher.shard_index == shard for watcher in each.watchers):
+                obstacles: Hashable = each  # only the leader knows its watched keys
+            elif shard in each.shards and each.keys.uses(report.keys):
+                obstacles = shard, frozenset(each.keys.names() & report.keys)
+            else:
+                continue
+            affected.append(each)
+            each.is_contended = not report.is_blocked
+            if report.is_blocked:
+                each.obstacles = obstacles
+        self._check_batch()
+        if report.refusal:
+            for each in affected or self.operations:
+                each.refuse_keys(shard, report.keys, report.refusal)
+                each.map_version = 0
+            raise RestartError
 
-    def _on_locked(self) -> None:
+    def _check_batch(self) -> None:
+        if len(batches_of(self.operations, self._env.availability.placement_of)) > 1:
+            raise RestartError
+
+    def _check_found_shards(self) -> None:
+        """Raise RestartError if a script's further shards would make other operations depend on further nodes."""
+        if self.locks_keys and len(self.operations) > 1:
+            grown = [each for each in self.operations if each.is_speculative and each.has_found_shards()]
+            if grown and len({*map(self._env.availability.placement_of, self.locks.grants)}) > 1:
+                for operation in self.operations:
+                    if operation.is_speculative:
+                        operation.plan(self._env.slot_map)
+                self._check_batch()
+
+    def _on_locked(self) -> bool:
+        """Give up or postpone the work that the grants rule out. Returns whether that changed any plan."""
         grants = self.locks.grants
-        self._time_ms = max([grant.time_ms for grant in grants.values()], default=0)
-        self._remote = {}
         for operation in self.operations:
             operation.on_locked(grants)
         if full := {shard: grant.refusal for shard, grant in grants.items() if grant.refusal}:
             self._refuse(full, lambda command: command.denies_oom)
         if lacking := {shard: TOO_FEW_REPLICAS for shard, grant in grants.items() if grant.lacks_replicas}:
             self._refuse(lacking, needs_replicas)
+        awaited = set[DbKey]().union(*[grant.awaited for grant in grants.values()])
+        return bool(awaited) and self._yield_to_waiters(awaited)
+
+    def _yield_to_waiters(self, awaited: set[DbKey]) -> bool:
+        """Postpone the work that would see an element which earlier work pushes for a blocked command."""
+        has_changed = False
+        while True:  # a shortened operation may no longer be speculative, which changes the order
+            fed: set[DbKey] = set()
+            changed = [each for each in execution_order(self.operations) if each.yield_to_waiters(awaited, fed)]
+            if not changed:
+                return has_changed
+            has_changed = True
+            for operation in changed:
+                operation.plan(self._env.slot_map)
 
     def _refuse(self, errors: dict[int, str], only: Callable[[Command], bool]) -> None:
         for operation in self.operations:
@@ -151,78 +251,18 @@ class Attempt:
                 operation.refuse(dict.fromkeys(operation.shards, errors[min(errors)]))
             operation.plan(self._env.slot_map)
 
-    # Speculative execution.
-
-    def _speculate(self) -> Generator[None, None, Execution]:
-        """Run the speculative operations until a run has all its locks and uses no prediction."""
-        env = self._env
-        while True:
-            speculative = [each for each in self.operations if each.is_speculative]
-            if speculative:
-                yield from self._wait(self._has_applied_commits)
-            execution = Execution(
-                env.node.table, env.slot_map, env.run_script, self.locks.grants, self._open, self._time_ms, self._seed,
-                env.new_reply_limit(), env.node.clock.monotonic_ns,
-            )  # fmt: skip
-            try:
-                with closing(execution):
-                    for operation in speculative:
-                        operation.run(execution)
-            except MissingLock as missing:
-                operation.shards.add(missing.args[0])
-                yield from self._widen(missing.args[0])
-            except RunAborted:
-                pass  # a unit was refused, and the next run skips it
-            else:
-                if not execution.is_predicting:
-                    return execution
-                yield from self._probe(execution)
-
-    def _has_applied_commits(self) -> bool:
-        """Whether no local replica is about to catch up with its leader's grant."""
-        replicas = [(self._env.node.shards[shard].shard, grant) for shard, grant in self.locks.grants.items()]
-        return not any(each.applied.index < grant.index <= each.raft.commit_index for each, grant in replicas)
-
-    def _open(self, shard: int) -> Trial | RemoteShard:
-        replica = self._env.node.shards[shard].shard
-        if shard not in self._remote:
-            if replica.is_held and replica.applied.index >= self.locks.grants[shard].index:
-                return Trial(replica.speculator, self._time_ms, self._seed + shard, self._level)
-            self._remote[shard] = RemoteShard(
-                self._env.node.table, self._env.history, self._time_ms, self._seed + shard, self._level
-            )
-        self._remote[shard].begin_run()
-        return self._remote[shard]
-
-    def _widen(self, needed: int) -> Iterator[None]:
-        """Lock a shard that a script reached, and all other available ones, since it may reach those next."""
-        availability = self._env.availability
-        if needed in availability.outages:
-            raise _AbortedError
-        others = [each for each in self._env.slot_map.all_shards() if each not in availability.outages]
-        self.locks.want({needed, *filter(availability.leader_of, others)})
-        yield from self._wait(self.locks.acquire)
-        self._on_locked()
-
-    def _probe(self, execution: Execution) -> Iterator[None]:
-        self._env.statistics.probes += 1
-        for shard, target in execution.used.items():
-            if isinstance(target, RemoteShard) and target.needs_probe:
-                claim = self.locks.claims[shard]
-                self._env.messenger.send(claim.leader, target.next_probe(claim.group, claim.ticket))
-                self._probing.add(shard)
-        yield from self._wait(lambda: not self._probing)
-
     # Committing.
 
     def _submit(self, execution: Execution, partition: Partition) -> None:
-        env, locks = self._env, self.locks
+        env, locks, speculation = self._env, self.locks, self._speculation
         locks.release(locks.claims.keys() - execution.used.keys() - partition.sections.keys())
         terms = {grant.group: grant.term for grant in locks.grants.values()}
-        header = TransactionHeader(next(env.tickets), env.node.id, terms, self._time_ms)
-        mode = Mode.READ
+        header = TransactionHeader(self.id, env.node.id, terms, speculation.time_ms)
+        mode, self._publishes = Mode.READ, execution.publishes and self.locks_keys
         if execution.effects or any(each.commands and not each.is_read_only for each in self.operations):
             mode = Mode.PREPARE if len(terms) > 1 else Mode.COMMIT
+            if self.locks_keys:
+                header = structs.replace(header, marks=self._marks())
             self.ballot = Ballot(header, env.messenger)
         for shard, claim in locks.claims.items():
             sections = execution.effects.get(shard, []) + partition.sections.get(shard, [])
@@ -230,18 +270,29 @@ class Attempt:
                 claim.group,
                 claim.ticket,
                 mode,
-                header,
-                self._seed + shard,
+                structs.replace(header, shard=claim.group) if header.marks else header,
+                speculation.seed + shard,
                 sections,
                 shard in execution.used,
-                self._level,
+                speculation.level,
+                self._publishes,
             )
             env.messenger.send(claim.leader, submit)
+
+    def _marks(self) -> dict[GroupId, Mark]:
+        """The marks of the grants, with this node's undecided transactions added."""
+        marks = {grant.group: grant.mark for grant in self.locks.grants.values()}
+        for other in self._others.values():
+            if other.ballot is not None and other.ballot.commits is None:
+                for group, undecided in other.ballot.header.marks.items():
+                    if (mark := marks.get(group)) is not None and undecided.index not in mark.open:
+                        marks[group] = Mark(mark.index, (*mark.open, undecided.index))
+        return marks
 
     def _decide(self, ballot: Ballot) -> Iterator[None]:
         """Collect the votes, announce the outcome, and wait for the replies. May end with the outcome unknown."""
         while ballot.commits is None:
-            if self._doubt_ms >= HOLD_MS:
+            if ballot.waited_ms >= HOLD_MS:
                 return
             for group in ballot.missing:
                 if (shard := shard_index_of(group)) in self.locks.lost and shard not in self._inquired:
@@ -249,14 +300,17 @@ class Attempt:
                     ballot.inquire(group)
             yield
         for claim in self.locks.claims.values():
-            self._env.messenger.send(claim.leader, Decide(claim.group, ballot.header.id, ballot.commits))
+            self._env.messenger.send(claim.leader, Decide(claim.group, self.id, ballot.commits, ballot.time_ms))
         if not ballot.commits:
             raise _AbortedError
-        while self.locks.claims:
+        while not self._is_done():
             yield
 
+    def _is_done(self) -> bool:
+        return self.locks.claims.keys() <= self._done.keys()
+
     def _report(self, execution: Execution, partition: Partition) -> list[Operation]:
-        """Complete the operations whose replies are known. Returns the read-only ones among the others."""
+        """Complete the operations whose replies are known. Returns those to queue again."""
         is_committed, statistics = self.ballot is None or self.ballot.commits, self._env.statistics
         written = {} if self.ballot is None else {done.group: done.index for done in self._done.values()}
         if is_committed:
@@ -266,16 +320,19 @@ class Attempt:
             else:
                 statistics.commits += len(self.operations)
             self._env.node.shards[0].shard.executor.publish(execution.tally)
-            for action in execution.deferred:
-                action()
-        again, replies = [], partition.replies()
+            with self._env.message_order.following([each for done in self._done.values() for each in done.messages]):
+                for action in execution.deferred:
+                    action()
+        again, postponed, replies = [], [], partition.replies()
         for operation in self.operations:
             if is_committed and (operation.is_speculative or operation.shards <= self._done.keys()):
                 if not operation.is_read_only:
                     operation.session.written.update(written)
+                if operation.is_postponed:
+                    postponed.append(operation)
                 operation.complete(replies[operation])
             elif operation.is_read_only:
                 again.append(operation)
             else:
                 operation.fail(UNKNOWN_OUTCOME)
-        return again
+        return postponed + self._retried(again)

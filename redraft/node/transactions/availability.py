@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Hashable
 from dataclasses import dataclass
 
 from redraft.error_codes import IS_MOVING, NO_LEADER
@@ -52,6 +53,17 @@ class Availability:
             return NO_NODE
         leader = self._messenger.leader_of(shard)
         return NO_NODE if self._messenger.busy_error(leader) else leader
+
+    def is_available(self, shard: int) -> bool:
+        """Whether a lock request can be expected to succeed."""
+        return shard not in self.outages and self.leader_of(shard) != NO_NODE
+
+    def placement_of(self, shard: int) -> Hashable:
+        """Equal for shards that have the same leader and replicas, and so fail together."""
+        record = self._node.config.metadata.shards.get(GroupId(FIRST_SHARD_GROUP + shard))
+        if record is None or record.leaving or shard >= len(self._node.shards):
+            return shard
+        return self._node.shards[shard].shard.raft.leader_id, frozenset(record.replicas)
 
     def is_routed(self, shard: int, slots: SlotRanges) -> bool:
         """Whether this node routes exactly these slots to a shard."""

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 from redraft.ids import GroupId
 from redraft.keyspace.transactions import TransactionHeader
-from redraft.node.base.slot_map import shard_index_of
 from redraft.node.transactions.messenger import Messenger
-from redraft.node.transport.transaction_messages import Inquire
+from redraft.node.transport.transaction_messages import Inquire, Vote
 
 
 class Ballot:
@@ -18,15 +17,24 @@ class Ballot:
         self.missing = dict(header.terms)
         self.commits: bool | None = None
         """The outcome; None while it is unknown."""
+        self.time_ms = 0
+        """Once it commits, no PREPARE has a later timestamp."""
+        self.waited_ms = 0
+        """How long its owner has been missing a vote, counted in ticks."""
 
-    def count(self, group: GroupId, *, accepts: bool) -> None:
+    def count(self, vote: Vote) -> None:
         """Record a participant's vote."""
-        self.missing.pop(group, None)
-        if self.commits is None and not (accepts and self.missing):
-            self.commits = accepts
+        self.missing.pop(vote.group, None)
+        self.time_ms = max(self.time_ms, vote.time_ms)
+        if self.commits is None and (vote.has_committed or not (vote.accepts and self.missing)):
+            self.commits = vote.accepts
+
+    def conclude(self, time_ms: int, *, commits: bool) -> None:
+        """Record an outcome that another node has found."""
+        self.commits, self.time_ms = commits, max(self.time_ms, time_ms)
 
     def inquire(self, group: GroupId) -> None:
         """Ask a participant for its vote, if that is still needed. This aborts a transaction that it has not seen."""
         if self.commits is None and group in self.missing:
             inquiry = Inquire(group, self.header.id, self.missing[group], self.header.coordinator)
-            self._messenger.send_to_leader(shard_index_of(group), inquiry)
+            self._messenger.inquire(inquiry, self.waited_ms)

@@ -39,6 +39,8 @@ class ShardCalls(Protocol):
     """A random number that is the same in every run of the current unit."""
     has_flushed_scripts: bool
     """Set once this run has executed SCRIPT FLUSH, which the node's script cache does not know yet."""
+    publishes: bool
+    """Set once this run has deferred a Pub/Sub message."""
     is_predicting: bool
     """Whether this run has used a predicted reply, and will therefore be repeated."""
 

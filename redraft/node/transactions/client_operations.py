@@ -5,18 +5,25 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
+from itertools import repeat
 from typing import NamedTuple
 
 from redraft.commands import errors as command_errors
 from redraft.commands.command import Basis, Command, Kind, Reply
-from redraft.commands.traits import PICKS
+from redraft.commands.lock_keys import Call, keys_of, observed_keys
+from redraft.commands.traits import PICKS, PUBLISHES
+from redraft.error_codes import EARLIER_WRITE_FAILED, NO_LEADER, UNKNOWN_OUTCOME
 from redraft.errors import CommandError
+from redraft.keyspace.key_set import KeySet
+from redraft.keyspace.waiters import DbKey
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.clients.pause import changes_data
 from redraft.node.clients.session import Session
 from redraft.node.clients.unknown_outcome import is_lost_leader_error
+from redraft.node.clients.write_refusal import is_cluster_down
 from redraft.node.stats.recorder import StatsRecorder
-from redraft.node.transactions.execution import MAX_UNIT_BYTES, TOO_LARGE, Execution, MissingLock, UnitState
+from redraft.node.transactions.coverage import Discovered
+from redraft.node.transactions.execution import MAX_UNIT_BYTES, TOO_LARGE, Execution, UnitState
 from redraft.node.transactions.footprint import shards_of
 from redraft.node.transactions.operation import Operation
 from redraft.node.transactions.sections import EXEC, MULTI
@@ -55,12 +62,26 @@ class Unit(UnitState):
     """The replies to MULTI and the queued commands, if they were not sent yet."""
     shards: Sequence[int] = ()
     """The shards that it is known to use."""
-    expected_shards: Sequence[int] = ()
-    """Further shards that its scripts are likely to use. Only the first plan includes them."""
     layout: Sequence[int | tuple[slice, ReplyMerger]] = ()
     """In a direct operation, where to find each step's reply among those of `Operation.commands`, from `offset`."""
     offset: int = 0
     reply: Reply = None
+
+    def calls(self) -> list[Call]:
+        """The calls that shards execute."""
+        return [step[:3] for step in self.steps if step.answer is None]
+
+    def keys(self, find: Callable[[list[Call]], KeySet] = keys_of) -> KeySet:
+        """The keys that it is known to use."""
+        keys = find(self.calls())
+        if self.discovered is not None:
+            keys.update(self.discovered.keys)
+        return keys
+
+    @property
+    def writes(self) -> bool:
+        """Whether it may change data."""
+        return any(changes_data(step.command) for step in self.steps)
 
 
 def needs_speculation(command: Command) -> bool:
@@ -83,6 +104,10 @@ class Pipeline(Operation):
         self._recorder = recorder
         self.respond = respond
         self._units = units
+        self._postponed: list[Unit] = []
+        self._encoded: list[bytes] = []
+        """The replies of the units that earlier attempts have completed."""
+        self._planned_version = 0
         self.watchers = watchers
 
     def check_script_flags(self, declares_no_writes: Callable[[Command, list[bytes]], bool]) -> None:
@@ -93,13 +118,20 @@ class Pipeline(Operation):
     def plan(self, slot_map: SlotMap) -> None:
         self.shards, self.commands, self.targets, self.weight = set(), [], [], 0
         self.is_read_only, self.is_speculative = True, bool(self.watchers)
+        self.keys, has_moved, self._planned_version = (
+            KeySet(),
+            self._planned_version != slot_map.version,
+            slot_map.version,
+        )
         for unit in self._units:
+            if has_moved and unit.discovered is not None:
+                unit.discovered = Discovered(extensions=unit.discovered.extensions)
             if unit.size > MAX_UNIT_BYTES:
                 unit.refusal = CommandError(TOO_LARGE)
             if unit.refusal is None:
                 self._plan_unit(slot_map, unit)
-                self.shards.update(unit.shards, unit.expected_shards)
-                unit.expected_shards = ()
+                self.shards.update(unit.shards)
+                self.keys.update(unit.keys())
                 self.weight += len(unit.steps) + unit.size // BYTES_PER_WEIGHT
         if self.is_speculative:
             self.commands, self.targets = [], []
@@ -132,6 +164,8 @@ class Pipeline(Operation):
                 targets += [each.shard_index for each in split[0]]
             else:
                 self.is_speculative = True
+        if unit.discovered is not None:
+            used |= unit.discovered.shards
         unit.shards, unit.layout, unit.offset = [*used], layout, start
         if len(commands) - start > len(used):  # blocked commands must not be served between a shard's steps
             commands[start:] = [*[MULTI] * len(used), *commands[start:], *[EXEC] * len(used)]
@@ -141,11 +175,23 @@ class Pipeline(Operation):
     def run(self, execution: Execution) -> None:
         for unit in self._units:
             if unit.refusal is None:
-                try:
-                    unit.reply = execution.run_unit(unit, partial(self._run_unit, execution, unit))
-                except MissingLock as missing:
-                    unit.shards = [*unit.shards, missing.args[0]]
-                    raise
+                unit.reply = execution.run_unit(unit, partial(self._run_unit, execution, unit))
+
+    def has_found_shards(self) -> bool:
+        return any(unit.discovered and not unit.discovered.shards <= self.shards for unit in self._units)
+
+    def yield_to_waiters(self, awaited: set[DbKey], fed: set[DbKey]) -> bool:
+        for position, unit in enumerate(self._units):
+            if fed and unit.keys(observed_keys).uses(fed):
+                self._postponed[:0], self._units = self._units[position:], self._units[:position]
+                return True
+            if unit.refusal is None and not awaited.isdisjoint(unit.keys().writes):
+                fed |= awaited  # they may be linked
+        return False
+
+    @property
+    def is_postponed(self) -> bool:
+        return bool(self._postponed)
 
     def _run_unit(self, execution: Execution, unit: Unit) -> Reply:
         if not all(each.map_version == self.map_version and execution.is_watch_intact(each) for each in self.watchers):
@@ -158,6 +204,7 @@ class Pipeline(Operation):
                 execution.defer(partial(self._recorder.record_speculated, self.session, command, argv, took_ns))
             else:
                 execution.defer(partial(_store_answer, replies, len(replies), answer))
+                execution.publishes |= PUBLISHES in command.traits
                 replies.append(None)
         return replies if unit.is_transaction else replies[0]
 
@@ -166,12 +213,29 @@ class Pipeline(Operation):
             text = next((errors[shard] for shard in unit.shards if shard in errors), None)
             if text is not None and (only is None or any(only(step.command) for step in unit.steps)):
                 unit.refusal = unit.refusal or CommandError(text)
+        self._keep_order()
+
+    def refuse_keys(self, shard: int, names: set[DbKey], text: str) -> None:
+        for unit in self._units:
+            if shard in unit.shards and (self.watchers or unit.keys().uses(names)):
+                unit.refusal = unit.refusal or CommandError(text)
+        self._keep_order()
+
+    def _keep_order(self) -> None:
+        """Refuse the writes behind one that has failed for lack of a shard."""
+        cause = None
+        for unit in [each for each in self._units + self._postponed if each.writes]:
+            unit.refusal = unit.refusal or cause
+            if is_cluster_down(unit.refusal):
+                cause = CommandError(EARLIER_WRITE_FAILED)
 
     def complete(self, replies: list[bytes]) -> None:
-        encoded, recorder = [], self._recorder
+        encoded, recorder = self._encoded, self._recorder
         for unit in self._units:
             reply = self._reply(unit, replies)
             encoded.append(unit.acknowledgements + reply)
+            if unit.refusal is not None:
+                self._report_refused(unit)
             if unit.is_transaction:
                 queued = [None if step.answer else step.command for step in unit.steps]
                 recorder.record_exec(queued, reply, with_multi=bool(unit.acknowledgements))
@@ -179,7 +243,15 @@ class Pipeline(Operation):
                 recorder.record_replies(unit.steps[0].command, (reply,))
             else:
                 recorder.record_rejected(unit.steps[0].command, unit.refusal.text)
-        self.respond(self.session, encoded)
+        if self._postponed:
+            self._units, self._postponed, self.map_version = self._postponed, [], 0
+        else:
+            self.respond(self.session, encoded)
+
+    def _report_refused(self, unit: Unit) -> None:
+        writes = unit.writes and not self.declares_no_writes
+        if writes and is_cluster_down(unit.refusal) and self.on_write_failed is not None:
+            self.on_write_failed(self.session)
 
     def _reply(self, unit: Unit, replies: list[bytes]) -> bytes:
         if unit.refusal is not None:
@@ -198,6 +270,9 @@ class Pipeline(Operation):
     def fail(self, text: str) -> None:
         for unit in self._units:
             unit.refusal = unit.refusal or CommandError(text)
+        for unit in self._postponed:
+            unit.refusal = unit.refusal or CommandError(NO_LEADER if text == UNKNOWN_OUTCOME else text)
+        self._units, self._postponed = self._units + self._postponed, []
         self.complete([])
 
 
@@ -220,15 +295,18 @@ class CommandPipeline(Pipeline):
     @property
     def has_units(self) -> bool:
         """Whether it has been planned or refused, after which `commands` may differ from the client's calls."""
-        return bool(self._units)
+        return bool(self._units or self._postponed)
 
     def route(self, targets: list[int], map_version: int, size: int, *, is_read_only: bool) -> None:
         """Take each call's only shard from the router, which saves the first `plan`. `size` is the calls' bytes."""
         self.targets, self.shards, self.map_version = targets, {*targets}, map_version
         self.is_read_only, self.weight = is_read_only, len(targets) + size // BYTES_PER_WEIGHT
+        self.keys = keys_of(zip(self.called, self.commands, repeat(self.session.database)))
 
     def _build_units(self) -> None:
-        self._units = self._units or [
+        if self.has_units:
+            return
+        self._units = [
             Unit([Step(command, argv, self.session.database)], sum(map(len, argv)), shards=self.targets[at : at + 1])
             for at, (command, argv) in enumerate(zip(self.called, self.commands, strict=True))
         ]
@@ -241,8 +319,19 @@ class CommandPipeline(Pipeline):
         self._build_units()
         super().refuse(errors, only)
 
+    def refuse_keys(self, shard: int, names: set[DbKey], text: str) -> None:
+        self._build_units()
+        super().refuse_keys(shard, names, text)
+
+    def yield_to_waiters(self, awaited: set[DbKey], fed: set[DbKey]) -> bool:
+        if not self.keys.uses(awaited):
+            return False
+        had_units = self.has_units
+        self._build_units()
+        return super().yield_to_waiters(awaited, fed) or not had_units
+
     def complete(self, replies: list[bytes]) -> None:
-        if self._units:
+        if self.has_units:
             super().complete(replies)
             return
         if self.called.count(self.called[0]) == len(replies):

@@ -1,22 +1,26 @@
-"""Queues a node's cross-shard operations and commits them in batches.
+"""Queues a node's cross-shard operations, and commits them in concurrent batches.
 
-Invariant: there is one attempt at a time. The shards' ledgers rely on this to remember only its last commit.
+An operation stays in the queue while a running attempt has its keys, so those on a hot key form the next batch.
+Below feature level 25 there is one attempt at a time, since the ledgers then remember only a node's last commit.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator
+from collections.abc import Generator, Hashable
 
 from redraft.error_codes import NO_LEADER, UNKNOWN_OUTCOME
+from redraft.ids import NodeId
+from redraft.keyspace.key_set import KeySet
+from redraft.levels import KEY_LOCKS
 from redraft.node.transactions.attempt import Attempt
+from redraft.node.transactions.batching import batches_of
 from redraft.node.transactions.environment import Environment
 from redraft.node.transactions.local_reads import read_merged
 from redraft.node.transactions.operation import Operation
+from redraft.node.transport.transaction_messages import LockReply, Vote
 
 MAX_BATCH_WEIGHT = 4000
-"""A batch takes no more operations at this weight: a few time slices of work, or 4 MB."""
-MAX_RETRIES = 100
-"""Only failures and migrations abort an attempt; contention does not."""
+"""No more operations start together at this weight: a few time slices of work, or 4 MB."""
 
 
 class Coordinator:
@@ -27,65 +31,131 @@ class Coordinator:
         self.queue: list[Operation] = []
         self.prefetching: dict[Operation, None] = {}
         """The operations that join the queue once their cold values are staged."""
-        self._weight = 0
-        self.attempt: Attempt | None = None
-        self._steps: Generator[None, None, list[Operation]] | None = None
+        self.attempts: dict[int, Attempt] = {}
+        """By transaction id."""
+        self._steps: dict[int, Generator[None, None, list[Operation]]] = {}
+        self._runnable: dict[int, None] = {}
+        self._polling: dict[int, None] = {}
+        self._map_version = env.slot_map.version
+        self._examined = 0
+        """The number of leading operations in the queue that cannot start until something changes."""
+        self._taken = KeySet()
+        """The keys of those operations and of the attempts, for which later operations wait."""
+        self._obstacles: dict[Hashable, KeySet] = {}
+        """By kind of operation, the keys for which a stuck attempt is waiting."""
+
+    def receive(self, message: LockReply | Vote) -> None:
+        """Pass a participant's message to its attempt."""
+        owner = message.transaction_id if isinstance(message, Vote) else self._env.tickets.owners.get(message.ticket, 0)
+        if (attempt := self.attempts.get(owner)) is not None:
+            self._runnable[owner] = None
+            if isinstance(message, Vote):
+                attempt.on_vote(message)
+            else:
+                attempt.receive(message)
+                if attempt.is_stuck:
+                    self.reconsider()
+
+    def on_link_lost(self, peer: NodeId) -> None:
+        """Give up the locks whose messages may be lost."""
+        for attempt in self.attempts.values():
+            attempt.locks.on_link_lost(peer)
+        self._runnable = dict.fromkeys(self.attempts)
+
+    def reconsider(self) -> None:
+        """Have `start` look at the whole queue again."""
+        self._examined = 0
 
     def advance(self) -> None:
-        """Continue the current attempt."""
-        if self._steps is None:
-            return
-        if self.queue and self.attempt is not None and self.attempt.is_open:
-            self._fill(self.attempt.operations, self.attempt.locks.suits)
-        try:
-            next(self._steps)
-        except StopIteration as end:
-            self.attempt = self._steps = None
-            self._retry(end.value)
+        """Continue the attempts for which something has happened."""
+        self._follow_slots()
+        self._runnable.update(self._polling)
+        self._polling.clear()
+        while self._runnable:
+            runnable, self._runnable = self._runnable, {}
+            for number in runnable:
+                try:
+                    if number in self._steps:
+                        next(self._steps[number])
+                        if self.attempts[number].must_poll:
+                            self._polling[number] = None
+                except StopIteration as end:
+                    del self.attempts[number], self._steps[number]
+                    self.queue[:0] = end.value
+                    self.reconsider()
 
-    def _retry(self, operations: list[Operation]) -> None:
-        self._env.statistics.retries += len(operations)
-        for operation in operations:
-            operation.retries += 1
-            if operation.retries > MAX_RETRIES:
-                operation.fail(NO_LEADER)
-        self.queue[:0] = [each for each in operations if each.retries <= MAX_RETRIES]
+    def _follow_slots(self) -> None:
+        if self._map_version != self._env.slot_map.version:
+            self._map_version, self._runnable = self._env.slot_map.version, dict.fromkeys(self.attempts)
+            self.reconsider()
 
     def can_start(self) -> bool:
         """Whether `start` has anything to do."""
-        outages, version = self._env.availability.outages, self._env.slot_map.version
-        return self.attempt is None and any(
-            each.map_version != version or each.shards.isdisjoint(outages) for each in self.queue
-        )
+        return len(self.queue) > (self._examined if self._map_version == self._env.slot_map.version else 0)
 
     def start(self) -> None:
-        """Start an attempt with the oldest operations whose shards are available."""
-        queue, self.queue = self.queue, []
-        self.queue[:0] = read_merged(self._env, queue)
-        batch: list[Operation] = []
-        self._weight = 0
-        self._fill(batch, lambda _: True)
-        if batch:
-            self.attempt = Attempt(self._env, batch)
-            self._steps = self.attempt.steps()
+        """Start attempts with the oldest operations whose shards are available and whose keys are not in use here."""
+        env = self._env
+        self._follow_slots()
+        locks_keys = env.node.table.level >= KEY_LOCKS and all(each.locks_keys for each in self.attempts.values())
+        fresh, self.queue = self.queue[self._examined :], self.queue[: self._examined]
+        fresh = read_merged(env, fresh)
+        if not locks_keys and self.attempts:
+            self.queue += fresh
+            self._examined = len(self.queue)
+            return
+        ready = self._take_ready(fresh)
+        for batch in batches_of(ready, env.availability.placement_of) if locks_keys or not ready else [ready]:
+            attempt = Attempt(env, batch, self.attempts, locks_keys=locks_keys)
+            self.attempts[attempt.id], self._steps[attempt.id] = attempt, attempt.steps()
+            self._runnable[attempt.id] = None
+            self._taken.update(attempt.locks.keys)
 
-    def _fill(self, batch: list[Operation], suits: Callable[[Operation], bool]) -> None:
+    def _take_ready(self, operations: list[Operation]) -> list[Operation]:
+        """Return the operations that can start, and append the others to the queue."""
         slot_map, outages = self._env.slot_map, self._env.availability.outages
-        queue, self.queue = self.queue, []
-        for operation in queue:
+        if not self._examined:
+            self._find_taken()
+        ready, weight, position = [], 0, 0
+        while position < len(operations) and weight < MAX_BATCH_WEIGHT:
+            operation, position = operations[position], position + 1
             if operation.map_version != slot_map.version:
                 operation.map_version = slot_map.version
                 operation.plan(slot_map)
-            if self._weight < MAX_BATCH_WEIGHT and operation.shards.isdisjoint(outages) and suits(operation):
-                batch.append(operation)
-                self._weight += operation.weight
+            if operation.shards.isdisjoint(outages) and not self._must_wait(operation):
+                ready.append(operation)
+                weight += operation.weight
             else:
-                self.queue.append(operation)
+                self.queue.insert(self._examined, operation)
+                self._examined += 1
+        self.queue += operations[position:]
+        return ready
+
+    def _find_taken(self) -> None:
+        self._taken, self._obstacles = KeySet(), {}
+        for attempt in self.attempts.values():
+            if not attempt.is_stuck:
+                self._taken.update(attempt.locks.keys)
+            elif names := attempt.locks.obstacles():
+                self._obstacles.setdefault(attempt.operations[0].kind, KeySet()).writes.update(names)
+
+    def _must_wait(self, operation: Operation) -> bool:
+        keys = operation.keys
+        if operation.serves_waiter:  # the others may be waiting for it
+            rivals = [each for each in self.attempts.values() if each.operations[0].serves_waiter and not each.is_stuck]
+            return any(keys.conflicts(each.locks.keys) for each in rivals)
+        if self._obstacles and keys.conflicts(self._obstacles.get(operation.kind, KeySet())):
+            return True
+        if must_wait := keys.conflicts(self._taken):
+            self._taken.update(keys)
+        return must_wait
 
     def tick(self) -> None:
         """Enforce timeouts. Called once per heartbeat interval."""
-        if self.attempt is not None:
-            self.attempt.tick()
+        for attempt in self.attempts.values():
+            attempt.tick()
+        self._runnable = dict.fromkeys(self.attempts)
+        self.reconsider()
         if errors := self._env.availability.tick({shard for each in self.queue for shard in each.shards}):
             for operation in self.queue:
                 if not operation.shards.isdisjoint(errors):
@@ -94,11 +164,12 @@ class Coordinator:
 
     def fail_all(self) -> None:
         """Fail all operations, because the node is shutting down."""
-        attempt, queue, self.queue = self.attempt, [*self.queue, *self.prefetching], []
+        queue, self.queue = [*self.queue, *self.prefetching], []
         self.prefetching.clear()
-        if attempt is not None and self._steps is not None:
-            self._steps.close()
-            self.attempt = self._steps = None
+        self.reconsider()
+        for number in list(self.attempts):
+            attempt = self.attempts.pop(number)
+            self._steps.pop(number).close()
             for operation in attempt.operations:
                 operation.fail(NO_LEADER if attempt.ballot is None or operation.is_read_only else UNKNOWN_OUTCOME)
         for operation in queue:

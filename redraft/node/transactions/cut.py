@@ -1,6 +1,6 @@
 """Finds a *cut*: the log index of every shard at one instant, with no transaction prepared.
 
-A cut is a read of all shards, so it holds their locks for one round trip and works while writes are paused. With a
+A cut is a read of all shards, so it locks them wholly for one round trip and works while writes are paused. With a
 token, the replicas that were reserved under it also flush their state at that index (`flush_reservation`).
 Only leaders and the coordinator's own replicas are certain to learn the index before they apply a later write.
 """
@@ -13,6 +13,7 @@ from typing import NamedTuple
 from redraft.commands.command import Command
 from redraft.errors import CommandError
 from redraft.ids import GroupId, Index, NodeId
+from redraft.keyspace.key_set import whole_shard
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.clients.session import Session
 from redraft.node.transactions.execution import Execution
@@ -44,6 +45,7 @@ class CutOperation(Operation):
     ) -> None:
         super().__init__(session)
         self.is_read_only = self.needs_locks = True
+        self.keys = whole_shard(is_shared=True)
         self._node = node
         self._messenger = messenger
         self._token = token

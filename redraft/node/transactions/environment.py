@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import NamedTuple
 
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.base.state import NodeState
+from redraft.node.clients.pubsub_order import MessageOrder
 from redraft.node.shards.context import ShardContext
 from redraft.node.stats.recorder import StatsRecorder
 from redraft.node.transactions.availability import Availability
@@ -15,6 +16,7 @@ from redraft.node.transactions.messenger import Messenger
 from redraft.node.transactions.remote_shard import ReplyHistory
 from redraft.node.transactions.reply_limits import ReplyLimit
 from redraft.node.transactions.statistics import TransactionStatistics
+from redraft.node.transactions.tickets import Tickets
 
 
 class Environment(NamedTuple):
@@ -26,7 +28,8 @@ class Environment(NamedTuple):
     availability: Availability
     run_script: ScriptRunner
     history: ReplyHistory
-    tickets: Iterator[int]
+    tickets: Tickets
     statistics: TransactionStatistics
     new_reply_limit: Callable[[], ReplyLimit]
     recorder: StatsRecorder
+    message_order: MessageOrder

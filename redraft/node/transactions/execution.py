@@ -3,27 +3,30 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import NoReturn
 
 from redraft.commands.command import Command, Kind, Reply
+from redraft.commands.lock_keys import keys_of
 from redraft.commands.table import CommandTable
 from redraft.commands.tally import Tally
 from redraft.error_codes import REPLICA_CORRUPT, REPLY_TOO_LARGE, VALUE_LOST
 from redraft.errors import CommandError
+from redraft.keyspace.key_set import KeySet
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.clients.session import Session
 from redraft.node.replica.min_replicas import TOO_FEW_REPLICAS, needs_replicas
 from redraft.node.transactions.calls import RunAborted, ShardCalls
-from redraft.node.transactions.footprint import shards_of
+from redraft.node.transactions.coverage import Coverage, Discovered
+from redraft.node.transactions.footprint import keys_by_shard, shards_of
 from redraft.node.transactions.multikey.dispatch import execute_spanning
 from redraft.node.transactions.remote_shard import RemoteShard
 from redraft.node.transactions.reply_limits import ReplyLimit
 from redraft.node.transactions.script_memo import ScriptMemo
 from redraft.node.transactions.sections import EXEC, MULTI
 from redraft.node.transport.probe_messages import Call
-from redraft.node.transport.transaction_messages import Granted, Section
+from redraft.node.transport.transaction_messages import Section
 from redraft.shard.invocation import INTERNAL_ERROR, depends_on_machine
 from redraft.shard.trial import END_OF_UNIT, WAS_CHANGED, Trial
 from redraft.slots import key_slot
@@ -34,7 +37,7 @@ MAX_UNIT_BYTES = 128 << 20
 TOO_LARGE = "ERR a cross-shard transaction may write at most 128 MiB: write less at a time, or use one hash tag"
 GUARANTEED_PROBES = 32
 MAX_PROBING_NS = 3_000_000_000
-"""A unit is refused once it has exceeded both limits, since its shards are locked meanwhile."""
+"""A unit is refused once it has exceeded both limits, since its keys are locked meanwhile."""
 TOO_MANY_PROBES = "ERR the script needs too many round trips to other nodes: do less per call, or use one hash tag"
 
 ScriptRunner = Callable[[ShardCalls, Command, list[bytes], int], Reply]
@@ -45,6 +48,7 @@ class UnitState:
     """What earlier runs found out about a unit: a command or transaction that is refused or executed as a whole."""
 
     refusal: CommandError | None = None
+    discovered: Discovered | None = None
     probes: int = 0
     probing_since_ns: int = 0
     script_memo: ScriptMemo | None = None
@@ -52,10 +56,6 @@ class UnitState:
 
 class _Refused(RunAborted):
     """The current unit must leave nothing written. The argument is the error text."""
-
-
-class MissingLock(RunAborted):
-    """The run reached a shard that is not locked. The argument is its index."""
 
 
 class Execution:
@@ -66,7 +66,7 @@ class Execution:
         table: CommandTable,
         slot_map: SlotMap,
         run_script: ScriptRunner,
-        grants: Mapping[int, Granted],
+        coverage: Coverage,
         open_shard: Callable[[int], Trial | RemoteShard],
         time_ms: int,
         seed: int,
@@ -82,14 +82,16 @@ class Execution:
         self.session: Session | None = None
         self._slot_map = slot_map
         self._run_script = run_script
-        self._grants = grants
+        self._coverage = coverage
+        self._grants = coverage.grants
+        self._is_in_script = False
         self._open_shard = open_shard
         self.time_ms = time_ms
         self.seed = seed
         self.unit: UnitState
         self._seeds_taken = 0
         self.is_predicting = False
-        self.has_flushed_scripts = False
+        self.has_flushed_scripts = self.publishes = False
         self.used: dict[int, Trial | RemoteShard] = {}
         self.effects: dict[int, list[Section]] = {}
         self.deferred: list[Callable[[], object]] = []
@@ -174,10 +176,21 @@ class Execution:
             self._call(shard, database, [WAS_CHANGED, key])[0] for database, key in state.keys
         )
 
+    def _require(self, shard: int, keys: KeySet) -> None:
+        """Check the locks for a script's call. Those of other calls are known in advance. Raises MissingLock."""
+        discovered = self.unit.discovered = self.unit.discovered or Discovered()
+        if not self._coverage.require(discovered, shard, keys, is_certain=not self.is_predicting):
+            self.is_predicting = True
+
+    def _require_all(self, shards: Sequence[int], keys: KeySet) -> None:
+        if not self.is_predicting:
+            self.unit.discovered = self.unit.discovered or Discovered()
+            self.unit.discovered.shards.update(shards)
+        for part in keys_by_shard(self._slot_map, keys, shards).items():
+            self._require(*part)
+
     def _use(self, shard: int) -> Trial | RemoteShard:
         if shard not in self.used:
-            if shard not in self._grants:
-                raise MissingLock(shard)
             self.used[shard] = self._open_shard(shard)
         return self.used[shard]
 
@@ -221,6 +234,10 @@ class Execution:
 
     def call(self, shard: int, database: int, argv: list[bytes], *, is_counted: bool = True) -> Reply:
         command = self.table.lookup_logged(argv)
+        if self._is_in_script and self._spanning is None and not command.internal:
+            self._require(shard, keys_of([(command, argv, database)]))
+        elif shard not in self._grants or self._is_in_script:
+            self._require(shard, KeySet())
         reply, is_logged = self._call(shard, database, argv)
         if is_counted and not is_logged and (self._spanning in (None, command) or command.internal):
             self.tally.add_lookups(*self.used[shard].last_lookups())
@@ -229,8 +246,10 @@ class Execution:
             if isinstance(reply, CommandError) and reply.text.startswith("OOM"):
                 raise _Refused(reply.text)
             if is_logged:
-                if self._grants[shard].lacks_replicas and (
-                    command.has_keys if command.internal else needs_replicas(command)
+                if (
+                    shard in self._grants
+                    and self._grants[shard].lacks_replicas
+                    and (command.has_keys if command.internal else needs_replicas(command))
                 ):
                     raise _Refused(TOO_FEW_REPLICAS)
                 effects.append((database, argv))
@@ -243,13 +262,22 @@ class Execution:
     def execute(self, command: Command, argv: list[bytes], database: int) -> Reply:
         try:
             if command.has_inner_calls:
-                return self._run_script(self, command, argv, database)
+                return self._execute_script(command, argv, database)
             shards = shards_of(self._slot_map, command, argv)
             if len(shards) > 1:
+                if self._is_in_script:
+                    self._require_all(shards, keys_of([(command, argv, database)]))
                 return self._execute_spanning(command, argv, database)
             return self.call(shards[0] if shards else min(self._grants), database, argv)
         except CommandError as error:
             return error.with_traceback(None)
+
+    def _execute_script(self, command: Command, argv: list[bytes], database: int) -> Reply:
+        was_in_script, self._is_in_script = self._is_in_script, True
+        try:
+            return self._run_script(self, command, argv, database)
+        finally:
+            self._is_in_script = was_in_script
 
     def _execute_spanning(self, command: Command, argv: list[bytes], database: int) -> Reply:
         """If it raises CommandError, only some parts may have run. It then counts as it would in one shard: all its

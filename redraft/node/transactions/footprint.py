@@ -1,14 +1,15 @@
-"""Finds the shards that a command is known to use."""
+"""Finds the shards of commands and keys."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 from redraft.commands.command import Command
 from redraft.errors import CommandError
+from redraft.keyspace.key_set import KeySet
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.transactions.splitting import spans_all_shards
-from redraft.slots import key_slot
+from redraft.slots import key_slot, slots_of
 
 
 def shards_of(slot_map: SlotMap, command: Command, argv: list[bytes]) -> Sequence[int]:
@@ -22,3 +23,19 @@ def shards_of(slot_map: SlotMap, command: Command, argv: list[bytes]) -> Sequenc
         return [*{slot_map.owners[key_slot(argv[position])] for position in command.key_positions(argv)}]
     except CommandError:
         return ()  # the handler reports the error
+
+
+def keys_by_shard(slot_map: SlotMap, keys: KeySet, shards: Iterable[int]) -> dict[int, KeySet]:
+    """The part of a set for each of these shards. A name that belongs to no slot is in all parts."""
+    parts = {shard: KeySet() for shard in shards}
+    for names, own in (
+        (keys.reads, {shard: part.reads for shard, part in parts.items()}),
+        (keys.writes, {shard: part.writes for shard, part in parts.items()}),
+    ):
+        for name, slot in zip(names, slots_of([key for _, key in names]), strict=True) if names else ():
+            if name[0] < 0:
+                for each in own.values():
+                    each.add(name)
+            elif (shard := slot_map.owners[slot]) in own:
+                own[shard].add(name)
+    return parts

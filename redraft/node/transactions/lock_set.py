@@ -1,19 +1,33 @@
-"""The shard locks of one attempt, on the coordinator's side.
+"""The locks of one attempt, on the coordinator's side.
 
-Invariant: while it waits for a shard, it holds no higher-numbered shard that another request is known to want.
+Invariant: while it waits for a shard, it holds no lock in a higher-numbered shard that another request is known to
+want. While that wait may be long, this applies to all other shards.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from dataclasses import dataclass
 
+from msgspec import structs
+
 from redraft.ids import FIRST_SHARD_GROUP, NO_NODE, GroupId, NodeId
+from redraft.keyspace.key_set import KeySet, whole_shard
+from redraft.keyspace.waiters import DbKey
 from redraft.node.base.slot_map import shard_index_of
-from redraft.node.transactions.availability import Availability
-from redraft.node.transactions.messenger import Messenger
+from redraft.node.transactions.environment import Environment
+from redraft.node.transactions.footprint import keys_by_shard
 from redraft.node.transactions.operation import Operation
-from redraft.node.transport.transaction_messages import Contended, Granted, Lock, LockReply, Release, Renew, Revoked
+from redraft.node.transport.transaction_messages import (
+    Contended,
+    Granted,
+    Lock,
+    LockReply,
+    Release,
+    Renew,
+    Revoked,
+    Waiting,
+)
 
 
 @dataclass(slots=True)
@@ -25,96 +39,158 @@ class Claim:
     ticket: int
     is_contended: bool = False
     silent_ticks: int = 0
+    waiting: Waiting | None = None
+    """The leader's last report, until the lock is granted."""
+    blocked_ticks: int = 0
 
 
 class LockSet:
-    """Acquires, renews and releases locks."""
+    """Acquires, extends, renews and releases locks."""
 
-    def __init__(
-        self, messenger: Messenger, availability: Availability, tickets: Iterator[int], operations: list[Operation]
-    ) -> None:
-        self._messenger = messenger
-        self._availability = availability
-        self._tickets = tickets
+    def __init__(self, env: Environment, transaction_id: int, operations: list[Operation], *, locks_keys: bool) -> None:
+        self._env = env
+        self._messenger = env.messenger
+        self._availability = env.availability
+        self._transaction_id = transaction_id
+        self._locks_keys = locks_keys
         self._is_speculative = any(each.is_speculative for each in operations)
         self._is_read_only = all(each.is_read_only or each.declares_no_writes for each in operations)
+        self._serves_waiter = operations[0].serves_waiter or not locks_keys
         self.is_shared = self._is_read_only and not self._is_speculative
         self._watchers = [watcher for each in operations for watcher in each.watchers]
-        self._wanted: set[int] = set()
+        self.keys = KeySet()
+        """The keys that it has or waits for. Names that belong to no slot are locked in each of its shards."""
+        for operation in operations:
+            self.keys.update(operation.keys)
+        if self.keys.is_whole or not locks_keys:
+            self.keys = whole_shard(is_shared=self.is_shared)
+        self._wanted: dict[int, KeySet] = {}
+        self.extending: dict[int, KeySet] = {}
+        """The extensions that are not answered yet."""
         self.claims: dict[int, Claim] = {}
         self.grants: dict[int, Granted] = {}
         self.lost: set[int] = set()
         """The shards whose request failed or whose lock has ended unexpectedly."""
 
-    def suits(self, operation: Operation) -> bool:
-        """Whether a further operation can use locks of the kind already requested."""
-        if operation.is_speculative and (operation.watchers or not self._is_speculative):
-            return False
-        return operation.is_read_only or operation.declares_no_writes or not self._is_read_only
+    def want(self, shards: set[int]) -> None:
+        """Request the locks in further shards."""
+        for shard, keys in keys_by_shard(self._env.slot_map, self.keys, sorted(shards - self._wanted.keys())).items():
+            self._wanted[shard] = keys
+            self._request(shard, keys)
 
-    def want(self, shards: Iterable[int]) -> None:
-        """Request further locks."""
-        for shard in sorted({*shards} - self._wanted):
-            self._wanted.add(shard)
-            self._request(shard)
+    def extend(self, keys: KeySet, shards: set[int], *, keeps_time: bool) -> None:
+        """Request those of these keys that are free. Waiting for the others could deadlock."""
+        keys.update(KeySet(*({name for name in names if name[0] < 0} for names in (self.keys.reads, self.keys.writes))))
+        self.extending = keys_by_shard(self._env.slot_map, keys, sorted(shards))
+        for shard, own in self.extending.items():
+            self._request(shard, own, keeps_time=keeps_time)
 
-    def _request(self, shard: int) -> None:
-        leader = self._availability.leader_of(shard)
-        if leader == NO_NODE:
-            self.lost.add(shard)
-            return
-        claim = self.claims[shard] = Claim(leader, GroupId(FIRST_SHARD_GROUP + shard), next(self._tickets))
-        watchers = [each.id for each in self._watchers if each.shard_index == shard]
-        lock = Lock(claim.group, claim.ticket, self.is_shared, self._is_speculative, watchers, self._is_read_only)
-        self._messenger.send(leader, lock)
+    def _request(self, shard: int, keys: KeySet, *, keeps_time: bool = False) -> None:
+        if not (extends := shard in self.claims):
+            if (leader := self._availability.leader_of(shard)) == NO_NODE:
+                self.lost.add(shard)
+                return
+            ticket = self._env.tickets.issue(self._transaction_id)
+            self.claims[shard] = Claim(leader, GroupId(FIRST_SHARD_GROUP + shard), ticket)
+        claim = self.claims[shard]
+        watchers = [each.id for each in self._watchers if each.shard_index == shard and not extends]
+        lock = Lock(
+            claim.group, claim.ticket, self.is_shared, self._is_speculative, watchers, self._is_read_only,
+            keys if self._locks_keys else None, self._transaction_id, self._serves_waiter,
+            may_wait=shard not in self.extending, extends=extends, keeps_time=keeps_time,
+        )  # fmt: skip
+        self._messenger.send(claim.leader, lock)
 
     def acquire(self) -> bool:
         """Return whether all locks are held. If not, keep the invariant and ask again for locks that were given up."""
-        missing = sorted(self._wanted - self.grants.keys())
-        if missing:
-            self.release([shard for shard in self.grants if shard > missing[0] and self.claims[shard].is_contended])
-            if missing[0] not in self.claims:
-                for shard in missing:
-                    if shard not in self.claims:
-                        self._request(shard)
-        return not missing
+        if not (missing := sorted(self._wanted.keys() - self.grants.keys())):
+            return True
+        if blocked := [each for each in self.claims.values() if self._is_blocked(each)]:
+            is_long = any(each.blocked_ticks > 1 for each in blocked)
+            self.release([shard for shard in self.grants if is_long or self.claims[shard].is_contended])
+            return False
+        self.release([shard for shard in self.grants if shard > missing[0] and self.claims[shard].is_contended])
+        if missing[0] not in self.claims:
+            for shard in missing:
+                if shard not in self.claims:
+                    self._request(shard, self._wanted[shard])
+        return False
+
+    def _is_blocked(self, claim: Claim) -> bool:
+        if shard_index_of(claim.group) in self.grants:
+            return False
+        return (claim.waiting is not None and claim.waiting.is_blocked) or self._messenger.is_late(claim.silent_ticks)
+
+    @property
+    def is_blocked(self) -> bool:
+        """Whether it waits for a lock that may not be granted soon."""
+        return len(self.grants) < len(self._wanted) and any(map(self._is_blocked, self.claims.values()))
+
+    def silent_shards(self) -> list[int]:
+        """The shards whose leaders have not answered for an election timeout."""
+        return [shard for shard, claim in self.claims.items() if self._messenger.is_late(claim.silent_ticks)]
+
+    def obstacles(self) -> set[DbKey]:
+        """The single keys for which it is known to wait."""
+        return {name for each in self.claims.values() if each.waiting for name in each.waiting.keys if name[0] >= 0}
 
     def release(self, shards: Iterable[int]) -> None:
         """Withdraw requests."""
         for shard in sorted(shards):
-            claim = self.claims.pop(shard)
+            claim = self.forget(shard)
             self.grants.pop(shard, None)
             self._messenger.send(claim.leader, Release(claim.group, claim.ticket))
 
-    def receive(self, message: LockReply) -> bool:
-        """Handle a leader's reply. Returns False if it is about an earlier request."""
+    def forget(self, shard: int) -> Claim:
+        """Remove a claim that has ended."""
+        claim = self.claims.pop(shard)
+        del self._env.tickets.owners[claim.ticket]
+        return claim
+
+    def receive(self, message: LockReply) -> None:
+        """Handle a leader's reply about a current claim."""
         shard = shard_index_of(message.group)
-        claim = self.claims.get(shard)
-        if claim is None or claim.ticket != message.ticket:
-            return False
+        claim = self.claims[shard]
         claim.silent_ticks = 0
         if isinstance(message, Granted) and self._availability.is_routed(shard, message.slots):
-            self.grants[shard] = message
+            claim.waiting = None
+            if shard in self.extending:
+                self._on_extended(shard, message)
+            else:
+                self.grants[shard] = message
         elif isinstance(message, Contended):
             claim.is_contended = True
+        elif isinstance(message, Waiting):
+            claim.waiting = message
         elif isinstance(message, Granted | Revoked):
-            self._lose([shard])
-        return True
+            self.lose([shard])
+
+    def _on_extended(self, shard: int, grant: Granted) -> None:
+        keys = self.extending.pop(shard)
+        if (earlier := self.grants.get(shard)) is not None:
+            grant = structs.replace(grant, watches=earlier.watches, awaited=earlier.awaited | grant.awaited)
+        elif any(database < 0 for database, _ in grant.denied):  # the shard as a whole, or its library
+            self.release([shard])
+            return
+        self.keys.update(keys.without(KeySet(writes=grant.denied)))
+        self.grants[shard] = grant
 
     def on_link_lost(self, peer: NodeId) -> None:
         """Give up the requests whose messages may be lost."""
-        self._lose([shard for shard, claim in self.claims.items() if claim.leader == peer])
+        self.lose([shard for shard, claim in self.claims.items() if claim.leader == peer])
 
     def tick(self) -> None:
         """Renew all requests, and give up on leaders that are silent, or too busy to grant a lock."""
         for shard, claim in list(self.claims.items()):
             claim.silent_ticks += 1
+            claim.blocked_ticks = claim.blocked_ticks + 1 if self._is_blocked(claim) else 0
             is_obsolete = shard not in self.grants and self._availability.leader_of(shard) != claim.leader
             if is_obsolete or self._messenger.has_timed_out(claim.leader, claim.silent_ticks):
-                self._lose([shard])
+                self.lose([shard])
             else:
                 self._messenger.send(claim.leader, Renew(claim.group, claim.ticket))
 
-    def _lose(self, shards: list[int]) -> None:
+    def lose(self, shards: list[int]) -> None:
+        """Give up requests because of their leaders."""
         self.lost.update(shards)
         self.release(shards)

@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections import deque
 
 from redraft.ids import NO_NODE, NodeId
+from redraft.node.base.slot_map import shard_index_of
 from redraft.node.base.state import NodeState
 from redraft.node.shards.context import ShardContext
 from redraft.node.transport.liveness import Liveness
 from redraft.node.transport.outbox import Outbox
-from redraft.node.transport.transaction_messages import ToParticipant, TransactionMessage
+from redraft.node.transport.transaction_messages import Inquire, ToParticipant, TransactionMessage
 
 
 class Messenger:
@@ -20,6 +21,7 @@ class Messenger:
         self._peers = peers
         self._liveness = liveness
         self.inbox: deque[tuple[NodeId, TransactionMessage]] = deque()
+        self._unanswered: dict[Inquire, None] = {}
 
     def send(self, to: NodeId, message: TransactionMessage) -> None:
         """Send a message. It is lost only if a link is down or breaks."""
@@ -34,6 +36,17 @@ class Messenger:
             self._node.shards[shard_index].activate()
             self.send(self.leader_of(shard_index), message)
 
+    def inquire(self, inquiry: Inquire, waited_ms: int) -> None:
+        """Send an inquiry to its shard's leader. One that has long gone unanswered is also kept for the `Relay`."""
+        self.send_to_leader(shard_index_of(inquiry.group), inquiry)
+        if 2 * waited_ms >= self._node.settings.election_timeout:
+            self._unanswered[inquiry] = None
+
+    def take_unanswered(self) -> list[Inquire]:
+        """Return the inquiries to relay."""
+        inquiries, self._unanswered = self._unanswered, {}
+        return [*inquiries]
+
     def leader_of(self, shard_index: int) -> NodeId:
         """A shard's leader; NO_NODE if it is unknown or unreachable."""
         leader = self._node.shards[shard_index].shard.raft.leader_id
@@ -46,6 +59,10 @@ class Messenger:
     def busy_error(self, node: NodeId) -> str:
         """The BUSY error of a peer that is running a long script; otherwise empty."""
         return self._peers.busy.get(node, "")
+
+    def is_late(self, ticks: int) -> bool:
+        """Whether this many heartbeat intervals exceed the election timeout."""
+        return ticks * self._node.settings.heartbeat_interval > self._node.settings.election_timeout
 
     def has_timed_out(self, node: NodeId, silent_ticks: int) -> bool:
         """Whether a silent node is presumed to have failed. One that reports a stall is not."""

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 
 from redraft.commands.command import Command
+from redraft.keyspace.key_set import KeySet
+from redraft.keyspace.waiters import DbKey
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.clients.session import Session
 from redraft.node.transactions.execution import Execution
@@ -22,7 +24,14 @@ class Operation(ABC):
     def __init__(self, session: Session) -> None:
         self.session = session
         self.shards: set[int] = set()
-        """The shards to lock."""
+        self.keys = KeySet()
+        """What to lock in them."""
+        self.serves_waiter = False
+        """Whether it tries a blocked command again, for which a key may be reserved."""
+        self.is_contended = False
+        """Whether it has had to wait for a lock. It then shares a batch only with operations that conflict with it."""
+        self.obstacles: Hashable = None
+        """What has blocked it. It shares a batch only with operations that have the same."""
         self.is_read_only = False
         self.declares_no_writes = False
         """Whether it changes no data (`pause.changes_data`), trusting the `no-writes` flag of scripts. That exempts it
@@ -40,13 +49,22 @@ class Operation(ABC):
         """The approximate cost, in small commands."""
         self.map_version = 0
         """The slot map version at the last `plan`."""
+        self.on_write_failed: Callable[[Session], None] | None = None
+        """Called before the reply if a write failed with CLUSTERDOWN."""
         self.retries = 0
         self.refused_attempts = 0
         """How many of its attempts had an entry that a shard refused."""
+        self.expired_attempts = 0
+        """How many lost a lock because this node was stalled."""
+
+    @property
+    def kind(self) -> Hashable:
+        """Equal for operations that need the same kind of lock."""
+        return self.is_read_only or self.declares_no_writes, self.keys.is_whole, self.serves_waiter
 
     @abstractmethod
     def plan(self, slot_map: SlotMap) -> None:
-        """Set the shards, and the commands if it is direct. Called again whenever slots have moved."""
+        """Set the shards and keys, and the commands if it is direct. Called again whenever slots have moved."""
 
     def calls(self) -> Iterable[tuple[int, list[bytes]]]:
         """The calls that are known before planning, each with its database, for prefetching."""
@@ -54,6 +72,24 @@ class Operation(ABC):
 
     def on_locked(self, grants: Mapping[int, Granted]) -> None:  # noqa: B027 - optional
         """Called in each attempt when all its locks are granted, before anything is submitted."""
+
+    def has_found_shards(self) -> bool:
+        """Whether its runs have used shards that the last `plan` did not know."""
+        return False
+
+    def yield_to_waiters(self, awaited: set[DbKey], fed: set[DbKey]) -> bool:
+        """Leave the work that would see a key of `fed` to a later attempt, and add the `awaited` keys that the rest
+        writes to `fed`. Returns whether `plan` must be called next."""
+        return False
+
+    @property
+    def is_postponed(self) -> bool:
+        """Whether work is left for a later attempt, which `complete` then makes the current work."""
+        return False
+
+    def refuse_keys(self, shard: int, names: set[DbKey], text: str) -> None:
+        """Like `refuse`, for the work that needs one of these keys of a shard."""
+        self.refuse({shard: text})
 
     @abstractmethod
     def run(self, execution: Execution) -> None:

@@ -12,6 +12,20 @@ from redraft.node.transactions.reply_limits import ReplyLimit
 from redraft.node.transport.transaction_messages import Section
 
 
+def _by_traits(operations: Iterable[Operation]) -> dict[tuple[int, int, bool], list[Operation]]:
+    groups: dict[tuple[int, int, bool], list[Operation]] = {}
+    for operation in operations:
+        session = operation.session
+        groups.setdefault((session.database, session.protocol, NO_TOUCH_FLAG in session.flags), []).append(operation)
+    return groups
+
+
+def execution_order(operations: list[Operation]) -> list[Operation]:
+    """The operations of a batch in the order in which they take effect."""
+    direct = [each for members in _by_traits(operations).values() for each in members if not each.is_speculative]
+    return [each for each in operations if each.is_speculative] + direct
+
+
 class Partition:
     """The direct commands of one batch. Every shard gets the operations in the same order."""
 
@@ -19,11 +33,7 @@ class Partition:
         self._limit = limit
         self.sections: dict[int, list[Section]] = {}
         self._replies: dict[int, list[bytes]] = {}
-        groups: dict[tuple[int, int, bool], list[Operation]] = {}
-        for operation in operations:
-            session = operation.session
-            traits = session.database, session.protocol, NO_TOUCH_FLAG in session.flags
-            groups.setdefault(traits, []).append(operation)
+        groups = _by_traits(operations)
         self._ordered = [operation for members in groups.values() for operation in members]
         for (database, protocol, is_no_touch), members in groups.items():
             commands: defaultdict[int, list[list[bytes]]] = defaultdict(list)

@@ -147,4 +147,5 @@ class CrossShardContext:
         return reply  # a record that does not fit refuses the whole unit
 
     def defer(self, command: Command, argv: list[bytes]) -> None:
+        self.calls.publishes = True
         self.calls.defer(partial(self.services.answer, command, argv))

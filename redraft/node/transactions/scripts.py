@@ -32,14 +32,8 @@ class CrossShardScripts:
         """Return the bytes allocated by Lua."""
         return 0 if self._runner is None else self._runner.scripts.memory_bytes()
 
-    def expected_shards(self, command: Command, argv: list[bytes]) -> Sequence[int]:
-        """The undeclared shards to lock for a call."""
-        expected = self._node.scripting.spanning.expected_shards(command, argv)
-        return [shard for shard in self._available_shards() if shard in expected] if expected else ()
-
     def _available_shards(self) -> Sequence[int]:
-        outages, leader_of = self._availability.outages, self._availability.leader_of
-        return [shard for shard in self._node.slot_map.all_shards() if shard not in outages and leader_of(shard)]
+        return [*filter(self._availability.is_available, self._node.slot_map.all_shards())]
 
     def run(self, calls: ShardCalls, command: Command, argv: list[bytes], database: int) -> Reply:
         """Execute a command for which `Command.has_inner_calls` holds, and return its reply or error."""

@@ -4,11 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from itertools import count
-from random import Random
 
 from redraft.errors import CommandError
-from redraft.ids import NodeId
+from redraft.ids import GroupId, NodeId
 from redraft.levels import TRANSACTIONS
 from redraft.node.base.slot_map import shard_index_of
 from redraft.node.clients.session import Session
@@ -22,13 +20,25 @@ from redraft.node.transactions.cut import Cut, CutOperation
 from redraft.node.transactions.environment import Environment
 from redraft.node.transactions.messenger import Messenger
 from redraft.node.transactions.operation import Operation
-from redraft.node.transactions.participant import Participant
+from redraft.node.transactions.participant.participant import Participant
 from redraft.node.transactions.prefetch import operation_keys
+from redraft.node.transactions.relay import Relay
 from redraft.node.transactions.remote_shard import ReplyHistory
 from redraft.node.transactions.reply_limits import ReplyLimit
 from redraft.node.transactions.scripts import CrossShardScripts
 from redraft.node.transactions.statistics import TransactionStatistics
-from redraft.node.transport.transaction_messages import Available, LockReply, TransactionMessage, Vote, Wake, Withdraw
+from redraft.node.transactions.tickets import Tickets
+from redraft.node.transport.transaction_messages import (
+    Available,
+    Inquire,
+    LockReply,
+    RelayedInquiries,
+    RelayedVotes,
+    TransactionMessage,
+    Vote,
+    Wake,
+    Withdraw,
+)
 
 
 class TransactionService:
@@ -41,19 +51,21 @@ class TransactionService:
         self._messenger = Messenger(node, node.peers, node.network.liveness)
         self._availability = Availability(node, node.slot_map, self._messenger)
         self.scripts = CrossShardScripts(node, self._availability)
-        # A random start keeps tickets and transaction ids unique across nodes and restarts.
-        tickets = count(Random(f"{node.id} {node.run_id} {node.started_us}").getrandbits(62) + 1)
+        self._relay = Relay(node, self._messenger, self._answer)
+        tickets = Tickets(f"{node.id} {node.run_id} {node.started_us}")
         self.coordinator = Coordinator(
             Environment(
                 node, node.slot_map, self._messenger, self._availability, self.scripts.run, ReplyHistory(), tickets,
                 self.statistics, partial(ReplyLimit, node.table, node.clients.limits.replies.limit_bytes),
-                node.stats.recorder,
+                node.stats.recorder, node.clients.channels.order,
             )
         )  # fmt: skip
         self.waits = CrossShardWaits(node, self.submit, self._send)
         self._notifiers: list[Notifier] = []
         self.participants: list[Participant] = []
         self._active: dict[Participant, None] = {}
+        self._changed: dict[Participant, None] = {}
+        """Those whose `step` is due at once."""
         self.is_active = False
         """Whether `step` may have work."""
         self._has_timer = False
@@ -72,14 +84,19 @@ class TransactionService:
         self.waits.add_shard(shard_ctx)
         shard_ctx.leadership.lost.subscribe(participant.on_leadership_lost)
         shard_ctx.leadership.became_ready.subscribe(partial(self._recover, shard_ctx, participant))
+        shard_ctx.locks.needs_step.subscribe(partial(self._activate, participant))
 
     def _recover(self, shard_ctx: ShardContext, participant: Participant) -> None:
-        if shard_ctx.shard.keyspace.ledger.prepared is not None:
-            self._active[participant] = None
-            self.is_active = True
+        if shard_ctx.shard.keyspace.ledger.all_prepared():
+            self._activate(participant)
+
+    def _activate(self, participant: Participant) -> None:
+        self._active[participant] = self._changed[participant] = None
+        self.is_active = True
 
     def submit(self, operation: Operation) -> None:
         """Queue an operation. It ends in a later call of `step`."""
+        operation.on_write_failed = self._node.registry.refuse_queued_writes
         self.coordinator.prefetching[operation] = None
         if not (
             self._node.memory.value_cache.cold_databases
@@ -113,72 +130,90 @@ class TransactionService:
         """End the locks that depend on a peer, after the loss of a link in either direction."""
         self._deliver()
         for participant in self._active:
-            participant.lock.revoke_unused(peer)
-        if self.coordinator.attempt is not None:
-            self.coordinator.attempt.locks.on_link_lost(peer)
+            participant.branches.revoke_unused(peer)
+            self._changed[participant] = None
+        self.coordinator.on_link_lost(peer)
         for notifier in self._notifiers:
             notifier.on_link_lost(peer)
         self.waits.on_link_lost(peer)
 
     def has_work(self) -> bool:
         """Whether another tick should follow at once."""
-        return bool(self._messenger.inbox) or self.coordinator.can_start()
+        return bool(self._messenger.inbox or self._changed) or self.coordinator.can_start()
 
     def step(self) -> None:
         """Advance the protocol as far as is possible without Raft or another node."""
         coordinator = self.coordinator
         if coordinator.can_start():
             coordinator.start()
+        self._changed.clear()
         for participant in list(self._active):
             participant.step()
         while True:
             self._deliver()
+            changed, self._changed = self._changed, {}
+            for participant in changed:
+                participant.step()
             coordinator.advance()
             self._availability.step()
-            if not self._messenger.inbox:
+            if not (self._messenger.inbox or self._changed):
                 break
         self._active = {each: None for each in self._active if not each.is_idle}
-        self.is_active = bool(self._active or coordinator.queue or coordinator.attempt or self._availability.outages)
+        self.is_active = bool(self._active or coordinator.queue or coordinator.attempts or self._availability.outages)
         if self.is_active and not self._has_timer:
             self._has_timer = True
             due_ns = self._node.clock.monotonic_ns() + self._node.settings.heartbeat_interval * 1_000_000
             self._node.registry.timers.at(due_ns, self._tick)
 
     def _deliver(self) -> None:
-        inbox, attempt = self._messenger.inbox, self.coordinator.attempt
+        inbox = self._messenger.inbox
         while inbox:
             sender, message = inbox.popleft()
             if isinstance(message, LockReply):
-                if attempt is not None:
-                    attempt.receive(message)
+                self.coordinator.receive(message)
             elif isinstance(message, Vote):
-                if attempt is not None:
-                    attempt.on_vote(message)
+                self.coordinator.receive(message)
                 for participant in self._active:
-                    participant.on_vote(message)
+                    if participant.outcomes.on_vote(message):
+                        self._changed[participant] = None
+            elif isinstance(message, RelayedInquiries):
+                self._relay.on_inquiries(message)
+            elif isinstance(message, RelayedVotes):
+                self._relay.on_votes(message)
             elif isinstance(message, Available):
                 self._availability.on_available(message)
+                self.coordinator.reconsider()
             elif isinstance(message, Wake):
                 self.waits.on_wake(message)
             elif isinstance(message, Withdraw):
                 if 0 <= (shard := shard_index_of(message.group)) < len(self._notifiers):
                     self._notifiers[shard].withdraw(message.token)
-            elif 0 <= (shard := shard_index_of(message.group)) < len(self.participants):
-                self._node.shards[shard].activate()
-                participant = self.participants[shard]
-                self._active[participant] = None
-                participant.receive(sender, message)
-                participant.step()
+            elif (addressed := self._addressed(message.group)) is not None:
+                addressed.receive(sender, message)
+
+    def _addressed(self, group: GroupId) -> Participant | None:
+        """Wake and return the participant to which a message is addressed."""
+        if not 0 <= (shard := shard_index_of(group)) < len(self.participants):
+            return None
+        self._node.shards[shard].activate()
+        self._activate(self.participants[shard])
+        return self.participants[shard]
+
+    def _answer(self, inquiry: Inquire) -> Vote | None:
+        participant = self._addressed(inquiry.group)
+        return None if participant is None else participant.outcomes.answer(inquiry)
 
     def _tick(self) -> None:
         self._has_timer = False
         self.coordinator.tick()
-        for participant in self._active:
+        for participant in list(self._active):
             participant.tick()
+            self._changed[participant] = None
+        self._relay.tick()
 
     def check(self) -> None:
         """Assert the invariants."""
         self.waits.check()
         for shard_ctx, participant in zip(self._node.shards, self.participants, strict=True):
-            participant.lock.check()
+            shard_ctx.locks.check()
             assert participant in self._active or (participant.is_idle and not shard_ctx.shard.is_locked)

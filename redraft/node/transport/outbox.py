@@ -63,6 +63,8 @@ class Request(msgspec.Struct, frozen=True, array_like=True):
     """The feature level at which the sender admitted the commands. The leader may not have learned of it yet."""
     is_no_touch: bool = False
     """Whether the client has CLIENT NO-TOUCH on."""
+    is_shared: bool = False
+    """Whether the calls are those of several clients, and so must not wait for a lock together."""
 
 
 class Answer(msgspec.Struct, frozen=True, array_like=True):

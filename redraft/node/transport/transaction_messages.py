@@ -6,8 +6,10 @@ import enum
 
 import msgspec
 
-from redraft.ids import Index, Term
-from redraft.keyspace.transactions import TransactionHeader
+from redraft.ids import Index, NodeId, Term
+from redraft.keyspace.key_set import KeySet
+from redraft.keyspace.transactions import Mark, TransactionHeader
+from redraft.keyspace.waiters import DbKey
 from redraft.levels import TRANSACTIONS
 from redraft.node.transport.probe_messages import Probe, Probed
 from redraft.node.transport.shard_message import LockMessage, ShardMessage
@@ -47,7 +49,7 @@ class Mode(enum.IntEnum):
 
 
 class Lock(LockMessage, frozen=True):
-    """Requests the shard's lock."""
+    """Requests a lock."""
 
     is_shared: bool
     wants_commit_index: bool
@@ -56,6 +58,17 @@ class Lock(LockMessage, frozen=True):
     """The ids of the sender's sessions whose watches are to be reported."""
     is_read_only: bool = False
     """Whether it may be granted during CLIENT PAUSE WRITE."""
+    keys: KeySet | None = None
+    """None, which stands for the whole shard, below feature level 25."""
+    transaction_id: int = 0
+    serves_waiter: bool = True
+    """Whether it may have the keys that are reserved for blocked commands."""
+    may_wait: bool = True
+    """If not, the grant leaves out the keys that other transactions have."""
+    extends: bool = False
+    """Whether it adds to the granted lock with the same ticket."""
+    keeps_time: bool = False
+    """Whether the grant's time is to be 0 if none of the keys exists."""
 
 
 class Renew(LockMessage, frozen=True):
@@ -77,6 +90,8 @@ class Submit(LockMessage, frozen=True):
     """Whether speculative execution has read keys that `sections` do not name."""
     level: int = TRANSACTIONS
     """The feature level of the speculative execution. The participant may know a different one."""
+    publishes: bool = False
+    """Whether the lock is to last until `Release`, which follows the transaction's Pub/Sub messages."""
 
 
 class Decide(ShardMessage, frozen=True):
@@ -84,6 +99,8 @@ class Decide(ShardMessage, frozen=True):
 
     transaction_id: int
     commits: bool
+    time_ms: int = 0
+    """The latest time of its votes."""
 
 
 class Inquire(ShardMessage, frozen=True):
@@ -109,7 +126,7 @@ class Poll(ShardMessage, frozen=True):
 
 
 class Granted(LockMessage, frozen=True):
-    """The lock is held, and the shard's data stay as they are at `index`."""
+    """The lock is held, and its keys stay as they are at `index`."""
 
     term: Term
     index: Index
@@ -120,6 +137,20 @@ class Granted(LockMessage, frozen=True):
     watches: dict[int, WatchState]
     lacks_replicas: bool = False
     """Whether `min-replicas-to-write` refuses writes."""
+    mark: Mark = Mark()
+    denied: set[DbKey] = set()
+    awaited: set[DbKey] = set()
+    """The locked keys from which a blocked cross-shard command is waiting to consume."""
+
+
+class Waiting(LockMessage, frozen=True):
+    """The request is waiting for some of its keys."""
+
+    keys: set[DbKey]
+    is_blocked: bool
+    """Whether that may take long."""
+    refusal: str
+    """The error for the work that needs these keys, if they are not worth waiting for."""
 
 
 class Contended(LockMessage, frozen=True):
@@ -135,13 +166,18 @@ class Revoked(LockMessage, frozen=True):
 
     refusal: str = ""
     """The error for the submitted writes if the transaction aborts, when a retry would fail too."""
+    has_expired: bool = False
+    """Whether the coordinator was silent while others were waiting for the lock."""
 
 
 class Done(LockMessage, frozen=True):
-    """The submitted commands were executed, and the lock is released."""
+    """The submitted commands were executed."""
 
     replies: list[bytes]
     index: Index
+    time_ms: int = 0
+    messages: list[tuple[NodeId, int]] = []
+    """For a transaction that publishes, the messages that its own must follow (`clients.pubsub_order`)."""
 
 
 class Vote(ShardMessage, frozen=True):
@@ -149,12 +185,37 @@ class Vote(ShardMessage, frozen=True):
 
     transaction_id: int
     accepts: bool
+    time_ms: int = 0
+    """The shard's replicated time."""
+    has_committed: bool = False
 
 
 class Available(ShardMessage, frozen=True):
     """The reply to `Poll`."""
 
     slots: SlotRanges
+
+
+# Between any nodes (`node.transactions.relay`).
+
+
+class RelayedInquiries(msgspec.Struct, frozen=True, array_like=True, tag=True):
+    """Inquiries for whichever nodes lead their shards."""
+
+    number: int
+    path: list[NodeId]
+    """The nodes that it has passed, from its origin."""
+    addressed: list[NodeId]
+    """The nodes to which those have sent it."""
+    inquiries: list[Inquire]
+
+
+class RelayedVotes(msgspec.Struct, frozen=True, array_like=True, tag=True):
+    """The replies to `RelayedInquiries`."""
+
+    path: list[NodeId]
+    """The nodes that it has yet to reach, the origin first."""
+    votes: list[Vote]
 
 
 # Blocking commands (`node.transactions.blocking`).
@@ -173,5 +234,5 @@ class Withdraw(ShardMessage, frozen=True):
 
 
 ToParticipant = Lock | Renew | Release | Probe | Submit | Decide | Inquire | Capture | Poll
-LockReply = Granted | Contended | Renewed | Revoked | Probed | Done
-TransactionMessage = ToParticipant | LockReply | Vote | Available | Wake | Withdraw
+LockReply = Granted | Waiting | Contended | Renewed | Revoked | Probed | Done
+TransactionMessage = ToParticipant | LockReply | Vote | Available | Wake | Withdraw | RelayedInquiries | RelayedVotes

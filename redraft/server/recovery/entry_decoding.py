@@ -48,6 +48,6 @@ def decode_stored_entry(group: GroupId, entry: Entry) -> DecodedEntry:
 
 def _kind(commands: list[LoggedCommand]) -> str:
     names = {b" ".join(command.argv[:2]).upper() for command in commands}
-    if names and names <= {b"REDRAFT REAP", b"REDRAFT REAP-FROM"}:
+    if names and names <= {b"REDRAFT REAP", b"REDRAFT REAP-FROM", b"REDRAFT REAP-UNLOCKED"}:
         return "reap"
     return "internal" if names and all(name.startswith(b"REDRAFT ") for name in names) else "commands"

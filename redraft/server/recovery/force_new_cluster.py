@@ -185,7 +185,7 @@ def complete_recovery(directory: DataDirectory, store: LogStore, images: Sequenc
     outcomes = resolve_transactions(directory, store, images).appended
     updates = [
         *(
-            takeover_update(group, _read_shard(directory, store, image, group), outcomes.get(group, b""))
+            takeover_update(group, _read_shard(directory, store, image, group), *outcomes.get(group, ()))
             for group, image in zip(shard_groups(directory.identity), images, strict=True)
         ),
         takeover_update(METADATA_GROUP, config, encode_proposal(survive) if removals(config) else b""),
@@ -200,11 +200,10 @@ def complete_recovery(directory: DataDirectory, store: LogStore, images: Sequenc
     return True
 
 
-def takeover_update(group: GroupId, survivor: Survivor, final_entry: bytes = b"") -> GroupUpdate:
-    """Build the log update that makes the survivor a group's only member, and then appends any `final_entry`."""
+def takeover_update(group: GroupId, survivor: Survivor, *final_entries: bytes) -> GroupUpdate:
+    """Build the log update that makes the survivor a group's only member, and then appends `final_entries`."""
     term = Term(max(survivor.term, survivor.last_term) + 1)
     data = [(EntryKind.CHANGE, encode_change(change)) for change in removals(survivor)]
-    if final_entry:
-        data.append((EntryKind.NORMAL, final_entry))
+    data += [(EntryKind.NORMAL, each) for each in final_entries if each]
     entries = [Entry(Index(survivor.last + n), term, kind, each) for n, (kind, each) in enumerate(data, 1)]
     return GroupUpdate(group, HardState(term, survivor.node, survivor.commit), entries)

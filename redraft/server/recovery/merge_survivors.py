@@ -186,7 +186,10 @@ def merge(
         if (best := chosen.get(group)) is None:
             return RestoredShard(group, (), ())
         restored, (term, last) = _chosen_shard(group, best, images[group]), best.end(group)
-        outcome = [Entry(Index(last + 1), Term(term), EntryKind.NORMAL, outcomes[group])] if group in outcomes else []
+        outcome = [
+            Entry(Index(index), Term(term), EntryKind.NORMAL, data)
+            for index, data in enumerate(outcomes.get(group, ()), last + 1)
+        ]
         return restored._replace(entries=chain(restored.entries, outcome))
 
     config = chosen[METADATA_GROUP]

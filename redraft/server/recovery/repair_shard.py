@@ -142,5 +142,5 @@ def _with_outcomes(
     for entry, hole in entries:
         last, data = entry.index, resolution.replaced.get((group, entry.index))
         yield entry if data is None else Entry(last, entry.term, EntryKind.NORMAL, data), hole
-    if group in resolution.appended:
-        yield Entry(Index(last + 1), Term(0), EntryKind.NORMAL, resolution.appended[group]), None
+    for index, outcome in enumerate(resolution.appended.get(group, ()), last + 1):
+        yield Entry(Index(index), Term(0), EntryKind.NORMAL, outcome), None

@@ -14,10 +14,14 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from redraft.commands.all import TABLE
+from redraft.commands.lock_keys import keys_of
 from redraft.common.plural import counted
 from redraft.ids import GroupId, Index
 from redraft.keyspace.transactions import EMPTY_LEDGER, Ledger, Prepared, missing_commits
 from redraft.raft.messages import Entry, EntryKind
+from redraft.shard.cold_keys import command_of
+from redraft.shard.entry import commands
 from redraft.shard.transaction_entries import abort_entry, ledger_after
 
 
@@ -36,8 +40,8 @@ class ShardHistory(NamedTuple):
 class Resolution:
     """The entries that decide all transactions in doubt."""
 
-    appended: dict[GroupId, bytes] = field(default_factory=dict)
-    """The data of the entry that must follow a shard's log."""
+    appended: dict[GroupId, list[bytes]] = field(default_factory=dict)
+    """The data of the entries that must follow a shard's log."""
     replaced: dict[tuple[GroupId, Index], bytes] = field(default_factory=dict)
     """The data that must take the place of a lost entry."""
     report: list[str] = field(default_factory=list)
@@ -47,7 +51,7 @@ class _Doubt(NamedTuple):
     group: GroupId
     prepared: Prepared
     hole: Index | None
-    """The first lost entry after the PREPARE; None if the log just ends."""
+    """The lost entry that its outcome replaces; None if that follows the log."""
 
 
 def resolve(shards: Mapping[GroupId, ShardHistory]) -> Resolution:
@@ -60,7 +64,7 @@ def resolve(shards: Mapping[GroupId, ShardHistory]) -> Resolution:
         header, commits = prepared.header, prepared.header.id in committed
         data = prepared.entry if commits else abort_entry(header)
         if hole is None:
-            resolution.appended[group] = data
+            resolution.appended.setdefault(group, []).append(data)
         else:
             resolution.replaced[group, hole] = data
         if commits:
@@ -74,20 +78,46 @@ def resolve(shards: Mapping[GroupId, ShardHistory]) -> Resolution:
 
 
 def _replay(group: GroupId, history: ShardHistory, doubts: list[_Doubt]) -> Ledger:
-    """Return the ledger at the end of a log, and add each PREPARE that its outcome does not follow to `doubts`."""
-    ledger, hole = history.ledger, None
+    """Return the ledger at the end of a log, and add each PREPARE that its outcome does not follow to `doubts`.
+
+    A lost outcome takes the first free hole after its PREPARE. Those whose keys are used again first choose first, so
+    each precedes the entries that conflict with it.
+    """
+    ledger = history.ledger
+    holes: dict[int, list[Index]] = {}  # by transaction, the lost entries since its PREPARE
+    taken: set[Index | None] = set()
+
+    def add_doubt(prepared: Prepared) -> None:
+        hole = next((each for each in holes.pop(prepared.header.id, ()) if each not in taken), None)
+        taken.add(hole)
+        doubts.append(_Doubt(group, prepared, hole))
+
     for entry in history.entries:
         if not entry.term:
-            hole = hole or entry.index
+            for prepared in ledger.all_prepared():
+                holes.setdefault(prepared.header.id, []).append(entry.index)
         elif entry.kind is EntryKind.NORMAL and entry.data:
-            prepared, ledger = ledger.prepared, ledger_after(ledger.with_prepared(None), entry.data)
-            # An ABORT names no transaction, so after a hole it may belong to a later one.
-            if hole and prepared and not ledger.has_committed(prepared.header.id):
-                doubts.append(_Doubt(group, prepared, hole))
-            hole = None
-    if ledger.prepared:
-        doubts.append(_Doubt(group, ledger.prepared, hole))
+            for prepared in ledger.all_prepared():
+                if prepared.header.id in holes and _follows_outcome(entry.data, prepared):
+                    add_doubt(prepared)
+                    ledger = ledger.without(prepared.header.id)
+            ledger = ledger_after(ledger, entry.data)
+    for prepared in ledger.all_prepared():
+        add_doubt(prepared)
     return ledger
+
+
+def _follows_outcome(data: bytes, prepared: Prepared) -> bool:
+    """Whether an entry may have been logged only after a transaction had released its lock."""
+    step = ledger_after(EMPTY_LEDGER, data)
+    if step.has_committed(prepared.header.id):
+        return False
+    if not prepared.keys:
+        return True  # even an ABORT, which may name no transaction
+    keys = keys_of([(found, argv, number) for number, argv in commands(data) if (found := command_of(TABLE, argv))])
+    for other in step.all_prepared():
+        keys.update(other.locked_keys())
+    return keys.conflicts(prepared.locked_keys())
 
 
 def _committed(shards: Mapping[GroupId, ShardHistory], doubts: list[_Doubt]) -> set[int]:

@@ -13,7 +13,7 @@ from redraft.error_codes import NO_LEADER
 from redraft.ids import GroupId
 from redraft.node.forwarding.forwarder import HOLD_MS
 from redraft.node.migration.manager import MigrationManager
-from redraft.node.transactions.participant import Participant
+from redraft.node.transactions.participant.outcomes import Outcomes
 from redraft.slots import key_slot
 from support.cross_shard import LAYOUTS, A, B, C, D, sharded_fleet
 from support.fleet import RAFT_TICK_MS, deaf, say
@@ -48,8 +48,8 @@ def wait_for_owner(fleet, to):
 @contextmanager
 def undecided(number):
     """Keep a shard from resolving its prepared transaction."""
-    resolve = Participant._resolve
-    with mock.patch.object(Participant, "_resolve", lambda self, each: self._group == number or resolve(self, each)):
+    log = Outcomes._log
+    with mock.patch.object(Outcomes, "_log", lambda self, each: self._shard.group != number and log(self, each)):
         yield
 
 
@@ -109,10 +109,10 @@ def test_a_migration_waits_for_a_stalled_transaction_without_freezing_slots(stal
     assert say(fleet, fleet[2].connect(), f"MGET {A} {B} {C}") == [[b"1"] * 3]
 
 
-@pytest.mark.parametrize("step", ["RECEIVE", "BULK", "SEAL", "OWN"])
+@pytest.mark.parametrize("step", ["RECEIVE", "BULK", "OWN"])
 def test_a_migration_recovers_when_a_stalled_transaction_rejects_a_step(step):
     fleet = sharded_fleet("remote")
-    stalled, key = (2, B) if step == "SEAL" else (3, C)
+    stalled, key = 3, C
     assert say(fleet, fleet[1].connect(), f"SET {NEIGHBOUR} 1") == [b"OK"]
     shard_ctx = fleet[stalled].node.shards[stalled - 1]
     add_internal, delayed = shard_ctx.forwarder.add_internal, []
@@ -124,13 +124,10 @@ def test_a_migration_recovers_when_a_stalled_transaction_rejects_a_step(step):
             add_internal(session, commands, *rest)
 
     with undecided(stalled), mock.patch.object(MigrationManager, "_is_suspended", return_value=False):
-        if step == "SEAL":  # no lock is granted once the seal is submitted
-            say(fleet, fleet[1].connect(), f"MSET {A} 1 {key} 1")
         with mock.patch.object(shard_ctx.forwarder, "add_internal", delay_step):
             start_move(fleet, 3)
             fleet.pass_time(2 * RAFT_TICK_MS)
-        if step != "SEAL":
-            say(fleet, fleet[1].connect(), f"MSET {A} 1 {key} 1")
+        say(fleet, fleet[1].connect(), "MULTI", f"MSET {A} 1 {key} 1", "DBSIZE", "EXEC")  # locks whole shards
         add_internal(*delayed.pop())
         fleet.settle()
         (outcome,) = shard_ctx.shard.reject_held_back(NO_LEADER)
@@ -180,6 +177,6 @@ def test_a_prepared_transaction_reaches_a_new_replica_in_its_snapshot():
         run_with_jobs(fleet, 80 * RAFT_TICK_MS)
         moved = shard(fleet, 3, 2)
         assert (moved.raft.leader_id, moved.flushed > 0) == (3, True)
-        assert moved.keyspace.ledger.prepared is not None
+        assert moved.keyspace.ledger.keyed
     fleet.pass_time(10 * RAFT_TICK_MS)
     assert say(fleet, fleet[1].connect(), f"MGET {A} {B}") == [[b"1", b"1"]]

@@ -86,7 +86,7 @@ def test_a_new_leader_rejects_an_all_slots_sub_request_accepted_before_a_seal(na
 def test_an_all_slots_command_fails_if_earlier_commands_of_its_request_have_run() -> None:
     answer = answer_of_a_late_heir((b"INCR", OTHER.encode()), (b"FLUSHALL",), (b"INCR", OTHER.encode()))
     first, error, last = answer.data.splitlines()
-    assert (first, error.split()[0], last) == (b":1", b"-CLUSTERDOWN", b":2")
+    assert (first, error.split()[0], last.split()[0]) == (b":1", b"-CLUSTERDOWN", b"-CLUSTERDOWN")
 
 
 def test_a_transaction_flushes_both_halves_of_a_shard_that_was_split_before_its_exec() -> None:

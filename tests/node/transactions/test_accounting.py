@@ -100,7 +100,7 @@ def test_an_undecided_transaction_ages_until_it_is_recovered():
     fleet = sharded_fleet("remote")
     fleet[1].connect().ask(f"MSET {B} 1 {C} 1")
     for _ in range(50):
-        if fleet[3].node.shards[2].shard.keyspace.ledger.prepared is None:
+        if not fleet[3].node.shards[2].shard.keyspace.ledger.keyed:
             fleet.tick_all()
     fleet.kill(3)
     fleet.pass_time(2000)

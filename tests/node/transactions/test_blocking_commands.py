@@ -232,11 +232,14 @@ def test_idle_waiters_log_nothing_and_one_element_wakes_one():
     assert elements(waiters) == [b"1", b"2", b"3", b"4"]
 
 
-def test_a_wait_survives_the_loss_of_its_element_to_a_plain_pop(fleet):
-    waiters = [block(fleet, f"BLPOP {A} {B} 0", node) for node in (2, 3)]
-    assert run(fleet, f"RPUSH {A} 0", f"LPOP {A}") == [1, b"0"]
-    run(fleet, f"RPUSH {A} 1 2")
-    assert elements(waiters) == [b"1", b"2"]
+@pytest.mark.parametrize("node", [1, 2])
+@pytest.mark.parametrize("other", [A, C], ids=["one shard", "two shards"])
+@pytest.mark.parametrize("look", [f"LPOP {A}", f"LINDEX {A} 0", f"EVAL return(redis.call([[LPOP]],[[{A}]])) 0"])
+def test_a_waiter_is_served_before_the_next_command_sees_its_element(fleet, look, other, node):
+    waiters = [block(fleet, f"BLPOP {A} {B} 0", each) for each in (2, 3)]
+    replies = say(fleet, connect(fleet, node), f"LLEN {other}", f"RPUSH {A} 0", look, f"RPUSH {A} 1 2", look)
+    assert replies == [0, 1, None, 2, b"2"]
+    assert elements(waiters) == [b"0", b"1"]
 
 
 def test_a_partitioned_node_delays_nobody_and_its_waiters_resume():
@@ -279,7 +282,7 @@ def test_a_blocking_read_waits_for_a_prepared_transaction():
     run(fleet, f"XADD {B} 1 f v")
     connect(fleet).ask("MULTI", f"XADD {B} 2 f v", f"SET {C} x", "EXEC")
     for _ in range(20):
-        if fleet[2].node.shards[1].shard.keyspace.ledger.prepared is None:
+        if not fleet[2].node.shards[1].shard.keyspace.ledger.keyed:
             fleet.tick_all()
     [[[_, entries]]] = say(fleet, connect(fleet, 2), f"XREAD BLOCK 0 STREAMS {B} 0")
     assert len(entries) == 2

@@ -21,7 +21,7 @@ def connect_all(fleet):
 
 
 def is_prepared(fleet, node, shard):
-    return fleet[node].node.shards[shard].shard.keyspace.ledger.prepared is not None
+    return bool(fleet[node].node.shards[shard].shard.keyspace.ledger.all_prepared())
 
 
 def run_until(fleet, condition):
@@ -152,18 +152,18 @@ def test_a_write_pause_holds_cross_shard_writes_but_no_reads(fleet):
     assert client.replies() == [b"OK"]
 
 
-def test_a_leaderless_shard_fails_only_the_units_that_need_it():
+def test_a_leaderless_shard_fails_the_units_that_need_it_and_the_writes_behind_them():
     fleet = sharded_fleet("remote")
     fleet.kill(3)
     waiting = fleet[1].connect()
-    assert say(fleet, waiting, f"MSET {A} lost {C} lost", f"SET {D} kept") == []
+    assert say(fleet, waiting, f"SET {D} kept", f"MSET {A} lost {C} lost", f"SET {D} lost", f"GET {D}") == []
     assert say(fleet, fleet[1].connect(), f"MSET {A} 1 {B} 1") == [b"OK"]
     fleet.pass_time(5200)
-    assert [str(each)[:11] for each in waiting.replies()] == ["CLUSTERDOWN", "b'OK'"]
+    assert [str(each)[:11] for each in waiting.replies()] == ["b'OK'", "CLUSTERDOWN", "CLUSTERDOWN", "b'kept'"]
     assert say(fleet, waiting, f"MGET {A} {D}") == [[b"1", b"kept"]]
 
 
-def test_a_shard_in_doubt_refuses_writes_until_the_lost_participant_returns():
+def test_a_key_in_doubt_is_refused_until_the_lost_participant_returns():
     fleet = sharded_fleet("remote")
     client, writer = fleet[1].connect(), fleet[2].connect()
     client.ask(f"MSET {B} 1 {C} 1")

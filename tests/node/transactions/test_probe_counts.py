@@ -55,21 +55,21 @@ CHECK = "if r('get', k) ~= k:sub(7) then return -1 end n = n + 1"
 DELETE = "n = n + r('del', k)"
 TO_SETS = "for _, key in ipairs(r('keys', '*')) do r('del', key) r('sadd', key, 1) end"
 LOOPS = {
-    "keys, delete": (STOCK, f"for _, k in ipairs(r('keys', '*')) do {DELETE} end", 5),
-    "keys, check": (STOCK, f"for _, k in ipairs(r('keys', '*')) do {CHECK} end", 5),
-    "scan, delete": (STOCK, scan("'scan', c", DELETE), 6),
-    "scan, check": (STOCK, scan("'scan', c", CHECK), 6),
+    "keys, delete": (STOCK, f"for _, k in ipairs(r('keys', '*')) do {DELETE} end", 6),
+    "keys, check": (STOCK, f"for _, k in ipairs(r('keys', '*')) do {CHECK} end", 6),
+    "scan, delete": (STOCK, scan("'scan', c", DELETE), 7),
+    "scan, check": (STOCK, scan("'scan', c", CHECK), 7),
     "scan a pattern, delete some": (
-        STOCK, scan("'scan', c, 'match', '*1*'", f"if r('get', k) % 2 == 0 then {DELETE} end"), 6),
-    "scan, delete pages": (STOCK, scan("'scan', c", "n = n + r('unlink', unpack(p[2]))", 1000), 5),
+        STOCK, scan("'scan', c, 'match', '*1*'", f"if r('get', k) % 2 == 0 then {DELETE} end"), 7),
+    "scan, delete pages": (STOCK, scan("'scan', c", "n = n + r('unlink', unpack(p[2]))", 1000), 6),
     "scan, read pages": (
-        STOCK, scan("'scan', c", "for _, v in ipairs(r('mget', unpack(p[2]))) do n = n + v end", 1000), 5),
-    "scan, rename": (STOCK, scan("'scan', c, 'match', 'stock:*0'", "r('rename', k, 'old' .. k) n = n + 1"), 9),
-    "scan, then flush": (STOCK, scan("'scan', c", "n = n + 1 if n == 5 then r('flushdb') end", 1000), 6),
+        STOCK, scan("'scan', c", "for _, v in ipairs(r('mget', unpack(p[2]))) do n = n + v end", 1000), 6),
+    "scan, rename": (STOCK, scan("'scan', c, 'match', 'stock:*0'", "r('rename', k, 'old' .. k) n = n + 1"), 10),
+    "scan, then flush": (STOCK, scan("'scan', c", "n = n + 1 if n == 5 then r('flushdb') end", 1000), 7),
     "scan, delete ahead": (
-        STOCK, scan("'scan', c", "n = n + 1 if n == 5 then r('del', unpack(r('keys', '*'))) end", 1000), 6),
+        STOCK, scan("'scan', c", "n = n + 1 if n == 5 then r('del', unpack(r('keys', '*'))) end", 1000), 7),
     "scan a type, change ahead": (
-        STOCK, scan("'scan', c, 'type', 'string'", f"n = n + 1 if n == 5 then {TO_SETS} end", 1000), 6),
+        STOCK, scan("'scan', c, 'type', 'string'", f"n = n + 1 if n == 5 then {TO_SETS} end", 1000), 7),
     "hscan, delete": (hash_of(2000), scan("'hscan', KEYS[1], c", "n = n + r('hdel', KEYS[1], k)", 2), 5),
     "hscan a large key, delete": (hash_of(10_000), scan("'hscan', KEYS[1], c", "n = n + r('hdel', KEYS[1], k)", 2), 8),
     "sscan, check": ([*STOCK, ("SADD", B, *KEYS)], scan("'sscan', KEYS[1], c", CHECK), 12),

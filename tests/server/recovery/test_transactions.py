@@ -61,7 +61,7 @@ def history(group, text):
 def test_outcomes_follow_from_the_surviving_entries(first, second, outcomes, missing):
     found = resolve({group: history(group, text) for group, text in enumerate((first, second), 1) if text})
     wanted = {at: data_of(at if isinstance(at, int) else at[0], word) for at, word in outcomes.items()}
-    assert found.appended | found.replaced == wanted
+    assert {group: only for group, (only,) in found.appended.items()} | found.replaced == wanted
     warnings = [line.partition(" cross-shard")[0] for line in found.report if line.startswith("warning")]
     assert warnings == [f"warning: shard 1 lacks its part of {missing}"] * bool(missing)
 

@@ -38,6 +38,7 @@ from redraft.commands.table import CommandTable
 from redraft.error_codes import NO_LEADER, NOT_PROPOSED, UNKNOWN_OUTCOME
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE, Term
+from redraft.keyspace.key_set import KeySet, whole_shard
 from redraft.keyspace.waiters import Waiter
 from redraft.levels import TRANSACTIONS, WAITER_ORDER
 from redraft.node.base.events import Event
@@ -50,6 +51,7 @@ from redraft.node.clients.session import NO_REPLY, Session
 from redraft.node.replica.access.claim_timers import ClaimTimers
 from redraft.node.replica.access.proxy_sessions import ProxySessions
 from redraft.node.replica.access.shard_access import LoggedWait, ShardAccess, WaitReceiver
+from redraft.node.replica.locks.waiter_keys import source_keys
 from redraft.node.stats.recorder import StatsRecorder
 from redraft.resp.reply import NIL_ARRAY
 from redraft.slots import key_slot
@@ -201,7 +203,7 @@ class Blocking:
         for token, reply in ended:
             self.last_served_index = self._shard.applied.index
             if token == ALL_WAITS:
-                self._end_following(before=reply)
+                self._end_following(*reply)
             elif token in self._forwarded:
                 self._forwarded[token] = reply
             elif reply is REGISTERED:
@@ -245,7 +247,7 @@ class Blocking:
         self._keeps_positions = self._node.table.level >= WAITER_ORDER
         if not (shard.raft.is_alone and shard.has_applied_earlier_terms()) or shard.keyspace.waiters.replicated():
             argv = [b"REDRAFT", b"UNBLOCK", b"ALL", b"%d" % shard.raft.term]
-            shard.add_write(None, self._unblock_command, argv, 0)
+            self._access.locks.log(argv, 0, whole_shard(), may_wait=False)
 
     def on_leadership_lost(self) -> None:
         """Retry blocked reads, and make blocked writes follow the log."""
@@ -338,10 +340,13 @@ class Blocking:
         """Set the reply to use if the log ends the wait without serving it."""
         self._calls[token] = self._calls[token]._replace(ends=reply)
 
-    def _end_following(self, before: Term) -> None:
-        """Retry the waits of earlier terms, which a new leader has ended."""
-        for token in [token for token, term in self._following.items() if term < before]:
+    def _end_following(self, before: Term, kept: set[int]) -> None:
+        """Retry the waits of earlier terms, which a new leader has ended. It ends the `kept` ones later."""
+        for token in [token for token, term in self._following.items() if term < before and token not in kept]:
             self._retry(token)
+        if self._shard.raft.leader is not None and self._shard.raft.term == before:
+            for token in sorted(kept):
+                self._log_end(token, b"RETRY")
 
     def on_log_skipped(self) -> None:
         """After a snapshot install, mark the outcome of waits missing from it as unknown. They either ended in the
@@ -388,8 +393,14 @@ class Blocking:
         return token in self._deferred_reads or (waiter is not None and waiter.local)
 
     def _log_end(self, token: int, reason: bytes) -> None:
-        self._shard.add_write(None, self._unblock_command, [b"REDRAFT", b"UNBLOCK", b"%d" % token, reason], 0)
-        self._state.activate()
+        keys = self._locked_by(token)
+        self._access.locks.log([b"REDRAFT", b"UNBLOCK", b"%d" % token, reason], 0, keys, may_wait=not keys.is_whole)
+
+    def _locked_by(self, token: int) -> KeySet:
+        """The keys of a wait, since a transaction may count on serving it. If it is not registered, they are unknown
+        but cannot be locked yet."""
+        waiter = self._shard.keyspace.waiters.by_token.get(token)
+        return whole_shard() if waiter is None else KeySet(writes=source_keys(waiter))
 
     def unblock_and_reply(self, session: Session, requester: Session, *, by_error: bool) -> bool:
         """End a session's wait by a log entry, whose reply tells `requester` whether it ended the wait or an element
@@ -402,8 +413,11 @@ class Blocking:
             return False
         if shard.closed and not shard.closed.isdisjoint(_slots(self._calls.get(token))):
             return False  # a pending seal will end the wait first
+        keys = self._locked_by(token)
+        if not keys.is_whole and any(map(self._access.locks.is_locked, keys.writes)):
+            return False
         argv = [b"REDRAFT", b"UNBLOCK", b"%d" % token, b"ERROR" if by_error else b"TIMEOUT"]
-        shard.add_write(requester.reply_segment(shard.batch), self._unblock_command, argv, 0)
+        shard.add_write(requester.reply_segment(shard.batch), self._unblock_command, argv, 0).add_keys(keys)
         self._state.activate()
         return True
 

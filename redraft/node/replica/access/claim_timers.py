@@ -12,10 +12,12 @@ from functools import partial
 
 from redraft.commands.blocking_calls import parse_blocking
 from redraft.commands.reservations import value_of_type
+from redraft.keyspace.key_set import KeySet
 from redraft.keyspace.waiters import DbKey
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.base.timers import Timer, Timers
 from redraft.node.clients.pause import Pause
+from redraft.node.replica.locks.table import LockTable
 from redraft.values.stream import Stream
 
 RETRY_INTERVAL_MS = 50
@@ -28,11 +30,18 @@ class ClaimTimers:
     """One timer for each stream of a shard that has both a blocked CLAIM call and an entry that it could claim."""
 
     def __init__(
-        self, node: NodeState[ShardState], state: ShardState, timers: Timers, pause: Pause, now_ms: Callable[[], int]
+        self,
+        node: NodeState[ShardState],
+        state: ShardState,
+        locks: LockTable,
+        timers: Timers,
+        pause: Pause,
+        now_ms: Callable[[], int],
     ) -> None:
         self._node = node
         self._state = state
         self._shard = state.shard
+        self._locks = locks
         self._timers = timers
         self._pause = pause
         self._now_ms = now_ms
@@ -78,8 +87,6 @@ class ClaimTimers:
         now_ms = self._now_ms()
         if now_ms >= due_ms:
             due_ms = earliest_ms = now_ms + RETRY_INTERVAL_MS
-            if not self._pause.is_active:
-                argv = [b"REDRAFT", b"WAIT-RETRY", db_key[1]]
-                self._shard.add_write(None, self._node.table.lookup_logged(argv), argv, db_key[0])
-                self._state.activate()
+            if self._state.is_ready_leader and not (self._pause.is_active or self._locks.stalled.uses({db_key})):
+                self._locks.log([b"REDRAFT", b"WAIT-RETRY", db_key[1]], db_key[0], KeySet(writes={db_key}))
         self._schedule(db_key, due_ms, earliest_ms)

@@ -13,7 +13,8 @@ With `active-expire` off, only expired idempotency records trigger a cycle, beca
 count against `once-limit`. That cycle also deletes the expired keys of database 0.
 
 Only the owner of a slot removes its expired keys and fields, so each is reported and counted once during a migration.
-Cycles skip those of hidden slots (`expiry_cursor`).
+Cycles skip those of hidden slots (`expiry_cursor`). They also spare locked keys, since a transaction may execute at a
+time before their deadlines.
 
 Invariant: each database has at most one cycle in flight.
 """
@@ -21,14 +22,17 @@ Invariant: each database has at most one cycle in flight.
 from __future__ import annotations
 
 from functools import partial
+from itertools import chain
 
 from redraft.commands.field_expiry import cold_hashes
 from redraft.keyspace.expiry_index import START
+from redraft.keyspace.key_set import whole_shard
 from redraft.levels import OWNER_EXPIRY
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.pause import Pause
 from redraft.node.replica.access.expiry_cursor import ExpiryCursor
 from redraft.node.replica.access.prefetcher import Prefetcher
+from redraft.node.replica.locks.table import LockTable
 from redraft.shard.batch import Batch
 from redraft.slots import key_slot
 
@@ -48,10 +52,13 @@ SLICE_NS = 4_000_000
 class ActiveExpiry:
     """Deletes expired keys while this node is the ready leader (`leadership`)."""
 
-    def __init__(self, node: NodeState[ShardState], state: ShardState, pause: Pause, prefetcher: Prefetcher) -> None:
+    def __init__(
+        self, node: NodeState[ShardState], state: ShardState, locks: LockTable, pause: Pause, prefetcher: Prefetcher
+    ) -> None:
         self._node = node
         self._state = state
         self._shard = state.shard
+        self._locks = locks
         self._pause = pause
         self._prefetcher = prefetcher
         self._prefetching: set[int] = set()
@@ -68,10 +75,9 @@ class ActiveExpiry:
         self._in_flight: dict[int, Batch] = {}
         """The batch that contains each database's last cycle."""
         self._cursors: dict[int, ExpiryCursor] = {}
-        reap, reap_from = node.table.find(b"redraft|reap"), node.table.find(b"redraft|reap-from")
-        assert reap is not None
-        assert reap_from is not None
-        self._reap, self._reap_from = reap, reap_from
+        container = node.table.find(b"redraft")
+        assert container is not None
+        self._reaps = {name: container.subcommands[name.lower()] for name in (b"REAP", b"REAP-FROM", b"REAP-UNLOCKED")}
         self._max_keys = MAX_KEYS
         """The key limit per cycle, unless clients have added more since the last one."""
         self._cycle_keys = 0
@@ -104,6 +110,8 @@ class ActiveExpiry:
             has_keys_to_remove = node.settings.active_expire and database.needs_expiry(clock_ms)
             if has_keys_to_remove and (cursor := self._maybe_cursor(number)):
                 has_keys_to_remove = cursor.has_due(clock_ms)
+            if has_keys_to_remove and self._locks.stalled:
+                has_keys_to_remove = self._has_unlocked_due(number, clock_ms)
             if has_keys_to_remove or (not number and self._shard.keyspace.idempotency_records.has_expired(clock_ms)):
                 if not self._prefetch(number, clock_ms):
                     self.propose_cycle(number)
@@ -112,6 +120,11 @@ class ActiveExpiry:
                 self._behind.discard(number)
                 if database.deadlines:
                     self._volatile_keys[number] = len(database.deadlines)
+
+    def _has_unlocked_due(self, number: int, clock_ms: int) -> bool:
+        database = self._shard.keyspace.database(number)
+        due = chain(database.expiry_index.due(clock_ms), database.field_deadlines.firsts.index.due(clock_ms))
+        return not all(self._locks.is_locked((number, key)) for key in due)
 
     def _maybe_cursor(self, number: int) -> ExpiryCursor | None:
         """A database's cursor, if cycles have to skip hidden slots."""
@@ -165,16 +178,21 @@ class ActiveExpiry:
         self._cycle_keys = count
         if cursor := self._maybe_cursor(number):
             cursor.advance(self._shard.applied.time_ms, count)
-            command, argv = self._reap_from, [b"REDRAFT", b"REAP-FROM", b"%d" % count, *cursor.arguments()]
+            argv = [b"REDRAFT", b"REAP-FROM", b"%d" % count, *cursor.arguments()]
             has_backlog = cursor.has_due(last_ms)
         else:
-            command, argv = self._reap, [b"REDRAFT", b"REAP", b"%d" % count]
+            argv = [b"REDRAFT", b"REAP", b"%d" % count]
             has_backlog = due > count + MIN_KEYS or has_field_backlog
         if has_backlog:
             self._behind.add(number)
         else:
             self._behind.discard(number)
-        batch = self._shard.add_write(None, command, argv, number)
+        if spares_locks := self._locks.was_used or self._shard.keyspace.ledger.keyed:
+            limit_ms = self._locks.expiry_limit_ms(self._shard.read_clock.clock_ms)
+            argv = [b"REDRAFT", b"REAP-UNLOCKED", *argv[2:], b"%d" % limit_ms]
+        batch = self._shard.add_write(None, self._reaps[argv[1]], argv, number)
+        if not spares_locks:
+            batch.add_keys(whole_shard())
         self._in_flight[number] = batch
         return batch
 
@@ -192,7 +210,7 @@ class ActiveExpiry:
         return max(MIN_FIELDS, self._max_keys, min(MAX_FIELDS, added + added // 4)), has_backlog
 
     def _total_ns(self) -> int:
-        return self._reap.nanoseconds + self._reap_from.nanoseconds
+        return sum([each.nanoseconds for each in self._reaps.values()])
 
     def _measure(self) -> None:
         """Adapt the cycle size to the time spent on expiry since the last proposal."""

@@ -1,4 +1,4 @@
-"""Decides which reads must wait for a prepared transaction, which may already be visible in other shards."""
+"""Decides which reads must wait for a cross-shard transaction, which may already be visible in other shards."""
 
 from __future__ import annotations
 
@@ -6,15 +6,18 @@ from collections.abc import Iterable
 
 from redraft.commands.command import Command
 from redraft.commands.footprint import footprint
+from redraft.commands.lock_keys import keys_of
 from redraft.commands.scopes import Scope, covers
 from redraft.node.replica.access.watches import Watches
+from redraft.node.replica.locks.table import LockTable
 from redraft.shard.shard import Shard
 
 
 class PreparedKeys:
-    """The keys that one shard's prepared transaction may change. Computed on first use."""
+    """The locked keys of one shard. If a prepared transaction has locked them all, only those that it may change."""
 
-    def __init__(self, shard: Shard, watches: Watches) -> None:
+    def __init__(self, shard: Shard, watches: Watches, locks: LockTable) -> None:
+        self._locks = locks
         self._shard = shard
         self._watches = watches
         self._transaction_id = 0
@@ -22,7 +25,11 @@ class PreparedKeys:
 
     def blocks(self, command: Command, argvs: list[list[bytes]], database: int) -> bool:
         """Whether these reads must wait. Stale reads never do."""
-        if self._shard.keyspace.ledger.prepared is None or self._shard.read_clock.is_stale:
+        if not self._locks.is_active or self._shard.read_clock.is_stale:
+            return False
+        if self._locks.blocks(keys_of([(command, argv, database) for argv in argvs])):
+            return True
+        if self._shard.keyspace.ledger.prepared is None:
             return False
         scopes = [scope for argv in argvs for scope in footprint(command, argv, database).scopes]
         # A read that is not limited to single keys may also depend on scripts and functions, which have no scope.

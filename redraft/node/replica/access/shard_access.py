@@ -15,6 +15,8 @@ from redraft.node.replica.access.expiry import ActiveExpiry
 from redraft.node.replica.access.prepared_keys import PreparedKeys
 from redraft.node.replica.access.session_prefetch import SessionPrefetch
 from redraft.node.replica.access.watches import Watches
+from redraft.node.replica.locks.gate import LockGate
+from redraft.node.replica.locks.table import LockTable
 from redraft.shard.batch import Recipients, Run, Transaction
 from redraft.shard.mixed import UNLIMITED_NS, WRITE, Mixed
 from redraft.shard.shard import Shard
@@ -38,11 +40,20 @@ class LoggedWait(NamedTuple):
 
 
 class ShardAccess:
-    """Submits client commands to one shard. The caller must hold a read permit."""
+    """Submits client commands to one shard. The caller must hold a read permit, and ask `gate` before it queues any."""
 
     def __init__(
-        self, shard: Shard, expiry: ActiveExpiry, watches: Watches, prepared: PreparedKeys, prefetch: SessionPrefetch
+        self,
+        shard: Shard,
+        expiry: ActiveExpiry,
+        watches: Watches,
+        prepared: PreparedKeys,
+        prefetch: SessionPrefetch,
+        locks: LockTable,
+        gate: LockGate,
     ) -> None:
+        self.locks = locks
+        self.gate = gate
         self.prefetch = prefetch
         self._prepared = prepared
         self._executor = shard.executor
@@ -88,7 +99,7 @@ class ShardAccess:
         else:
             has_expired = self._has_newly_expired(command, argvs, database)
             if not (has_expired or (queue_for and queue_for.segments)) and (
-                self._executor.keyspace.ledger.prepared is None or not self._prepared.blocks(command, argvs, database)
+                not self.locks.is_active or not self._prepared.blocks(command, argvs, database)
             ):
                 return self._shard.read(recipients, command, argvs, database)
         if queue_for is not None:
@@ -108,10 +119,10 @@ class ShardAccess:
 
     def may_hold_reads(self, database: int) -> bool:
         """Whether `check_reads` can find anything in a database."""
-        return self._shard.read_clock.is_any_newly_expired(database) or bool(self._executor.keyspace.ledger.prepared)
+        return self._shard.read_clock.is_any_newly_expired(database) or self.locks.is_active
 
     def check_reads(self, run: Run) -> tuple[bool, bool]:
-        """Whether reads need a newly expired key, and whether they need a key of the prepared transaction."""
+        """Whether reads need a newly expired key, and whether they need a key of a transaction."""
         has_expired = is_prepared = False
         for command, argv, database in run.calls():
             if command.kind is not Kind.SESSION:

@@ -194,7 +194,7 @@ class Evictor:
         is_reduced = wanted_bytes < request.size_bytes
         sizes, frozen = {}, self.candidates.frozen_slots()
         for db_key in request.keys:
-            if frozen and key_slot(db_key[1]) in frozen:
+            if (frozen and key_slot(db_key[1]) in frozen) or self.candidates.is_locked(db_key):
                 continue
             if db_key not in self.taken and (size := self.size_of(db_key)):
                 if is_reduced and 2 * wanted_bytes < size:  # rounded, since replicas estimate sizes differently

@@ -14,6 +14,7 @@ from operator import itemgetter
 
 from redraft.keyspace.database import Database
 from redraft.node.base.state import NodeState, ShardState
+from redraft.node.replica.locks.table import LockTable
 from redraft.node.replica.memory.duplicate_keys import DuplicateKeys
 from redraft.node.replica.memory.key_accesses import KeyAccesses
 from redraft.shard.shard import Shard
@@ -35,10 +36,16 @@ class EvictionCandidates:
     """The eviction pool of one shard."""
 
     def __init__(
-        self, node: NodeState[ShardState], shard: Shard, accesses: KeyAccesses, duplicates: DuplicateKeys
+        self,
+        node: NodeState[ShardState],
+        shard: Shard,
+        locks: LockTable,
+        accesses: KeyAccesses,
+        duplicates: DuplicateKeys,
     ) -> None:
         self._node = node
         self._shard = shard
+        self.is_locked = locks.is_locked
         self._accesses = accesses
         self._duplicates = duplicates
         self._pool: list[tuple[DbKey, int]] = []
@@ -84,7 +91,11 @@ class EvictionCandidates:
         is_by_deadline = self._node.settings.maxmemory_policy == "volatile-ttl"
         skips_left, hidden = MAX_SKIPPED_KEYS, self._shard.keyspace.hidden()
         for db_key, rank in self._by_deadline() if is_by_deadline else self._by_sampling(taken, exempt):
-            if (exempt and key_slot(db_key[1]) in exempt) or (hidden and self._may_be_partial(db_key, hidden)):
+            if (
+                self.is_locked(db_key)
+                or (exempt and key_slot(db_key[1]) in exempt)
+                or (hidden and self._may_be_partial(db_key, hidden))
+            ):
                 skips_left -= 1
                 if not skips_left:
                     return

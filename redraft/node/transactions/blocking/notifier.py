@@ -15,7 +15,9 @@ from functools import partial
 
 from redraft.commands.placeholders import removal
 from redraft.ids import NodeId
+from redraft.keyspace.key_set import KeySet
 from redraft.keyspace.waiters import Waiter
+from redraft.node.replica.locks.waiter_keys import source_keys
 from redraft.node.shards.context import ShardContext
 from redraft.node.shards.services import NodeServices
 from redraft.node.transport.transaction_messages import TransactionMessage, Wake
@@ -35,7 +37,7 @@ class Notifier:
         self._shard_ctx = shard_ctx
         self._shard = shard_ctx.shard
         self._send = send
-        self._unanswered_ms: dict[int, int] = {}
+        self._unanswered_ms = shard_ctx.locks.waiter_keys.woken
         """How long ago each placeholder was woken, by token. Counted in ticks, so a stall of this node adds little."""
         self._has_timer = False
         shard_ctx.blocking.placeholder_woken.subscribe(self._wake)
@@ -75,20 +77,23 @@ class Notifier:
 
     def _has_undecided_writes(self) -> bool:
         shard = self._shard
-        return shard.applied.index < shard.raft.last_index or shard.keyspace.ledger.prepared is not None
+        return shard.applied.index < shard.raft.last_index or bool(self._prepared_ids())
 
-    def _recheck(self, check: Callable[[], None], index: int, prepared_id: int | None = None) -> None:
+    def _prepared_ids(self) -> set[int]:
+        return {each.header.id for each in self._shard.keyspace.ledger.all_prepared()}
+
+    def _recheck(self, check: Callable[[], None], index: int, prepared: set[int] | None = None) -> None:
         """Call `check` later, once the log is applied up to `index` and any transaction prepared by then has ended."""
         if self._shard.raft.leader is not None:
             due_ns = self._node.clock.monotonic_ns() + self._node.settings.election_timeout * 1_000_000
-            self._node.registry.timers.at(due_ns, partial(self._on_recheck_due, check, index, prepared_id))
+            self._node.registry.timers.at(due_ns, partial(self._on_recheck_due, check, index, prepared))
 
-    def _on_recheck_due(self, check: Callable[[], None], index: int, prepared_id: int | None) -> None:
-        prepared = self._shard.keyspace.ledger.prepared
+    def _on_recheck_due(self, check: Callable[[], None], index: int, prepared: set[int] | None) -> None:
+        remaining = self._prepared_ids() if prepared is None else prepared & self._prepared_ids()
         if self._shard.applied.index < min(index, self._shard.raft.last_index):
             self._recheck(check, index)
-        elif prepared is not None and prepared_id in (None, prepared.header.id):
-            self._recheck(check, index, prepared.header.id)
+        elif remaining:
+            self._recheck(check, index, remaining)
         else:
             check()
 
@@ -109,15 +114,9 @@ class Notifier:
                 self._remove(waiter, retries=True)
 
     def _remove(self, waiter: Waiter, *, retries: bool) -> None:
-        if self._shard.raft.leader is None:
-            return
-        argv = removal(waiter.token, waiter.keys, retries=retries)
-        command = self._node.table.lookup_logged(argv)
-        batch = self._shard.add_write(None, command, argv, waiter.database)
-        if self._shard_ctx.watches.watchers:
-            self._shard_ctx.watches.on_batched(command, argv, waiter.database, batch)
-        self._shard_ctx.activate()
-        self._shard_ctx.ready_loop.request_drive()
+        if self._shard.has_applied_earlier_terms():
+            argv = removal(waiter.token, waiter.keys, retries=retries)
+            self._shard_ctx.locks.log(argv, waiter.database, KeySet(writes=source_keys(waiter)))
 
     def _schedule_tick(self) -> None:
         if self._unanswered_ms and not self._has_timer:

@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Hashable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 
 from redraft.commands.blocking_calls import BlockingCall
 from redraft.commands.command import Command, Reply
+from redraft.commands.lock_keys import keys_of
 from redraft.commands.placeholders import removal
 from redraft.error_codes import UNKNOWN_OUTCOME
 from redraft.errors import CommandError
 from redraft.ids import NodeId
+from redraft.keyspace.key_set import KeySet
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.base.timers import Timer
 from redraft.node.clients.pause import changes_data
@@ -66,6 +68,7 @@ class TryOperation(Operation):
         self.is_speculative = True
         self.declares_no_writes = not changes_data(wait.command)
         self.weight = SPECULATIVE_WEIGHT + len(wait.call.keys)
+        self.serves_waiter = wait.began_ms > 0
         self._wait = wait
         self._node = node
         self._on_end = on_end
@@ -83,6 +86,12 @@ class TryOperation(Operation):
     def plan(self, slot_map: SlotMap) -> None:
         wait = self._wait
         self.shards = set() if self._is_void() else {*shards_of(slot_map, wait.command, wait.call.argv)}
+        named = keys_of([(wait.command, wait.call.argv, wait.database)] if self.shards else ())
+        self.keys = KeySet(writes=named.names())  # it changes their waiters
+
+    @property
+    def kind(self) -> Hashable:
+        return super().kind, TryOperation  # a push in the same batch would not know of its placeholder
 
     def _is_void(self) -> bool:
         return self._state.refusal is not None or self._wait.is_cancelled

@@ -43,7 +43,7 @@ def test_a_prepared_move_conflicts_in_its_destination_and_in_no_third_database()
     say(fleet, watcher, "SELECT 1", f"WATCH {B}", "MULTI", f"SET {B} lost")
     fleet[1].connect().ask("MULTI", f"MOVE {B} 1", f"SET {C} 1", "EXEC")
     for _ in range(50):
-        if fleet[2].node.shards[1].shard.keyspace.ledger.prepared is None:
+        if not fleet[2].node.shards[1].shard.keyspace.ledger.keyed:
             fleet.tick_all()
     watcher.ask("EXEC")
     reader.ask(f"GET {B}")

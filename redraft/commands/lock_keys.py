@@ -1,0 +1,71 @@
+"""The locks that a call needs. They follow its footprint, with these differences:
+
+* A write needs its sources exclusively too, since it may delete an expired one.
+* A whole database counts as the whole shard.
+* A script needs its declared keys and the library. Its other keys are checked when it uses them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import suppress
+
+from redraft.commands.command import Command, Kind
+from redraft.commands.footprint import footprint
+from redraft.commands.scopes import Scope
+from redraft.commands.table import TABLE
+from redraft.commands.traits import FOR_CLIENTS
+from redraft.errors import CommandError
+from redraft.keyspace.key_set import FUNCTIONS, RECEIPTS, SCRIPTS, WHOLE_SHARD, KeySet
+from redraft.keyspace.waiters import DbKey
+
+Call = tuple[Command, list[bytes], int]
+"""A command, its arguments and its database."""
+
+_WRITE, _SESSION = Kind.DATA_WRITE, Kind.SESSION
+_IGNORE_ELEMENTS = frozenset({"lpush", "rpush", "lpushx", "rpushx", "zadd", "xadd", "xack"})
+
+
+def keys_of(calls: Iterable[Call]) -> KeySet:
+    """The keys of calls with valid argument counts."""
+    keys = KeySet()
+    for command, argv, database in calls:
+        names = keys.writes if command.kind is _WRITE else keys.reads
+        if command.is_scripting:
+            _add_script(keys, names, (command, argv, database))
+        elif command.kind is _SESSION:
+            continue
+        elif command.uses_first_key_only:
+            names.add((database, argv[1]))
+        elif command.is_speculative:  # REDRAFT ONCE
+            names.add((RECEIPTS, argv[2]))
+            with suppress(CommandError):
+                if (wrapped := TABLE.lookup_forwarded(argv[3:])).name != command.name:
+                    keys.update(keys_of([(wrapped, argv[3:], database)]))
+        elif command.internal and FOR_CLIENTS in command.traits:
+            names.add(WHOLE_SHARD)
+        else:
+            names.update(map(_name_of, footprint(command, argv, database).scopes))
+    return keys
+
+
+def _name_of(scope: Scope) -> DbKey:
+    database, key = scope
+    return WHOLE_SHARD if database is None or key is None else (database, key)
+
+
+def _add_script(keys: KeySet, names: set[DbKey], call: Call) -> None:
+    command, argv, database = call
+    library = FUNCTIONS if command.name.startswith(("fcall", "function")) else SCRIPTS
+    if command.runs_script:
+        keys.reads.add(library)
+        with suppress(CommandError):
+            names.update([(database, argv[at]) for at in command.key_positions(argv)])
+    elif command.kind is not _SESSION:
+        (keys.reads if command.name == "script|load" else names).add(library)  # additions commute
+
+
+def observed_keys(calls: Iterable[Call]) -> KeySet:
+    """The keys whose elements the calls may return or remove. Further pushes can thus share a batch with the one that
+    wakes a blocked client."""
+    return keys_of([call for call in calls if call[0].name not in _IGNORE_ELEMENTS])

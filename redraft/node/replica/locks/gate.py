@@ -1,0 +1,173 @@
+"""Makes a session wait at the leader, with its commands in its backlog, until their keys are not locked.
+
+The commands are then routed again like new input, so they get a new read permit and follow their slot or leader.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Iterator
+from contextlib import suppress
+from functools import partial
+
+from redraft.commands import parse
+from redraft.commands.command import Command, Kind, Role
+from redraft.commands.lock_keys import Call, keys_of, observed_keys
+from redraft.commands.table import CommandTable
+from redraft.commands.traits import EXECUTES_QUEUE, NOT_QUEUED, SCANS, SELECTS
+from redraft.errors import CommandError
+from redraft.keyspace.key_set import REQUESTS, WHOLE_SHARD, KeySet
+from redraft.node.clients.blocked import Blocked
+from redraft.node.clients.registry import SessionRegistry
+from redraft.node.clients.session import NO_REPLY, Session
+from redraft.node.replica.access.proxy_sessions import ProxySessions
+from redraft.node.replica.locks.table import LockTable, Turn
+from redraft.resp.encoder import encode
+from redraft.shard.cold_keys import command_of
+from redraft.shard.shard import Shard
+
+MAX_LOOKAHEAD_CALLS = 1000
+UNSHARE = encode(CommandError("TRYAGAIN a key of a shared batch is locked"), 2)
+"""The reply to every call of a batch of several clients that meets a lock. Its sender repeats them client by client."""
+
+
+class Refusal(enum.Enum):
+    """Why commands are neither dispatched nor waiting."""
+
+    OVERDUE = enum.auto()
+    """The first needs a key of a transaction that has long been in doubt."""
+    SHARED = enum.auto()
+    """They belong to several clients."""
+
+
+def _watched(session: Session) -> KeySet:
+    """What EXEC needs for its watches. Even one that only reads must not be queued behind a lock on the whole shard."""
+    return KeySet(session.watch.keys, {(REQUESTS, b"")}) if session.watch.keys else KeySet()
+
+
+class LockGate:
+    """Checks the client commands of one shard while its lock table is active."""
+
+    def __init__(
+        self, shard: Shard, table: CommandTable, locks: LockTable, registry: SessionRegistry, proxies: ProxySessions
+    ) -> None:
+        self._shard = shard
+        self._table = table
+        self._locks = locks
+        self._registry = registry
+        self._proxies = proxies
+        self._turns: dict[Session, tuple[Turn, list[bytes]]] = {}
+        """The sessions that wait or have just waited, each with its first command."""
+
+    def admit(self, session: Session, commands: list[list[bytes]]) -> int | Refusal:
+        """Return how many of the commands may be dispatched now. If none, the session will be resumed."""
+        turn, first = self._turns.pop(session, (None, None))
+        if self._shard.raft.leader is None or self._shard.read_clock.is_stale or not session.authenticated:
+            return len(commands)
+        has_waited = first is commands[0]
+        count, needed = self._count_free(session, commands[:MAX_LOOKAHEAD_CALLS], has_waited=has_waited)
+        result: int | Refusal = count
+        if needed is not None and not session.segments:  # otherwise it resumes after its pending writes
+            is_overdue = needed.keys.conflicts(self._locks.overdue)
+            # A forwarded request can be refused for a retry elsewhere only while none of it has executed.
+            is_unstarted = session.is_internal and not (session.out or has_waited)
+            if is_unstarted and self._is_shared(session):
+                result = Refusal.SHARED
+            elif is_overdue:
+                result = count or Refusal.OVERDUE
+            elif not count or is_unstarted:
+                self._wait(session, commands[0], needed, turn)
+                return 0
+        if turn is not None:
+            self._locks.remove(turn)
+        return result
+
+    def delays(self, session: Session, argv: list[bytes]) -> bool:
+        """Whether a command that cannot wait in the queue would meet a lock."""
+        return self._locks.is_active and not self._count_free(session, [argv], has_waited=True)[0]
+
+    def _is_shared(self, session: Session) -> bool:
+        forwarded = self._proxies.unanswered.get(session)
+        return session.id in self._registry.batched_calls if forwarded is None else forwarded[1].is_shared
+
+    def _count_free(
+        self, session: Session, commands: list[list[bytes]], *, has_waited: bool
+    ) -> tuple[int, Turn | None]:
+        """The number of leading commands that need not wait, and what the next one waits for."""
+        locks, steps = self._locks, [*self._steps(session, commands)]
+        awaited, keys = locks.waiter_keys.awaited(), keys_of([call for calls in steps for call in calls])
+        keys.update(watched := _watched(session))
+        if not (locks.blocks(keys) or locks.is_wanted(keys) or locks.is_deferred(keys) or keys.uses(awaited)):
+            return len(steps), None
+        fed, is_queued = locks.fed_keys(), bool(session.segments)
+        for position, calls in enumerate(steps):
+            keys, observed = keys_of(calls), observed_keys(calls) if fed else KeySet()
+            if calls and EXECUTES_QUEUE in calls[0][0].traits:
+                keys.update(watched)
+            elif calls and SCANS in calls[0][0].traits:  # it is not atomic, so later transactions need not wait for it
+                keys = observed = KeySet(reads=set() if has_waited else locks.held().writes - {WHOLE_SHARD})
+            is_queued = is_queued or bool(keys.writes)
+            if locks.blocks(keys) or (
+                is_queued
+                and (observed.uses(fed) or locks.is_deferred(keys) or (not has_waited and locks.is_wanted(keys)))
+            ):
+                return position, Turn(keys, lambda: None, observed, may_fail=True)
+            fed = fed | locks.waiter_keys.linked(keys.writes & awaited)
+        return len(steps), None
+
+    def _steps(self, session: Session, commands: list[list[bytes]]) -> Iterator[list[Call]]:
+        """Yield the calls that each command executes. Stops after one that changes what later ones mean."""
+        table, database = self._table, session.database
+        queued = None if session.multi is None else [*session.multi]
+        for argv in commands:
+            command = table.calls.get((argv[0], len(argv))) or command_of(table, argv)
+            if command is None or not command.accepts(len(argv)):
+                yield []
+            elif queued is not None and NOT_QUEUED not in command.traits:
+                queued.append((command, argv))
+                yield []
+            elif command.kind is not Kind.SESSION:
+                yield [(command, argv, database)]
+            elif queued is not None and EXECUTES_QUEUE in command.traits:
+                calls = [(command, argv, database), *self._with_databases(queued, database)]
+                yield calls
+                if any(SELECTS in each.traits for each, _ in queued):
+                    return
+                queued = None
+            else:
+                yield []
+                if command.role is Role.BEGIN and session.permissions is None:  # otherwise MULTI may be denied
+                    queued = queued or []
+                elif not command.traits.isdisjoint((SELECTS, NOT_QUEUED)) or "no_auth" in command.flags:
+                    return
+
+    def _with_databases(self, queued: list[tuple[Command, list[bytes]]], database: int) -> Iterator[Call]:
+        for command, argv in queued:
+            if SELECTS in command.traits:
+                with suppress(CommandError):
+                    database = parse.database_number(argv[1], self._shard.keyspace.limit)
+            yield command, argv, database
+
+    def _wait(self, session: Session, first: list[bytes], needed: Turn, turn: Turn | None) -> None:
+        """Block a session. One that has just had its turn keeps its place in the queue."""
+        turn = turn or needed
+        blocked = Blocked("lock", on_cancel=partial(self._forget, session))
+        turn.keys, turn.observed, turn.ready_ticks = needed.keys, needed.observed, None
+        turn.on_ready = partial(self._resume, session, blocked)
+        self._turns[session] = turn, first
+        self._registry.block(session, blocked)
+        self._locks.enqueue(turn)
+
+    def _resume(self, session: Session, blocked: Blocked) -> None:
+        if session.blocked is blocked:
+            self._registry.unblock(session, NO_REPLY)
+        else:
+            self._forget(session)
+
+    def _forget(self, session: Session) -> None:
+        if session in self._turns:
+            self._locks.remove(self._turns.pop(session)[0])
+
+    def prune(self) -> None:
+        """Forget the sessions whose turns have ended unused, as when their slots have moved."""
+        self._turns = {session: each for session, each in self._turns.items() if self._locks.is_queued(each[0])}

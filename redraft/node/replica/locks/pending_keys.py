@@ -1,0 +1,70 @@
+"""Finds the keys of the commands that a leader has accepted and not applied. They take no locks, so that they cost
+nothing extra while no transaction is running."""
+
+from __future__ import annotations
+
+from redraft.commands.command import Command
+from redraft.commands.lock_keys import keys_of
+from redraft.commands.table import CommandTable
+from redraft.keyspace.key_set import KeySet, meet
+from redraft.keyspace.waiters import DbKey
+from redraft.shard.batch import Batch, EffectReplay, Transaction
+from redraft.shard.cold_keys import command_of
+from redraft.shard.shard import Shard
+
+
+class PendingKeys:
+    """Looks at each call of a shard's ordinary batches once."""
+
+    def __init__(self, shard: Shard, table: CommandTable) -> None:
+        self._shard = shard
+        self._table = table
+
+    def conflict_with(self, keys: KeySet) -> bool:
+        """Whether a lock on these keys must wait. A proposed read precedes the lock holder's entries anyway."""
+        for batch in self._shard.unapplied():
+            if batch.is_abandoned or (batch.data and batch.index is None):
+                return True
+            if batch.items and not batch.is_exclusive:
+                pending = self._keys_of(batch)
+                if keys.uses(pending.writes) or (batch.index is None and meet(keys.writes, pending.reads)):
+                    return True
+                if batch.touched is not None and any(map(batch.touched.has_touched, _real(keys.names()))):
+                    return True
+        return False
+
+    def written_among(self, names: set[DbKey]) -> set[DbKey]:
+        """Those of these keys that the commands name and may write."""
+        found: set[DbKey] = set()
+        for batch in self._shard.unapplied():
+            if batch.items and not batch.is_exclusive:
+                found |= names & self._keys_of(batch).writes
+        return found
+
+    def _keys_of(self, batch: Batch) -> KeySet:
+        keys = batch.keys = batch.keys or KeySet()
+        first, start = batch.scanned
+        for run in batch.items[first:]:
+            command, argvs, database, _ = run
+            if start == len(argvs):
+                pass
+            elif isinstance(command, Command):
+                keys.update(keys_of([(command, argv, database) for argv in argvs[start:]]))
+            elif isinstance(command, Transaction):
+                keys.reads.update(command.watched)
+                keys.update(self._look_up([(step.argv, step.database) for step in command.steps]))
+            elif isinstance(command, EffectReplay):
+                keys.update(self._look_up([(argv, database) for argv in argvs if argv]))
+            else:
+                keys.update(keys_of(run.calls()[start:]))
+            start = 0
+        batch.scanned = len(batch.items) - 1, len(batch.items[-1].argvs)
+        return keys
+
+    def _look_up(self, calls: list[tuple[list[bytes], int]]) -> KeySet:
+        """The keys of calls whose commands speculative execution may have replaced."""
+        return keys_of([(found, *call) for call in calls if (found := command_of(self._table, call[0]))])
+
+
+def _real(names: set[DbKey]) -> list[DbKey]:
+    return [each for each in names if each[0] >= 0]

@@ -1,0 +1,356 @@
+"""A shard's locks: those of its prepared transactions and, on the leader, those granted or requested.
+
+A request gets all its keys at once, in order of arrival among those that conflict. A *blocked* request, whose wait may
+be long, delays no other. An ordinary command takes no lock: it waits for a *turn*, which holds back later transactions
+until the command is in a batch, where `PendingKeys` finds it.
+
+Invariants: no two locks conflict; no unapplied ordinary command conflicts with a lock; `Shard.is_locked` holds while a
+granted lock covers the whole shard.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field
+from itertools import combinations
+
+from redraft.commands.table import CommandTable
+from redraft.keyspace.key_set import WHOLE_SHARD, KeySet
+from redraft.keyspace.transactions import EMPTY_LEDGER
+from redraft.keyspace.waiters import DbKey
+from redraft.node.base.events import Event
+from redraft.node.replica.locks.pending_keys import PendingKeys
+from redraft.node.replica.locks.waiter_keys import WaiterKeys
+from redraft.shard.batch import NEVER_MS, Batch
+from redraft.shard.shard import Shard
+
+MAX_TURN_TICKS = 2
+"""A turn that is not used within this many heartbeat intervals ends."""
+
+
+@dataclass(slots=True, eq=False)
+class Turn:
+    """The place of an ordinary command in the queue."""
+
+    keys: KeySet
+    on_ready: Callable[[], object]
+    """Called when the keys are free or overdue, or leadership is lost. Its owner must check which."""
+    observed: KeySet = field(default_factory=KeySet)
+    """The keys in which it must not see an element that an unapplied write pushes for a blocked client."""
+    may_fail: bool = False
+    """Whether it ends when its keys are overdue."""
+    ready_ticks: int | None = None
+
+
+@dataclass(slots=True, eq=False)
+class KeyLock:
+    """A transaction's lock, or its request for one."""
+
+    keys: KeySet
+    is_shared: bool
+    """Whether the transaction is certain to log nothing."""
+    serves_waiter: bool = False
+    may_wait: bool = True
+    """If not, the keys that others hold move to `denied`."""
+    extends: KeyLock | None = None
+    """The lock to which the keys are added."""
+    denied: set[DbKey] = field(default_factory=set)
+    is_paused: bool = False
+    is_blocked: bool = False
+    behind: Batch | None = None
+    """For the whole shard, the last batch that must be proposed first."""
+    time_ms: int = NEVER_MS
+    """The earliest time at which the transaction may execute."""
+    transaction_id: int = 0
+
+
+class LockTable:
+    """The owner calls `step` and `tick` from `needs_step` until `is_idle`."""
+
+    def __init__(self, shard: Shard, table: CommandTable) -> None:
+        self._shard = shard
+        self._table = table
+        self.waiter_keys = WaiterKeys(shard, table)
+        self.pending = PendingKeys(shard, table)
+        self.is_active = True
+        """Whether any command may have to wait. This is all that commands check otherwise."""
+        self.was_used = False
+        """Whether a lock on single keys has been requested here."""
+        self.holders: dict[KeyLock, None] = {}
+        self._queue: dict[KeyLock | Turn, None] = {}
+        self._deferred: list[tuple[KeySet, list[bytes], int]] = []
+        """The node's own writes that wait for locks. They precede the queue."""
+        self.wanted = KeySet()
+        """What new commands must wait for, although it is not locked yet."""
+        self.contended = KeySet()
+        """The keys for which anything but a blocked request is waiting."""
+        self.stalled = KeySet()
+        """The keys of transactions that have been committing for an election timeout."""
+        self.overdue = KeySet()
+        """Those among them that are no longer worth waiting for."""
+        self.expired_until_ms = 0
+        """The latest deadline that a proposed expiry cycle covers."""
+        self._ledger = EMPTY_LEDGER
+        self._prepared: dict[int, KeySet] = {}
+        self._held: KeySet | None = None
+        self.needs_step: Event[[]] = Event()
+        """The queue has changed."""
+        self.logged: Event[[Batch, list[bytes], int]] = Event()
+        """`log` has added a call in a database to a batch."""
+        self.refresh()
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether nothing is granted or waiting."""
+        return not (self.holders or self._queue or self._deferred)
+
+    def refresh(self) -> None:
+        """Follow the replicated state."""
+        keyspace = self._shard.executor.keyspace
+        self.is_active = bool(
+            self.holders or self._queue or self._deferred
+            or keyspace.ledger.keyed or keyspace.ledger.prepared or keyspace.waiters.placeholders
+        )  # fmt: skip
+
+    # Queries.
+
+    def held(self) -> KeySet:
+        """All locked keys."""
+        if self._held is None or self._ledger is not self._shard.keyspace.ledger:
+            self._ledger, self._held = self._shard.keyspace.ledger, KeySet()
+            granted = {each.transaction_id for each in self.holders}
+            self._prepared = {
+                each.header.id: self._prepared.get(each.header.id) or each.locked_keys()
+                for each in self._ledger.all_prepared()
+                if each.header.id not in granted
+            }
+            for keys in self._locks():
+                self._held.update(keys)
+        return self._held
+
+    def _locks(self, but: KeyLock | None = None) -> list[KeySet]:
+        return [*self._prepared.values(), *[each.keys for each in self.holders if each is not but]]
+
+    def blocks(self, keys: KeySet) -> bool:
+        """Whether a command would meet a lock or a reserved key. A lock on the whole shard stops its log, so reads need
+        to wait only for the keys that it changes (`PreparedKeys`)."""
+        held = self.held()
+        if keys.conflicts(held) and (keys.writes or WHOLE_SHARD not in held.writes):
+            return True
+        return keys.uses(self.waiter_keys.reserved())
+
+    def is_locked(self, key: DbKey) -> bool:
+        """Whether a key is locked by name. A lock on the whole shard holds back the node's own writes instead."""
+        return self.is_active and (key in self.held().writes or key in self.held().reads)
+
+    def fed_keys(self) -> set[DbKey]:
+        """The awaited keys that an unapplied write may give data."""
+        awaited = self.waiter_keys.awaited()
+        return self.waiter_keys.linked(self.pending.written_among(awaited)) if awaited else set()
+
+    def obstacles(self, request: KeyLock) -> set[DbKey]:
+        """The keys for which a request is waiting; only the overdue ones, if there are any."""
+        keys = request.keys
+        if request.is_paused:
+            return keys.names()
+        if request.is_blocked:
+            found = keys.conflicting(self.overdue) or keys.conflicting(self.stalled)
+            found = found or keys.conflicting(KeySet(writes=self.waiter_keys.reserved()))
+        else:
+            found = keys.conflicting(self.held())
+            for other in self._queue:
+                if other is request:
+                    break
+                found |= keys.conflicting(other.keys)
+        return self.waiter_keys.linked(found)
+
+    def expiry_limit_ms(self, now_ms: int) -> int:
+        """The latest deadline that a new expiry cycle may cover. It skips prepared keys, but knows no other lock."""
+        prepared = self._shard.keyspace.ledger.keyed
+        for holder in self.holders:
+            if holder.transaction_id not in prepared and self._expiring(holder.keys.names(), now_ms):
+                now_ms = min(now_ms, holder.time_ms)
+        self.expired_until_ms = max(self.expired_until_ms, now_ms)
+        return now_ms
+
+    def _expiring(self, names: set[DbKey], by_ms: int) -> set[DbKey]:
+        """Those of these keys that expire, or have a field that does, by a time."""
+        due = {number: each for number, each in self._shard.keyspace.databases.items() if each.needs_expiry(by_ms)}
+        return {
+            (number, key)
+            for number, key in (names if due else ())
+            if (database := due.get(number)) is not None
+            and min(database.deadlines.get(key, NEVER_MS), database.field_deadlines.firsts.get(key, NEVER_MS)) <= by_ms
+        }
+
+    # Changes.
+
+    def log(self, argv: list[bytes], database: int, keys: KeySet, *, may_wait: bool = True) -> None:
+        """Batch one of the node's own writes as soon as its keys are free, unless leadership is lost first."""
+        if may_wait and self.is_active and (keys.conflicts(self.held()) or self._follows_deferred(keys)):
+            write = keys, argv, database
+            self._deferred = [*[each for each in self._deferred if each != write], write]
+            self.needs_step.emit()
+            return
+        batch = self._shard.add_write(None, self._table.lookup_logged(argv), argv, database)
+        batch.add_keys(keys)
+        self.logged.emit(batch, argv, database)
+
+    def _follows_deferred(self, keys: KeySet) -> bool:
+        return any(keys == earlier for earlier, _, _ in self._deferred)
+
+    def is_wanted(self, keys: KeySet) -> bool:
+        """Whether a new command would overtake a waiting transaction."""
+        return keys.conflicts(self.wanted)
+
+    def is_deferred(self, keys: KeySet) -> bool:
+        """Whether a command would overtake one of the node's own writes that is about to be batched."""
+        return any(keys.conflicts(each) and not each.conflicts(self.stalled) for each, _, _ in self._deferred)
+
+    def enqueue(self, request: KeyLock | Turn) -> None:
+        """Add a request to the queue, unless it already has a place there."""
+        self._queue[request] = None
+        self.was_used = self.was_used or (isinstance(request, KeyLock) and not request.keys.is_whole)
+        self.is_active = True
+        self.needs_step.emit()
+
+    def is_queued(self, turn: Turn) -> bool:
+        """Whether a turn has not ended."""
+        return turn in self._queue
+
+    def remove(self, request: KeyLock | Turn) -> None:
+        """Withdraw a request, or release a lock."""
+        self._queue.pop(request, None)
+        if isinstance(request, Turn):
+            self.needs_step.emit()
+        if isinstance(request, KeyLock) and request in self.holders:
+            del self.holders[request]
+            self._held = None
+
+    def on_leadership_lost(self) -> None:
+        """Forget everything that is not in the log."""
+        turns = [each for each in self._queue if isinstance(each, Turn) and each.ready_ticks is None]
+        self._queue, self.holders, self._deferred, self._held = {}, {}, [], None
+        self.wanted, self.contended, self.stalled, self.overdue = KeySet(), KeySet(), KeySet(), KeySet()
+        self._shard.is_locked = False
+        self.refresh()
+        for turn in turns:
+            turn.on_ready()
+
+    def tick(self) -> None:
+        """End the unused turns. Called once per heartbeat interval."""
+        for turn in list(self._queue):
+            if isinstance(turn, Turn) and turn.ready_ticks is not None:
+                turn.ready_ticks += 1
+                if turn.ready_ticks > MAX_TURN_TICKS:
+                    del self._queue[turn]
+
+    # Granting.
+
+    def step(self) -> list[KeyLock]:
+        """Serve the queue. Returns the requests that were granted."""
+        if self._shard.is_locked:
+            self._shard.is_locked = any(each.keys.is_whole for each in self.holders)
+        if self.contended:
+            self.wanted, self.contended = KeySet(), KeySet()
+        if self._deferred:
+            self._log_deferred()
+        granted = self._serve_queue() if self._queue else []
+        self.refresh()
+        return granted
+
+    def _log_deferred(self) -> None:
+        deferred, self._deferred = self._deferred, []
+        for keys, argv, database in deferred:
+            if not keys.conflicts(self.held()):
+                self.log(argv, database, keys, may_wait=False)
+                continue
+            self._deferred.append((keys, argv, database))
+            if not keys.conflicts(self.stalled):
+                self.wanted.update(keys)
+                self.contended.update(keys)
+
+    def _serve_queue(self) -> list[KeyLock]:
+        granted, reserved, fed = [], self.waiter_keys.reserved(), self.fed_keys()
+        for request in list(self._queue):
+            if isinstance(request, Turn):
+                self._serve_turn(request, reserved, fed)
+            elif self._may_grant(request, set() if request.serves_waiter else reserved):
+                self._grant(request)
+                granted.append(request)
+            elif not request.is_blocked:
+                self.wanted.update(request.keys)
+                self.contended.update(request.keys)
+        return granted
+
+    def _serve_turn(self, turn: Turn, reserved: set[DbKey], fed: set[DbKey]) -> None:
+        keys = turn.keys
+        if turn.ready_ticks is None:
+            if keys.uses(reserved) or keys.conflicts(self.stalled):
+                if turn.may_fail and keys.conflicts(self.overdue):
+                    del self._queue[turn]
+                    turn.on_ready()
+                return
+            if not (keys.conflicts(self.held()) or keys.conflicts(self.wanted) or turn.observed.uses(fed)):
+                turn.ready_ticks = 0
+                turn.on_ready()
+        self.contended.update(keys)
+
+    def _may_grant(self, request: KeyLock, reserved: set[DbKey]) -> bool:
+        keys = request.keys
+        self._complete(request)
+        if not request.may_wait:
+            self._deny_taken(request, reserved)
+        else:
+            request.is_blocked = request.is_paused or keys.uses(reserved) or keys.conflicts(self.stalled)
+            if request.is_blocked or keys.conflicts(self.held()) or keys.conflicts(self.contended):
+                return False
+        return self._stop_log(request) if keys.is_whole else not self.pending.conflict_with(keys)
+
+    def _complete(self, request: KeyLock) -> None:
+        """Add the keys that the shard's state makes necessary."""
+        keys = request.keys
+        if keys.reads and not request.is_shared:  # nobody may see a key expire that the transaction finds alive
+            keys.writes |= self._expiring(keys.reads, NEVER_MS - 1)
+        keys.reads, keys.writes = self.waiter_keys.linked(keys.reads), self.waiter_keys.linked(keys.writes)
+
+    def _deny_taken(self, request: KeyLock, reserved: set[DbKey]) -> None:
+        """Leave out the keys for which the request would have to wait."""
+        keys = request.keys
+        self.held()
+        others: Iterable[KeySet] = [*self._locks(but=request.extends), KeySet(writes=reserved)]
+        if request.extends is None and (request.is_paused or self.contended.is_whole):
+            taken = keys.names()
+        else:
+            taken = self.waiter_keys.linked(set[DbKey]().union(*map(keys.conflicting, others)))
+        request.denied |= taken
+        keys.reads -= taken
+        keys.writes -= taken
+
+    def _stop_log(self, request: KeyLock) -> bool:
+        """Hold back new entries once the batches so far are proposed. Returns whether all entries are applied."""
+        shard = self._shard
+        unproposed = shard.unproposed()
+        if request.behind is None:
+            request.behind = unproposed[-1] if unproposed else Batch()
+            request.behind.is_urgent = True
+        if unproposed and (request.behind in unproposed or unproposed[0].data):
+            return False
+        shard.is_locked = True
+        return not shard.has_in_flight()
+
+    def _grant(self, request: KeyLock) -> None:
+        del self._queue[request]
+        self.held().update(request.keys)
+        if request.extends is None:
+            self.holders[request] = None
+        else:
+            request.extends.keys.update(request.keys)
+
+    def check(self) -> None:
+        """Assert the invariants."""
+        self.held()
+        assert self.is_active or self.is_idle
+        assert self._shard.is_locked or not any(each.keys.is_whole for each in self.holders)
+        if self._shard.raft.leader is not None:
+            assert not any(one.conflicts(other) for one, other in combinations(self._locks(), 2)), "locks conflict"

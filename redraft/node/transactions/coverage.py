@@ -1,0 +1,75 @@
+"""Compares the keys that one speculative run uses with its attempt's locks.
+
+The run continues on keys that are not locked, so that it finds many at once. What it reads there is a prediction,
+unless this node leads their shard and no other transaction has them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+
+from redraft.keyspace.key_set import WHOLE_SHARD, KeySet
+from redraft.node.transactions.calls import RunAborted
+from redraft.node.transport.transaction_messages import Granted
+
+MAX_EXTENSIONS = 16
+"""A script that still finds new keys after this many rounds locks its shards as a whole."""
+MOVING_TIME_EXTENSIONS = 2
+"""After this many, its keys may be named after the time, so absent keys no longer advance that."""
+
+
+@dataclass(slots=True)
+class Discovered:
+    """What the runs of one unit are known to have used."""
+
+    keys: KeySet = field(default_factory=KeySet)
+    shards: set[int] = field(default_factory=set)
+    extensions: int = 0
+
+
+class MissingLock(RunAborted):
+    """The run needs a lock on a whole shard. The argument is its index."""
+
+
+class Coverage:
+    """Collects what is missing."""
+
+    def __init__(self, locked: KeySet, grants: Mapping[int, Granted], is_free: Callable[[int, KeySet], bool]) -> None:
+        self._locked = locked
+        self._is_whole = locked.is_whole
+        self.grants = grants
+        self._is_free = is_free
+        self.keys = KeySet()
+        self.shards: set[int] = set()
+        self.needed_keys = KeySet()
+        self.needed_shards: set[int] = set()
+        """The part that was found without a prediction."""
+        self.keeps_time = False
+
+    def require(self, unit: Discovered, shard: int, keys: KeySet, *, is_certain: bool) -> bool:
+        """Record that a unit uses keys of a shard. Returns whether what it reads can count. Raises MissingLock."""
+        if is_certain:
+            unit.keys.update(keys)
+            unit.shards.add(shard)
+        if self._is_whole:
+            if shard not in self.grants:
+                raise MissingLock(shard)
+            return True
+        if shard in self.grants and (keys.writes <= self._locked.writes and not keys.reads):
+            return True
+        if not (missing := keys.without(self._locked)) and shard in self.grants:
+            return True
+        if is_certain and not self.needed_shards:
+            unit.extensions += 1
+            self.keeps_time = unit.extensions > MOVING_TIME_EXTENSIONS
+            if unit.extensions > MAX_EXTENSIONS:
+                unit.keys.writes.add(WHOLE_SHARD)
+        if missing.is_whole or unit.keys.is_whole:
+            raise MissingLock(shard)
+        self.keys.update(missing)
+        self.shards.add(shard)
+        if is_certain:
+            self.needed_keys.update(missing)
+            self.needed_shards.add(shard)
+        return is_certain and self._is_free(shard, missing)

@@ -1,0 +1,223 @@
+"""The lock requests of coordinators at one shard. A *branch* is one attempt's part in the shard.
+
+Invariant: a branch that has submitted its commands keeps its lock until their outcome is applied or leadership is lost.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+
+from redraft.error_codes import NO_LEADER
+from redraft.ids import NodeId
+from redraft.keyspace.key_set import REQUESTS, KeySet, whole_shard
+from redraft.keyspace.transactions import Mark
+from redraft.node.clients.session import Session
+from redraft.node.replica.locks.table import KeyLock
+from redraft.node.shards.context import ShardContext
+from redraft.node.shards.services import NodeServices
+from redraft.node.transactions.availability import logged_slots
+from redraft.node.transactions.messenger import Messenger
+from redraft.node.transactions.statistics import TransactionStatistics
+from redraft.node.transport.transaction_messages import Contended, Granted, Lock, Revoked, Submit, Waiting, WatchState
+from redraft.shard.batch import Batch
+
+
+@dataclass(slots=True, eq=False)
+class Branch:
+    """A coordinator's request, from its arrival until the lock is released."""
+
+    sender: NodeId
+    request: Lock
+    lock: KeyLock
+    queued: KeyLock | None
+    """The lock, or an extension of it, while it is not granted."""
+    mark: Mark | None = None
+    """Set by the first grant."""
+    waits_since_ns: int = 0
+    silent_ticks: int = 0
+    knows_contention: bool = False
+    knows_blocked: bool = False
+    submit: Submit | None = None
+    submitted_ms: int = 0
+    """How long ago `submit` arrived, counted in ticks."""
+    batch: Batch | None = None
+    """The submitted commands."""
+    entry: Batch | None = None
+    """The entry that is in flight for `submit`."""
+    is_aborted: bool = False
+    """Whether that decision came before its PREPARE was applied."""
+    arrival: int = 0
+    """The sequence number at which submitted reads began to wait for a read index."""
+
+
+class Branches:
+    """Queues requests in the lock table, and tells their coordinators what becomes of them."""
+
+    def __init__(
+        self,
+        node: NodeServices[ShardContext],
+        shard_ctx: ShardContext,
+        messenger: Messenger,
+        statistics: TransactionStatistics,
+    ) -> None:
+        self._node = node
+        self._shard_ctx = shard_ctx
+        self._shard = shard_ctx.shard
+        self._locks = shard_ctx.locks
+        self._messenger = messenger
+        self._statistics = statistics
+        self.by_ticket: dict[tuple[NodeId, int], Branch] = {}
+        self.waiting: dict[KeyLock, Branch] = {}
+
+    def of_transaction(self, transaction_id: int) -> list[Branch]:
+        """The branches that are known to belong to a transaction."""
+        return [each for each in self.by_ticket.values() if each.lock.transaction_id == transaction_id]
+
+    def enqueue(self, sender: NodeId, request: Lock) -> None:
+        """Queue a request, or the extension of one."""
+        lock = KeyLock(self._keys_of(sender, request), request.is_shared, request.serves_waiter, request.may_wait)
+        if not request.extends:
+            lock.transaction_id = request.transaction_id
+            branch = self.by_ticket[sender, request.ticket] = Branch(sender, request, lock, lock)
+        elif (held := self.by_ticket.get((sender, request.ticket))) is not None:
+            branch, lock.extends = held, held.lock
+            branch.request, branch.queued, branch.silent_ticks = request, lock, 0
+        else:
+            self._messenger.send(sender, Revoked(request.group, request.ticket))
+            return
+        self.waiting[lock] = branch
+        self._locks.enqueue(lock)
+
+    def _keys_of(self, sender: NodeId, request: Lock) -> KeySet:
+        keys = request.keys
+        if keys is None or keys.is_whole:
+            return whole_shard(is_shared=request.is_shared)
+        keys = KeySet({*keys.reads}, {*keys.writes})
+        for number in request.watchers:
+            if (session := self._watcher(sender, number)) is not None:
+                keys.reads |= session.watch.keys
+        if not (names := keys.reads if request.is_shared else keys.writes) or not request.may_wait:
+            names.add((REQUESTS, b"%d" % request.ticket))
+        return keys
+
+    def step(self) -> None:
+        """Serve the lock table's queue."""
+        node, locks = self._node, self._locks
+        if self.waiting:
+            is_paused = node.clients.pause.is_active or node.storage.flush_pacer.is_overfull()
+            for lock, branch in self.waiting.items():
+                lock.is_paused = is_paused and not branch.request.is_read_only
+        for lock in locks.step():
+            self._send_grant(self.waiting.pop(lock), lock)
+        for lock, branch in self.waiting.items():
+            if not branch.waits_since_ns:
+                branch.waits_since_ns = node.clock.monotonic_ns()
+                self._statistics.lock_waits += 1
+            if lock.is_blocked and not branch.knows_blocked:
+                self._report_wait(branch)
+        for branch in self.by_ticket.values() if locks.contended else ():
+            if branch.submit is None and branch.queued is None and not branch.knows_contention:
+                branch.knows_contention = branch.lock.keys.conflicts(locks.contended)
+                if branch.knows_contention:
+                    self._messenger.send(branch.sender, Contended(self._shard.group, branch.request.ticket))
+
+    def _report_wait(self, branch: Branch) -> None:
+        lock = branch.lock
+        branch.knows_blocked = lock.is_blocked
+        if branch.request.keys is not None and branch.request.may_wait and (keys := self._locks.obstacles(lock)):
+            refusal = NO_LEADER if not lock.is_paused and lock.keys.conflicts(self._locks.overdue) else ""
+            waiting = Waiting(self._shard.group, branch.request.ticket, keys, lock.is_blocked, refusal)
+            self._messenger.send(branch.sender, waiting)
+
+    def _send_grant(self, branch: Branch, granted: KeyLock) -> None:
+        shard, quota, request = self._shard, self._shard_ctx.memory_quota, branch.request
+        if branch.waits_since_ns:
+            self._statistics.lock_wait_ns += self._node.clock.monotonic_ns() - branch.waits_since_ns
+        branch.queued, branch.waits_since_ns = None, 0
+        if not branch.lock.keys:  # an extension has met a lock on the whole shard
+            self.remove(branch)
+        if request.wants_commit_index and branch.sender != self._node.id:
+            shard.raft.send_commit(branch.sender)
+            self._node.peers.send_raft(shard.group, shard.raft.take_urgent())
+        time_ms = self._earliest_time_ms(request, granted)
+        branch.lock.time_ms = min(branch.lock.time_ms, time_ms)
+        branch.mark = branch.mark or self._new_mark(branch)
+        awaited = self._locks.waiter_keys.awaited()
+        grant = Granted(
+            shard.group,
+            request.ticket,
+            shard.raft.term,
+            shard.applied.index,
+            time_ms,
+            logged_slots(self._node.slot_map, shard),
+            quota.refusal if quota.is_full() else "",
+            {number: self._watch_state(branch.sender, number, time_ms) for number in request.watchers},
+            self._node.policy.min_replicas.refuses(shard),
+            branch.mark,
+            granted.denied,
+            awaited if granted.keys.is_whole else awaited & granted.keys.writes,
+        )
+        self._messenger.send(branch.sender, grant)
+
+    def _earliest_time_ms(self, request: Lock, granted: KeyLock) -> int:
+        """An extension changes the transaction's time only if it must, since that makes scripts run again."""
+        floor_ms, databases = max(self._shard.time_ms, self._locks.expired_until_ms), self._shard.keyspace.databases
+        if request.may_wait:
+            return max(floor_ms, self._shard_ctx.clocks.now_ms())
+        if request.keeps_time and not any(key in databases.get(number, ()) for number, key in granted.keys.names()):
+            return 0
+        return floor_ms
+
+    def _new_mark(self, branch: Branch) -> Mark:
+        if branch.lock.is_shared:
+            return Mark()
+        marks = [each.mark for each in self.by_ticket.values() if each.mark and not each.lock.is_shared]
+        marks += [each.header.marks[self._shard.group] for each in self._shard.keyspace.ledger.keyed.values()]
+        return Mark(self._shard.applied.index, (*{each.index for each in marks},))
+
+    def _watcher(self, node: NodeId, number: int) -> Session | None:
+        proxy = self._shard_ctx.proxies.sessions.get((node, number))
+        return self._shard_ctx.watches.sessions.get(number if node == self._node.id else proxy.id if proxy else 0)
+
+    def _watch_state(self, node: NodeId, number: int, now_ms: int) -> WatchState:
+        watches, session = self._shard_ctx.watches, self._watcher(node, number)
+        if session is None or watches.must_abort(session, now_ms):
+            return WatchState(0, [])
+        return WatchState(watches.until_ms(session, now_ms), sorted(session.watch.keys))
+
+    def remove(self, branch: Branch) -> None:
+        """Forget a branch, and release its lock."""
+        del self.by_ticket[branch.sender, branch.request.ticket]
+        self._locks.remove(branch.lock)
+        if branch.queued is not None:
+            del self.waiting[branch.queued]
+            self._locks.remove(branch.queued)
+
+    def revoke(self, branches: Iterable[Branch], refusal: str = "", *, has_expired: bool = False) -> None:
+        """Forget branches and tell their coordinators."""
+        for branch in list(branches):
+            self.remove(branch)
+            self._messenger.send(branch.sender, Revoked(self._shard.group, branch.request.ticket, refusal, has_expired))
+
+    def revoke_unused(self, sender: NodeId) -> None:
+        """Revoke a coordinator's branches for which it has submitted nothing."""
+        self.revoke([each for each in self.by_ticket.values() if each.sender == sender and each.submit is None])
+
+    def tick(self) -> None:
+        """Revoke the requests of silent coordinators. One that reports a stall keeps only those that delay nothing."""
+        settings = self._node.settings
+        for branch in list(self.by_ticket.values()):
+            branch.silent_ticks += 1
+            if branch.submit is not None:
+                branch.submitted_ms += settings.heartbeat_interval
+            elif self._messenger.has_timed_out(branch.sender, branch.silent_ticks):
+                self.revoke([branch])
+            elif self._messenger.is_late(branch.silent_ticks) and self._delays_others(branch):
+                self.revoke([branch], has_expired=branch.queued is None)
+            elif branch.queued is not None:
+                self._report_wait(branch)
+
+    def _delays_others(self, branch: Branch) -> bool:
+        keys = branch.lock.keys
+        return keys.conflicts(self._locks.contended) or (keys.is_whole and bool(self._shard.unproposed()))

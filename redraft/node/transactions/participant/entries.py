@@ -1,0 +1,55 @@
+"""Builds and proposes the log entries of a shard's transactions."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from functools import partial
+
+from redraft.ids import NodeId
+from redraft.keyspace.key_set import KeySet, encode_keys
+from redraft.levels import TRANSACTIONS
+from redraft.node.clients.no_touch import enable_exemptions
+from redraft.node.shards.context import ShardContext
+from redraft.node.shards.services import NodeServices
+from redraft.node.transactions.sections import build_batch
+from redraft.node.transport.transaction_messages import Section, Submit
+from redraft.raft.errors import RaftError
+from redraft.shard.batch import Batch
+from redraft.shard.transaction_entries import commit_call, prepare_call
+
+
+def client_batch(node: NodeServices[ShardContext], sections: list[Section], coordinator: NodeId) -> Batch:
+    """The batch that executes a coordinator's sections and accounts for them."""
+    if any(section.is_no_touch for section in sections):
+        enable_exemptions(node.touch_exemptions)
+    batch = build_batch(node.table, sections, coordinator)
+    batch.on_executed = partial(node.stats.recorder.record_part, coordinator)
+    return batch
+
+
+def commit_batch(node: NodeServices[ShardContext], submit: Submit, coordinator: NodeId) -> Batch:
+    """The encoded batch that commits a shard's part."""
+    batch = client_batch(node, [Section(0, 0, [commit_call(submit.header)]), *submit.sections], coordinator)
+    return encoded(batch, submit.header.time_ms, submit.seed, submit.level)
+
+
+def prepare_batch(node: NodeServices[ShardContext], submit: Submit, commit: Batch, keys: KeySet) -> Batch:
+    """The encoded batch that stores `commit` and the lock on `keys`."""
+    call, batch = prepare_call(submit.header, commit.data, b"" if keys.is_whole else encode_keys(keys)), Batch()
+    batch.add_write(None, node.table.lookup_logged(call), call, 0)
+    return encoded(batch, submit.header.time_ms)
+
+
+def encoded(batch: Batch, time_ms: int, seed: int = 0, level: int = TRANSACTIONS) -> Batch:
+    """Encode a batch's entry, and return the batch."""
+    batch.data = batch.encode(time_ms, seed, level)
+    batch.fragments.clear()
+    return batch
+
+
+def propose(shard_ctx: ShardContext, batch: Batch) -> bool:
+    """Propose an encoded batch ahead of the ordinary ones. Returns whether Raft has accepted it."""
+    shard_ctx.ready_loop.request_drive()
+    with suppress(RaftError):
+        shard_ctx.shard.propose_exclusive(batch)
+    return batch.index is not None

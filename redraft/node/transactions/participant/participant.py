@@ -1,0 +1,252 @@
+"""Handles a coordinator's messages to a shard's leader, and executes what it submits."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from redraft.error_codes import NO_DISK, NO_LEADER
+from redraft.ids import NodeId
+from redraft.keyspace.key_set import KeySet
+from redraft.node.forwarding.forwarder import HOLD_MS
+from redraft.node.replica.access.proxy_sessions import MAX_ANSWER_BYTES
+from redraft.node.shards.context import ShardContext
+from redraft.node.shards.services import NodeServices
+from redraft.node.transactions.availability import logged_slots
+from redraft.node.transactions.messenger import Messenger
+from redraft.node.transactions.participant.branches import Branch, Branches
+from redraft.node.transactions.participant.entries import client_batch, commit_batch, encoded, prepare_batch, propose
+from redraft.node.transactions.participant.outcomes import Outcomes
+from redraft.node.transactions.prefetch import message_keys
+from redraft.node.transactions.probes import run_probe
+from redraft.node.transactions.reply_limits import ReplyLimit
+from redraft.node.transactions.sections import encode_replies
+from redraft.node.transactions.statistics import TransactionStatistics
+from redraft.node.transport.probe_messages import Probe
+from redraft.node.transport.transaction_messages import (
+    Available,
+    Capture,
+    Decide,
+    Done,
+    Inquire,
+    Lock,
+    Mode,
+    Poll,
+    Release,
+    Renew,
+    Renewed,
+    Revoked,
+    Submit,
+    ToParticipant,
+)
+from redraft.shard.batch import Batch
+
+
+class Participant:
+    """Handles the protocol for one shard while this node leads it."""
+
+    def __init__(
+        self,
+        node: NodeServices[ShardContext],
+        shard_ctx: ShardContext,
+        messenger: Messenger,
+        statistics: TransactionStatistics,
+    ) -> None:
+        self._node = node
+        self._shard_ctx = shard_ctx
+        self._shard = shard_ctx.shard
+        self._group = shard_ctx.shard.group
+        self._messenger = messenger
+        self._locks = shard_ctx.locks
+        self.branches = Branches(node, shard_ctx, messenger, statistics)
+        self.outcomes = Outcomes(node, shard_ctx, self.branches, messenger, statistics)
+        self._prefetched: list[Submit | Probe] = []
+        """Messages that were put back into the inbox after waiting for their cold values."""
+        self._pollers: dict[NodeId, None] = {}
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether `step` and `tick` have nothing to do."""
+        return self._locks.is_idle and not (self.outcomes.doubts or self._pollers)
+
+    def on_leadership_lost(self) -> None:
+        """Give up all locks."""
+        self.branches.revoke(self.branches.by_ticket.values())
+        self.outcomes.on_leadership_lost()
+        self._pollers.clear()
+
+    # Messages.
+
+    def receive(self, sender: NodeId, message: ToParticipant) -> None:
+        """Handle a message from a coordinator or another participant. `step` must follow."""
+        if self._shard_ctx.leadership.is_lost():
+            self._shard_ctx.leadership.refresh()
+        if isinstance(message, Lock):
+            if self._messenger.reaches(sender):
+                self.branches.enqueue(sender, message)
+        elif isinstance(message, Decide):
+            self.outcomes.on_decision(message)
+        elif isinstance(message, Inquire):
+            if (vote := self.outcomes.answer(message)) is not None:
+                self._messenger.send(sender, vote)
+        elif isinstance(message, Capture):
+            self._shard_ctx.flusher.capture(message.token, message.index)
+        elif isinstance(message, Poll):
+            if self._shard.raft.leader is not None:
+                self._pollers[sender] = None
+        else:
+            self._on_holder_message(sender, message)
+
+    def _on_holder_message(self, sender: NodeId, message: Renew | Release | Probe | Submit) -> None:
+        if has_waited := message in self._prefetched:
+            self._prefetched = [each for each in self._prefetched if each != message]
+        branch = self.branches.by_ticket.get((sender, message.ticket))
+        if branch is None:
+            self._messenger.send(sender, Revoked(self._group, message.ticket))
+            return
+        branch.silent_ticks = 0
+        if isinstance(message, Submit | Probe) and not has_waited and self._awaits_values(branch, message):
+            return
+        if isinstance(message, Submit):
+            self._on_submit(branch, message)
+        elif isinstance(message, Probe):
+            probed = run_probe(self._shard.speculator, message, self._reply_limit_bytes, self._node.clock.monotonic_ns)
+            self._messenger.send(sender, probed)
+        elif isinstance(message, Renew):
+            self._messenger.send(sender, Renewed(self._group, message.ticket))
+        elif branch.submit is None:
+            self.branches.remove(branch)
+
+    def _awaits_values(self, branch: Branch, message: Submit | Probe) -> bool:
+        """Whether a message must wait for cold values. To the protocol, it has not arrived until then."""
+        keys = message_keys(self._shard.keyspace, self._node.table, message)
+        return self._node.memory.prefetcher.defers(keys, partial(self._redeliver, branch, message))
+
+    def _redeliver(self, branch: Branch, message: Submit | Probe) -> None:
+        if branch.lock in self._locks.holders:
+            self._prefetched.append(message)
+            self._messenger.inbox.append((branch.sender, message))
+
+    def _reply_limit_bytes(self) -> int:
+        return min(self._node.clients.limits.replies.limit_bytes(), MAX_ANSWER_BYTES)
+
+    # Progress.
+
+    def step(self) -> None:
+        """Act on applied entries, decisions and waiting requests."""
+        if self._shard_ctx.leadership.is_lost():
+            self._shard_ctx.leadership.refresh()
+        self.outcomes.step()
+        for branch in list(self.branches.by_ticket.values()):
+            if (submit := branch.submit) is None or branch.lock not in self._locks.holders:
+                continue
+            if submit.mode is Mode.READ:
+                self._read(branch, submit)
+            elif branch.entry is not None and branch.entry.applied and submit.header.id not in self.outcomes.doubts:
+                self._finish(branch)
+        if self._locks.stalled:
+            self._find_stalled()
+        if self.branches.waiting or self._pollers:
+            self._check_available()
+        was_locked = self._shard.is_locked
+        self.branches.step()
+        if was_locked and not self._shard.is_locked:
+            self._shard_ctx.ready_loop.request_drive()
+
+    def tick(self) -> None:
+        """Enforce timeouts. Called once per heartbeat interval."""
+        self._shard_ctx.activate()
+        self.outcomes.tick()
+        self._find_stalled()
+        self.branches.tick()
+        self._locks.tick()
+        self._shard_ctx.access.gate.prune()
+        if self._locks.overdue.is_whole:
+            self._shard_ctx.delivery.deliver(self._shard.reject_held_back(NO_LEADER))
+
+    def _find_stalled(self) -> None:
+        timeout_ms, stalled, overdue = self._node.settings.election_timeout, KeySet(), KeySet()
+        for branch in self.branches.by_ticket.values():
+            if branch.submitted_ms > timeout_ms:
+                stalled.update(branch.lock.keys)
+        for doubt in self.outcomes.doubts.values():
+            if doubt.ballot.commits is None and doubt.ballot.waited_ms > min(timeout_ms, HOLD_MS - 1):
+                stalled.update(keys := doubt.branch.lock.keys if doubt.branch else doubt.prepared.locked_keys())
+                if doubt.ballot.waited_ms >= HOLD_MS:
+                    overdue.update(keys)
+        self._locks.stalled, self._locks.overdue = stalled, overdue
+
+    def _check_available(self) -> None:
+        """Answer the polls if the shard can grant locks, and otherwise refuse the requests."""
+        shard = self._shard
+        is_stopped = self._locks.stalled.is_whole and shard.keyspace.ledger.prepared is not None
+        if not self._shard_ctx.is_ready_leader or shard.closed or is_stopped:
+            self.branches.revoke(self.branches.waiting.values())
+            return
+        for poller in self._pollers:
+            self._messenger.send(poller, Available(self._group, logged_slots(self._node.slot_map, shard)))
+        self._pollers.clear()
+
+    # Submitted commands.
+
+    def _on_submit(self, branch: Branch, submit: Submit) -> None:
+        branch.submit, branch.lock.transaction_id = submit, submit.header.id
+        if submit.mode is Mode.READ:
+            branch.batch = client_batch(self._node, submit.sections, branch.sender)
+            return
+        branch.entry = branch.batch = commit_batch(self._node, submit, branch.sender)
+        size = len(branch.batch.data)
+        if submit.mode is Mode.PREPARE:
+            branch.entry = prepare_batch(self._node, submit, branch.batch, branch.lock.keys)
+            size += len(branch.entry.data)
+        if not self._shard.admit_entry(size):
+            self.branches.revoke([branch], NO_DISK)
+        elif not propose(self._shard_ctx, branch.entry):
+            self.branches.revoke([branch])
+
+    def _read(self, branch: Branch, submit: Submit) -> None:
+        """Execute submitted reads once leadership is confirmed and the keys that they see as expired are."""
+        batch, shard_ctx, time_ms = branch.batch, self._shard_ctx, submit.header.time_ms
+        assert batch is not None
+        permit = shard_ctx.leadership.permit()
+        if branch.lock not in self._locks.holders:
+            return  # the lease check found leadership lost
+        if permit is None and not branch.arrival:
+            branch.arrival = next(self._node.registry.sequence)
+            shard_ctx.reads.confirm_leadership()
+            shard_ctx.ready_loop.request_drive()
+        if permit is None and shard_ctx.reads.confirmed_as_of < branch.arrival:
+            return
+        if not self._sees_expiry(batch, submit):
+            self._shard.read_exclusive(batch, time_ms)
+            self._finish(branch)
+        elif branch.entry is None:
+            branch.entry = encoded(Batch(), time_ms)
+            if not propose(shard_ctx, branch.entry):
+                self.branches.revoke([branch])
+
+    def _sees_expiry(self, batch: Batch, submit: Submit) -> bool:
+        """Whether reads at the transaction's time may miss a key that the log has not expired yet."""
+        clock, time_ms = self._shard.read_clock, submit.header.time_ms
+        if time_ms <= self._shard.applied.time_ms or not self._shard.has_expiry_by(time_ms):
+            return False
+        clock_ms = clock.clock_ms
+        clock.set_clock(time_ms)
+        sees_expiry = submit.was_speculated or any(self._shard_ctx.access.check_reads(run)[0] for run in batch.items)
+        clock.set_clock(clock_ms)
+        return sees_expiry
+
+    def _finish(self, branch: Branch) -> None:
+        """Release a branch's lock, and send its replies if its commands were executed."""
+        if branch.submit is None or branch.batch is None or branch.batch.replies is None:
+            self.branches.revoke([branch])
+            return
+        replies, applied = encode_replies(branch.batch, branch.submit.sections), self._shard.applied
+        if branch.sender != self._node.id and sum(map(len, replies)) > MAX_ANSWER_BYTES:
+            ReplyLimit(self._node.table, self._reply_limit_bytes).fit_encoded(branch.submit.sections, replies)
+        if branch.submit.publishes:
+            branch.submit, branch.submitted_ms, messages = None, 0, self._node.clients.channels.order.recent()
+        else:
+            messages = []
+            self.branches.remove(branch)
+        done = Done(self._group, branch.request.ticket, replies, applied.index, applied.time_ms, messages)
+        self._messenger.send(branch.sender, done)

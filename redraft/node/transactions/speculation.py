@@ -1,0 +1,144 @@
+"""Repeats the speculative execution of an attempt until a run has all its locks and uses no prediction."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Iterator
+from contextlib import closing
+
+from redraft.keyspace.key_set import KeySet
+from redraft.node.transactions.calls import RunAborted
+from redraft.node.transactions.coverage import Coverage, MissingLock
+from redraft.node.transactions.environment import Environment
+from redraft.node.transactions.execution import Execution
+from redraft.node.transactions.lock_set import LockSet
+from redraft.node.transactions.operation import Operation
+from redraft.node.transactions.remote_shard import RemoteShard
+from redraft.node.transport.probe_messages import Probed
+from redraft.shard.trial import Trial
+
+Wait = Callable[[Callable[[], bool]], Iterator[None]]
+"""Yields until a condition holds."""
+
+
+class RestartError(Exception):
+    """The attempt has had no effect, and its operations need other locks or other batches."""
+
+
+class Speculation:
+    """The runs of one attempt. `on_locked` is called after further grants, and returns whether it changed the work."""
+
+    def __init__(self, env: Environment, locks: LockSet, wait: Wait, on_locked: Callable[[], bool]) -> None:
+        self._env = env
+        self._locks = locks
+        self._wait = wait
+        self._on_locked = on_locked
+        self.seed = env.node.random.getrandbits(62)
+        self.level = env.node.table.entry_level
+        self.time_ms = 0
+        self._remote: dict[int, RemoteShard] = {}
+        self._probing: set[int] = set()
+        self.awaits_replica = False
+        self._has_guessed = False
+        """Whether predicted keys have been requested since the last probe."""
+
+    def on_probed(self, shard: int, probed: Probed) -> None:
+        """Take a leader's results."""
+        self._remote[shard].on_probed(probed)
+        self._probing.discard(shard)
+
+    def run(self, operations: list[Operation]) -> Generator[None, None, Execution]:
+        """Return the run that counts. Raises RestartError."""
+        env, locks = self._env, self._locks
+        self._follow_grants(set())
+        while True:
+            speculative = [each for each in operations if each.is_speculative]
+            if speculative:
+                yield from self._wait(self._has_applied_commits)
+            coverage = Coverage(locks.keys, locks.grants, self._is_free)
+            execution = Execution(
+                env.node.table, env.slot_map, env.run_script, coverage, self._open, self.time_ms, self.seed,
+                env.new_reply_limit(), env.node.clock.monotonic_ns,
+            )  # fmt: skip
+            try:
+                with closing(execution):
+                    for operation in speculative:
+                        operation.run(execution)
+            except MissingLock as missing:
+                yield from self._widen(missing.args[0])
+                continue
+            except RunAborted:
+                continue  # a unit was refused, and the next run skips it
+            if coverage.needed_shards or (coverage.shards and not self._has_guessed):
+                if (yield from self._extend(coverage)) and not execution.is_predicting:
+                    return execution
+            elif execution.is_predicting:
+                yield from self._probe(execution)
+            elif not (speculative and any(each.awaited for each in locks.grants.values()) and self._on_locked()):
+                return execution
+
+    def _follow_grants(self, changed: set[int]) -> None:
+        """Advance the time, and void the probes that the new grants may have outdated."""
+        time_ms = max([self.time_ms, *(grant.time_ms for grant in self._locks.grants.values())])
+        for shard, remote in self._remote.items():
+            if shard in changed or time_ms != self.time_ms:
+                remote.restart(time_ms)
+        self.time_ms = time_ms
+
+    def _has_applied_commits(self) -> bool:
+        """Whether no local replica is about to catch up with its leader's grant."""
+        replicas = [(self._env.node.shards[shard].shard, grant) for shard, grant in self._locks.grants.items()]
+        self.awaits_replica = any(
+            each.applied.index < grant.index <= each.raft.commit_index for each, grant in replicas
+        )
+        return not self.awaits_replica
+
+    def _is_free(self, shard: int, keys: KeySet) -> bool:
+        shard_ctx = self._env.node.shards[shard]
+        return shard_ctx.is_ready_leader and not keys.conflicts(shard_ctx.locks.held())
+
+    def _open(self, shard: int) -> Trial | RemoteShard:
+        replica, grant = self._env.node.shards[shard].shard, self._locks.grants.get(shard)
+        if shard not in self._remote:
+            if replica.is_held and (grant is None or replica.applied.index >= grant.index):
+                return Trial(replica.speculator, self.time_ms, self.seed + shard, self.level)
+            self._remote[shard] = RemoteShard(
+                self._env.node.table, self._env.history, self.time_ms, self.seed + shard, self.level
+            )
+        self._remote[shard].begin_run()
+        return self._remote[shard]
+
+    def _extend(self, coverage: Coverage) -> Generator[None, None, bool]:
+        """Lock what a run has used. Returns whether a run with these locks would have seen the same."""
+        locks, shards = self._locks, {*filter(self._env.availability.is_available, coverage.shards)}
+        if not coverage.needed_shards <= shards:
+            raise RestartError
+        self._has_guessed = True
+        time_ms, indexes = self.time_ms, {each: self._env.node.shards[each].shard.applied.index for each in shards}
+        locks.extend(coverage.keys, shards, keeps_time=coverage.keeps_time)
+        yield from self._wait(lambda: not locks.extending)
+        if coverage.needed_keys.without(locks.keys) or not coverage.needed_shards <= locks.grants.keys():
+            raise RestartError
+        self._follow_grants(shards)
+        if self._on_locked() or self.time_ms != time_ms:
+            return False
+        grants = [(locks.grants.get(shard), index) for shard, index in indexes.items()]
+        return all(each and each.index == index and not (each.refusal or each.lacks_replicas) for each, index in grants)
+
+    def _widen(self, needed: int) -> Iterator[None]:
+        """Lock a shard that a script reached, and all other available ones, since it may reach those next."""
+        availability, locks = self._env.availability, self._locks
+        if needed in availability.outages or not locks.keys.is_whole:
+            raise RestartError
+        locks.want({needed, *filter(availability.is_available, self._env.slot_map.all_shards())})
+        yield from self._wait(locks.acquire)
+        self._follow_grants({*locks.grants})
+        self._on_locked()
+
+    def _probe(self, execution: Execution) -> Iterator[None]:
+        self._env.statistics.probes += 1
+        self._has_guessed = False
+        for shard, target in execution.used.items():
+            if isinstance(target, RemoteShard) and target.needs_probe and (claim := self._locks.claims.get(shard)):
+                self._env.messenger.send(claim.leader, target.next_probe(claim.group, claim.ticket))
+                self._probing.add(shard)
+        yield from self._wait(lambda: not self._probing)
