@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from types import SimpleNamespace
-
 import pytest
 
 from oracle.routes import (
@@ -18,6 +16,7 @@ from oracle.routes import (
 from redraft.commands import tally
 from redraft.commands.all import TABLE
 from redraft.levels import NEWEST
+from redraft.node.transactions.key_copies import KeyCopies
 from redraft.node.transactions.shadow_keys import UNKNOWN, ShadowKeys
 
 
@@ -94,4 +93,6 @@ def test_a_script_keeps_a_bounded_number_of_keymiss_events(monkeypatch):
 
 @pytest.mark.parametrize("call", lines("SORT_RO a GET w*", "MOVE a 1", "COPY a a DB 1"))
 def test_shadow_keys_predict_nothing_for_a_call_that_uses_other_keys(call):
-    assert ShadowKeys(TABLE, SimpleNamespace(records={(0, b"a"): b""}), 0, 0, NEWEST).call(0, [*call]) is UNKNOWN
+    copies = KeyCopies()
+    copies.records[0, b"a"] = b""
+    assert ShadowKeys(TABLE, copies, 0, 0, NEWEST).call(0, [*call]) is UNKNOWN

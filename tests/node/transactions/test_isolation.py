@@ -1,0 +1,200 @@
+"""An operation waits for, and fails with, only the keys and shards that it uses."""
+
+from __future__ import annotations
+
+from contextlib import contextmanager
+from unittest import mock
+
+import pytest
+
+from redraft.node.transactions.participant.outcomes import Outcomes
+from support.cross_shard import LAYOUTS, A, B, C, D, key_in, sharded_fleet
+
+A2, B2, C2 = (key_in(shard, "other") for shard in range(3))
+
+
+@pytest.fixture(params=LAYOUTS)
+def fleet(request):
+    return sharded_fleet(request.param)
+
+
+def start(fleet, *lines, node=1):
+    client = fleet[min(node, len(fleet.worlds))].connect()
+    client.send("".join(f"{line}\r\n" for line in lines).encode())
+    return client
+
+
+def run(fleet, *lines, node=1):
+    client = start(fleet, *lines, node=node)
+    fleet.settle()
+    return client.replies()
+
+
+def codes(replies):
+    return [str(each).split()[0] if isinstance(each, Exception) else each for each in replies]
+
+
+def ledger(fleet, node, shard):
+    return fleet[min(node, len(fleet.worlds))].node.shards[shard].shard.keyspace.ledger
+
+
+def call(*words):
+    """A script that makes one call and declares only a key in the shard of B."""
+    return f"EVAL return(redis.call({','.join(f'[[{each}]]' for each in words)})) 1 {B2}"
+
+
+@contextmanager
+def prepared(fleet, *lines):
+    """Keep one transaction from logging its outcome."""
+    held, log = set(), Outcomes._log
+    with mock.patch.object(Outcomes, "_log", lambda _, doubt: held.add(doubt.prepared.header.id)):
+        client = start(fleet, *lines)
+        fleet.settle()
+    assert held
+    with mock.patch.object(
+        Outcomes, "_log", lambda self, each: each.prepared.header.id not in held and log(self, each)
+    ):
+        yield client
+    fleet.pass_time(200)
+
+
+@pytest.fixture
+def in_doubt():
+    """B is in doubt at node 2, because node 3 has failed."""
+    fleet = sharded_fleet("remote")
+    start(fleet, f"MSET {B} 1 {C} 1")
+    while not ledger(fleet, 3, 2).keyed:
+        fleet.tick_all()
+    fleet.kill(3)
+    fleet.pass_time(5500)
+    return fleet
+
+
+@pytest.mark.parametrize("node", [1, 2])
+def test_other_keys_of_a_prepared_shard_are_free(fleet, node):
+    with prepared(fleet, f"MSET {A} 1 {B} 1"):
+        lines = [f"SET {B2} 1", f"MSET {A2} 2 {B2} 2", f"MGET {A2} {B2}", call("INCR", B2), call("INCR", A2)]
+        assert [run(fleet, line, node=node)[0] for line in lines] == [b"OK", b"OK", [b"2", b"2"], 3, 3]
+        assert run(fleet, "SELECT 1", f"INCR {B}", node=node) == [b"OK", 1]
+
+
+@pytest.mark.parametrize("node", [1, 2])
+@pytest.mark.parametrize(
+    ("lines", "reply"),
+    [
+        ([f"INCR {B}"], 2),
+        ([f"SET {B2} 1", f"GET {B}"], b"1"),
+        (["MULTI", f"INCR {B}", "EXEC"], [2]),
+        (["SELECT 1", "MULTI", "SELECT 0", f"INCR {B}", "EXEC"], [b"OK", 2]),
+        (["SELECT 1", f"SET {B} 5", f"MOVE {B} 0"], 0),
+        ([call("INCR", B)], 2),
+        ([call("GET", B).replace("EVAL", "EVAL_RO")], b"1"),
+        ([f"REDRAFT ONCE name INCR {B}"], 2),
+        ([f"EXISTS {B} {C}"], 1),
+        (["DBSIZE"], 2),
+        (["FLUSHALL", f"GET {B}"], None),
+    ],
+)
+def test_every_route_to_a_locked_key_waits(fleet, lines, reply, node):
+    with prepared(fleet, f"MSET {A} 1 {B} 1"):
+        client = start(fleet, *lines, node=node)
+        fleet.settle()
+        assert len(client.replies()) < len(lines)
+    assert client.replies()[-1] == reply
+
+
+@pytest.mark.parametrize("node", [1, 2])
+@pytest.mark.parametrize("line", ["GET {}", "INCR {}", f"MSET {{0}} 1 {{{{{A}}}}}{{0}} 1", f"MGET {{}} {D}"])
+def test_a_key_in_doubt_fails_no_other_client_of_its_batch(in_doubt, line, node):
+    clients = [start(in_doubt, line.format(key), node=node) for key in (B2, B, key_in(1, "third"))]
+    in_doubt.settle()
+    assert [codes(each.replies())[0] == "CLUSTERDOWN" for each in clients] == [False, True, False]
+
+
+@pytest.mark.parametrize("node", [1, 2])
+@pytest.mark.parametrize("other", [A, B2])
+def test_a_pipeline_stops_writing_at_a_key_in_doubt(in_doubt, other, node):
+    replies = run(in_doubt, f"INCR {other}", f"INCR {B}", f"INCR {other}", f"GET {other}", node=node)
+    assert codes(replies) == [1, "CLUSTERDOWN", "CLUSTERDOWN", b"1"]
+
+
+def test_a_lost_shard_leaves_no_other_client_in_doubt():
+    fleet = sharded_fleet("remote")
+    start(fleet, f"MSET {B} 1 {C} 1")
+    other = start(fleet, f"MSET {A} 1 {B2} 1")
+    while not ledger(fleet, 3, 2).keyed:
+        fleet.tick_all()
+    fleet.kill(3)
+    fleet.settle()
+    assert other.replies() == [b"OK"]
+
+
+@pytest.mark.parametrize("waiting", [f"MSET {A} 2 {B} 2", "FLUSHALL"])
+def test_an_operation_behind_a_stalled_transaction_keeps_no_other_key(fleet, waiting):
+    with prepared(fleet, f"MSET {B} 1 {C} 1"):
+        client = start(fleet, waiting)
+        fleet.pass_time(1500)
+        assert run(fleet, f"MSET {A} 3 {B2} 3") == [b"OK"]
+    assert client.replies() == [b"OK"]
+
+
+def test_a_paused_node_holds_up_no_shard_that_another_leads():
+    fleet = sharded_fleet()
+    run(fleet, "CLIENT PAUSE 9000 WRITE", node=3)
+    assert run(fleet, f"MSET {B} 1 {C} 1") == []
+    assert run(fleet, f"MGET {B} {C}") == [[None, None]]
+    assert run(fleet, f"MSET {A} 2 {B} 2") == [b"OK"]
+
+
+def test_a_broken_link_between_participants_leaves_no_doubt():
+    fleet = sharded_fleet("remote")
+    start(fleet, f"MSET {A} 1 {B} 1")
+    while not ledger(fleet, 2, 1).keyed:
+        fleet.tick_all()
+    fleet.cut_between(1, 2)
+    fleet.pass_time(1500)
+    assert run(fleet, f"MGET {A} {B}", node=3) == [[b"1", b"1"]]
+
+
+def test_a_locked_key_does_not_expire_but_its_neighbors_do(fleet):
+    run(fleet, f"SET {B} 1 PX 100", f"SET {B2} 1 PX 100")
+    with prepared(fleet, "MULTI", f"PERSIST {B}", f"SET {A} 1", "EXEC") as client:
+        fleet.pass_time(300)
+        reader = start(fleet, f"GET {B}")
+        assert b"expired_keys:1\r" in run(fleet, "INFO stats", node=2)[0]
+    assert (client.replies()[-1], reader.replies()) == ([1, b"OK"], [b"1"])
+
+
+def test_a_blocked_move_does_not_reach_a_locked_destination(fleet):
+    assert run(fleet, f"BLMOVE {B2} {B} LEFT RIGHT 0") == []
+    with prepared(fleet, f"RPUSH {B} first", f"SET {A} 1"):
+        assert run(fleet, f"RPUSH {B2} second") == []
+    assert run(fleet, f"LRANGE {B} 0 -1") == [[b"first", b"second"]]
+
+
+def test_operations_on_a_hot_key_commit_in_batches(fleet):
+    clients = []
+    for number in range(60):
+        clients.append(start(fleet, "MULTI", f"INCR {B}", f"INCR {key_in(number % 2 * 2, f'{number}:')}", "EXEC"))
+        if number % 20 == 0:
+            fleet.tick_all()
+    fleet.settle()
+    assert sorted(each.replies()[-1][0] for each in clients) == [*range(1, 61)]
+    assert sum(world.node.transactions.statistics.batches for world in fleet.worlds.values()) <= 4
+
+
+def test_a_ledger_forgets_finished_commits_but_not_one_that_a_partner_has_yet_to_log():
+    fleet, log = sharded_fleet("remote"), Outcomes._log
+    with mock.patch.object(Outcomes, "_log", lambda self, each: self._shard.group != 3 and log(self, each)):
+        run(fleet, f"MSET {B} 1 {C} 1")
+    (first,) = ledger(fleet, 3, 2).keyed
+    with mock.patch.object(Outcomes, "_log", lambda self, each: each.prepared.header.id != first and log(self, each)):
+        for _ in range(10):
+            assert run(fleet, f"MSET {B2} 1 {C2} 1") == [b"OK"]
+        assert len(ledger(fleet, 2, 1).for_partners[3]) == 2
+        fleet.kill(3)
+    fleet.start(3)
+    fleet.pass_time(1000)
+    assert run(fleet, f"MGET {B} {C}") == [[b"1", b"1"]]
+    run(fleet, f"MSET {B2} 1 {C2} 1")
+    assert not ledger(fleet, 2, 1).has_committed(first)
