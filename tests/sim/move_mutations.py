@@ -92,12 +92,12 @@ MIGRATION_MUTATIONS = (
         ("node/node.py", "self.network.state_loss.begin_group(group, shard_ctx.shard.raft)", "pass"),
     ), shards=2, only="new_shard", profiles="light migrations idle"),
     Mutation("sealed-keys-expire", "the source expires keys that it has already handed over", (
-        ("commands/internal.py", "hidden := context.keyspace.hidden()",
-         "hidden := context.keyspace.ownership and context.keyspace.ownership.elsewhere"),
+        ("commands/internal.py", "hidden = context.keyspace.hidden()",
+         "hidden = context.keyspace.ownership and context.keyspace.ownership.elsewhere"),
     ), shards=2, only="move", profiles="light idle expiry-events"),
     Mutation("copies-expire", "the destination expires its copies of migrating keys", (
-        ("commands/internal.py", "hidden := context.keyspace.hidden()",
-         "hidden := context.keyspace.ownership and context.keyspace.ownership.sealed"),
+        ("commands/internal.py", "hidden = context.keyspace.hidden()",
+         "hidden = context.keyspace.ownership and context.keyspace.ownership.sealed"),
     ), shards=2, only="move", profiles="light idle expiry-events"),
     Mutation("expired-keys-not-sent", "keys that are expired at the seal are deleted without an event", (
         ("node/migration/chunks.py", 'codec.encode(b"", past_ms)', 'b""'),

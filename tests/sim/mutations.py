@@ -201,7 +201,7 @@ MUTATIONS = (
          "        if old is None or not (old.size or old.dirty or old.dirty_strings):\n"),
     ), only="history"),
     Mutation("waits-not-ended", "a new leader does not unblock the clients of earlier terms", (
-        ("node/replica/access/blocking.py", "shard.add_write(None, self._unblock_command, argv, 0)\n", "pass\n"),
+        ("node/replica/access/blocking.py", "self._access.locks.log(argv, 0, whole_shard(), may_wait=False)", "pass"),
     )),
     Mutation("log-cut-too-far", "the log is compacted beyond the image", (
         ("node/replica/flush/log_retention.py", "shard_log.shard.flushed - self._settings.log_retain_entries",
@@ -212,7 +212,7 @@ MUTATIONS = (
          "        context.clock_ms = context.now_ms = max(now_ms, context.now_ms)\n"),
     ), only="expire", profiles="light wall-time"),
     Mutation("time-goes-back", "entry timestamps may decrease", (
-        ("shard/shard.py", "if header.time_ms < time_ms:", "if False:"),
+        ("shard/shard.py", "header = header._replace(time_ms=time_ms)", "pass"),
     ), profiles="light wall-time", only="transfer wall_jump"),
     Mutation("stamps-its-own-wall-clock", "a leader timestamps entries with its own wall clock", (
         ("node/shards/ready_loop.py", "shard.propose(self._clocks.now_ms(), everything=everything)",
@@ -296,8 +296,7 @@ MUTATIONS = (
         ("node/placement/reconciler.py", "if raft.conf.is_voter(leaving):", "if False:"),
     )),
     Mutation("scripts-do-not-wait", "a script runs speculatively while earlier writes are in flight", (
-        ("shard/shard.py", "if batch.speculative and (self._in_flight or self.is_speculation_paused):",
-         "if batch.speculative and self.is_speculation_paused:"),
+        ("shard/shard.py", "len(self._in_flight) > self._steps_in_flight or ", ""),
         ("shard/shard.py", "        if self.batch.speculative:\n            return False\n", ""),
         ("shard/shard.py", "FULL_BYTES = 32 * 1024", "FULL_BYTES = 1"),
     )),

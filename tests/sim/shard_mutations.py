@@ -45,8 +45,8 @@ SHARD_MUTATIONS = (
          "range(len(shard_indexes))[::-1], key="),
     ), shards=3, only="crowd", profiles="light relaxed-pipelines"),
     Mutation("pool-answers-early", "a batched pipeline is answered once its first key's shard is done", (
-        ("node/routing/pipeline_batcher.py", "undone.isdisjoint(batch.shard_indexes[start:end])",
-         "undone.isdisjoint(batch.shard_indexes[start:][:1])"),
+        ("node/routing/pipeline_batcher.py", "undone.isdisjoint(range(start, end))",
+         "undone.isdisjoint([start])"),
     ), shards=3, only="crowd", profiles="light relaxed-pipelines"),
     Mutation("pool-by-the-first-client", "all clients of a pipeline batch get the first client's replies", (
         ("node/routing/pipeline_batcher.py", 'b"".join(batch.replies[start:end])',

@@ -5,8 +5,12 @@ from __future__ import annotations
 from sim.mutation import Mutation
 
 ATTEMPT = "node/transactions/attempt.py"
-PARTICIPANT = "node/transactions/participant.py"
-SHARD_LOCK = "node/transactions/shard_lock.py"
+PARTICIPANT = "node/transactions/participant/participant.py"
+BRANCHES = "node/transactions/participant/branches.py"
+OUTCOMES = "node/transactions/participant/outcomes.py"
+SPECULATION = "node/transactions/speculation.py"
+TABLE = "node/replica/locks/table.py"
+GATE = "node/replica/locks/gate.py"
 LOCK_SET = "node/transactions/lock_set.py"
 EXECUTION = "node/transactions/execution.py"
 WAITS = "node/transactions/blocking/waits.py"
@@ -29,17 +33,18 @@ TRANSACTION_MUTATIONS = (
     _bug("writes-ignore-lock", "a locked shard keeps proposing ordinary writes",
          ("shard/shard.py", "self.is_locked or self.executor", "self.executor")),
     _bug("grant-with-write-in-flight", "a lock is granted before the earlier writes are applied",
-         (SHARD_LOCK, "if shard.has_in_flight():", "if False:")),
+         (TABLE, "return not shard.has_in_flight()", "return True")),
     _bug("writers-share-lock", "a batch with writes requests shared locks",
          (LOCK_SET, "claim.ticket, self.is_shared,", "claim.ticket, True,")),
     _bug("grant-while-prepared", "a new leader grants the lock before it has resolved the prepared transaction",
-         (PARTICIPANT, "lock.waiting and self._ballot is None and", "lock.waiting and"),
+         (TABLE, "if each.header.id not in granted", "if self._shard.raft.leader is None"),
          aim="appends prepare-crashes tight-races", copies=1),
     _bug("lock-survives-failover", "a deposed leader keeps its locks",
-         (PARTICIPANT, "self.lock.revoke(list(self.lock.requests.values()))", "pass")),
+         (PARTICIPANT, "self.branches.revoke(self.branches.by_ticket.values())", "pass")),
     _bug("lock-outlives-coordinator", "the lock of a lost coordinator is never revoked",
-         (SHARD_LOCK, "if request.submit is None and self._messenger", "if False and self._messenger"),
-         ("node/transactions/service.py", "participant.lock.revoke_unused(peer)", "pass"), aim="appends lock-crashes"),
+         (BRANCHES, "branch.silent_ticks += 1", "branch.silent_ticks += branch.submit is not None"),
+         ("node/transactions/service.py", "participant.branches.revoke_unused(peer)", "pass"),
+         aim="appends lock-crashes"),
     _bug("lock-order-ignored", "a waiting coordinator keeps higher-numbered shards, and deadlocks",
          (LOCK_SET, "claim.is_contended = True", "pass"), only="flush"),
     _bug("lock-ignores-slots", "a lock is used although the shard owns other slots than the coordinator expects",
@@ -49,11 +54,11 @@ TRANSACTION_MUTATIONS = (
     _bug("commit-without-prepare", "a transaction of two shards skips the prepare step",
          (ATTEMPT, "if len(terms) > 1 else", "if len(terms) > 2 else")),
     _bug("commit-on-first-vote", "a transaction commits before all its shards have prepared",
-         ("node/transactions/ballot.py", " and not (accepts and self.missing):", ":")),
+         ("node/transactions/ballot.py", "not (vote.accepts and self.missing)", "True")),
     _bug("vote-before-prepare-commits", "a participant votes when it proposes its PREPARE",
-         (PARTICIPANT, "        self._log(batch)\n",
-          "        self._log(batch)\n"
-          "        self._messenger.send(request.sender, Vote(self._group, submit.header.id, True))\n")),
+         (PARTICIPANT, "size += len(branch.entry.data)",
+          "self._messenger.send(branch.sender, Vote(self._group, submit.header.id, True))"),
+         (PARTICIPANT, "    ToParticipant,\n", "    ToParticipant, Vote,\n")),
     _bug("writes-ignore-prepared", "a new leader proposes writes while a transaction is prepared",
          ("shard/shard.py", " or self.executor.keyspace.ledger.prepared is not None", ""),
          aim="appends prepare-crashes"),
@@ -61,10 +66,9 @@ TRANSACTION_MUTATIONS = (
          ("shard/shard.py", "is not None or not self.has_applied_earlier_terms()", "is not None"),
          aim="appends prepare-crashes"),
     _bug("earliest-clock", "a transaction takes the earliest of its shards' clocks",
-         (ATTEMPT, "max([grant.time_ms", "min([grant.time_ms")),
-    _bug("timestamp-per-shard", "each shard stamps a transaction with its own clock",
-         (PARTICIPANT, "encode_header(submit.header), submit.header.time_ms",
-          "encode_header(submit.header), self._shard_ctx.clocks.now_ms()")),
+         (SPECULATION, "*(grant.time_ms for", "min(grant.time_ms for")),
+    _bug("timestamp-per-shard", "each shard stamps a transaction with a time of its own",
+         ("shard/transaction_entries.py", "header.time_ms.to_bytes", "(header.time_ms + header.shard).to_bytes")),
     _bug("unknown-reported-as-refusal", "a transaction that may have committed is reported as not executed",
          (ATTEMPT, "operation.fail(UNKNOWN_OUTCOME)", "operation.fail('CLUSTERDOWN')"), aim="appends prepare-crashes"),
     # Reading.
@@ -79,7 +83,7 @@ TRANSACTION_MUTATIONS = (
          (PARTICIPANT, "permit = shard_ctx.leadership.permit()", "permit = True"),
          aim="snapshot-reads deposed-holders"),
     _bug("locked-read-by-shard-time", "the shards of a read-only batch expire keys at different times",
-         (PARTICIPANT, "if self._sees_expiry(batch, submit):", "if False:"), aim="expiry"),
+         (PARTICIPANT, "if not self._sees_expiry(batch, submit):", "if True:"), aim="expiry"),
     _bug("pipeline-overtakes", "a command overtakes its client's pending write in another shard",
          ("node/routing/shard_router.py", "if session.segments and self._would_overtake(",
           "if False and self._would_overtake("),
@@ -88,29 +92,30 @@ TRANSACTION_MUTATIONS = (
     _bug("abort-on-lost-lock", "a coordinator aborts instead of asking for a missing vote",
          (ATTEMPT, "ballot.inquire(group)", "ballot.commits = False"), aim="appends prepare-crashes"),
     _bug("abort-without-coordinator", "a participant aborts instead of asking the others",
-         (PARTICIPANT, "ballot.inquire(group)", "ballot.commits = False"), aim="appends prepare-crashes"),
+         (OUTCOMES, "ballot.inquire(group)", "ballot.commits = False"), aim="appends prepare-crashes"),
     _bug("no-recovery", "a participant waits forever for a lost coordinator",
-         (PARTICIPANT, "ballot.inquire(group)", "pass"), aim="appends prepare-crashes"),
+         (OUTCOMES, "ballot.inquire(group)", "pass"), aim="appends prepare-crashes"),
     _bug("no-vote-keeps-lock", "a participant votes against a transaction but can still prepare it",
-         (PARTICIPANT, "self.lock.revoke_unused(NodeId(inquiry.coordinator))", "pass"), aim="appends late-submits"),
+         (OUTCOMES, "self._branches.revoke(branches)", "pass"), aim="appends late-submits"),
     _bug("no-vote-with-prepare-in-flight", "a participant votes against a transaction whose PREPARE it has proposed",
-         (PARTICIPANT, "if any(each.submit and each", "if any(False and each"),
+         (OUTCOMES, "if any(each.submit for each in branches):", "if False:"),
          aim="appends prepare-crashes frequent-faults", only="commit_step slow_disk"),
     _bug("vote-before-earlier-terms", "a new leader votes before it has applied its predecessor's entries",
-         (PARTICIPANT, " or shard.applied.index < leader.first_index", ""), aim="appends prepare-crashes"),
+         (OUTCOMES, " or shard.applied.index < leader.first_index", ""), aim="appends prepare-crashes"),
     _bug("ledger-forgets-partners", "a shard remembers only each coordinator's last commit",
-         (LEDGER, "last == transaction_id for", "False for"), aim="appends late-decisions tight-races", copies=1),
+         (LEDGER, "self.shared.values(), *self.for_partners.values(), ", ""),
+         aim="appends late-decisions tight-races", copies=1),
     _bug("ledger-forgets-coordinators", "a shard remembers only its last commit with each other shard",
-         (LEDGER, "transaction_id in self.by_coordinator.values() or ", ""), aim="appends lost-votes tight-races"),
+         (LEDGER, ", *self.for_coordinators.values()", ""), aim="appends lost-votes tight-races"),
     _bug("ledger-miscounts", "a shard does not count the commits that it shares with another",
          (LEDGER, "shared[group][1] + 1", "shared[group][1]")),
     _bug("ledger-not-loaded", "the ledger is lost when an image is loaded",
          ("keyspace/keyspace.py", "keyspace.ledger = meta.ledger", "pass"), aim="appends prepare-crashes short-logs"),
     # Speculative execution.
     _bug("speculate-on-stale-replica", "a coordinator executes on a replica that is behind the lock",
-         (ATTEMPT, " and replica.applied.index >= self.locks.grants[shard].index", "")),
+         (SPECULATION, " and (grant is None or replica.applied.index >= grant.index)", "")),
     _bug("prediction-counts", "a run that used a predicted reply is committed",
-         (ATTEMPT, "if not execution.is_predicting:", "if True:"), copies=1),
+         (SPECULATION, "elif execution.is_predicting:", "elif False:"), copies=1),
     _bug("trial-not-rolled-back", "a speculative run stays in the replica",
          ("shard/trial.py", "self._speculator.roll_back()", "pass")),
     _bug("remote-watch-ignored", "EXEC ignores what the leaders report about watched keys",
@@ -118,8 +123,8 @@ TRANSACTION_MUTATIONS = (
     _bug("watch-ignores-own-batch", "EXEC ignores changes by earlier operations of its batch",
          (EXECUTION, "return shard not in self._written or", "return True or"),
          aim="watches one-node tight-races", only="flush"),
-    _bug("held-back-exec-not-aborted", "a held-back EXEC survives a commit that changes its watched key",
-         (PARTICIPANT, "self._abort_overtaken(batch)", "pass"), aim="watches"),
+    _bug("held-back-exec-not-aborted", "EXEC does not wait for a transaction that has locked its watched key",
+         (GATE, "keys.update(watched)", "pass"), aim="watches"),
     # Blocking commands.
     _bug("wake-up-ignored", "a blocked command is not tried again when its key gets an element",
          (WAITS, "self._try(wait)\n        elif (shard", "pass\n        elif (shard"), aim="wakeups", only="flush"),
