@@ -16,13 +16,13 @@ from redraft.ids import NodeId
 from sim.events import SECOND
 from sim.invariants import require
 from sim.machine import Machine
-from sim.scale_cluster import ROUND_TRIP_NS, ScaleCluster
+from sim.scale_cluster import ROUND_TRIP_NS, TICK_NS, ScaleCluster
 from sim.scale_workloads import DISTRIBUTIONS, SET, UNIQUE, WORKLOADS
 from sim.scripted_client import Command, Script, ScriptedClient
 from support.processes import ReplyError
 
 SHARDS_PER_NODE = 2
-WARM_UP_NS = 8 * ROUND_TRIP_NS
+WARM_UP_NS = 5 * ROUND_TRIP_NS
 DRAIN_LIMIT_NS = 60 * SECOND
 
 
@@ -31,7 +31,7 @@ class Setup(NamedTuple):
 
     nodes: int
     seconds: float = 0.0
-    """The length of the window; 0 for a length that gives clusters of up to 24 nodes equally many samples."""
+    """The length of the window; 0 for a length that gives clusters of up to 40 nodes equally many samples."""
     shards: int = 0
     """0 for `SHARDS_PER_NODE` per node."""
     clients_per_node: int = 2
@@ -69,7 +69,7 @@ class Measurement:
         self._cluster = cluster
         self._setup = setup
         self._workload = workload
-        self._seconds = setup.seconds or max(1.0, 24 / setup.nodes)
+        self._seconds = setup.seconds or max(0.3, 12 / setup.nodes)
         self._start_ns = cluster.events.now_ns + WARM_UP_NS
         self._end_ns = self._start_ns + int(self._seconds * SECOND)
         self._clients: list[ScriptedClient] = []
@@ -91,14 +91,16 @@ class Measurement:
         cluster.run_until(lambda: not self._clients, DRAIN_LIMIT_NS, f"{self._workload}: an operation does not end")
         latencies = [latency for client in clients for latency in client]
         require(latencies and bystander, f"{self._workload}: too few operations start in {self._seconds:g} s")
+        # Little's law. A count would depend on how the operations line up with the ends of a short window.
+        per_second = len(clients) / fmean(latencies) * SECOND / ROUND_TRIP_NS
         return Result(
             nodes=setup.nodes,
             workload=self._workload,
-            per_second=len(latencies) / self._seconds,
+            per_second=per_second,
             latency=fmean(latencies),
             max_latency=max(latencies),
             bystander_latency=fmean(bystander),
-            frames_per_operation=self._frames.total() / 2 / (len(latencies) + len(bystander)),
+            frames_per_operation=self._frames.total() / 2 / (per_second * self._seconds + len(bystander)),
             busiest_share=max(self._frames.values()) / self._frames.total(),
         )
 
@@ -110,7 +112,7 @@ class Measurement:
         client = ScriptedClient(self._cluster, len(self._clients), self._clients.remove)
         self._clients.append(client)
         client.connect(machine)
-        client.run(self._repeat(operation, random.randrange(WARM_UP_NS // 2), latencies))
+        client.run(self._repeat(operation, random.randrange(0, WARM_UP_NS, TICK_NS), latencies))
         return latencies
 
     def _repeat(self, operation: Callable[[], list[Command]], delay_ns: int, latencies: list[float]) -> Script:

@@ -1,0 +1,67 @@
+"""Node components that skip preparations for faults, whose cost for a whole cluster is cubic in its size.
+
+Frames become smaller, not fewer, and no operation waits for the work that they skip.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from redraft.ids import NodeId
+from redraft.node.peers.clock_offsets import ClockOffsets, Span
+from redraft.node.peers.peer_watermarks import BootHistoryView, Group, PeerWatermarks, polled_groups
+from redraft.node.placement.leader_balancer import LeaderBalancer
+from redraft.node.transport.outbox import Outbox
+from redraft.node.transport.watermarks import GroupWatermark
+from sim.events import MS, SECOND, Events
+
+
+class BriefWatermarks(PeerWatermarks):
+    """Reports shared groups when a link opens. Later reports list no groups."""
+
+    def find_changes(self) -> list[Group]:
+        held = [(group, raft) for group, raft in polled_groups(self._node) if not raft.conf.is_unknown]
+        return [(group, raft) for group, raft in held if self._has_changed(group, raft)]
+
+    def send_changes(self, changing: list[Group], history_view: BootHistoryView) -> None:
+        for peer in self._peers.linked_to():
+            report, head = self._last_sent.get(peer), self._head(peer, history_view)
+            if report is None or report.head != head:
+                self.send_all(peer, history_view)
+            elif changing:
+                self._peers.send_watermark(peer, head)
+
+    def _of_groups(self, peer: NodeId, rafts: Iterable[Group], history_view: BootHistoryView) -> list[GroupWatermark]:
+        return super()._of_groups(peer, [(group, raft) for group, raft in rafts if raft.conf.has(peer)], history_view)
+
+
+class RareClockReports(Outbox):
+    """Adds clock reports to frames once a second instead of once per Raft tick."""
+
+    def __init__(self, events: Events) -> None:
+        super().__init__()
+        self._events = events
+        self._next_report_ns = 0
+
+    def schedule_clock_report(self) -> None:
+        if self._events.now_ns >= self._next_report_ns:
+            self._next_report_ns = self._events.now_ns + SECOND
+            super().schedule_clock_report()
+
+
+class CachedClockOffsets(ClockOffsets):
+    """Computes the majority time once per millisecond instead of once per shard."""
+
+    _cached: tuple[int, Span | None] = (-1, None)
+
+    def maybe_span(self, now_ns: int) -> Span | None:
+        if self._cached[0] != now_ns // MS:
+            self._cached = now_ns // MS, super().maybe_span(now_ns)
+        return self._cached[1]
+
+
+class ManualBalancer(LeaderBalancer):
+    """Transfers leadership only on request, and chooses no successors for failed leaders."""
+
+    def tick(self) -> None:
+        pass
