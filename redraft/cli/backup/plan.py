@@ -1,7 +1,8 @@
 """Choosing the backup and the log entries for a restore, or refusing it.
 
-Images and checkpoints are consistent cuts. So are the entries up to a time, because those of a transaction share one
-timestamp. A plan combines these by minimum and maximum, which yields a consistent cut again.
+Images and checkpoints are consistent cuts. So are the logs before their first entries that exceed a time: a COMMIT
+among them implies all its PREPAREs, from which the restore completes the transaction. A plan combines these by minimum
+and maximum, which yields a consistent cut again.
 """
 
 from __future__ import annotations

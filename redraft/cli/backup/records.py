@@ -136,7 +136,7 @@ def config_file(data: bytes) -> File:
 
 
 def time_of(entry: Entry) -> int:
-    """An entry's time in Unix ms; 0 if it holds no commands."""
+    """An entry's time in Unix ms; 0 if it holds no commands. It may precede that of an earlier entry."""
     return header(entry.data).time_ms if entry.kind is EntryKind.NORMAL and entry.data else 0
 
 

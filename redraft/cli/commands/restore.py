@@ -134,7 +134,7 @@ def _restore(options: argparse.Namespace, path: Path, *, dry_run: bool = False) 
 
         def replayed(copy: ShardCopy) -> Iterator[Entry]:
             for entry in plan.entries(store, copy):
-                times[copy.shard] = time_of(entry) or times[copy.shard]
+                times[copy.shard] = max(time_of(entry), times[copy.shard])
                 yield entry
 
         config = restored_metadata(store, covered, options.at)

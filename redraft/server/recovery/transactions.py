@@ -1,8 +1,9 @@
 """Decides the cross-shard transactions that surviving logs leave in doubt, for `recover`, `restore` and `repair`.
 
 The commit protocol's own recovery needs every participant, and logs without holes. Here the outcome is derived from
-whatever survives, by the same rule: a transaction commits if any shard has committed it or all have prepared it. The
-caller logs the outcome, so no shard starts locked.
+whatever survives. A transaction follows any outcome that a shard has logged, and otherwise commits if all have prepared
+it. An ABORT outweighs the PREPAREs, because a survivor's log may end in entries that Raft never committed. The caller
+logs the outcome, so no key starts locked.
 
 A transaction that one shard has committed and another has lost entirely cannot be completed. Undoing it would discard
 all later acknowledged writes too, so it is kept and reported.
@@ -21,8 +22,9 @@ from redraft.ids import GroupId, Index
 from redraft.keyspace.transactions import EMPTY_LEDGER, Ledger, Prepared, missing_commits
 from redraft.raft.messages import Entry, EntryKind
 from redraft.shard.cold_keys import command_of
-from redraft.shard.entry import commands
-from redraft.shard.transaction_entries import abort_entry, ledger_after
+from redraft.shard.entry import commands, with_time
+from redraft.shard.entry import header as entry_header
+from redraft.shard.transaction_entries import abort_entry, is_abort, ledger_after
 
 
 class ShardHistory(NamedTuple):
@@ -57,12 +59,15 @@ class _Doubt(NamedTuple):
 def resolve(shards: Mapping[GroupId, ShardHistory]) -> Resolution:
     """Decide the transactions in doubt, and report those that stay incomplete. Raises StorageError."""
     doubts: list[_Doubt] = []
-    ledgers = {group: _replay(group, history, doubts) for group, history in shards.items()}
-    committed = _committed(shards, doubts) if doubts else set()
+    aborted: set[int] = set()
+    ledgers = {group: _replay(group, history, doubts, aborted) for group, history in shards.items()}
+    commit_times = _commit_times(shards, doubts, aborted) if doubts else {}
     resolution = Resolution()
     for group, prepared, hole in doubts:
-        header, commits = prepared.header, prepared.header.id in committed
+        header, commits = prepared.header, prepared.header.id in commit_times
         data = prepared.entry if commits else abort_entry(header)
+        if commits and header.marks and hole is None:  # in a hole, a later time would change the following entries
+            data = with_time(data, commit_times[header.id])
         if hole is None:
             resolution.appended.setdefault(group, []).append(data)
         else:
@@ -77,7 +82,7 @@ def resolve(shards: Mapping[GroupId, ShardHistory]) -> Resolution:
     return resolution
 
 
-def _replay(group: GroupId, history: ShardHistory, doubts: list[_Doubt]) -> Ledger:
+def _replay(group: GroupId, history: ShardHistory, doubts: list[_Doubt], aborted: set[int]) -> Ledger:
     """Return the ledger at the end of a log, and add each PREPARE that its outcome does not follow to `doubts`.
 
     A lost outcome takes the first free hole after its PREPARE. Those whose keys are used again first choose first, so
@@ -85,58 +90,69 @@ def _replay(group: GroupId, history: ShardHistory, doubts: list[_Doubt]) -> Ledg
     """
     ledger = history.ledger
     holes: dict[int, list[Index]] = {}  # by transaction, the lost entries since its PREPARE
-    taken: set[Index | None] = set()
-
-    def add_doubt(prepared: Prepared) -> None:
-        hole = next((each for each in holes.pop(prepared.header.id, ()) if each not in taken), None)
-        taken.add(hole)
-        doubts.append(_Doubt(group, prepared, hole))
-
+    released: dict[int, Prepared] = {}  # those whose keys were used after a hole
     for entry in history.entries:
         if not entry.term:
             for prepared in ledger.all_prepared():
                 holes.setdefault(prepared.header.id, []).append(entry.index)
         elif entry.kind is EntryKind.NORMAL and entry.data:
             for prepared in ledger.all_prepared():
-                if prepared.header.id in holes and _follows_outcome(entry.data, prepared):
-                    add_doubt(prepared)
-                    ledger = ledger.without(prepared.header.id)
+                if prepared.header.id in holes and _may_conflict(entry.data, prepared):
+                    released[prepared.header.id], ledger = prepared, ledger.without(prepared.header.id)
+            aborted.update(_aborted_by(entry.data, ledger))
             ledger = ledger_after(ledger, entry.data)
-    for prepared in ledger.all_prepared():
-        add_doubt(prepared)
+            for transaction_id in [*released]:
+                if ledger.has_committed(transaction_id) or transaction_id in _aborted_by(entry.data, EMPTY_LEDGER):
+                    del released[transaction_id]  # its outcome has survived after all
+    taken: set[Index | None] = set()
+    for prepared in (*released.values(), *ledger.all_prepared()):
+        taken.add(hole := next((each for each in holes.get(prepared.header.id, ()) if each not in taken), None))
+        doubts.append(_Doubt(group, prepared, hole))
     return ledger
 
 
-def _follows_outcome(data: bytes, prepared: Prepared) -> bool:
-    """Whether an entry may have been logged only after a transaction had released its lock."""
-    step = ledger_after(EMPTY_LEDGER, data)
-    if step.has_committed(prepared.header.id):
-        return False
+def _may_conflict(data: bytes, prepared: Prepared) -> bool:
+    """Whether an entry appears to need a transaction's lock."""
     if not prepared.keys:
         return True  # even an ABORT, which may name no transaction
     keys = keys_of([(found, argv, number) for number, argv in commands(data) if (found := command_of(TABLE, argv))])
-    for other in step.all_prepared():
+    for other in ledger_after(EMPTY_LEDGER, data).all_prepared():
         keys.update(other.locked_keys())
     return keys.conflicts(prepared.locked_keys())
 
 
-def _committed(shards: Mapping[GroupId, ShardHistory], doubts: list[_Doubt]) -> set[int]:
-    """The ids of the transactions in doubt that must commit."""
+def _aborted_by(data: bytes, before: Ledger) -> list[int]:
+    """The id of the transaction that an entry aborts, if there is one and it is known."""
+    if not is_abort(data):
+        return []
+    return [*map(int, next(commands(data)).argv[2:])] or ([before.prepared.header.id] if before.prepared else [])
+
+
+def _commit_times(shards: Mapping[GroupId, ShardHistory], doubts: list[_Doubt], aborted: set[int]) -> dict[int, int]:
+    """The transactions in doubt that must commit, by id, each with the latest log time of its surviving steps."""
     missing = {each.prepared.header.id: {*each.prepared.header.terms} for each in doubts}
+    times_ms, committed = dict.fromkeys(missing, 0), set[int]()
     for group, prepared, _ in doubts:
         missing[prepared.header.id].discard(group)
     for group, history in shards.items():
-        for ledger in _evidence(history):
-            for transaction_id, participants in missing.items():
+        for ledger, time_ms in _evidence(history, aborted):
+            for transaction_id in filter(ledger.has_accepted, missing):
+                missing[transaction_id].discard(group)
+                times_ms[transaction_id] = max(times_ms[transaction_id], time_ms)
                 if ledger.has_committed(transaction_id):
-                    participants.clear()
-                elif ledger.has_accepted(transaction_id):
-                    participants.discard(group)
-    return {transaction_id for transaction_id, participants in missing.items() if not participants}
+                    committed.add(transaction_id)
+    return {each: times_ms[each] for each in missing if each in committed or not (missing[each] or each in aborted)}
 
 
-def _evidence(history: ShardHistory) -> Iterator[Ledger]:
-    yield history.ledger
+def _evidence(history: ShardHistory, aborted: set[int]) -> Iterator[tuple[Ledger, int]]:
+    """Yield the image's ledger and that of each single step, with the log's time. Adds the ABORTs to `aborted`."""
+    yield history.ledger, 0
+    step, time_ms = EMPTY_LEDGER, 0
     for entry in history.retained:
-        if entry.kind is EntryKind.NORMAL and (ledger := ledger_after(EMPTY_LEDGER, entry.data)) is not EMPTY_LEDGER:
-            yield ledger
+        if not entry.term:
+            step = EMPTY_LEDGER
+        elif entry.kind is EntryKind.NORMAL and entry.data:
+            aborted.update(_aborted_by(entry.data, step))
+            step, time_ms = ledger_after(EMPTY_LEDGER, entry.data), max(time_ms, entry_header(entry.data).time_ms)
+            if step is not EMPTY_LEDGER:
+                yield step, time_ms

@@ -5,17 +5,19 @@ from __future__ import annotations
 import json
 from contextlib import closing
 from functools import reduce
+from random import Random
 
 import pytest
 
 from redraft.cluster.changes import BootstrapCluster
 from redraft.cluster.metadata_group import Proposal, encode_proposal
 from redraft.cluster.records import NodeRecord
-from redraft.keyspace.transactions import EMPTY_LEDGER, TransactionHeader, encode_header
+from redraft.keyspace.key_set import KeySet, encode_keys
+from redraft.keyspace.transactions import EMPTY_LEDGER, Mark, TransactionHeader, encode_header, missing_commits
 from redraft.raft.messages import ConfState, Entry, EntryKind, HardState, SnapshotMeta
 from redraft.server.recovery.transactions import ShardHistory, resolve
-from redraft.shard.entry import encode, pack
-from redraft.shard.transaction_entries import abort_entry, ledger_after
+from redraft.shard.entry import encode, pack, with_time
+from redraft.shard.transaction_entries import abort_entry, commit_call, ledger_after, prepare_call
 from redraft.storage.directory import FORMAT, DataDirectory, NodeIdentity
 from redraft.storage.log_store import GroupUpdate, LogStore
 from support.command_line import redraft
@@ -26,11 +28,30 @@ KEYS = {1: b"b", 2: b"a"}
 
 def data_of(group, word):
     """Pn, Cn and An are the steps of transaction n, which appends n to a key. W appends w, and ? is corrupt."""
+    if word.islower():
+        return keyed_data_of(group, word)
     header = TransactionHeader(int(word[1:] or 0), 3, {1: 50, 2: 50}, 1)
     write, packed = pack((b"APPEND", KEYS[group], word[1:].encode() or b"w")), encode_header(header)
     commit = encode(1, 0, [pack((b"REDRAFT", b"COMMIT", packed)), write])
     prepare = encode(1, 0, [pack((b"REDRAFT", b"PREPARE", packed, commit))])
     return {"P": prepare, "C": commit, "A": abort_entry(header), "W": encode(1, 0, [write]), "?": b"?"}[word[0]]
+
+
+def keyed_data_of(group, word):
+    """pn, cn and an are steps with key locks, on a key named by the last digit of n. wn writes that key, r is an expiry
+    cycle, and x one that ignores locks. @ gives a later timestamp."""
+    word, _, time_ms = word.partition("@")
+    header = TransactionHeader(int(word[1:] or 0), 3, {1: 50, 2: 50}, 1, {1: Mark(), 2: Mark()}, group)
+    key = b"{%b}%d" % (KEYS[group], header.id % 10)
+    commit = encode(1, 0, [pack((*commit_call(header),)), pack((b"APPEND", key, b"%d" % header.id))])
+    calls = {
+        "p": prepare_call(header, commit, encode_keys(KeySet(writes={(0, key)}))),
+        "w": [b"APPEND", key, b"w"],
+        "r": b"REDRAFT REAP-UNLOCKED 9 1".split(),
+        "x": b"REDRAFT REAP 9".split(),
+    }
+    data = {"c": commit, "a": abort_entry(header)}.get(word[0]) or encode(1, 0, [pack((*calls[word[0]],))])
+    return with_time(data, int(time_ms or 0))
 
 
 def history(group, text):
@@ -56,14 +77,54 @@ def history(group, text):
         ("P1 ? ? A2", "P1 C1", {(1, 2): "C1"}, 0),
         ("P1 ? ? C2", "P1 C1 P2 C2", {(1, 2): "C1"}, 0),
         ("? ? P2 C2", "P1 C1 P2 C2", {}, 1),
+        ("P1", "P1 A1", {1: "A1"}, 0),
+        ("P1", "P1 A1 |", {1: "A1"}, 0),
+        ("p1", "p2 p1 a1 a2 |", {1: "a1"}, 0),
+        ("p1 p2 | p3", "p3 p1 c3", {1: "c1 a2 c3", 2: "c1"}, 0),
+        ("p1 p2 c1 |", "p1 p2 c2 |", {1: "c2", 2: "c1"}, 0),
+        ("p2 c2", "p1 p2 c1", {2: "c2"}, 1),
+        ("p1", "w2@7 p1 w2@9", {1: "c1@7", 2: "c1@7"}, 0),
+        ("p1 ? w2 r p2 a2 c1", "p1 c1", {}, 0),
+        ("p1 p2 ? x c1 a2", "p1 c1", {}, 0),
+        ("p1 p2 ? r w2 ? w1", "p1 p2 c1 c2", {(1, 3): "c2", (1, 6): "c1"}, 0),
+        ("p1 p2 ? p12 c12", "p1 c1 p2 c2 p12 c12", {(1, 3): "c2", 1: "c1"}, 0),
+        ("P1 ? p2", "P1 C1 p2 c2", {(1, 2): "C1", 1: "c2"}, 0),
+        ("p1 ? P2", "p1 c1", {(1, 2): "c1", 1: "A2"}, 0),
     ],
 )
 def test_outcomes_follow_from_the_surviving_entries(first, second, outcomes, missing):
     found = resolve({group: history(group, text) for group, text in enumerate((first, second), 1) if text})
-    wanted = {at: data_of(at if isinstance(at, int) else at[0], word) for at, word in outcomes.items()}
-    assert {group: only for group, (only,) in found.appended.items()} | found.replaced == wanted
+    wanted = {
+        at: [data_of(at if isinstance(at, int) else at[0], word) for word in text.split()]
+        for at, text in outcomes.items()
+    }
+    assert found.appended | {at: [data] for at, data in found.replaced.items()} == wanted
     warnings = [line.partition(" cross-shard")[0] for line in found.report if line.startswith("warning")]
     assert warnings == [f"warning: shard 1 lacks its part of {missing}"] * bool(missing)
+
+
+def interleaved_logs(random):
+    """Two logs in which four transactions commit, each after both its PREPAREs."""
+    logs = {1: [], 2: []}
+    pending = [
+        [(group, f"{step}{number}") for step in "pc" for group in random.sample([1, 2], 2)] for number in range(1, 5)
+    ]
+    while pending := [each for each in pending if each]:
+        group, word = random.choice(pending).pop(0)
+        logs[group].append(word)
+    return logs
+
+
+def test_any_two_log_prefixes_are_consistent_or_reported():
+    for seed in range(300):
+        random = Random(seed)
+        logs = {group: log[: random.randrange(9)] for group, log in interleaved_logs(random).items()}
+        shards = {group: history(group, " ".join([*log, "|"])) for group, log in logs.items()}
+        first, second = ({word for word in log if word[0] == "c"} for log in logs.values())
+        assert any(missing_commits({group: each.ledger for group, each in shards.items()})) == (first != second), seed
+        lost = [word for word in first | second if not all(f"p{word[1]}" in log for log in logs.values())]
+        warnings = [line for line in resolve(shards).report if line.startswith("warning")]
+        assert [f"part of {len(lost)} " in line for line in warnings] == [True] * bool(lost), seed
 
 
 def stopped_node(path, node, voters, *logs):
@@ -79,11 +140,11 @@ def stopped_node(path, node, voters, *logs):
     return path
 
 
-def values_after_a_write(path):
+def values_after_a_write(path, keys=(KEYS[1], KEYS[2])):
     server = Server(path, "--port", "0").wait_ready()
     try:
         client = server.client()
-        return [client.append(key, ".") and client.get(key) for key in KEYS.values()]
+        return [client.append(key, ".") and client.get(key) for key in keys]
     finally:
         server.kill()
 
@@ -108,6 +169,25 @@ def test_repair_restores_a_lost_commit_in_its_place(tmp_path):
     status, text = redraft("repair", path, "--yes")
     assert (status, "transaction 2 was in doubt, and is aborted" in text) == (0, True), text
     assert values_after_a_write(path) == [b"1w.", b"1."]
+
+
+@pytest.mark.parametrize("tool", ["recover", "merge", "repair"])
+def test_each_tool_decides_several_transactions_per_shard(tmp_path, tool):
+    voters, outcome = ((1,), "?") if tool == "repair" else ((1, 2, 3), "c4")
+    path = stopped_node(tmp_path / "n1", 1, voters, f"p1 p2 p3 p4 {outcome} r w4@9", "p4 p3 p1 c3")
+    words = ["repair", path] if tool == "repair" else ["recover", "--dir", path]
+    if tool == "merge":
+        words += ["--dir", stopped_node(tmp_path / "n2", 2, voters, "p1", "p4"), "--to", path := tmp_path / "new"]
+    status, text = redraft(*words, "--yes")
+    assert (status, "lacks its part" in text) == (0, False), text
+    keys = [f"{{{tag}}}{number}" for tag in "ba" for number in range(1, 5)]
+    assert values_after_a_write(path, keys) == b"1. . 3. 4w. 1. . 3. 4.".split()
+
+
+def test_a_log_dump_names_the_transaction_of_each_step(tmp_path):
+    _, text = redraft("log", "dump", stopped_node(tmp_path / "n1", 1, (1,), "p7 p8 r a8 c7@9", "p7"), "--group", 1)
+    for part in ('"PREPARE" "8" "1" "2"\n', " reap ", '"ABORT" "8"\n', '"COMMIT" "7" "1" "2"\n', "APPEND"):
+        assert text.count(part) == 1, text
 
 
 def test_a_log_dump_shows_a_transactions_writes_once(tmp_path):
