@@ -109,4 +109,4 @@ groups:
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "a cross-shard transaction on {{ $labels.instance }} has been undecided for {{ $value | humanizeDuration }}"
+          summary: "a cross-shard transaction on {{ $labels.instance }} has been undecided for {{ $value | humanizeDuration }}; see redraft transactions"

@@ -24,6 +24,7 @@ usage: redraft COMMAND [ARGUMENT ...]
   redraft cluster create HOST:PORT...                 bootstrap a cluster from nodes started with --await-cluster
   redraft health | status | members                   show cluster health, node status or membership (also --json)
   redraft top                                         show a live view of nodes and their load
+  redraft transactions                                list undecided cross-shard transactions and their keys
   redraft config get [PATTERN...] | set NAME VALUE    compare or change settings on all nodes
   redraft check perf                                  measure write throughput and latency
   redraft remove | promote | transfer-leader NODE     remove a node, promote a learner, or transfer leadership
@@ -52,7 +53,9 @@ usage: redraft COMMAND [ARGUMENT ...]
 """
 
 HELP = ("-h", "--help", "help")
-LISTINGS = ("log", "image", "changes", "completion", "status", "members", "shards", "table", "diff", "moves")
+LISTINGS = (
+    "log", "image", "changes", "completion", "status", "members", "shards", "table", "diff", "moves", "transactions",
+)  # fmt: skip
 """Subcommands whose only job is to print, so that a reader may stop early."""
 EXIT_INTERRUPTED = 130
 """The exit status after Ctrl-C, as for SIGINT."""

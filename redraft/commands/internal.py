@@ -65,6 +65,7 @@ USAGES = {
     "STATUS": "",
     "TABLE": "[<version>]",
     "THRESHOLDS": "<hash-entries> <hash-value> <intset-entries> <zset-entries> <zset-value>",
+    "TRANSACTIONS": "",
     "TRANSFER": "<node-id>",
     "TRANSFER-SHARD": "<shard-id> <node-id>",
     "VIEW": "",

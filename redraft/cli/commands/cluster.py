@@ -37,6 +37,7 @@ from redraft.cli.commands.slots import (
     table_rows,
     wait,
 )
+from redraft.cli.commands.transactions import format_transactions, read_transactions
 from redraft.cli.common.client import (
     PROBE_TIMEOUT_SECONDS,
     Connector,
@@ -84,6 +85,7 @@ COMMANDS = {
     "members": "List the nodes with their addresses, roles and replication lag.",
     "status": "Show each node's term, indexes and lag, the shards at risk, and what to do about lost nodes.",
     "shards": "List the shards with their slots, leaders, replica lag, size, load and availability.",
+    "transactions": "List undecided cross-shard transactions with their keys and the shards that they wait for.",
     "promote": "Promote a learner to voter.",
     "remove": "Remove a node from the cluster, whether or not it is running.",
     "leave": "Remove the queried node from the cluster.",
@@ -194,7 +196,7 @@ def run(name: str, words: list[str]) -> int:
         if name in ("leave", "remove", "replace"):
             with again() as node:
                 answer = _remove_node(name, node, again, options)
-        elif name in ("members", "status", "shards", "table", "diff"):
+        elif name in ("members", "status", "shards", "table", "diff", "transactions"):
             with again() as node:
                 answer = _query(name, node, options, tls)
         else:
@@ -213,6 +215,8 @@ def run(name: str, words: list[str]) -> int:
         _print_table(answer)
     elif name == "shards":
         _print_table([*map(_readable_shard, answer)])
+    elif name == "transactions":
+        print("\n".join(format_transactions(answer)))
     elif name == "moves" and not answer:
         print("no slots have moved")
     elif name == "moves" or (name == "move" and options.no_wait and answer):
@@ -280,6 +284,8 @@ def _query(name: str, node: NodeClient, options: argparse.Namespace, tls: Tls | 
     if name == "shards":
         require_sharding(node, name)
         return shard_rows(node, _peer_connector(node, tls))
+    if name == "transactions":
+        return read_transactions(node, as_json=options.json)
     if name == "table":
         return read_table(node, options.version)
     return list(differences(read_table(node, options.old), read_table(node, options.new)))

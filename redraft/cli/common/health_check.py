@@ -105,7 +105,7 @@ def _warnings(statuses: list[Row]) -> list[str]:
     ]
     undecided = [
         f"node {status['node-id']} has had a cross-shard transaction undecided for {age_ms // 1000} s: "
-        "its shards refuse writes until each has a reachable leader"
+        "redraft transactions lists its locked keys and the shard that it waits for"
         for status in statuses
         if (age_ms := status.get("oldest-undecided-ms", 0)) > MAX_UNDECIDED_MS
     ]

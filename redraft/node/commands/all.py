@@ -26,6 +26,7 @@ from redraft.node.commands import (
     moves,
     once,
     peers,
+    prepared,
     pubsub,
     replicas,
     scripting,
@@ -43,7 +44,7 @@ COMMAND_MODULES = (
     acl_changes,
     acl, changes, client, membership, cluster, cluster_migration, cluster_slots, config, connection, sync, debug,
     functions, info, command, memory, migrate, moves, slowlog_latency, once, peers, pubsub, replicas, scripting,
-    sentinel, server, transactions, wait, failover, hot_keys, self_test,
+    sentinel, server, transactions, wait, failover, hot_keys, self_test, prepared,
 )  # fmt: skip
 
 __all__ = ["COMMAND_MODULES", "TABLE"]

@@ -105,4 +105,4 @@ def _problems(node: Node) -> Iterator[str]:
     if node.policy.min_replicas.warning:
         yield node.policy.min_replicas.warning
     if (age_ms := oldest_undecided_ms(node)) > MAX_UNDECIDED_MS:
-        yield f"a cross-shard transaction has been undecided for {age_ms // 1000} s"
+        yield f"a cross-shard transaction has been undecided for {age_ms // 1000} s: see redraft transactions"

@@ -4,16 +4,23 @@ from __future__ import annotations
 
 from typing import Any
 
+from redraft.keyspace.transactions import Prepared
 from redraft.node.node import Node
+from redraft.node.shards.context import ShardContext
 
 MAX_UNDECIDED_MS = 10_000
 """A transaction that stays undecided for longer is not explained by a failover."""
 
 
+def age_ms(shard_ctx: ShardContext, prepared: Prepared) -> int:
+    """A prepared transaction's age by its shard's clock."""
+    return max(0, shard_ctx.clocks.now_ms() - prepared.header.time_ms)
+
+
 def undecided_ages_ms(node: Node) -> dict[int, int]:
     """The age of each transaction that a local replica has prepared and not resolved, by id."""
     return {
-        prepared.header.id: max(0, shard_ctx.clocks.now_ms() - prepared.header.time_ms)
+        prepared.header.id: age_ms(shard_ctx, prepared)
         for shard_ctx in node.shards
         for prepared in shard_ctx.shard.keyspace.ledger.all_prepared()
     }
