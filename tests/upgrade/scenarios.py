@@ -10,9 +10,10 @@ from pathlib import Path
 
 from redraft.cli.common.client import pairs
 from redraft.errors import UserError
-from redraft.levels import NEWEST, REDIS_8
+from redraft.levels import NEWEST, REDIS_8, TRANSACTIONS
 from upgrade.dataset import Writer, assert_contents, populate, read_all
 from upgrade.releases import CURRENT, Build, Node, Release, wait_for
+from upgrade.transfers import Transfers
 
 SCRIPT = "return redis.call('INCR', KEYS[1])"
 REDIS_7_RESULTS, REDIS_8_RESULTS = (b"before", False), (b"after", True)
@@ -62,9 +63,10 @@ class Upgrade:
         expected = read_all(nodes[0])
         if self._release.has_shards:
             wait_for("the split", lambda: self._old.run("split", 1, "-a", nodes[0].address))
-        with Writer(nodes) as writer:
+        with Writer(nodes) as writer, Transfers(nodes if self._release.level >= TRANSACTIONS else []) as transfers:
             for upgraded, node in enumerate(nodes):
                 self._choose_leaders(nodes, upgraded)
+                transfers.wait_for_progress()
                 self._check_tools(nodes, upgraded)
                 populate(nodes[0], f"mixed-{upgraded}")
                 assert _log_changed_commands(nodes[0], f"mixed-{upgraded}") == self._old_results
@@ -76,6 +78,9 @@ class Upgrade:
                     node.stop()
                     assert_contents(node.start(build, *options).wait_ready(), expected)
             _wait_for_level(nodes)
+            transfers.wait_for_progress()
+        wait_for("all outcomes", lambda: not pairs(nodes[0]("REDRAFT", "TRANSACTIONS"))["count"])
+        transfers.assert_atomic()
         for node in nodes:
             assert_contents(node, expected)
             writer.assert_applied_once(node)
@@ -124,6 +129,9 @@ class Upgrade:
                 output = run(name)
                 assert all(each.address in output for each in nodes), output
                 assert "recover" not in output, output
+            is_new = upgraded and node is nodes[0]
+            output = run("transactions", status=0 if is_new else 4)
+            assert ("node 3 did not answer" if is_new else "upgrade") in output, output
             if self._release.has_shards or (upgraded == 2 and node is nodes[0]):
                 run(*export)
                 assert b"data:before:counter" in export[2].read_bytes()
