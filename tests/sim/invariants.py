@@ -44,6 +44,7 @@ import msgspec
 from redraft.ids import FIRST_SHARD_GROUP, METADATA_GROUP, NO_NODE, GroupId, Index, NodeId, Term
 from redraft.levels import NEWEST
 from redraft.node.peers.amnesia import BootHistory
+from redraft.node.transport.transaction_messages import TransactionMessage
 from redraft.raft.member import RaftNode
 from redraft.raft.messages import AnyMessage, AppendReply, ConfState, Entry, Vote, VoteReply
 from redraft.raft.status import Role
@@ -51,6 +52,7 @@ from redraft.shard.shard import Shard
 from redraft.slots import key_slot
 from sim.cache_invariants import check_cache
 from sim.disk import has_entry
+from sim.granted_keys import GrantedKeys
 from sim.owners import Owners, slots_of
 from sim.state import digest_of, level_of, trace_of
 from sim.transaction_invariants import TransactionInvariants
@@ -126,6 +128,7 @@ class Invariants:
         """The result of each entry, and the node that reported it first."""
         self._owners = Owners()
         self.transactions = TransactionInvariants()
+        self.granted_keys = GrantedKeys()
         self._seen: dict[tuple[int, GroupId], Seen] = {}
         self._count = 0
         self._max_applied = dict.fromkeys(cluster.groups, Index(0))
@@ -244,6 +247,12 @@ class Invariants:
                     self._cluster.on_vote(machine, message.to)
         elif isinstance(message, Vote) and not message.pre:
             self._vote(machine, group, message.term, machine.id)
+
+    def transaction_message(self, machine: Machine, message: TransactionMessage) -> None:
+        """Check a message of the commit protocol, to another node or to the sender itself."""
+        if self.acknowledged_is_durable:
+            self.transactions.on_message(message)
+            self.granted_keys.on_message(machine, message)
 
     def _vote(self, machine: Machine, group: GroupId, term: Term, candidate: NodeId) -> None:
         if candidate == machine.id and machine.is_amnesiac():
@@ -509,7 +518,7 @@ class Invariants:
         require(other == traces, f"node {machine.id} applies entry {entry.index} differently from node {node}")
         fault = self._owners.maybe_fault(machine, group, entry)
         require(not fault, f"group {group}, entry {entry.index}: {fault}")
-        self.transactions.on_applied(group, entry)
+        self.granted_keys.on_applied(machine, group, entry, self.transactions.on_applied(group, entry))
 
     def digest(self, machine: Machine, group: GroupId = FIRST_SHARD_GROUP) -> str:
         """Return a replica's state digest, checking it against other replicas at the same index."""

@@ -59,6 +59,7 @@ from sim.watched import (
     SlowMigrationManager,
     WatchedClocks,
     WatchedForwarding,
+    WatchedInbox,
     WatchedPeers,
     WatchedReads,
     WatchedShard,
@@ -293,6 +294,7 @@ class Machine:
                 factories=self._factories(),
             )
             node.process = self.space
+            node.transactions._messenger.inbox = WatchedInbox(self)
             node.scripting.busy.poll_sockets = self._serve_while_busy
             self.with_long_scripts = []
             node.cluster = ClusterName(identity.cluster_id, SECRET)

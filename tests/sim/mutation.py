@@ -24,10 +24,14 @@ class Mutation(NamedTuple):
     """Replicas per shard; 0 for all nodes."""
     profiles: str = ""
     """The profiles to apply after `core` (`sim.profiles`), separated by spaces."""
+    scenario: str = ""
+    """The directed scenario (`sim.scenarios`) to run instead of random workloads and faults."""
 
     @property
     def arguments(self) -> tuple[str, ...]:
         """The arguments for `tools/simulate`."""
+        if self.scenario:
+            return ("--scenario", self.scenario)
         only = [word for kind in self.only.split() for word in ("--only", kind)]
         profiles = [word for name in ("core", *self.profiles.split()) for word in ("--profile", name)]
         size = ("--shards", str(self.shards), "--copies", str(self.copies))

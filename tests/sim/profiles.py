@@ -19,6 +19,7 @@ PROFILES: dict[str, dict[str, Any]] = {
     "core": {
         "scenarios": False, "redis_8": False, "caching": False, "has_budgets": False, "copy_counts": (0, 3),
         "expiry_events": False,
+        "rounds": ("append", "register", "expiry", "queue", "rename", "wakeup", *["append"] * 4, "queue"),
     },
     # Three nodes, little load and every requested fault: the cheapest runs.
     "light": {
@@ -76,6 +77,7 @@ PROFILES: dict[str, dict[str, Any]] = {
     },
     "tight-races": {"round_interval_ns": 400 * MS, "round_pause_ns": 10 * MS},
     "lost-votes": {"commit_steps": ("Vote",), "commit_faults": ("freeze",)},
+    "key-locks": {"rounds": ("wide", "renewal")},
     "appends": {"rounds": ("append",)},
     "point-reads": {"rounds": ("append",), "append_operations": ("multi", "gets", "gets")},
     "snapshot-reads": {"rounds": ("append",), "append_operations": ("single", "mget", "mget")},

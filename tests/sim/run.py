@@ -6,12 +6,13 @@ import gc
 import logging
 import time
 import traceback
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from random import Random
 from typing import Any, NamedTuple
 
 from sim.any_commands import draws_redis_8
+from sim.backup_cuts import check_restores
 from sim.cache_budgets import CacheBudgets
 from sim.caching import CachingWorkload
 from sim.canary_keys import CanaryKeys
@@ -114,9 +115,25 @@ class Outcome(NamedTuple):
     moves: dict[str, int]
     """See `SlotChaos.counts`; empty in runs without migrations."""
     transactions: dict[str, int]
-    """The numbers of committed and aborted cross-shard transactions, and of the faults at each protocol step."""
+    """The numbers of cross-shard commits and aborts, of rare lock states, and of the faults at each protocol step."""
     cache: dict[str, int]
     """See `CacheBudgets.counts`; empty in runs without budgets."""
+
+    @staticmethod
+    def of(cluster: Cluster, violation: str, cpu_seconds: float) -> Outcome:
+        """The outcome without the figures of clients and faults."""
+        events, invariants, logged = cluster.events, cluster.invariants, cluster.invariants.transactions
+        facts = [invariants.groups[group] for group in cluster.groups[1:]]
+        transactions = {"committed": len(logged.committed), "aborted": len(logged.aborted)}
+        return Outcome(
+            cluster.seed, violation, events.digest(), events.now_ns / SECOND, cpu_seconds, events.count,
+            operations=0, unknown=0, faults={}, errors={}, undecided=0, moves={},
+            entries=sum(len(each.committed) for each in facts),
+            terms=max(max(each.leaders, default=0) for each in facts),
+            shards=len(cluster.first_groups) - 1, nodes=len(cluster.machines),
+            transactions={**transactions, **logged.counts, **invariants.granted_keys.counts},
+            cache=cluster.cache_budgets.counts() if cluster.cache_budgets else {},
+        )  # fmt: skip
 
     def line(self) -> str:
         """Return a one-line summary."""
@@ -418,7 +435,7 @@ def run(
     shards = shards or drawn_shards(seed)
     if copies < 0:
         copies = 0 if shards == 1 else drawn_copies(seed)
-    with _quiet_process():
+    with quiet_process():
         return _run(seed, virtual_seconds, trace, beyond_drift, beyond_disks, thorough, shards, copies)
 
 
@@ -439,7 +456,7 @@ def has_no_leases(seed: int) -> bool:
 
 
 @contextmanager
-def _quiet_process() -> Iterator[None]:
+def quiet_process() -> Iterator[None]:
     """Silence logging and collect garbage rarely, since reference counting frees nearly everything."""
     logger = logging.getLogger("redraft")
     level, thresholds = logger.level, gc.get_threshold()
@@ -466,27 +483,30 @@ def _run(
     began = time.process_time()
     kinds = {"beyond_drift": beyond_drift, "beyond_disks": beyond_disks, "thorough": thorough}
     one = Run(seed, trace=trace, shards=shards, copies=copies, **kinds)
-    violation = ""
-    try:
-        one.go(int(virtual_seconds * SECOND))
-    except Exception as error:  # noqa: BLE001 - whatever it is, it is what the run has found
-        violation = f"{type(error).__name__}: {error}\n{one.cluster.describe()}\n{traceback.format_exc()}"
-        if trace is not None:
-            trace.note_event(None, violation.splitlines()[0])
-    cluster = one.cluster
-    facts = [cluster.invariants.groups[group] for group in cluster.groups[1:]]
-    history = one.clients.history
-    logged = cluster.invariants.transactions
-    transactions = {"committed": len(logged.committed), "aborted": len(logged.aborted)}
+    cluster, history = one.cluster, one.clients.history
+    violation = violation_of(cluster, lambda: one.go(int(virtual_seconds * SECOND)))
+    outcome = Outcome.of(cluster, violation, time.process_time() - began)
     for recurring in one.recurring:
         if isinstance(recurring, TransactionChaos):
-            transactions |= {f"faults at {step}": count for step, count in recurring.hits.items()}
-    return Outcome(
-        seed, violation, cluster.events.digest(), cluster.events.now_ns / SECOND, time.process_time() - began,
-        cluster.events.count, len(history) + one.clients.multi_key_operations,
-        sum(each.return_ns == 1 << 62 for each in history),
-        sum(len(each.committed) for each in facts), max(max(each.leaders, default=0) for each in facts),
-        shards, len(cluster.machines), one.chaos.injected, dict(one.clients.errors), one.clients.undecided,
-        next((each.counts() for each in one.moves if isinstance(each, SlotChaos)), {}), transactions,
-        cluster.cache_budgets.counts() if cluster.cache_budgets else {},
-    )  # fmt: skip
+            outcome.transactions.update({f"faults at {step}": count for step, count in recurring.hits.items()})
+    return outcome._replace(
+        operations=len(history) + one.clients.multi_key_operations,
+        unknown=sum(each.return_ns == 1 << 62 for each in history),
+        faults=one.chaos.injected,
+        errors=dict(one.clients.errors),
+        undecided=one.clients.undecided,
+        moves=next((each.counts() for each in one.moves if isinstance(each, SlotChaos)), {}),
+    )
+
+
+def violation_of(cluster: Cluster, play: Callable[[], None]) -> str:
+    """Run a cluster, check restores of its logs, and describe the first violation; empty if there is none."""
+    try:
+        play()
+        check_restores(cluster.invariants.transactions.steps, cluster.random("restores"))
+    except Exception as error:  # noqa: BLE001 - whatever it is, it is what the run has found
+        violation = f"{type(error).__name__}: {error}\n{cluster.describe()}\n{traceback.format_exc()}"
+        if cluster.trace is not None:
+            cluster.trace.note_event(None, violation.splitlines()[0])
+        return violation
+    return ""

@@ -13,7 +13,7 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from redraft.commands.lock_keys import keys_of
 from redraft.commands.table import TABLE
@@ -23,11 +23,22 @@ from redraft.keyspace.transactions import Prepared, TransactionHeader, decode_he
 from redraft.node.transport.transaction_messages import Granted, Lock, Submit, TransactionMessage, Vote
 from redraft.raft.messages import Entry, EntryKind
 from redraft.shard import entry as entries
+from redraft.shard.cold_keys import command_of
 
 if TYPE_CHECKING:
     from redraft.node.node import Node
 
 STEPS = (b"PREPARE", b"COMMIT", b"ABORT")
+
+
+class Step(NamedTuple):
+    """A logged step of a transaction."""
+
+    name: bytes
+    header: TransactionHeader
+    entry: Entry
+    time_ms: int
+    """The log's time at the entry."""
 
 
 def step_of(data: bytes) -> list[bytes]:
@@ -41,7 +52,8 @@ def used_keys(step: list[bytes], data: bytes) -> KeySet:
     """The keys that an entry writes or locks."""
     if step[:1] == [b"PREPARE"]:
         return Prepared(decode_header(step[1]), *step[2:]).locked_keys()
-    return keys_of([(TABLE.lookup_logged(argv), argv, database) for database, argv in entries.commands(data)])
+    calls = entries.commands(data)
+    return keys_of([(found, argv, database) for database, argv in calls if (found := command_of(TABLE, argv))])
 
 
 def is_resolved(node: Node) -> bool:
@@ -74,11 +86,13 @@ class TransactionInvariants:
         self._accepted: dict[int, set[GroupId]] = defaultdict(set)
         self._rejected: set[tuple[int, GroupId]] = set()
         self._shared: dict[GroupId, Counter[GroupId]] = defaultdict(Counter)
+        self.steps: dict[GroupId, list[Step]] = defaultdict(list)
+        self.counts: Counter[str] = Counter()
         self.committed: set[int] = set()
         self.aborted: set[int] = set()
 
     def on_message(self, message: TransactionMessage) -> None:
-        """Check a message to another node."""
+        """Check a message when it is sent."""
         if isinstance(message, Vote):
             self._on_vote(message)
         elif isinstance(message, Lock) and (message.keys is None or message.keys.is_whole):
@@ -94,10 +108,10 @@ class TransactionInvariants:
         else:
             self._rejected.add((vote.transaction_id, vote.group))
 
-    def on_applied(self, group: GroupId, entry: Entry) -> None:
-        """Check an entry when the first replica applies it."""
+    def on_applied(self, group: GroupId, entry: Entry) -> Step | None:
+        """Check an entry when the first replica applies it, and return its step."""
         if entry.index <= self._applied[group] or entry.kind is not EntryKind.NORMAL or not entry.data:
-            return
+            return None
         previous, self._applied[group] = self._applied[group], entry.index
         time_ms = self._time_ms[group] = max(self._time_ms[group], entries.header(entry.data).time_ms)
         step = step_of(entry.data)
@@ -108,7 +122,7 @@ class TransactionInvariants:
         if prepared is not None:
             header = prepared.header
         elif not step:
-            return
+            return None
         else:
             assert step[0] != b"ABORT", f"shard {group} aborts without a prepared transaction"
             header = decode_header(step[1 if step[0] == b"PREPARE" else -1])
@@ -119,6 +133,7 @@ class TransactionInvariants:
         self._check_time(group, step, header, time_ms)
         is_unanimous = self._accepted[header.id] == set(header.terms)
         if step[0] == b"PREPARE":
+            self.counts["prepared beside another"] += bool(self._prepared[group])
             self._prepared[group][header.id] = Prepared(header, *step[2:])
         elif step[0] == b"ABORT":
             self.aborted.add(header.id)
@@ -127,6 +142,8 @@ class TransactionInvariants:
             self.committed.add(header.id)
             self._shared[group].update(list(header.terms))
         assert not (is_unanimous and header.id in self.aborted), f"all shards prepared, but one aborts: {header}"
+        self.steps[group].append(Step(step[0], header, entry, time_ms))
+        return self.steps[group][-1]
 
     def _take_resolved(self, group: GroupId, step: list[bytes], data: bytes) -> Prepared | None:
         for number, each in self._prepared[group].items():

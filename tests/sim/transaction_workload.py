@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from sim.append_round import AppendRound
 from sim.events import SECOND
+from sim.lock_rounds import RenewalRound, WideRound
 from sim.profiles import parameter
 from sim.queue_round import QueueRound, RenameRound, WakeupRound
 from sim.register_round import ExpiryRound, RegisterRound
@@ -17,7 +18,7 @@ if TYPE_CHECKING:
 
 ROUNDS: dict[str, type[TransactionRound]] = {
     "append": AppendRound, "register": RegisterRound, "expiry": ExpiryRound, "queue": QueueRound,
-    "rename": RenameRound, "wakeup": WakeupRound,
+    "rename": RenameRound, "wakeup": WakeupRound, "wide": WideRound, "renewal": RenewalRound,
 }  # fmt: skip
 MIX = (*ROUNDS, "append", "append", "append", "append", "queue")
 MAX_ROUNDS = 4

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -63,12 +64,28 @@ class WatchedPeers(Outbox):
         cluster = self._cluster
         if cluster.trace is not None:
             cluster.trace.note_event(self._machine, f"to node {to}: {message}")
-        if cluster.invariants.acknowledged_is_durable:
-            cluster.invariants.transactions.on_message(message)
+        cluster.invariants.transaction_message(self._machine, message)
         if cluster.on_commit_step is not None:
             step = f"Submit {message.mode.name}" if isinstance(message, Submit) else type(message).__name__
             cluster.on_commit_step(step, self._machine, cluster.machine_of(to))
         super().send_transaction(to, message)
+
+
+class WatchedInbox(deque[tuple[NodeId, TransactionMessage]]):
+    """A messenger's inbox that reports the messages that a node sends to itself."""
+
+    def __init__(self, machine: Machine) -> None:
+        super().__init__()
+        self._machine = machine
+
+    def append(self, item: tuple[NodeId, TransactionMessage]) -> None:
+        """Queue a message."""
+        machine, (sender, message) = self._machine, item
+        if sender == machine.id:
+            if machine.cluster.trace is not None:
+                machine.cluster.trace.note_event(machine, f"to itself: {message}")
+            machine.cluster.invariants.transaction_message(machine, message)
+        super().append(item)
 
 
 class WatchedForwarding(Forwarder):

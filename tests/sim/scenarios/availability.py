@@ -1,0 +1,99 @@
+"""Scenarios in which operations on healthy shards and free keys must complete, soon and without an error."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+from itertools import product
+
+from sim.invariants import require
+from sim.scenarios.driver import (
+    COMMITTED,
+    COORDINATOR,
+    GRANTED,
+    NODES,
+    PREPARED,
+    PROMPT_NS,
+    SHARDS,
+    TIMEOUT_NS,
+    Driver,
+    expect,
+)
+from sim.scenarios.operations import KEYED, pipeline, script, transaction, whole_shards
+
+STEPS = (("Lock", COORDINATOR, 2), GRANTED, PREPARED, ("Vote", 2, COORDINATOR), COMMITTED)
+
+
+def _probe(driver: Driver, nodes: Sequence[int], shards: Sequence[int]) -> None:
+    """Run every kind of operation on new keys of healthy shards, each beside another client's on any shards."""
+    random, requests = driver.random, []
+    for kind in (*KEYED, lambda *keys: [("MGET", *keys)]):
+        node = random.choice(nodes)
+        driver.send(node, *kind(*driver.keys(*random.sample(SHARDS, 2))))
+        requests.append(driver.send(node, *kind(*driver.keys(*random.sample(shards, random.choice((1, 2, 2)))))))
+    for request in requests:
+        request.result(PROMPT_NS)
+
+
+def _check_whole(driver: Driver, keys: list[str], within_ns: int) -> None:
+    values = driver.send(3, ("MGET", *keys)).result(within_ns)
+    require(values in ([None, None], [b"1", b"1"]), f"a transaction is not applied once or not at all: {values}")
+
+
+def failed_node(driver: Driver) -> None:
+    """A participant or coordinator is killed, paused or stalled at some step. With one replica, its shard is lost."""
+    random, keys = driver.random, driver.keys(1, 2)
+    victim = driver.machines[random.choice((2, 2, 1, COORDINATOR))]
+    fault = random.choice((victim.kill, victim.pause, victim.stall))
+    driver.send(COORDINATOR, *random.choice((pipeline, transaction, script))(*keys))
+    driver.at(random.choice(STEPS), lambda: driver.cluster.events.after(0, lambda _: fault()))
+    nodes, shards = ([each for each in numbers if each != victim.number] for numbers in (NODES, SHARDS))
+    for pause_ms in 1, 500, 1000, 1500, 3000:
+        driver.run(pause_ms)
+        _probe(driver, nodes, shards)
+    if not (driver.cluster.copies or victim.stalled):  # another replica leads by now
+        _probe(driver, nodes, SHARDS)
+        _check_whole(driver, keys, PROMPT_NS)
+
+
+def broken_link(driver: Driver) -> None:
+    """The link between two participants fails for good, while one of them coordinates a transaction."""
+    random, keys = driver.random, driver.keys(1, 2)
+    driver.send(1, *transaction(*keys))
+    step = random.choice((("Submit PREPARE", 1, 2), ("Vote", 2, 1), ("Decide", 1, 2)))
+    driver.at(step, partial(random.choice((driver.cluster.cut, driver.disconnect)), 1, 2))
+    for pause_ms in 1, 1000, 1500:
+        driver.run(pause_ms)
+        _probe(driver, (3, COORDINATOR), SHARDS)
+        _probe(driver, (1,), (1, 3))
+    _check_whole(driver, keys, PROMPT_NS)
+
+
+def blocked_request(driver: Driver) -> None:
+    """An operation that waits for a transaction in doubt does not keep others from its remaining keys."""
+    lost, in_doubt, beside, elsewhere = driver.keys(2, 3, 3, 1)
+    driver.send(COORDINATOR, *transaction(lost, in_doubt))
+    with driver.holding(PREPARED):
+        driver.machines[2].kill()
+    driver.run(1300)
+    for kind in transaction, script, whole_shards:
+        driver.send(driver.random.choice((1, 3, COORDINATOR)), *kind(elsewhere, in_doubt, beside))
+        driver.run(30)
+        for node, keys in product((1, 3, COORDINATOR), ([beside], [elsewhere], [beside, elsewhere])):
+            driver.send(node, *driver.random.choice(KEYED)(*keys)).result(PROMPT_NS)
+    reply = driver.send(3, ("INCR", in_doubt)).wait()
+    expect(str(reply).split()[0], "CLUSTERDOWN", "a write to a key in doubt")
+
+
+def stalled_holder(driver: Driver) -> None:
+    """A stalled or paused node holds up another node's shard for about an election timeout, unless it is prepared."""
+    for node, kind in product((COORDINATOR, 2), (script, whole_shards)):
+        victim, keys = driver.machines[node], driver.keys(1, 2)
+        holder = driver.send(COORDINATOR, *kind(*keys))
+        driver.at(GRANTED if node == COORDINATOR else STEPS[0], driver.random.choice((victim.stall, victim.pause)))
+        driver.run(20)
+        driver.send(driver.random.choice((1, 3)), ("INCR", keys[0])).result(TIMEOUT_NS)
+        victim.resume()
+        holder.result()
+        expect(driver.call(3, "MGET", *keys), [b"2", b"1"], "an update is lost")
+        driver.place_leaders()

@@ -1,0 +1,70 @@
+"""The scenarios by name, and how one is run."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from random import Random
+from typing import NamedTuple
+
+from sim.cluster import Cluster
+from sim.run import Outcome, quiet_process, violation_of
+from sim.scenarios import availability, isolation, recovery, waiters
+from sim.scenarios.driver import NODES, SHARDS, Driver
+from sim.trace import Trace
+
+
+class Scenario(NamedTuple):
+    """A scenario and the clusters that it needs."""
+
+    play: Callable[[Driver], None]
+    copies: tuple[int, ...] = (0, 1)
+    """The replicas per shard, which alternate with the seed; 0 means all nodes."""
+
+
+SCENARIOS = {
+    each.play.__name__.replace("_", "-"): each
+    for each in (
+        Scenario(availability.failed_node),
+        Scenario(availability.broken_link),
+        Scenario(availability.blocked_request, (1,)),
+        Scenario(availability.stalled_holder),
+        Scenario(isolation.locked_writes),
+        Scenario(isolation.pending_writes, (0,)),
+        Scenario(isolation.locked_watch),
+        Scenario(isolation.locked_expiry),
+        Scenario(isolation.volatile_read),
+        Scenario(isolation.locked_eviction),
+        Scenario(isolation.locked_migration),
+        Scenario(isolation.backup_cuts),
+        Scenario(isolation.publish_order),
+        Scenario(recovery.late_participant),
+        Scenario(recovery.late_coordinator),
+        Scenario(recovery.early_inquiry, (0,)),
+        Scenario(recovery.prepared_failover, (0,)),
+        Scenario(waiters.waiter_priority),
+        Scenario(waiters.waiter_order),
+        Scenario(waiters.departed_waiter),
+        Scenario(waiters.linked_keys),
+        Scenario(waiters.promised_waiter, (0,)),
+    )
+}
+ANY = "any"
+
+
+def run_scenario(name: str, seed: int, *, trace: Trace | None = None, thorough: bool = False) -> Outcome:
+    """Run one seed of a scenario. With `ANY`, the seed also picks the scenario."""
+    scenario = Random(seed).choice([*SCENARIOS.values()]) if name == ANY else SCENARIOS[name]
+    began, copies = time.process_time(), scenario.copies[(seed - 1) % len(scenario.copies)]
+    cluster = Cluster(len(NODES), seed, trace=trace, thorough=thorough, shards=len(SHARDS), copies=copies)
+    driver = Driver(cluster)
+
+    def play() -> None:
+        driver.place_leaders()
+        scenario.play(driver)
+        cluster.clear_faults()
+        cluster.settle()
+
+    with quiet_process():
+        violation = violation_of(cluster, play)
+    return Outcome.of(cluster, violation, time.process_time() - began)._replace(operations=driver.requests)

@@ -1,0 +1,161 @@
+"""Scenarios in which something tries to change or read a locked key."""
+
+from __future__ import annotations
+
+from itertools import product
+
+from redraft.slots import key_slot
+from sim.backup_cuts import check_cut
+from sim.events import MS
+from sim.invariants import require
+from sim.scenarios.driver import COMMITTED, COORDINATOR, GRANTED, NODES, PREPARED, RECOVERY_NS, Driver, expect
+from sim.scenarios.operations import KEYED, script, transaction, undeclared, whole_shards
+from sim.transaction_round import in_multi
+
+PUBLISH = "for i = 2, #KEYS do redis.call('INCR', KEYS[i]) end redis.call('PUBLISH', 'c', redis.call('INCR', KEYS[1]))"
+
+
+def locked_writes(driver: Driver) -> None:
+    """Every kind of write waits for a granted or prepared key."""
+    for holder, hold in [*product((script, whole_shards), (GRANTED, PREPARED)), (undeclared, PREPARED)]:
+        first, second, volatile = driver.keys(1, 2, 1)
+        driver.call(1, "SET", volatile, "", "PX", 30)
+        is_remote = holder is undeclared  # its first key would send it to that shard's leader
+        commands = (
+            in_multi([*script(*driver.keys(1, 2)), *holder(first, second)]) if is_remote else holder(first, second)
+        )
+        requests = [driver.send(COORDINATOR, *commands)]
+        with driver.holding(hold):
+            for kind, others in driver.random.sample([*product(KEYED, ((), (3,)))], 2 * len(KEYED)):
+                requests.append(driver.send(driver.random.choice((1, 3)), *kind(*driver.keys(*others), first)))
+                driver.run(20)
+        for request in requests:
+            request.result()
+        expect(driver.call(3, "MGET", first, second), [b"%d" % len(requests), b"1"], "an update is lost")
+
+
+def pending_writes(driver: Driver) -> None:
+    """A lock waits for a write that is still being replicated."""
+    for kind, holder in product(KEYED, (script, whole_shards)):
+        first, second = driver.keys(1, 2)
+        driver.cluster.network.slow = {(2, 1): 20 * MS, (3, 1): 20 * MS}
+        write = driver.send(1, *kind(first))
+        driver.run(driver.random.randint(0, 5))
+        driver.send(COORDINATOR, *holder(first, second)).result()
+        write.result()
+        expect(driver.call(1, "GET", first), b"2", "an update is lost")
+
+
+def locked_watch(driver: Driver) -> None:
+    """EXEC waits for a transaction that is changing its watched key, and is already visible in another shard."""
+    first, second, other = driver.keys(1, 2, 2)
+    watcher = driver.send(2, ("WATCH", second))
+    driver.run(10)
+    holder = driver.send(COORDINATOR, *transaction(first, second))
+    with driver.holding(COMMITTED):
+        expect(driver.call(1, "GET", first), b"1", "a committed write is missing")
+        watcher.connection.send(*transaction(other))
+        driver.run(30)
+    holder.result()
+    driver.run(30)
+    expect(watcher.replies[3:], [None], "EXEC misses a change of its watched key")
+
+
+def locked_expiry(driver: Driver) -> None:
+    """A transaction removes a deadline that passes under its lock. Nobody may find the key expired meanwhile."""
+    for hold, is_field in product((GRANTED, PREPARED), (False, True)):
+        first, second, other = driver.keys(1, 2, 1)
+        fields = ("FIELDS", 1, "field") if is_field else ()
+        prefix = "H" * is_field
+        driver.send(1, ("HSET", first, "field", 1), (prefix + "PEXPIRE", first, 60, *fields)).result()
+        holder = driver.send(COORDINATOR, *in_multi([(prefix + "PERSIST", first, *fields), ("INCR", second)]))
+        with driver.holding(hold):
+            driver.call(1, "SET", other, "", "PX", 60)
+            driver.run(200)
+            reads = [driver.send(node, ("HGET", first, "field")) for node in (1, 3)]
+            driver.run(20)
+        expect(holder.result(), [[1] if is_field else 1, 1], "a transaction does not execute at its own time")
+        expect([each.result() for each in reads], [b"1"] * 2, "a key is read as expired, and then returns")
+
+
+def volatile_read(driver: Driver) -> None:
+    """Whoever finds a key expired also sees the writes of a transaction that found it alive."""
+    first, second = driver.keys(1, 2)
+    driver.call(1, "SET", first, "alive", "PX", 60)
+    holder = driver.send(COORDINATOR, *in_multi([("GET", first), ("INCR", second)]))
+    with driver.holding(GRANTED):
+        driver.run(100)
+        early = driver.send(1, ("GET", first))
+        driver.run(30)
+        late = driver.send(3, ("GET", second)) if early.is_done() else None
+        driver.run(30)
+    expect((holder.result(), early.result()), ([b"alive", 1], None), "a key expires at the wrong time")
+    require(late is None or late.result() == b"1", "a transaction finds a key alive after it was read as expired")
+
+
+def locked_eviction(driver: Driver) -> None:
+    """A leader or follower that is out of memory has all keys evicted but the locked one."""
+    for hold, node in product((GRANTED, PREPARED), (1,) if driver.cluster.copies else (1, 3)):
+        first, second, other = driver.keys(1, 2, 1)
+        driver.call(1, "MSET", first, 1, other, 1)
+        holder = driver.send(COORDINATOR, *transaction(first, second))
+        with driver.holding(hold):
+            driver.call(node, "CONFIG", "SET", "maxmemory-policy", "allkeys-lru", "maxmemory", 1)
+            driver.run(400)
+            driver.call(node, "CONFIG", "SET", "maxmemory", 0)
+            expect(driver.call(1, "EXISTS", other), 0, "a lock stops the eviction of other keys")
+        expect(holder.result(), [2, 1], "a locked key is evicted")
+        driver.run(300)
+
+
+def locked_migration(driver: Driver) -> None:
+    """The slot of a locked key migrates."""
+    for hold in GRANTED, PREPARED:
+        first, second = driver.keys(1, 2)
+        driver.call(1, "SET", first, 1)
+        steps: list[bytes] = []
+        driver.cluster.on_move = [lambda word, *_, steps=steps: steps.append(word)]
+        driver.send(1, ("REDRAFT", "MOVE", key_slot(first.encode()), 3))
+        driver.cluster.run_until(steps.__len__, RECOVERY_NS, "a migration does not start")
+        holder = driver.send(COORDINATOR, *transaction(first, second))
+        with driver.holding(hold):
+            driver.run(800)
+        holder.result()
+        driver.cluster.settle()
+        expect(driver.call(3, "MGET", first, second), [b"2", b"1"], "a migration loses a transaction's write")
+
+
+def backup_cuts(driver: Driver) -> None:
+    """A cut is requested while two transactions have reached only one of their shards, and the other's log goes on."""
+    for hold in PREPARED, COMMITTED:
+        holders = [driver.send(COORDINATOR, *transaction(*driver.keys(1, 2)))]
+        with driver.holding(hold):
+            holders.append(driver.send(3, *transaction(*driver.keys(1, 2))))
+            with driver.holding((hold[0], 3, 2)):
+                driver.run(10)
+            driver.call(2, "INCR", *driver.keys(2))
+            cut = driver.send(1, ("REDRAFT", "CUT"))
+            driver.run(30)
+        check_cut(driver.cluster.invariants.transactions.steps, dict(cut.result()[1]))
+        for holder in holders:
+            holder.result()
+
+
+def publish_order(driver: Driver) -> None:
+    """Scripts on one or several shards publish the values of a counter, over links of different speeds."""
+    random, (counter,) = driver.random, driver.keys(driver.random.choice((1, 2, 3)))
+    subscribers = [driver.send(node, ("SUBSCRIBE", "c")) for node in NODES]
+    driver.run(200)
+    for _ in range(8):
+        driver.cluster.network.slow = {(each, random.choice(NODES)): random.randint(10, 40) * MS for each in NODES}
+        requests = []
+        for node in random.sample(NODES, len(NODES)):
+            keys = [counter, *driver.keys(*random.sample((1, 2, 3), random.randint(0, 2)))]
+            requests.append(driver.send(node, ("EVAL", PUBLISH, len(keys), *keys)))
+            driver.run(random.randint(0, 20))
+        for request in requests:
+            request.result()
+    driver.run(200)
+    for subscriber in subscribers:
+        numbers = [int(each[2]) for each in subscriber.replies[1:]]
+        expect(numbers, [*range(1, 8 * len(NODES) + 1)], "messages are not in commit order")

@@ -1,0 +1,90 @@
+"""Scenarios in which a node needs state that it has missed or lost."""
+
+from __future__ import annotations
+
+from redraft.ids import GroupId
+from sim.events import MS
+from sim.invariants import require
+from sim.scenarios.driver import COMMITTED, COORDINATOR, PREPARED, RECOVERY_NS, Driver, expect
+from sim.scenarios.operations import KEYED, script, transaction, whole_shards
+
+
+def _commit(driver: Driver, node: int, *shards: int) -> None:
+    driver.send(node, *transaction(*driver.keys(*shards))).result()
+
+
+def late_participant(driver: Driver) -> None:
+    """A participant asks for an outcome after the other has committed transactions with earlier and later locks."""
+    keys, network = driver.keys(1, 2), driver.cluster.network
+    earlier = driver.send(3, *transaction(*driver.keys(1, 2)))
+    with driver.holding(("Granted", 2, 3)):
+        driver.send(COORDINATOR, *transaction(*keys))
+        driver.at(COMMITTED, lambda: network.block(COORDINATOR, 2))
+        driver.run(20)
+    earlier.result()
+    _commit(driver, 3, 1, 2)
+    _commit(driver, COORDINATOR, 1, 3)
+    expect(driver.call(3, "MGET", *keys), [b"1", b"1"], "a transaction is partly applied")
+    _commit(driver, 3, 1, 2)
+    remembered = driver.machines[1].shard_ctx(GroupId(1)).shard.keyspace.ledger.for_partners[GroupId(2)]
+    expect(len(remembered), 1, "a ledger keeps outcomes that nobody can ask for")
+
+
+def late_coordinator(driver: Driver) -> None:
+    """A coordinator misses the votes, and has other transactions to commit as soon as it can ask again."""
+    for _ in range(3):
+        keys = driver.keys(1, 2)
+        holder = driver.send(COORDINATOR, *transaction(*keys))
+        driver.at(PREPARED, lambda: [driver.cluster.network.block(node, COORDINATOR) for node in (1, 2)])
+        driver.run(10)
+        for node in 1, 2:
+            driver.disconnect(node, COORDINATOR)
+        driver.call(3, "MGET", *keys)
+        _commit(driver, 3, 1, 2)
+        later = [driver.send(COORDINATOR, *transaction(*driver.keys(shard, 3))) for shard in (1, 2)]
+        driver.cluster.clear_faults()
+        for request in holder, *later:
+            request.wait()
+        expect(driver.call(3, "MGET", *keys), [b"1", b"1"], "a transaction is applied twice")
+        driver.place_leaders()
+
+
+def early_inquiry(driver: Driver) -> None:
+    """An inquiry reaches a shard before the transaction does, or while its PREPARE is being replicated."""
+    network = driver.cluster.network
+    for is_in_flight in False, True:
+        keys = driver.keys(1, 2)
+        holder = driver.send(COORDINATOR, *transaction(*keys))
+        with driver.holding(PREPARED):
+            driver.disconnect(1, COORDINATOR)
+            if is_in_flight:
+                network.slow = {(2, 3): 400 * MS, (2, COORDINATOR): 400 * MS}
+            else:
+                driver.run(300)
+        driver.run(500)
+        driver.place_leaders()
+        holder.wait()
+        expect(driver.call(3, "MGET", *keys), [b"1", b"1"], "a transaction is not applied once")
+
+
+def prepared_failover(driver: Driver) -> None:
+    """A new leader finds a PREPARE in its log, and gets writes and inquiries before it knows the outcome."""
+    cluster = driver.cluster
+    for holder in script, whole_shards:
+        first, second, volatile = driver.keys(1, 2, 1)
+        driver.call(1, "SET", volatile, "", "PX", 500)
+        driver.send(COORDINATOR, *holder(first, second))
+        driver.at(("Vote", 1, COORDINATOR), lambda: [cluster.cut(1, node) for node in (2, 3, COORDINATOR)])
+        driver.machines[1].kill()
+        cluster.network.slow = {(2, 3): 120 * MS, (2, COORDINATOR): 120 * MS}
+        cluster.run_until(lambda: cluster.leader(GroupId(1)) is not None, 2 * RECOVERY_NS, "no leader is elected")
+        leader = cluster.leader(GroupId(1))
+        assert leader is not None
+        writes = [
+            driver.send(leader.number, *kind(first, *driver.keys(*more))) for kind in KEYED for more in ((), (3,))
+        ]
+        for write in writes:
+            write.result()
+        values = driver.call(3, "MGET", first, second)
+        require(values == [b"%d" % (len(writes) + 1), b"1"], f"an update is lost: {values}")
+        driver.place_leaders()

@@ -1,0 +1,98 @@
+"""Scenarios for blocked commands."""
+
+from __future__ import annotations
+
+from sim.events import MS
+from sim.invariants import require
+from sim.scenarios.driver import COORDINATOR, GRANTED, NODES, PREPARED, Driver, expect
+from sim.scripted_client import Command
+from sim.transaction_round import in_multi
+
+
+def _observers(key: str, other: str) -> list[Command]:
+    """Commands that return nothing or zero if a list is empty."""
+    return [
+        ("LPOP", key), ("LLEN", key), ("LMPOP", 2, other, key, "LEFT"), ("EXISTS", other, key),
+        ("EVAL", "return redis.call('LPOP', ARGV[1])", 1, f"{{{key}}}:declared", key),
+    ]  # fmt: skip
+
+
+def waiter_priority(driver: Driver) -> None:
+    """No command after a push sees the element that a cross-shard waiter is about to take."""
+    random = driver.random
+    driver.cluster.network.slow[1, COORDINATOR] = 15 * MS
+    for position in range(len(_observers("", ""))):
+        for is_pipelined in True, False:
+            first, second, other = driver.keys(1, 2, 3)
+            waiter = driver.send(COORDINATOR, ("BLPOP", *random.sample((first, second), 2), 0))
+            driver.run(200)
+            push, observer = ("RPUSH", first, "x"), _observers(first, other)[position]
+            scripted = ("EVAL", "redis.call('RPUSH', ARGV[1], 'x')", 1, f"{{{first}}}:declared", first)
+            pushes = random.choice(([push], [push], [scripted], in_multi([push, ("DEL", other)])))
+            if not is_pipelined:
+                driver.send(random.choice((1, 3)), *pushes).result()
+            seen = driver.send(random.choice((1, 3)), *pushes * is_pipelined, observer).result()
+            require(not seen, f"{observer[0]} overtakes a waiter and gets {seen!r} after {pushes}")
+            expect(waiter.result(), [first.encode(), b"x"], "a waiter is not served")
+
+
+def waiter_order(driver: Driver) -> None:
+    """Waiters on one or several shards are served in order of arrival, whatever their distance."""
+    random = driver.random
+    for batch in 1, 2, 4:
+        (key,), waiters = driver.keys(1), []
+        for _ in range(4):
+            keys = [key, *driver.keys(*random.sample((2, 3), random.randint(0, 2)))]
+            waiters.append(driver.send(random.choice(NODES), ("BLPOP", *random.sample(keys, len(keys)), 0)))
+            driver.run(50)
+        driver.cluster.network.slow = {(1, node): random.randint(0, 20) * MS for node in NODES}
+        for start in range(0, 4, batch):
+            driver.call(random.choice(NODES), "RPUSH", key, *range(start, start + batch))
+        expect(driver.call(random.choice(NODES), "LPOP", key), None, "a command overtakes a waiter")
+        expect([int(each.result()[1]) for each in waiters], [*range(4)], "waiters are served out of order")
+        driver.cluster.network.slow.clear()
+        driver.run(50)
+
+
+def departed_waiter(driver: Driver) -> None:
+    """A client leaves after its wake-up is sent, and before its node has the locks to pop for it."""
+    for hold in ("Wake", 1, COORDINATOR), GRANTED:
+        first, second = driver.keys(1, 2)
+        waiter = driver.send(COORDINATOR, ("BLPOP", first, second, 0))
+        driver.run(50)
+        driver.send(1, ("RPUSH", first, "x"))
+        with driver.holding(hold):
+            waiter.connection.leave()
+            driver.run(10)
+        driver.run(50)
+        expect(driver.call(3, "LPOP", first), b"x", "an element is popped for a client that has left")
+
+
+def linked_keys(driver: Driver) -> None:
+    """A push would serve a BLMOVE whose destination is locked."""
+    for hold in GRANTED, PREPARED:
+        source, destination, second = driver.keys(1, 1, 2)
+        waiter = driver.send(driver.random.choice((1, 3)), ("BLMOVE", source, destination, "LEFT", "RIGHT", 0))
+        driver.run(30)
+        holder = driver.send(COORDINATOR, *in_multi([("RPUSH", destination, "x"), ("INCR", second)]))
+        with driver.holding(hold):
+            driver.send(1, ("RPUSH", source, "y"))
+            driver.run(30)
+        expect((holder.result(), waiter.result()), ([1, 1], b"y"), "a waiter writes to a locked key")
+
+
+def promised_waiter(driver: Driver) -> None:
+    """A prepared transaction counts on serving a waiter, which then times out or loses its leader."""
+    for fails_over in False, True:
+        first, second = driver.keys(1, 2)
+        waiter = driver.send(3, ("BLPOP", first, 0 if fails_over else 0.2))
+        driver.run(30)
+        push = ("EVAL", "redis.call('RPUSH', KEYS[1], 'x', 'y')", 2, first, second)
+        holder = driver.send(COORDINATOR, push, ("LMOVE", first, second, "LEFT", "LEFT"))
+        with driver.holding(("Vote", 2, COORDINATOR)):
+            if fails_over:
+                driver.machines[1].kill()
+            driver.run(250)
+        holder.wait()
+        expect(waiter.result(), [first.encode(), b"x"], "a waiter misses the element that a transaction gave it")
+        expect(driver.call(2, "LRANGE", second, 0, -1), [b"y"], "an element is lost or duplicated")
