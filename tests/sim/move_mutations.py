@@ -90,7 +90,7 @@ MIGRATION_MUTATIONS = (
     ), shards=2, only="cutover", profiles="light migrations idle spare-nodes", copies=1),
     Mutation("new-log-is-trusted", "a node that lost an added shard's log votes with an empty log", (
         ("node/node.py", "self.network.state_loss.begin_group(group, shard_ctx.shard.raft)", "pass"),
-    ), shards=2, only="new_shard", profiles="light migrations idle"),
+    ), scenario="lost-new-log"),
     Mutation("sealed-keys-expire", "the source expires keys that it has already handed over", (
         ("commands/internal.py", "hidden = context.keyspace.hidden()",
          "hidden = context.keyspace.ownership and context.keyspace.ownership.elsewhere"),

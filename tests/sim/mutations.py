@@ -24,6 +24,7 @@ from pathlib import Path
 from sim.cache_mutations import CACHE_MUTATIONS
 from sim.caching_mutations import CACHING_MUTATIONS
 from sim.field_mutations import FIELD_MUTATIONS
+from sim.lock_mutations import LOCK_MUTATIONS
 from sim.move_mutations import MIGRATION_MUTATIONS
 from sim.mutation import Mutation
 from sim.quiescence_mutations import QUIESCENCE_MUTATIONS
@@ -51,6 +52,7 @@ MUTATIONS = (
     *QUIESCENCE_MUTATIONS,
     *CACHING_MUTATIONS,
     *TRANSACTION_MUTATIONS,
+    *LOCK_MUTATIONS,
     *CACHE_MUTATIONS,
     *FIELD_MUTATIONS,
     Mutation("vote-not-synced", "a vote is sent before it is durable", (

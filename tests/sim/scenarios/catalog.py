@@ -20,6 +20,7 @@ class Scenario(NamedTuple):
     play: Callable[[Driver], None]
     copies: tuple[int, ...] = (0, 1)
     """The replicas per shard, which alternate with the seed; 0 means all nodes."""
+    nodes: int = len(NODES)
 
 
 SCENARIOS = {
@@ -42,6 +43,7 @@ SCENARIOS = {
         Scenario(recovery.late_coordinator),
         Scenario(recovery.early_inquiry, (0,)),
         Scenario(recovery.prepared_failover, (0,)),
+        Scenario(recovery.lost_new_log, (0,), nodes=3),
         Scenario(waiters.waiter_priority),
         Scenario(waiters.waiter_order),
         Scenario(waiters.departed_waiter),
@@ -56,7 +58,7 @@ def run_scenario(name: str, seed: int, *, trace: Trace | None = None, thorough: 
     """Run one seed of a scenario. With `ANY`, the seed also picks the scenario."""
     scenario = Random(seed).choice([*SCENARIOS.values()]) if name == ANY else SCENARIOS[name]
     began, copies = time.process_time(), scenario.copies[(seed - 1) % len(scenario.copies)]
-    cluster = Cluster(len(NODES), seed, trace=trace, thorough=thorough, shards=len(SHARDS), copies=copies)
+    cluster = Cluster(scenario.nodes, seed, trace=trace, thorough=thorough, shards=len(SHARDS), copies=copies)
     driver = Driver(cluster)
 
     def play() -> None:

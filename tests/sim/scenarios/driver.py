@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from itertools import count
+from itertools import count, permutations
 from typing import Any
 
 from redraft.ids import GroupId
@@ -79,12 +79,17 @@ class Driver:
     def place_leaders(self) -> None:
         """End all faults, and make each node lead the shard of its number."""
         self.cluster.clear_faults()
+        self.cluster.run_until(self._is_connected, RECOVERY_NS, "the nodes do not connect")
         self.cluster.settle()
         for shard in SHARDS:
             self.call(shard, "REDRAFT", "TRANSFER-SHARD", shard, shard)
         self.cluster.settle()
         for node in self.machines:
             self.call(node, "DEL", *self.keys(*SHARDS))
+
+    def _is_connected(self) -> bool:
+        pairs = permutations(self.machines.values(), 2)
+        return all(machine.up and machine.node.peers.can_answer(peer.id) for machine, peer in pairs)
 
     def keys(self, *shards: int) -> list[str]:
         """An unused key in each of these shards."""

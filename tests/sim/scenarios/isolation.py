@@ -95,17 +95,18 @@ def volatile_read(driver: Driver) -> None:
 
 def locked_eviction(driver: Driver) -> None:
     """A leader or follower that is out of memory has all keys evicted but the locked one."""
+    for node in NODES:
+        driver.call(node, "CONFIG", "SET", "maxmemory-policy", "allkeys-lru")
     for hold, node in product((GRANTED, PREPARED), (1,) if driver.cluster.copies else (1, 3)):
         first, second, other = driver.keys(1, 2, 1)
         driver.call(1, "MSET", first, 1, other, 1)
         holder = driver.send(COORDINATOR, *transaction(first, second))
         with driver.holding(hold):
-            driver.call(node, "CONFIG", "SET", "maxmemory-policy", "allkeys-lru", "maxmemory", 1)
+            driver.call(node, "CONFIG", "SET", "maxmemory", 1)
             driver.run(400)
             driver.call(node, "CONFIG", "SET", "maxmemory", 0)
             expect(driver.call(1, "EXISTS", other), 0, "a lock stops the eviction of other keys")
         expect(holder.result(), [2, 1], "a locked key is evicted")
-        driver.run(300)
 
 
 def locked_migration(driver: Driver) -> None:

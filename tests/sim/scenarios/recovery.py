@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from redraft.ids import GroupId
+from redraft.ids import METADATA_GROUP, GroupId
 from sim.events import MS
 from sim.invariants import require
-from sim.scenarios.driver import COMMITTED, COORDINATOR, PREPARED, RECOVERY_NS, Driver, expect
+from sim.machine import Machine
+from sim.scenarios.driver import COMMITTED, COORDINATOR, PREPARED, RECOVERY_NS, SHARDS, Driver, expect
 from sim.scenarios.operations import KEYED, script, transaction, whole_shards
 
 
@@ -88,3 +89,27 @@ def prepared_failover(driver: Driver) -> None:
         values = driver.call(3, "MGET", first, second)
         require(values == [b"%d" % (len(writes) + 1), b"1"], f"an update is lost: {values}")
         driver.place_leaders()
+
+
+def lost_new_log(driver: Driver) -> None:
+    """A voter of a new shard is rolled back to before the split, and then reaches only a voter that is behind."""
+    cluster, group = driver.cluster, GroupId(len(SHARDS) + 1)
+    intact = cluster.leader(METADATA_GROUP)
+    assert intact is not None
+    behind, rolled_back = driver.random.sample([each for each in cluster.up() if each is not intact], 2)
+    copy = rolled_back.disk.copy()
+
+    def await_shard(machine: Machine) -> None:
+        cluster.run_until(lambda: machine.up and len(machine.node.shards) == group, RECOVERY_NS, "no shard is added")
+
+    driver.disconnect(behind.number, rolled_back.number)
+    driver.send(intact.number, ("REDRAFT", "SPLIT", intact.number))
+    await_shard(behind)
+    driver.disconnect(behind.number, intact.number)
+    cluster.run_until(lambda: bool(cluster.invariants.groups[group].committed), 2 * RECOVERY_NS, "no leader is elected")
+    rolled_back.roll_back(copy)
+    rolled_back.start(at_once=True)
+    await_shard(rolled_back)
+    intact.kill()
+    cluster.heal(behind.number, rolled_back.number)
+    driver.run(5000)
