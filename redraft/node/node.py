@@ -399,6 +399,7 @@ class Node(NodeServices[ShardContext]):
             if routing.pipeline_batcher.in_flight:
                 routing.pipeline_batcher.answer_finished()
             self.migration.manager.step()
+            self.transactions.end_tick()
 
     def has_deferred_work(self) -> bool:
         """Whether work is left for the next tick: unfinished commands, published messages, or keys to move."""

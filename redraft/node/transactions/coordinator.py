@@ -17,6 +17,7 @@ from redraft.node.transactions.batching import batches_of
 from redraft.node.transactions.environment import Environment
 from redraft.node.transactions.local_reads import read_merged
 from redraft.node.transactions.operation import Operation
+from redraft.node.transactions.pacer import Pacer
 from redraft.node.transport.transaction_messages import LockReply, Vote
 
 MAX_BATCH_WEIGHT = 4000
@@ -36,6 +37,7 @@ class Coordinator:
         self._steps: dict[int, Generator[None, None, list[Operation]]] = {}
         self._runnable: dict[int, None] = {}
         self._polling: dict[int, None] = {}
+        self.pacer = Pacer(env.node.registry.timers, env.node.clock)
         self._map_version = env.slot_map.version
         self._examined = 0
         """The number of leading operations in the queue that cannot start until something changes."""
@@ -65,6 +67,7 @@ class Coordinator:
     def reconsider(self) -> None:
         """Have `start` look at the whole queue again."""
         self._examined = 0
+        self.pacer.running = sum([len(each.operations) for each in self.attempts.values() if not each.is_stuck])
 
     def advance(self) -> None:
         """Continue the attempts for which something has happened."""
@@ -80,7 +83,8 @@ class Coordinator:
                         if self.attempts[number].must_poll:
                             self._polling[number] = None
                 except StopIteration as end:
-                    del self.attempts[number], self._steps[number]
+                    del self._steps[number]
+                    self.pacer.on_answered(len(self.attempts.pop(number).operations) - len(end.value))
                     self.queue[:0] = end.value
                     self.reconsider()
 
@@ -91,12 +95,14 @@ class Coordinator:
 
     def can_start(self) -> bool:
         """Whether `start` has anything to do."""
-        return len(self.queue) > (self._examined if self._map_version == self._env.slot_map.version else 0)
+        examined = self._examined if self._map_version == self._env.slot_map.version else 0
+        return len(self.queue) > examined and self.pacer.may_start(len(self.queue))
 
     def start(self) -> None:
         """Start attempts with the oldest operations whose shards are available and whose keys are not in use here."""
         env = self._env
         self._follow_slots()
+        self.pacer.on_started()
         locks_keys = env.node.table.level >= KEY_LOCKS and all(each.locks_keys for each in self.attempts.values())
         fresh, self.queue = self.queue[self._examined :], self.queue[: self._examined]
         fresh = read_merged(env, fresh)
@@ -109,6 +115,7 @@ class Coordinator:
             attempt = Attempt(env, batch, self.attempts, locks_keys=locks_keys)
             self.attempts[attempt.id], self._steps[attempt.id] = attempt, attempt.steps()
             self._runnable[attempt.id] = None
+            self.pacer.running += len(batch)
             self._taken.update(attempt.locks.keys)
 
     def _take_ready(self, operations: list[Operation]) -> list[Operation]:

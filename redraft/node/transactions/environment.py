@@ -6,9 +6,9 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from redraft.node.base.slot_map import SlotMap
-from redraft.node.base.state import NodeState
 from redraft.node.clients.pubsub_order import MessageOrder
 from redraft.node.shards.context import ShardContext
+from redraft.node.shards.services import NodeServices
 from redraft.node.stats.recorder import StatsRecorder
 from redraft.node.transactions.availability import Availability
 from redraft.node.transactions.execution import ScriptRunner
@@ -22,7 +22,7 @@ from redraft.node.transactions.tickets import Tickets
 class Environment(NamedTuple):
     """What all attempts of a coordinator share."""
 
-    node: NodeState[ShardContext]
+    node: NodeServices[ShardContext]
     slot_map: SlotMap
     messenger: Messenger
     availability: Availability

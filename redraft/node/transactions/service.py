@@ -141,14 +141,23 @@ class TransactionService:
         """Whether another tick should follow at once."""
         return bool(self._messenger.inbox or self._changed) or self.coordinator.can_start()
 
+    def expects_more(self) -> bool:
+        """Whether to delay the queued operations briefly for the clients just answered."""
+        return self.coordinator.pacer.expects_more(len(self.coordinator.queue))
+
+    def end_tick(self) -> None:
+        """Called after a tick's replies are sent."""
+        self.coordinator.pacer.end_tick(len(self.coordinator.queue))
+
     def step(self) -> None:
         """Advance the protocol as far as is possible without Raft or another node."""
         coordinator = self.coordinator
         if coordinator.can_start():
             coordinator.start()
-        self._changed.clear()
         for participant in list(self._active):
-            participant.step()
+            if participant.must_step:
+                self._changed.pop(participant, None)
+                participant.step()
         while True:
             self._deliver()
             changed, self._changed = self._changed, {}

@@ -263,7 +263,7 @@ class Reactor:
         """Group commit: read the input that arrived meanwhile, so that it shares the log entries and the fsync."""
         node = self._node
         while True:
-            expects = False
+            expects = node.transactions.is_active and node.transactions.expects_more()
             for shard_ctx in node.visited:
                 if shard_ctx.shard.batch.is_urgent and node.routing.router is not None:
                     return

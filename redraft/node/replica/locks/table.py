@@ -90,6 +90,8 @@ class LockTable:
         """Those among them that are no longer worth waiting for."""
         self.expired_until_ms = 0
         """The latest deadline that a proposed expiry cycle covers."""
+        self.must_poll = False
+        """Whether a request waits for a batch or a pause, either of which may end without an applied entry."""
         self._ledger = EMPTY_LEDGER
         self._prepared: dict[int, KeySet] = {}
         self._held: KeySet | None = None
@@ -255,6 +257,7 @@ class LockTable:
             self.wanted, self.contended = KeySet(), KeySet()
         if self._deferred:
             self._log_deferred()
+        self.must_poll = False
         granted = self._serve_queue() if self._queue else []
         self.refresh()
         return granted
@@ -272,6 +275,7 @@ class LockTable:
 
     def _serve_queue(self) -> list[KeyLock]:
         granted, reserved, fed = [], self.waiter_keys.reserved(), self.fed_keys()
+        self.must_poll = bool(fed)
         for request in list(self._queue):
             if isinstance(request, Turn):
                 self._serve_turn(request, reserved, fed)
@@ -303,9 +307,12 @@ class LockTable:
             self._deny_taken(request, reserved)
         else:
             request.is_blocked = request.is_paused or keys.uses(reserved) or keys.conflicts(self.stalled)
+            self.must_poll |= request.is_paused
             if request.is_blocked or keys.conflicts(self.held()) or keys.conflicts(self.contended):
                 return False
-        return self._stop_log(request) if keys.is_whole else not self.pending.conflict_with(keys)
+        is_free = self._stop_log(request) if keys.is_whole else not self.pending.conflict_with(keys)
+        self.must_poll |= not is_free
+        return is_free
 
     def _complete(self, request: KeyLock) -> None:
         """Add the keys that the shard's state makes necessary."""

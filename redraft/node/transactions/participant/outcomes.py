@@ -59,8 +59,8 @@ class Outcomes:
         self.doubts.clear()
         self._later_terms.clear()
 
-    def step(self) -> None:
-        """Follow the ledger, and propose the outcomes that are known."""
+    def step(self) -> bool:
+        """Follow the ledger, and propose the outcomes that are known. Returns whether Raft has accepted them all."""
         ledger = self._shard.keyspace.ledger
         for transaction_id in [each for each in self.doubts if not ledger.is_prepared(each)]:
             del self.doubts[transaction_id]
@@ -68,6 +68,7 @@ class Outcomes:
             doubt = self.doubts.get(prepared.header.id) or self._add(prepared)
             if doubt.ballot.commits is not None and not doubt.is_logged:
                 doubt.is_logged = self._log(doubt)
+        return all(each.is_logged or each.ballot.commits is None for each in self.doubts.values())
 
     def _add(self, prepared: Prepared) -> Doubt:
         header = prepared.header

@@ -39,6 +39,7 @@ from redraft.node.transport.transaction_messages import (
     ToParticipant,
 )
 from redraft.shard.batch import Batch
+from redraft.shard.shard import AppliedPoint
 
 
 class Participant:
@@ -61,6 +62,8 @@ class Participant:
         self.outcomes = Outcomes(node, shard_ctx, self.branches, messenger, statistics)
         self._prefetched: list[Submit | Probe] = []
         """Messages that were put back into the inbox after waiting for their cold values."""
+        self._stepped_at: AppliedPoint | None = None
+        """The log position at the last step, if only an applied entry can give the next one work."""
         self._pollers: dict[NodeId, None] = {}
 
     @property
@@ -68,11 +71,17 @@ class Participant:
         """Whether `step` and `tick` have nothing to do."""
         return self._locks.is_idle and not (self.outcomes.doubts or self._pollers)
 
+    @property
+    def must_step(self) -> bool:
+        """Whether `step` may have work although no message has arrived."""
+        return self._stepped_at is not self._shard.applied
+
     def on_leadership_lost(self) -> None:
         """Give up all locks."""
         self.branches.revoke(self.branches.by_ticket.values())
         self.outcomes.on_leadership_lost()
         self._pollers.clear()
+        self._stepped_at = None
 
     # Messages.
 
@@ -135,12 +144,13 @@ class Participant:
         """Act on applied entries, decisions and waiting requests."""
         if self._shard_ctx.leadership.is_lost():
             self._shard_ctx.leadership.refresh()
-        self.outcomes.step()
+        is_settled = self.outcomes.step()
         for branch in list(self.branches.by_ticket.values()):
             if (submit := branch.submit) is None or branch.lock not in self._locks.holders:
                 continue
             if submit.mode is Mode.READ:
                 self._read(branch, submit)
+                is_settled = is_settled and branch.lock not in self._locks.holders
             elif branch.entry is not None and branch.entry.applied and submit.header.id not in self.outcomes.doubts:
                 self._finish(branch)
         if self._locks.stalled:
@@ -149,6 +159,8 @@ class Participant:
             self._check_available()
         was_locked = self._shard.is_locked
         self.branches.step()
+        is_settled = is_settled and not (self._pollers or self._locks.must_poll)
+        self._stepped_at = self._shard.applied if is_settled else None
         if was_locked and not self._shard.is_locked:
             self._shard_ctx.ready_loop.request_drive()
 
