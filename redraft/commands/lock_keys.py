@@ -49,6 +49,14 @@ def keys_of(calls: Iterable[Call]) -> KeySet:
     return keys
 
 
+def keys_of_run(command: Command, argvs: list[list[bytes]], database: int) -> KeySet:
+    """Like `keys_of`, for calls of one command."""
+    if command.kind is _SESSION or not command.uses_first_key_only:
+        return keys_of([(command, argv, database) for argv in argvs])
+    names = {(database, argv[1]) for argv in argvs}
+    return KeySet(writes=names) if command.kind is _WRITE else KeySet(reads=names)
+
+
 def _name_of(scope: Scope) -> DbKey:
     database, key = scope
     return WHOLE_SHARD if database is None or key is None else (database, key)

@@ -46,11 +46,13 @@ class KeySet(msgspec.Struct, array_like=True, gc=False):
 
     def conflicts(self, other: KeySet) -> bool:
         """Whether one of the sets writes a key that the other uses."""
-        return meet(self.writes, other.writes) or meet(self.reads, other.writes) or meet(self.writes, other.reads)
+        if other.writes and self.uses(other.writes):
+            return True
+        return bool(other.reads) and meet(self.writes, other.reads)
 
     def uses(self, names: set[DbKey]) -> bool:
         """Whether it reads or writes any of these keys."""
-        return meet(self.writes, names) or meet(self.reads, names)
+        return bool(names) and (meet(self.writes, names) or meet(self.reads, names))
 
     def conflicting(self, other: KeySet) -> set[DbKey]:
         """The keys of this set that make it conflict with another."""

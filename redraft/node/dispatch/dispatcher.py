@@ -217,6 +217,7 @@ class Dispatcher:
             self._statistics.errors.count(error.text)
             session.backlog.extend(commands[1:])
             self.refuse(session, commands[0], error)
+            session.last_command = self._node.table.maybe_called(commands[0])
             self._registry.unblock(session, error)
         elif count:
             self._route_prefix(session, commands[:count], commands[count:], permit)

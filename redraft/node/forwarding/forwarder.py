@@ -66,6 +66,7 @@ from redraft.node.transport.framing import FrameError
 from redraft.node.transport.liveness import Liveness
 from redraft.node.transport.outbox import Answer, Interrupt, Outbox, Request
 from redraft.raft.ready import ReadState
+from redraft.resp.elements import split_replies
 from redraft.resp.encoder import encode
 from redraft.resp.parser import pack_large
 from redraft.resp.reply import NIL_ARRAY
@@ -518,13 +519,13 @@ class Forwarder:
         if request.split is not None:
             self._finish_transaction(request, request.split, data)
             return
-        if data.startswith(UNSHARE) and self._is_shared(request):
-            if request.client_writes:
-                self._on_refused(request)
-                return
-        elif not request.is_internal:
-            called = request.called or list(map(self._node.table.lookup_forwarded, request.commands))
-            self._recorder.record_forwarded(called, data, 0, request.to)
+        if not request.is_internal:
+            called, executed = request.called or list(map(self._node.table.lookup_forwarded, request.commands)), data
+            if data.endswith(UNSHARE):
+                replies = [each for each in split_replies(data, len(called)) if each != UNSHARE]
+                called, executed = called[: len(replies)], b"".join(replies)
+            if called:
+                self._recorder.record_forwarded(called, executed, 0, request.to)
         self._finish(request, data)
 
     def _finish_transaction(self, request: ForwardedRequest, split: TransactionPlan, data: bytes) -> None:
@@ -546,6 +547,8 @@ class Forwarder:
         if request.client_writes:
             self._write_batcher.answer(request, data)
             self._end(request)
+            if self.held:
+                self._reroute_if_moved([request])
             return
         self._end(request)
         if request.split is not None:

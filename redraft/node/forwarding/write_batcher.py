@@ -8,8 +8,8 @@ are distributed to the clients.
 Each client waits for the whole batch, and the size of its replies is limited. So only short pipelines of cheap commands
 with short replies are batched.
 
-A batch that is refused or cannot be sent immediately is split into per-client requests: only `forwarder` handles
-waiting for a leader.
+A batch that is refused, meets a lock or cannot be sent immediately is split into per-client requests: only `forwarder`
+handles waiting for a leader.
 
 Invariants (`check`): a client session is in at most one batch and is blocked meanwhile; an internal session has at most
 one batch in flight.
@@ -30,8 +30,10 @@ from redraft.node.clients.origin import Origin, SessionKind
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import Session
 from redraft.node.dispatch.forward_request import NO_TARGET, ClientWrites, ForwardedRequest
+from redraft.node.replica.locks.gate import UNSHARE
 from redraft.resp.elements import split_replies
 from redraft.resp.encoder import ENCODED_OK
+from redraft.shard.entry import pack_all
 
 MAX_SHARE_BYTES = 4 << 10
 """Maximum size of one client's part; larger runs are forwarded separately."""
@@ -147,12 +149,24 @@ class WriteBatcher:
         may_fail = not all_ok and b"-" in data
         self._recycle(batch_session)
         sessions, runs, _ = zip(*request.client_writes, strict=True)
-        for session, reply in zip(sessions, replies_by_client(replies, runs), strict=True):
+        for session, run, reply in zip(sessions, runs, replies_by_client(replies, runs), strict=True):
             if session.closed:
                 continue
             if write_index > session.written.get(group, 0):
                 session.written[group] = write_index
-            (registry.finish if may_fail else registry.answer)(session, reply)
+            if may_fail and reply.endswith(UNSHARE):
+                self._continue_alone(session, run, reply)
+            else:
+                (registry.finish if may_fail else registry.answer)(session, reply)
+
+    def _continue_alone(self, session: Session, run: list[list[bytes]], data: bytes) -> None:
+        """Forward those of a client's calls that the leader has returned because the batch met a lock."""
+        replies = [each for each in split_replies(data, len(run)) if each != UNSHARE]
+        if replies:  # it may have to disconnect, or to refuse the rest
+            session.backlog.extendleft(reversed(run[len(replies) :]))
+            self._registry.finish(session, b"".join(replies))
+        else:
+            self._forward_individually([(session, run, pack_all(run))], NO_TARGET)
 
     def check(self) -> None:
         """Assert the invariants."""

@@ -35,6 +35,7 @@ def submit_handed_over(
         finish([aborted if _is_aborted(call) else reply for call, reply in zip(calls, replies, strict=True)])
 
     operation = Pipeline(session, respond, node.stats.recorder, units)
+    operation.is_speculative = True
     operation.check_script_flags(node.shards[node.default_index].scripts.sources.declares_no_writes)
     service.submit(operation)
 

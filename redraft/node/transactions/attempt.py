@@ -53,6 +53,7 @@ class Attempt:
         """Set once writes are submitted."""
         self._map_version = env.slot_map.version
         self._ticks = 0
+        """The ticks since it started, or submitted its commands."""
         self._reports: list[Waiting] = []
         self._partition: Partition
         self._done: dict[int, Done] = {}
@@ -108,11 +109,12 @@ class Attempt:
         postponed = [each for each in self.operations if each.is_postponed]
         if self.locks.is_shared and read_locally(self._env, self.operations):
             return postponed
-        self._speculation = Speculation(self._env, self.locks, self._wait, self._on_locked)
+        self._speculation = Speculation(self._env, self.locks, self._wait, self._on_locked, self._yield_to_waiters)
         try:
             self.locks.want(set().union(*[each.shards for each in self.operations]))
             yield from self._wait(self.locks.acquire)
             self._on_locked()
+            self._yield_to_waiters()
             execution = yield from self._speculation.run(self.operations)
             self._check_found_shards()
             partition = self._partition = Partition(self.operations, execution.reply_limit)
@@ -208,8 +210,8 @@ class Attempt:
                         operation.plan(self._env.slot_map)
                 self._check_batch()
 
-    def _on_locked(self) -> bool:
-        """Give up or postpone the work that the grants rule out. Returns whether that changed any plan."""
+    def _on_locked(self) -> None:
+        """Give up the work that the grants rule out."""
         grants = self.locks.grants
         for operation in self.operations:
             operation.on_locked(grants)
@@ -217,20 +219,16 @@ class Attempt:
             self._refuse(full, lambda command: command.denies_oom)
         if lacking := {shard: TOO_FEW_REPLICAS for shard, grant in grants.items() if grant.lacks_replicas}:
             self._refuse(lacking, needs_replicas)
-        awaited = set[DbKey]().union(*[grant.awaited for grant in grants.values()])
-        return bool(awaited) and self._yield_to_waiters(awaited)
 
-    def _yield_to_waiters(self, awaited: set[DbKey]) -> bool:
-        """Postpone the work that would see an element which earlier work pushes for a blocked command."""
-        has_changed = False
-        while True:  # a shortened operation may no longer be speculative, which changes the order
-            fed: set[DbKey] = set()
-            changed = [each for each in execution_order(self.operations) if each.yield_to_waiters(awaited, fed)]
-            if not changed:
-                return has_changed
-            has_changed = True
-            for operation in changed:
-                operation.plan(self._env.slot_map)
+    def _yield_to_waiters(self) -> bool:
+        """Postpone the work that would see an element which earlier work pushes for a blocked command. Returns whether
+        that changed any plan."""
+        awaited, fed = set[DbKey]().union(*[grant.awaited for grant in self.locks.grants.values()]), set[DbKey]()
+        ordered = execution_order(self.operations) if awaited else []
+        changed = [each for each in ordered if each.yield_to_waiters(awaited, fed)]
+        for operation in changed:
+            operation.plan(self._env.slot_map)
+        return bool(changed)
 
     def _refuse(self, errors: dict[int, str], only: Callable[[Command], bool]) -> None:
         for operation in self.operations:
@@ -256,6 +254,7 @@ class Attempt:
     def _submit(self, execution: Execution, partition: Partition) -> None:
         env, locks, speculation = self._env, self.locks, self._speculation
         locks.release(locks.claims.keys() - execution.used.keys() - partition.sections.keys())
+        self._ticks = 0
         terms = {grant.group: grant.term for grant in locks.grants.values()}
         header = TransactionHeader(self.id, env.node.id, terms, speculation.time_ms)
         mode, self._publishes = Mode.READ, execution.publishes and self.locks_keys
@@ -304,6 +303,8 @@ class Attempt:
         if not ballot.commits:
             raise _AbortedError
         while not self._is_done():
+            if self._publishes and self.is_stuck:  # the order of its messages is not worth holding committed keys
+                self.locks.release(self.locks.claims.keys() & self._done.keys())
             yield
 
     def _is_done(self) -> bool:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Hashable
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from redraft.error_codes import IS_MOVING, NO_LEADER
 from redraft.ids import FIRST_SHARD_GROUP, NO_NODE, GroupId, NodeId
@@ -22,6 +23,13 @@ def logged_slots(slot_map: SlotMap, shard: Shard) -> SlotRanges:
     """The slots that a shard owns according to its applied log."""
     ownership = shard.keyspace.ownership
     return slot_map.initial_slots(shard.group) if ownership is None else ownership.slots
+
+
+class Placement(NamedTuple):
+    """The nodes on which a shard depends."""
+
+    leader: NodeId
+    replicas: Hashable
 
 
 @dataclass(slots=True)
@@ -58,12 +66,12 @@ class Availability:
         """Whether a lock request can be expected to succeed."""
         return shard not in self.outages and self.leader_of(shard) != NO_NODE
 
-    def placement_of(self, shard: int) -> Hashable:
+    def placement_of(self, shard: int) -> Placement:
         """Equal for shards that have the same leader and replicas, and so fail together."""
         record = self._node.config.metadata.shards.get(GroupId(FIRST_SHARD_GROUP + shard))
         if record is None or record.leaving or shard >= len(self._node.shards):
-            return shard
-        return self._node.shards[shard].shard.raft.leader_id, frozenset(record.replicas)
+            return Placement(NO_NODE, shard)
+        return Placement(self._node.shards[shard].shard.raft.leader_id, frozenset(record.replicas))
 
     def is_routed(self, shard: int, slots: SlotRanges) -> bool:
         """Whether this node routes exactly these slots to a shard."""

@@ -117,7 +117,8 @@ class Pipeline(Operation):
 
     def plan(self, slot_map: SlotMap) -> None:
         self.shards, self.commands, self.targets, self.weight = set(), [], [], 0
-        self.is_read_only, self.is_speculative = True, bool(self.watchers)
+        # It stays speculative: a run may have produced its effects, and its session may have selected another database.
+        self.is_read_only, self.is_speculative = True, self.is_speculative or bool(self.watchers)
         self.keys, has_moved, self._planned_version = (
             KeySet(),
             self._planned_version != slot_map.version,

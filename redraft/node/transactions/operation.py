@@ -29,7 +29,7 @@ class Operation(ABC):
         self.serves_waiter = False
         """Whether it tries a blocked command again, for which a key may be reserved."""
         self.is_contended = False
-        """Whether it has had to wait for a lock. It then shares a batch only with operations that conflict with it."""
+        """Whether it has had to wait for a lock. Operations that have not are then batched apart from it."""
         self.obstacles: Hashable = None
         """What has blocked it. It shares a batch only with operations that have the same."""
         self.is_read_only = False

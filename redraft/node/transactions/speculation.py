@@ -25,13 +25,16 @@ class RestartError(Exception):
 
 
 class Speculation:
-    """The runs of one attempt. `on_locked` is called after further grants, and returns whether it changed the work."""
+    """The runs of one attempt. `on_locked` follows further grants; `postpone` returns whether it changed the work."""
 
-    def __init__(self, env: Environment, locks: LockSet, wait: Wait, on_locked: Callable[[], bool]) -> None:
+    def __init__(
+        self, env: Environment, locks: LockSet, wait: Wait, on_locked: Callable[[], None], postpone: Callable[[], bool]
+    ) -> None:
         self._env = env
         self._locks = locks
         self._wait = wait
         self._on_locked = on_locked
+        self._postpone = postpone
         self.seed = env.node.random.getrandbits(62)
         self.level = env.node.table.entry_level
         self.time_ms = 0
@@ -69,11 +72,11 @@ class Speculation:
             except RunAborted:
                 continue  # a unit was refused, and the next run skips it
             if coverage.needed_shards or (coverage.shards and not self._has_guessed):
-                if (yield from self._extend(coverage)) and not execution.is_predicting:
+                if (yield from self._extend(coverage)) and not (execution.is_predicting or self._postpone()):
                     return execution
             elif execution.is_predicting:
                 yield from self._probe(execution)
-            elif not (speculative and any(each.awaited for each in locks.grants.values()) and self._on_locked()):
+            elif not (speculative and self._postpone()):
                 return execution
 
     def _follow_grants(self, changed: set[int]) -> None:
@@ -119,10 +122,10 @@ class Speculation:
         if coverage.needed_keys.without(locks.keys) or not coverage.needed_shards <= locks.grants.keys():
             raise RestartError
         self._follow_grants(shards)
-        if self._on_locked() or self.time_ms != time_ms:
+        self._on_locked()
+        if self.time_ms != time_ms or any(each.refusal or each.lacks_replicas for each in locks.grants.values()):
             return False
-        grants = [(locks.grants.get(shard), index) for shard, index in indexes.items()]
-        return all(each and each.index == index and not (each.refusal or each.lacks_replicas) for each, index in grants)
+        return all(shard in locks.grants and locks.grants[shard].index == index for shard, index in indexes.items())
 
     def _widen(self, needed: int) -> Iterator[None]:
         """Lock a shard that a script reached, and all other available ones, since it may reach those next."""

@@ -386,6 +386,10 @@ class Blocking:
             return
         if token in self._calls:
             self._end_later(token, reply)  # in case this node loses leadership before the UNBLOCK is logged
+            if self._access.locks.is_active and self._access.locks.blocks(self._locked_by(token)):
+                if token in self._timers:
+                    self._timers[token].cancel()
+                self._fail_later(token, UNKNOWN_OUTCOME)  # a transaction in doubt may have served it
         self._log_end(token, reason)
 
     def _is_unlogged(self, token: int) -> bool:

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from redraft.commands.command import Command
 from redraft.commands.footprint import footprint
-from redraft.commands.lock_keys import keys_of
+from redraft.commands.lock_keys import keys_of_run
 from redraft.commands.scopes import Scope, covers
 from redraft.node.replica.access.watches import Watches
 from redraft.node.replica.locks.table import LockTable
@@ -27,7 +27,7 @@ class PreparedKeys:
         """Whether these reads must wait. Stale reads never do."""
         if not self._locks.is_active or self._shard.read_clock.is_stale:
             return False
-        if self._locks.blocks(keys_of([(command, argv, database) for argv in argvs])):
+        if self._locks.blocks(keys_of_run(command, argvs, database)):
             return True
         if self._shard.keyspace.ledger.prepared is None:
             return False

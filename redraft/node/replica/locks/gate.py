@@ -9,14 +9,15 @@ import enum
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
+from itertools import chain
 
 from redraft.commands import parse
 from redraft.commands.command import Command, Kind, Role
-from redraft.commands.lock_keys import Call, keys_of, observed_keys
+from redraft.commands.lock_keys import Call, keys_of, keys_of_run, observed_keys
 from redraft.commands.table import CommandTable
 from redraft.commands.traits import EXECUTES_QUEUE, NOT_QUEUED, SCANS, SELECTS
 from redraft.errors import CommandError
-from redraft.keyspace.key_set import REQUESTS, WHOLE_SHARD, KeySet
+from redraft.keyspace.key_set import REQUESTS, KeySet
 from redraft.node.clients.blocked import Blocked
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import NO_REPLY, Session
@@ -28,7 +29,7 @@ from redraft.shard.shard import Shard
 
 MAX_LOOKAHEAD_CALLS = 1000
 UNSHARE = encode(CommandError("TRYAGAIN a key of a shared batch is locked"), 2)
-"""The reply to every call of a batch of several clients that meets a lock. Its sender repeats them client by client."""
+"""The reply to the remaining calls of a shared batch that meets a lock. Its sender repeats them client by client."""
 
 
 class Refusal(enum.Enum):
@@ -62,8 +63,10 @@ class LockGate:
     def admit(self, session: Session, commands: list[list[bytes]]) -> int | Refusal:
         """Return how many of the commands may be dispatched now. If none, the session will be resumed."""
         turn, first = self._turns.pop(session, (None, None))
-        if self._shard.raft.leader is None or self._shard.read_clock.is_stale or not session.authenticated:
+        if self._shard.raft.leader is None or self._shard.read_clock.is_stale:
             return len(commands)
+        if not session.authenticated:
+            return 1
         has_waited = first is commands[0]
         count, needed = self._count_free(session, commands[:MAX_LOOKAHEAD_CALLS], has_waited=has_waited)
         result: int | Refusal = count
@@ -71,7 +74,7 @@ class LockGate:
             is_overdue = needed.keys.conflicts(self._locks.overdue)
             # A forwarded request can be refused for a retry elsewhere only while none of it has executed.
             is_unstarted = session.is_internal and not (session.out or has_waited)
-            if is_unstarted and self._is_shared(session):
+            if (is_unstarted or not count) and self._is_shared(session):
                 result = Refusal.SHARED
             elif is_overdue:
                 result = count or Refusal.OVERDUE
@@ -94,10 +97,13 @@ class LockGate:
         self, session: Session, commands: list[list[bytes]], *, has_waited: bool
     ) -> tuple[int, Turn | None]:
         """The number of leading commands that need not wait, and what the next one waits for."""
-        locks, steps = self._locks, [*self._steps(session, commands)]
-        awaited, keys = locks.waiter_keys.awaited(), keys_of([call for calls in steps for call in calls])
+        locks, database, run = self._locks, session.database, self._table.lookup_run(commands)
+        if run is not None and run.kind is not Kind.SESSION and self._is_free(keys_of_run(run, commands, database)):
+            return len(commands), None
+        steps, awaited = [*self._steps(session, commands)], locks.waiter_keys.awaited()
+        keys = keys_of(chain.from_iterable(steps))
         keys.update(watched := _watched(session))
-        if not (locks.blocks(keys) or locks.is_wanted(keys) or locks.is_deferred(keys) or keys.uses(awaited)):
+        if self._is_free(keys):
             return len(steps), None
         fed, is_queued = locks.fed_keys(), bool(session.segments)
         for position, calls in enumerate(steps):
@@ -105,7 +111,8 @@ class LockGate:
             if calls and EXECUTES_QUEUE in calls[0][0].traits:
                 keys.update(watched)
             elif calls and SCANS in calls[0][0].traits:  # it is not atomic, so later transactions need not wait for it
-                keys = observed = KeySet(reads=set() if has_waited else locks.held().writes - {WHOLE_SHARD})
+                locked = () if has_waited else locks.held().writes
+                keys = observed = KeySet(reads={name for name in locked if name[0] == session.database})
             is_queued = is_queued or bool(keys.writes)
             if locks.blocks(keys) or (
                 is_queued
@@ -115,6 +122,15 @@ class LockGate:
             fed = fed | locks.waiter_keys.linked(keys.writes & awaited)
         return len(steps), None
 
+    def _is_free(self, keys: KeySet) -> bool:
+        locks = self._locks
+        return not (
+            keys.conflicts(locks.held())
+            or locks.is_wanted(keys)
+            or locks.is_deferred(keys)
+            or keys.uses(locks.waiter_keys.awaited())
+        )
+
     def _steps(self, session: Session, commands: list[list[bytes]]) -> Iterator[list[Call]]:
         """Yield the calls that each command executes. Stops after one that changes what later ones mean."""
         table, database = self._table, session.database
@@ -123,6 +139,8 @@ class LockGate:
             command = table.calls.get((argv[0], len(argv))) or command_of(table, argv)
             if command is None or not command.accepts(len(argv)):
                 yield []
+                if queued is not None:  # a rejected EXEC ends the transaction
+                    return
             elif queued is not None and NOT_QUEUED not in command.traits:
                 queued.append((command, argv))
                 yield []

@@ -4,7 +4,7 @@ nothing extra while no transaction is running."""
 from __future__ import annotations
 
 from redraft.commands.command import Command
-from redraft.commands.lock_keys import keys_of
+from redraft.commands.lock_keys import keys_of, keys_of_run
 from redraft.commands.table import CommandTable
 from redraft.keyspace.key_set import KeySet, meet
 from redraft.keyspace.waiters import DbKey
@@ -49,7 +49,7 @@ class PendingKeys:
             if start == len(argvs):
                 pass
             elif isinstance(command, Command):
-                keys.update(keys_of([(command, argv, database) for argv in argvs[start:]]))
+                keys.update(keys_of_run(command, argvs[start:], database))
             elif isinstance(command, Transaction):
                 keys.reads.update(command.watched)
                 keys.update(self._look_up([(step.argv, step.database) for step in command.steps]))

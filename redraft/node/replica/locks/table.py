@@ -16,7 +16,7 @@ from itertools import combinations
 
 from redraft.commands.table import CommandTable
 from redraft.keyspace.key_set import WHOLE_SHARD, KeySet
-from redraft.keyspace.transactions import EMPTY_LEDGER
+from redraft.keyspace.transactions import Ledger
 from redraft.keyspace.waiters import DbKey
 from redraft.node.base.events import Event
 from redraft.node.replica.locks.pending_keys import PendingKeys
@@ -78,8 +78,8 @@ class LockTable:
         """Whether a lock on single keys has been requested here."""
         self.holders: dict[KeyLock, None] = {}
         self._queue: dict[KeyLock | Turn, None] = {}
-        self._deferred: list[tuple[KeySet, list[bytes], int]] = []
-        """The node's own writes that wait for locks. They precede the queue."""
+        self._deferred: dict[tuple[tuple[bytes, ...], int], KeySet] = {}
+        """The node's own writes that wait for locks, with their databases. They precede the queue."""
         self.wanted = KeySet()
         """What new commands must wait for, although it is not locked yet."""
         self.contended = KeySet()
@@ -92,9 +92,12 @@ class LockTable:
         """The latest deadline that a proposed expiry cycle covers."""
         self.must_poll = False
         """Whether a request waits for a batch or a pause, either of which may end without an applied entry."""
-        self._ledger = EMPTY_LEDGER
+        self._ledger: Ledger | None = None
         self._prepared: dict[int, KeySet] = {}
-        self._held: KeySet | None = None
+        self._held = KeySet()
+        self._stalled_ids: tuple[set[int], set[int]] = set(), set()
+        self._served_with: object = None
+        """The state of the waiters when the queue was last served; None if anything else has changed since."""
         self.needs_step: Event[[]] = Event()
         """The queue has changed."""
         self.logged: Event[[Batch, list[bytes], int]] = Event()
@@ -118,17 +121,21 @@ class LockTable:
 
     def held(self) -> KeySet:
         """All locked keys."""
-        if self._held is None or self._ledger is not self._shard.keyspace.ledger:
-            self._ledger, self._held = self._shard.keyspace.ledger, KeySet()
-            granted = {each.transaction_id for each in self.holders}
-            self._prepared = {
-                each.header.id: self._prepared.get(each.header.id) or each.locked_keys()
-                for each in self._ledger.all_prepared()
-                if each.header.id not in granted
-            }
-            for keys in self._locks():
-                self._held.update(keys)
+        if self._ledger is not self._shard.keyspace.ledger:
+            self._ledger, granted = self._shard.keyspace.ledger, {each.transaction_id for each in self.holders}
+            prepared = {each.header.id: each for each in self._ledger.all_prepared() if each.header.id not in granted}
+            for number in self._prepared.keys() - prepared.keys():
+                self._unlock(self._prepared.pop(number))
+            for number in prepared.keys() - self._prepared.keys():
+                self._prepared[number] = prepared[number].locked_keys()
+                self._held.update(self._prepared[number])
         return self._held
+
+    def _unlock(self, keys: KeySet) -> None:
+        self._served_with = None
+        self._held.writes -= keys.writes
+        if keys.reads:
+            self._held.reads -= keys.reads - set[DbKey]().union(*[keys.reads & each.reads for each in self._locks()])
 
     def _locks(self, but: KeyLock | None = None) -> list[KeySet]:
         return [*self._prepared.values(), *[each.keys for each in self.holders if each is not but]]
@@ -189,17 +196,14 @@ class LockTable:
 
     def log(self, argv: list[bytes], database: int, keys: KeySet, *, may_wait: bool = True) -> None:
         """Batch one of the node's own writes as soon as its keys are free, unless leadership is lost first."""
-        if may_wait and self.is_active and (keys.conflicts(self.held()) or self._follows_deferred(keys)):
-            write = keys, argv, database
-            self._deferred = [*[each for each in self._deferred if each != write], write]
+        if may_wait and self.is_active and (keys.conflicts(self.held()) or keys in self._deferred.values()):
+            self._deferred.pop(write := (tuple(argv), database), None)
+            self._deferred[write], self._served_with = keys, None
             self.needs_step.emit()
             return
         batch = self._shard.add_write(None, self._table.lookup_logged(argv), argv, database)
         batch.add_keys(keys)
         self.logged.emit(batch, argv, database)
-
-    def _follows_deferred(self, keys: KeySet) -> bool:
-        return any(keys == earlier for earlier, _, _ in self._deferred)
 
     def is_wanted(self, keys: KeySet) -> bool:
         """Whether a new command would overtake a waiting transaction."""
@@ -207,11 +211,13 @@ class LockTable:
 
     def is_deferred(self, keys: KeySet) -> bool:
         """Whether a command would overtake one of the node's own writes that is about to be batched."""
-        return any(keys.conflicts(each) and not each.conflicts(self.stalled) for each, _, _ in self._deferred)
+        return bool(self._deferred) and any(
+            keys.conflicts(each) and not each.conflicts(self.stalled) for each in self._deferred.values()
+        )
 
     def enqueue(self, request: KeyLock | Turn) -> None:
         """Add a request to the queue, unless it already has a place there."""
-        self._queue[request] = None
+        self._queue[request] = self._served_with = None
         self.was_used = self.was_used or (isinstance(request, KeyLock) and not request.keys.is_whole)
         self.is_active = True
         self.needs_step.emit()
@@ -223,16 +229,35 @@ class LockTable:
     def remove(self, request: KeyLock | Turn) -> None:
         """Withdraw a request, or release a lock."""
         self._queue.pop(request, None)
+        self._served_with = None
         if isinstance(request, Turn):
             self.needs_step.emit()
         if isinstance(request, KeyLock) and request in self.holders:
             del self.holders[request]
-            self._held = None
+            self._unlock(request.keys)
+            self._ledger = None
+
+    def set_stalled(self, stalled: set[int], overdue: set[int]) -> None:
+        """Name the transactions whose keys are `stalled` and `overdue`."""
+        if (stalled, overdue) != self._stalled_ids:
+            self._stalled_ids, self._served_with, self.stalled, self.overdue = (
+                (stalled, overdue),
+                None,
+                KeySet(),
+                KeySet(),
+            )
+            self.held()
+            for number, keys in [*self._prepared.items(), *[(each.transaction_id, each.keys) for each in self.holders]]:
+                if number in stalled or number in overdue:
+                    self.stalled.update(keys)
+                if number in overdue:
+                    self.overdue.update(keys)
 
     def on_leadership_lost(self) -> None:
         """Forget everything that is not in the log."""
         turns = [each for each in self._queue if isinstance(each, Turn) and each.ready_ticks is None]
-        self._queue, self.holders, self._deferred, self._held = {}, {}, [], None
+        self._queue, self.holders, self._deferred, self._prepared = {}, {}, {}, {}
+        self._held, self._ledger, self._stalled_ids = KeySet(), None, (set(), set())
         self.wanted, self.contended, self.stalled, self.overdue = KeySet(), KeySet(), KeySet(), KeySet()
         self._shard.is_locked = False
         self.refresh()
@@ -241,6 +266,7 @@ class LockTable:
 
     def tick(self) -> None:
         """End the unused turns. Called once per heartbeat interval."""
+        self._served_with = None
         for turn in list(self._queue):
             if isinstance(turn, Turn) and turn.ready_ticks is not None:
                 turn.ready_ticks += 1
@@ -251,6 +277,12 @@ class LockTable:
 
     def step(self) -> list[KeyLock]:
         """Serve the queue. Returns the requests that were granted."""
+        if self._queue or self._deferred:
+            self.held()
+            waiters = self._shard.keyspace.waiters.version, self.waiter_keys.reserved()
+            if self._served_with == waiters and not self.must_poll:
+                return []
+            self._served_with = waiters
         if self._shard.is_locked:
             self._shard.is_locked = any(each.keys.is_whole for each in self.holders)
         if self.contended:
@@ -263,12 +295,12 @@ class LockTable:
         return granted
 
     def _log_deferred(self) -> None:
-        deferred, self._deferred = self._deferred, []
-        for keys, argv, database in deferred:
+        deferred, self._deferred = self._deferred, {}
+        for (argv, database), keys in deferred.items():
             if not keys.conflicts(self.held()):
-                self.log(argv, database, keys, may_wait=False)
+                self.log([*argv], database, keys, may_wait=False)
                 continue
-            self._deferred.append((keys, argv, database))
+            self._deferred[argv, database] = keys
             if not keys.conflicts(self.stalled):
                 self.wanted.update(keys)
                 self.contended.update(keys)
@@ -309,6 +341,7 @@ class LockTable:
             request.is_blocked = request.is_paused or keys.uses(reserved) or keys.conflicts(self.stalled)
             self.must_poll |= request.is_paused
             if request.is_blocked or keys.conflicts(self.held()) or keys.conflicts(self.contended):
+                request.behind = None  # more batches may be accepted meanwhile
                 return False
         is_free = self._stop_log(request) if keys.is_whole else not self.pending.conflict_with(keys)
         self.must_poll |= not is_free
@@ -317,16 +350,16 @@ class LockTable:
     def _complete(self, request: KeyLock) -> None:
         """Add the keys that the shard's state makes necessary."""
         keys = request.keys
+        self.waiter_keys.add_linked(keys)
         if keys.reads and not request.is_shared:  # nobody may see a key expire that the transaction finds alive
             keys.writes |= self._expiring(keys.reads, NEVER_MS - 1)
-        keys.reads, keys.writes = self.waiter_keys.linked(keys.reads), self.waiter_keys.linked(keys.writes)
 
     def _deny_taken(self, request: KeyLock, reserved: set[DbKey]) -> None:
         """Leave out the keys for which the request would have to wait."""
         keys = request.keys
         self.held()
-        others: Iterable[KeySet] = [*self._locks(but=request.extends), KeySet(writes=reserved)]
-        if request.extends is None and (request.is_paused or self.contended.is_whole):
+        others: Iterable[KeySet] = [*self._locks(but=request.extends), self.contended, KeySet(writes=reserved)]
+        if request.extends is None and request.is_paused:
             taken = keys.names()
         else:
             taken = self.waiter_keys.linked(set[DbKey]().union(*map(keys.conflicting, others)))
@@ -361,3 +394,4 @@ class LockTable:
         assert self._shard.is_locked or not any(each.keys.is_whole for each in self.holders)
         if self._shard.raft.leader is not None:
             assert not any(one.conflicts(other) for one, other in combinations(self._locks(), 2)), "locks conflict"
+            assert self._held.writes == set[DbKey]().union(*[each.writes for each in self._locks()])

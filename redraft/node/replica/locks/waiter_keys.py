@@ -13,6 +13,7 @@ from collections.abc import Iterable
 from redraft.commands.blocking_calls import parse_blocking
 from redraft.commands.lock_keys import keys_of
 from redraft.commands.table import CommandTable
+from redraft.keyspace.key_set import KeySet
 from redraft.keyspace.waiters import DbKey, Waiter
 from redraft.shard.shard import Shard
 
@@ -34,6 +35,9 @@ class WaiterKeys:
         self._known: dict[int, tuple[Waiter, frozenset[DbKey]]] = {}
         self._links: dict[DbKey, Counter[frozenset[DbKey]]] = {}
         self._consumers: dict[int, frozenset[DbKey]] = {}
+        self._changed_by: dict[int, frozenset[DbKey]] = {}
+        self._targets: set[DbKey] = set()
+        """The keys that a waiter may change when it is served from another."""
         self._awaited: set[DbKey] = set()
 
     def linked(self, keys: set[DbKey]) -> set[DbKey]:
@@ -42,6 +46,13 @@ class WaiterKeys:
             return keys
         self._refresh()
         return self._reach(keys)
+
+    def add_linked(self, keys: KeySet) -> None:
+        """Add the keys that are linked to these. A pop does not change its other sources, which are empty."""
+        keys.reads = self.linked(keys.reads)
+        if (linked := self.linked(keys.writes)) is not keys.writes:
+            keys.writes |= linked & self._targets
+            keys.reads |= linked - keys.writes
 
     def awaited(self) -> set[DbKey]:
         """The awaited keys, and those linked to them."""
@@ -78,6 +89,7 @@ class WaiterKeys:
         self._forget([token for token, (waiter, _) in self._known.items() if current.get(token) is not waiter])
         for token in current.keys() - self._known.keys():
             self._add(current[token])
+        self._targets = set[DbKey]().union(*{*self._changed_by.values()})
         self._awaited = self._reach(set[DbKey]().union(*{*self._consumers.values()}))
 
     def _add(self, waiter: Waiter) -> None:
@@ -87,6 +99,7 @@ class WaiterKeys:
                 self._consumers[waiter.token] = group
         else:
             group = frozenset(keys_of([(self._table.lookup_logged(waiter.argv), waiter.argv, waiter.database)]).names())
+            self._changed_by[waiter.token] = group if waiter.needs_key else group - source_keys(waiter)
         self._known[waiter.token] = waiter, group
         for key in group if len(group) > 1 else ():
             self._links.setdefault(key, Counter())[group] += 1
@@ -95,6 +108,7 @@ class WaiterKeys:
         for token in tokens:
             _, group = self._known.pop(token)
             self._consumers.pop(token, None)
+            self._changed_by.pop(token, None)
             for key in group if len(group) > 1 else ():
                 groups = self._links[key]
                 groups[group] -= 1

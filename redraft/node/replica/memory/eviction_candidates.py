@@ -45,6 +45,7 @@ class EvictionCandidates:
     ) -> None:
         self._node = node
         self._shard = shard
+        self._locks = locks
         self.is_locked = locks.is_locked
         self._accesses = accesses
         self._duplicates = duplicates
@@ -148,6 +149,8 @@ class EvictionCandidates:
             keys = self._draw(database, min(wanted, 2 * self._count_in(database)))
             if exempt:
                 keys = [key for key in keys if key_slot(key) not in exempt]
+            if self._locks.is_active:
+                keys = [key for key in keys if not self.is_locked((number, key))]
             sample.update(zip(zip(repeat(number), keys), self._ranks(database, keys), strict=True))
         candidates = [each for each in (dict(self._pool) | sample).items() if each[0] not in taken]
         if len(databases) > 1:

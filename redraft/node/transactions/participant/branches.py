@@ -81,7 +81,7 @@ class Branches:
             lock.transaction_id = request.transaction_id
             branch = self.by_ticket[sender, request.ticket] = Branch(sender, request, lock, lock)
         elif (held := self.by_ticket.get((sender, request.ticket))) is not None:
-            branch, lock.extends = held, held.lock
+            branch, lock.extends, lock.keys = held, held.lock, lock.keys.without(held.lock.keys)
             branch.request, branch.queued, branch.silent_ticks = request, lock, 0
         else:
             self._messenger.send(sender, Revoked(request.group, request.ticket))

@@ -6,7 +6,6 @@ from functools import partial
 
 from redraft.error_codes import NO_DISK, NO_LEADER
 from redraft.ids import NodeId
-from redraft.keyspace.key_set import KeySet
 from redraft.node.forwarding.forwarder import HOLD_MS
 from redraft.node.replica.access.proxy_sessions import MAX_ANSWER_BYTES
 from redraft.node.shards.context import ShardContext
@@ -176,16 +175,15 @@ class Participant:
             self._shard_ctx.delivery.deliver(self._shard.reject_held_back(NO_LEADER))
 
     def _find_stalled(self) -> None:
-        timeout_ms, stalled, overdue = self._node.settings.election_timeout, KeySet(), KeySet()
-        for branch in self.branches.by_ticket.values():
-            if branch.submitted_ms > timeout_ms:
-                stalled.update(branch.lock.keys)
-        for doubt in self.outcomes.doubts.values():
-            if doubt.ballot.commits is None and doubt.ballot.waited_ms > min(timeout_ms, HOLD_MS - 1):
-                stalled.update(keys := doubt.branch.lock.keys if doubt.branch else doubt.prepared.locked_keys())
-                if doubt.ballot.waited_ms >= HOLD_MS:
-                    overdue.update(keys)
-        self._locks.stalled, self._locks.overdue = stalled, overdue
+        timeout_ms, branches = self._node.settings.election_timeout, self.branches.by_ticket.values()
+        stalled = {each.lock.transaction_id for each in branches if each.submitted_ms > timeout_ms}
+        waits_ms = {
+            number: each.ballot.waited_ms
+            for number, each in self.outcomes.doubts.items()
+            if each.ballot.commits is None
+        }
+        stalled |= {number for number, waited_ms in waits_ms.items() if waited_ms > timeout_ms}
+        self._locks.set_stalled(stalled, {number for number, waited_ms in waits_ms.items() if waited_ms >= HOLD_MS})
 
     def _check_available(self) -> None:
         """Answer the polls if the shard can grant locks, and otherwise refuse the requests."""
