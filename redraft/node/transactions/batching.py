@@ -1,7 +1,7 @@
 """Decides which operations share a transaction, and with it their waits and failures.
 
-Operations of one kind share it if they depend on the same nodes: their shards have the same leaders and replicas. If they
-all write one key, the same replicas suffice: a failover that delays one of them delays the others anyway.
+Operations of one kind share it if they depend on the same nodes: their shards have the same leaders and replicas. If
+they all write one key, the same replicas suffice: a failover that delays one of them delays the others anyway.
 """
 
 from __future__ import annotations
