@@ -144,10 +144,13 @@ def backup_cuts(driver: Driver) -> None:
 
 def publish_order(driver: Driver) -> None:
     """Scripts on one or several shards publish the values of a counter, over links of different speeds."""
-    random, (counter,) = driver.random, driver.keys(driver.random.choice((1, 2, 3)))
+    random, (counter,) = driver.random, driver.keys(1)
     subscribers = [driver.send(node, ("SUBSCRIBE", "c")) for node in NODES]
     driver.run(200)
-    for _ in range(8):
+    for node in NODES:  # only the counter's leader gets each message at once
+        driver.cluster.network.slow = {(node, each): 100 * MS for each in NODES if each != 1}
+        driver.call(node, "EVAL", PUBLISH, 2, counter, *driver.keys(min(node, 3)))
+    for _ in range(7):
         driver.cluster.network.slow = {(each, random.choice(NODES)): random.randint(10, 40) * MS for each in NODES}
         requests = []
         for node in random.sample(NODES, len(NODES)):

@@ -88,6 +88,8 @@ def prepared_failover(driver: Driver) -> None:
             write.result()
         values = driver.call(3, "MGET", first, second)
         require(values == [b"%d" % (len(writes) + 1), b"1"], f"an update is lost: {values}")
+        cluster.clear_faults()
+        driver.run(1500)  # a restarted node does not campaign at once
         driver.place_leaders()
 
 
@@ -107,6 +109,7 @@ def lost_new_log(driver: Driver) -> None:
     await_shard(behind)
     driver.disconnect(behind.number, intact.number)
     cluster.run_until(lambda: bool(cluster.invariants.groups[group].committed), 2 * RECOVERY_NS, "no leader is elected")
+    rolled_back.kill()  # unlike a power loss, this closes its links at once
     rolled_back.roll_back(copy)
     rolled_back.start(at_once=True)
     await_shard(rolled_back)
