@@ -160,7 +160,10 @@ def test_a_locked_key_does_not_expire_but_its_neighbors_do(fleet):
     run(fleet, f"SET {B} 1 PX 100", f"SET {B2} 1 PX 100")
     with prepared(fleet, "MULTI", f"PERSIST {B}", f"SET {A} 1", "EXEC") as client:
         fleet.pass_time(300)
-        reader = start(fleet, f"GET {B}")
+        raft = fleet[min(2, len(fleet.worlds))].node.shards[1].shard.raft
+        reader, last_index = start(fleet, f"GET {B}"), raft.last_index
+        fleet.pass_time(100)
+        assert raft.last_index == last_index
         assert b"expired_keys:1\r" in run(fleet, "INFO stats", node=2)[0]
     assert (client.replies()[-1], reader.replies()) == ([1, b"OK"], [b"1"])
 

@@ -110,8 +110,8 @@ class ActiveExpiry:
             has_keys_to_remove = node.settings.active_expire and database.needs_expiry(clock_ms)
             if has_keys_to_remove and (cursor := self._maybe_cursor(number)):
                 has_keys_to_remove = cursor.has_due(clock_ms)
-            if has_keys_to_remove and self._locks.stalled:
-                has_keys_to_remove = self._has_unlocked_due(number, clock_ms)
+            if has_keys_to_remove and self._locks.is_active:
+                has_keys_to_remove = self._has_unlocked_due(number, self._locks.expiry_limit_ms(clock_ms))
             if has_keys_to_remove or (not number and self._shard.keyspace.idempotency_records.has_expired(clock_ms)):
                 if not self._prefetch(number, clock_ms):
                     self.propose_cycle(number)
