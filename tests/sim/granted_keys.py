@@ -81,6 +81,7 @@ class GrantedKeys:
             if (grant := grants.get(message.ticket)) is None:
                 return
             if isinstance(message, Submit):
+                assert message.header.time_ms >= grant.time_ms, "a transaction's time precedes one of its grants"
                 grant.transaction_id, grant.time_ms = message.header.id, message.header.time_ms
             elif isinstance(message, Done):
                 self._finish(sender, message.group, message.ticket)
@@ -89,6 +90,7 @@ class GrantedKeys:
 
     def _on_granted(self, leader: Machine, granted: Granted) -> None:
         grant = self._grants[granted.group].setdefault(granted.ticket, _Grant(granted.term))
+        grant.time_ms = max(grant.time_ms, granted.time_ms)
         names = self._requested.pop(granted.ticket).union(*[each.keys for each in granted.watches.values()])
         for name in sorted(names - granted.denied - grant.states.keys()):
             grant.states[name] = _state_of(leader, granted.group, name)

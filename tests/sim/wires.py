@@ -159,9 +159,9 @@ class Wire:
         if network.blocked and (self.sender, self.to) in network.blocked:
             self._held.append(data)
         else:
-            self._transfer_leadership(data)
+            self._deliver(data)
 
-    def _transfer_leadership(self, data: bytes | None) -> None:
+    def _deliver(self, data: bytes | None) -> None:
         end = self.end
         if end is None:
             return
@@ -241,6 +241,12 @@ class Connection:
         for wire in self.wires:
             wire.lose_tail(random)
             wire.notify_end(random.randint(0, 100 * MS))
+
+    def reset(self) -> None:
+        """Drop all in-flight data. Both ends notice at once, even on a blocked route."""
+        for wire in self.wires:
+            wire.lose_all()
+            self._network.events.after(0, wire._deliver)
 
     def is_over(self) -> bool:
         """Whether both ends know that the connection is closed."""

@@ -97,3 +97,13 @@ def stalled_holder(driver: Driver) -> None:
         holder.result()
         expect(driver.call(3, "MGET", *keys), [b"2", b"1"], "an update is lost")
         driver.place_leaders()
+
+
+def hot_keys(driver: Driver) -> None:
+    """All nodes want the same keys at once, and each leader gets its own shard first. None may deadlock or starve."""
+    random, keys = driver.random, driver.keys(*SHARDS)
+    kinds = [(each,) for each in (*KEYED, whole_shards)] + [(*KEYED, whole_shards)]
+    for choices in kinds:
+        for request in [driver.send(node, *random.choice(choices)(*random.sample(keys, 3))) for node in NODES * 2]:
+            request.result(PROMPT_NS)
+    expect(driver.call(3, "MGET", *keys), [b"%d" % (2 * len(NODES) * len(kinds))] * 3, "an update is lost")

@@ -30,7 +30,10 @@ SCENARIOS = {
         Scenario(availability.broken_link),
         Scenario(availability.blocked_request, (1,)),
         Scenario(availability.stalled_holder),
+        Scenario(availability.hot_keys),
         Scenario(isolation.locked_writes),
+        Scenario(isolation.locked_reads),
+        Scenario(isolation.pipeline_order, (0,)),
         Scenario(isolation.pending_writes, (0,)),
         Scenario(isolation.locked_watch),
         Scenario(isolation.locked_expiry),
@@ -47,6 +50,7 @@ SCENARIOS = {
         Scenario(waiters.waiter_priority),
         Scenario(waiters.waiter_order),
         Scenario(waiters.departed_waiter),
+        Scenario(waiters.late_timeout),
         Scenario(waiters.linked_keys),
         Scenario(waiters.promised_waiter, (0,)),
     )

@@ -133,7 +133,7 @@ class Driver:
         """Partition two nodes and break their connections."""
         self.cluster.cut(first, second)
         for connection in self.cluster.network.between(first, second):
-            connection.break_()
+            connection.reset()
 
 
 def expect(found: object, expected: object, what: str) -> None:

@@ -46,6 +46,34 @@ def pending_writes(driver: Driver) -> None:
         expect(driver.call(1, "GET", first), b"2", "an update is lost")
 
 
+def locked_reads(driver: Driver) -> None:
+    """Reads at any node wait for a transaction that is already visible in another shard."""
+    for holder in transaction, whole_shards:
+        first, second = driver.keys(1, 2)
+        driver.send(COORDINATOR, *holder(first, second))
+        with driver.holding(COMMITTED):
+            expect(driver.call(1, "GET", first), b"1", "a committed write is missing")
+            commands = ("GET", second), ("EVAL_RO", "return redis.call('GET', ARGV[1])", 1, f"{{{second}}}:", second)
+            reads = [driver.send(node, command) for node in (2, 3) for command in commands]
+            driver.run(30)
+        expect({each.result() for each in reads}, {b"1"}, "a transaction is partly visible")
+
+
+def pipeline_order(driver: Driver) -> None:
+    """A write stays behind its client's earlier one, which another shard is slow to commit."""
+    driver.call(1, "REDRAFT", "TRANSFER-SHARD", 2, 1)
+    driver.run(100)
+    first, second = driver.keys(1, 2)
+    driver.cluster.network.slow = {(node, 1): 20 * MS for node in NODES}
+    driver.send(1, ("INCR", *driver.keys(1)))  # the next write to this shard waits for its entry
+    driver.run(2)
+    writer = driver.send(1, ("INCR", first), ("PING",), ("INCR", second))
+    for _ in range(20):
+        driver.run(3)
+        require(not driver.call(1, "GET", second) or driver.call(1, "GET", first), "a write overtakes an earlier one")
+    writer.result()
+
+
 def locked_watch(driver: Driver) -> None:
     """EXEC waits for a transaction that is changing its watched key, and is already visible in another shard."""
     first, second, other = driver.keys(1, 2, 2)

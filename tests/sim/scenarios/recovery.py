@@ -77,6 +77,7 @@ def prepared_failover(driver: Driver) -> None:
         driver.send(COORDINATOR, *holder(first, second))
         driver.at(("Vote", 1, COORDINATOR), lambda: [cluster.cut(1, node) for node in (2, 3, COORDINATOR)])
         driver.machines[1].kill()
+        driver.machines[2].shard_ctx(GroupId(1)).shard.raft.suspend_elections(5)  # it would know the outcome at once
         cluster.network.slow = {(2, 3): 120 * MS, (2, COORDINATOR): 120 * MS}
         cluster.run_until(lambda: cluster.leader(GroupId(1)) is not None, 2 * RECOVERY_NS, "no leader is elected")
         leader = cluster.leader(GroupId(1))

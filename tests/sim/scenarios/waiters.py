@@ -96,3 +96,14 @@ def promised_waiter(driver: Driver) -> None:
         holder.wait()
         expect(waiter.result(), [first.encode(), b"x"], "a waiter misses the element that a transaction gave it")
         expect(driver.call(2, "LRANGE", second, 0, -1), [b"y"], "an element is lost or duplicated")
+
+
+def late_timeout(driver: Driver) -> None:
+    """A waiter's timeout passes while its pop is being committed."""
+    first, second = driver.keys(1, 2)
+    waiter = driver.send(COORDINATOR, ("BLPOP", first, second, 0.2))
+    driver.run(50)
+    driver.send(1, ("RPUSH", first, "x"))
+    with driver.holding(("Done", 1, COORDINATOR)):
+        driver.run(200)
+    expect(waiter.result(), [first.encode(), b"x"], "a popped element is lost")
