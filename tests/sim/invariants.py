@@ -22,7 +22,8 @@ After every event, for each group of the affected node:
 * The Raft core's `check()` passes.
 
 Across shards: no slot has two owners, no log has a client write to a slot that its shard does not own (`owners`), and
-at the end no shard has keys in another's slots. `transaction_invariants` checks the commit protocol.
+at the end no shard has keys in another's slots. `transaction_invariants` checks the commit protocol, `granted_keys` the
+key locks, and `backup_cuts` that backups have whole transactions.
 
 At every applied index, all nodes agree on the keys that the entry names, the database generations, the order of
 waiters and the transaction ledger.

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import product
 
@@ -19,54 +19,74 @@ from sim.scenarios.driver import (
     Driver,
     expect,
 )
-from sim.scenarios.operations import KEYED, pipeline, script, transaction, whole_shards
+from sim.scenarios.operations import KEYED, pipeline, script, transaction, undeclared, whole_shards
+from sim.scripted_client import Command
 
 STEPS = (("Lock", COORDINATOR, 2), GRANTED, PREPARED, ("Vote", 2, COORDINATOR), COMMITTED)
+Kind = Callable[..., list[Command]]
+DECLARED: tuple[Kind, ...] = (
+    pipeline,
+    transaction,
+    script,
+    lambda *keys: [("MGET", *keys)],
+    lambda *keys: [("BLPOP", *keys, 0.01)],
+    lambda *keys: [("WATCH", *keys), *transaction(*keys)],
+)
 
 
-def _probe(driver: Driver, nodes: Sequence[int], shards: Sequence[int]) -> None:
-    """Run every kind of operation on new keys of healthy shards, each beside another client's on any shards."""
+def _probe(
+    driver: Driver,
+    nodes: Sequence[int],
+    shards: Sequence[int],
+    locked: list[str],
+    kinds: Sequence[Kind] = (*DECLARED, undeclared),
+) -> None:
+    """Run each kind of operation on new keys of healthy shards. It arrives together with another client's, which uses
+    any shards and may need a locked key."""
     random, requests = driver.random, []
-    for kind in (*KEYED, lambda *keys: [("MGET", *keys)]):
-        node = random.choice(nodes)
-        driver.send(node, *kind(*driver.keys(*random.sample(SHARDS, 2))))
-        requests.append(driver.send(node, *kind(*driver.keys(*random.sample(shards, random.choice((1, 2, 2)))))))
+    for kind in kinds:
+        node, count = random.choice(nodes), random.choice((1, 2, 2))
+        driver.send(node, *kind(*random.sample([*driver.keys(*SHARDS), *locked], count)))
+        requests.append(driver.send(node, *kind(*driver.keys(*random.sample(shards, count)))))
+    cluster = driver.cluster
+    end_ns = cluster.events.now_ns + PROMPT_NS
     for request in requests:
-        request.result(PROMPT_NS)
+        request.result(end_ns - cluster.events.now_ns)
 
 
-def _check_whole(driver: Driver, keys: list[str], within_ns: int) -> None:
-    values = driver.send(3, ("MGET", *keys)).result(within_ns)
+def _check_whole(driver: Driver, keys: list[str]) -> None:
+    values = driver.send(3, ("MGET", *keys)).result(PROMPT_NS)
     require(values in ([None, None], [b"1", b"1"]), f"a transaction is not applied once or not at all: {values}")
 
 
 def failed_node(driver: Driver) -> None:
     """A participant or coordinator is killed, paused or stalled at some step. With one replica, its shard is lost."""
-    random, keys = driver.random, driver.keys(1, 2)
+    random, keys, locked = driver.random, driver.keys(1, 2), driver.keys(1, 2)
     victim = driver.machines[random.choice((2, 2, 1, COORDINATOR))]
-    fault = random.choice((victim.kill, victim.pause, victim.stall))
-    driver.send(COORDINATOR, *random.choice((pipeline, transaction, script))(*keys))
+    pause_clients = partial(driver.send, victim.number, ("CLIENT", "PAUSE", 7000, "WRITE"))
+    fault = random.choice((victim.kill, victim.pause, victim.stall, pause_clients))
+    driver.send(COORDINATOR, *random.choice((pipeline, transaction, script))(*keys, *locked))
     driver.at(random.choice(STEPS), lambda: driver.cluster.events.after(0, lambda _: fault()))
     nodes, shards = ([each for each in numbers if each != victim.number] for numbers in (NODES, SHARDS))
     for pause_ms in 1, 500, 1000, 1500, 3000:
         driver.run(pause_ms)
-        _probe(driver, nodes, shards)
-    if not (driver.cluster.copies or victim.stalled):  # another replica leads by now
-        _probe(driver, nodes, SHARDS)
-        _check_whole(driver, keys, PROMPT_NS)
+        _probe(driver, nodes, shards, locked)
+    if not (driver.cluster.copies or victim.stalled or victim.running):  # another replica leads by now
+        _probe(driver, nodes, SHARDS, locked)
+        _check_whole(driver, keys)
 
 
 def broken_link(driver: Driver) -> None:
     """The link between two participants fails for good, while one of them coordinates a transaction."""
-    random, keys = driver.random, driver.keys(1, 2)
-    driver.send(1, *transaction(*keys))
+    random, keys, locked = driver.random, driver.keys(1, 2), driver.keys(1, 2)
+    driver.send(1, *transaction(*keys, *locked))
     step = random.choice((("Submit PREPARE", 1, 2), ("Vote", 2, 1), ("Decide", 1, 2)))
     driver.at(step, partial(random.choice((driver.cluster.cut, driver.disconnect)), 1, 2))
     for pause_ms in 1, 1000, 1500:
         driver.run(pause_ms)
-        _probe(driver, (3, COORDINATOR), SHARDS)
-        _probe(driver, (1,), (1, 3))
-    _check_whole(driver, keys, PROMPT_NS)
+        _probe(driver, (3, COORDINATOR), SHARDS, locked, DECLARED)  # otherwise node 1 or 2 may coordinate
+        _probe(driver, (1, 3), (1, 3), locked)
+    _check_whole(driver, keys)
 
 
 def blocked_request(driver: Driver) -> None:

@@ -54,7 +54,7 @@ class Request:
 
     def wait(self, within_ns: int = RECOVERY_NS) -> Any:
         """Return the last reply, which may be an error."""
-        self._cluster.run_until(self.is_done, within_ns, f"no reply to {self._text}")
+        self._cluster.run_until(self.is_done, within_ns, f"no timely reply to {self._text}")
         self.connection.leave()
         return self.replies[-1]
 

@@ -39,10 +39,12 @@ def late_coordinator(driver: Driver) -> None:
         driver.at(PREPARED, lambda: [driver.cluster.network.block(node, COORDINATOR) for node in (1, 2)])
         driver.run(10)
         for node in 1, 2:
-            driver.disconnect(node, COORDINATOR)
+            driver.cluster.cut(node, COORDINATOR)
         driver.call(3, "MGET", *keys)
         _commit(driver, 3, 1, 2)
         later = [driver.send(COORDINATOR, *transaction(*driver.keys(shard, 3))) for shard in (1, 2)]
+        for node in 1, 2:
+            driver.disconnect(node, COORDINATOR)
         driver.cluster.clear_faults()
         for request in holder, *later:
             request.wait()
