@@ -100,6 +100,7 @@ def locked_expiry(driver: Driver) -> None:
         with driver.holding(hold):
             driver.call(1, "SET", other, "", "PX", 60)
             driver.run(200)
+            driver.call(1, "DEL", other)  # the log's time passes the deadline
             reads = [driver.send(node, ("HGET", first, "field")) for node in (1, 3)]
             driver.run(20)
         expect(holder.result(), [[1] if is_field else 1, 1], "a transaction does not execute at its own time")
