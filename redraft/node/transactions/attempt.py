@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Hashable, Iterator, Mapping
+from typing import NoReturn
 
 from msgspec import structs
 
@@ -109,14 +110,15 @@ class Attempt:
         postponed = [each for each in self.operations if each.is_postponed]
         if self.locks.is_shared and read_locally(self._env, self.operations):
             return postponed
-        self._speculation = Speculation(self._env, self.locks, self._wait, self._on_locked, self._yield_to_waiters)
+        self._speculation = Speculation(
+            self._env, self.locks, self._wait, self._on_locked, self._yield_to_waiters, self._check_batch
+        )
         try:
             self.locks.want(set().union(*[each.shards for each in self.operations]))
             yield from self._wait(self.locks.acquire)
             self._on_locked()
             self._yield_to_waiters()
             execution = yield from self._speculation.run(self.operations)
-            self._check_found_shards()
             partition = self._partition = Partition(self.operations, execution.reply_limit)
             self._submit(execution, partition)
             if self.ballot is None:
@@ -169,6 +171,8 @@ class Attempt:
                 self._on_waiting(self._reports.pop())
             if self._ticks and locks.silent_shards() and any(each.is_contended for each in locks.claims.values()):
                 raise RestartError  # a stalled leader must not hold up other shards
+            if self._ticks and locks.has_slow_addition():
+                self._stop_guessing()
             if not locks.lost:
                 yield
         raise _AbortedError
@@ -186,7 +190,7 @@ class Attempt:
             else:
                 continue
             affected.append(each)
-            each.is_contended = not report.is_blocked
+            each.contended = None if report.is_blocked else obstacles
             if report.is_blocked:
                 each.obstacles = obstacles
         self._check_batch()
@@ -196,19 +200,16 @@ class Attempt:
                 each.map_version = 0
             raise RestartError
 
+    def _stop_guessing(self) -> NoReturn:
+        """Start again without the shards that only a prediction has added, since one of them is slow to answer."""
+        for each in self.operations:
+            each.obstacles, each.may_guess_shards = each, False
+        raise RestartError
+
     def _check_batch(self) -> None:
+        """Raise RestartError if the operations no longer belong together."""
         if len(batches_of(self.operations, self._env.availability.placement_of)) > 1:
             raise RestartError
-
-    def _check_found_shards(self) -> None:
-        """Raise RestartError if a script's further shards would make other operations depend on further nodes."""
-        if self.locks_keys and len(self.operations) > 1:
-            grown = [each for each in self.operations if each.is_speculative and each.has_found_shards()]
-            if grown and len({*map(self._env.availability.placement_of, self.locks.grants)}) > 1:
-                for operation in self.operations:
-                    if operation.is_speculative:
-                        operation.plan(self._env.slot_map)
-                self._check_batch()
 
     def _on_locked(self) -> None:
         """Give up the work that the grants rule out."""

@@ -19,12 +19,13 @@ def batches_of(operations: list[Operation], placement_of: Callable[[int], Placem
     """Partition planned operations. Those of a batch keep their order."""
     if len(operations) < 2:
         return [operations] if operations else []
-    placements = {shard: placement_of(shard) for shard in set[int]().union(*[each.shards for each in operations])}
+    shards = {each: each.likely_shards() for each in operations}
+    placements = {shard: placement_of(shard) for shard in set[int]().union(*shards.values())}
     by_kind: dict[Hashable, dict[Operation, Hashable]] = {}
     for each in operations:
-        used = frozenset(map(placements.__getitem__, each.shards))
+        used = frozenset(map(placements.__getitem__, shards[each]))
         replicas = frozenset([placement.replicas for placement in used])
-        by_kind.setdefault((each.kind, each.obstacles, replicas), {})[each] = used, each.is_contended
+        by_kind.setdefault((each.kind, each.obstacles, replicas), {})[each] = used, each.contended
     return [batch for needs in by_kind.values() for batch in _divide(needs)]
 
 

@@ -178,8 +178,10 @@ class Pipeline(Operation):
             if unit.refusal is None:
                 unit.reply = execution.run_unit(unit, partial(self._run_unit, execution, unit))
 
-    def has_found_shards(self) -> bool:
-        return any(unit.discovered and not unit.discovered.shards <= self.shards for unit in self._units)
+    def likely_shards(self) -> set[int]:
+        if not self.is_speculative:
+            return self.shards
+        return self.shards.union(*[unit.discovered.likely_shards for unit in self._units if unit.discovered])
 
     def yield_to_waiters(self, awaited: set[DbKey], fed: set[DbKey]) -> bool:
         for position, unit in enumerate(self._units):

@@ -25,6 +25,8 @@ class Discovered:
 
     keys: KeySet = field(default_factory=KeySet)
     shards: set[int] = field(default_factory=set)
+    likely_shards: set[int] = field(default_factory=set)
+    """Includes those to which only a prediction has led."""
     extensions: int = 0
 
 
@@ -49,6 +51,7 @@ class Coverage:
 
     def require(self, unit: Discovered, shard: int, keys: KeySet, *, is_certain: bool) -> bool:
         """Record that a unit uses keys of a shard. Returns whether what it reads can count. Raises MissingLock."""
+        unit.likely_shards.add(shard)
         if is_certain:
             unit.keys.update(keys)
             unit.shards.add(shard)

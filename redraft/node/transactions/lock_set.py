@@ -130,6 +130,13 @@ class LockSet:
         """The shards whose leaders have not answered for an election timeout."""
         return [shard for shard, claim in self.claims.items() if self._messenger.is_late(claim.silent_ticks)]
 
+    def has_slow_addition(self) -> bool:
+        """Whether a shard that only an extension has added is slow to answer."""
+        return any(
+            shard not in self._wanted and self._messenger.is_late(2 * claim.silent_ticks)
+            for shard, claim in self.claims.items()
+        )
+
     def obstacles(self) -> set[DbKey]:
         """The single keys for which it is known to wait."""
         return {name for each in self.claims.values() if each.waiting for name in each.waiting.keys if name[0] >= 0}

@@ -28,8 +28,10 @@ class Operation(ABC):
         """What to lock in them."""
         self.serves_waiter = False
         """Whether it tries a blocked command again, for which a key may be reserved."""
-        self.is_contended = False
-        """Whether it has had to wait for a lock. Operations that have not are then batched apart from it."""
+        self.contended: Hashable = None
+        """What it has had to wait for. It is then batched apart from others, unless they all write one key."""
+        self.may_guess_shards = True
+        """Whether to lock shards that only a prediction has led to."""
         self.obstacles: Hashable = None
         """What has blocked it. It shares a batch only with operations that have the same."""
         self.is_read_only = False
@@ -73,9 +75,9 @@ class Operation(ABC):
     def on_locked(self, grants: Mapping[int, Granted]) -> None:  # noqa: B027 - optional
         """Called in each attempt when all its locks are granted, before anything is submitted."""
 
-    def has_found_shards(self) -> bool:
-        """Whether its runs have used shards that the last `plan` did not know."""
-        return False
+    def likely_shards(self) -> set[int]:
+        """Its shards, and those that any of its runs has reached."""
+        return self.shards
 
     def yield_to_waiters(self, awaited: set[DbKey], fed: set[DbKey]) -> bool:
         """Leave the work that would see a key of `fed` to a later attempt, and add the `awaited` keys that the rest

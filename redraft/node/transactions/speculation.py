@@ -25,16 +25,24 @@ class RestartError(Exception):
 
 
 class Speculation:
-    """The runs of one attempt. `on_locked` follows further grants; `postpone` returns whether it changed the work."""
+    """The runs of one attempt. `on_locked` follows further grants; `postpone` returns whether it changed the work;
+    `check_batch` precedes a request to further shards."""
 
     def __init__(
-        self, env: Environment, locks: LockSet, wait: Wait, on_locked: Callable[[], None], postpone: Callable[[], bool]
+        self,
+        env: Environment,
+        locks: LockSet,
+        wait: Wait,
+        on_locked: Callable[[], None],
+        postpone: Callable[[], bool],
+        check_batch: Callable[[], None],
     ) -> None:
         self._env = env
         self._locks = locks
         self._wait = wait
         self._on_locked = on_locked
         self._postpone = postpone
+        self._check_batch = check_batch
         self.seed = env.node.random.getrandbits(62)
         self.level = env.node.table.entry_level
         self.time_ms = 0
@@ -71,6 +79,8 @@ class Speculation:
                 continue
             except RunAborted:
                 continue  # a unit was refused, and the next run skips it
+            if not all(each.may_guess_shards for each in speculative):
+                coverage.shards &= coverage.needed_shards | locks.grants.keys()
             if coverage.needed_shards or (coverage.shards and not self._has_guessed):
                 if (yield from self._extend(coverage)) and not (execution.is_predicting or self._postpone()):
                     return execution
@@ -115,6 +125,8 @@ class Speculation:
         locks, shards = self._locks, {*filter(self._env.availability.is_available, coverage.shards)}
         if not coverage.needed_shards <= shards:
             raise RestartError
+        if not shards <= locks.grants.keys():
+            self._check_batch()
         self._has_guessed = True
         time_ms, indexes = self.time_ms, {each: self._env.node.shards[each].shard.applied.index for each in shards}
         locks.extend(coverage.keys, shards, keeps_time=coverage.keeps_time)
