@@ -21,6 +21,12 @@ def test_a_scenario_passes_with_each_number_of_replicas(name: str, seed: int) ->
     assert not violation, violation
 
 
+@pytest.mark.parametrize("seed", [3, 12], ids=["script", "watch"])
+def test_an_operation_does_not_wait_with_the_rest_of_its_batch(seed: int) -> None:
+    violation = run_scenario("failed-node", seed).violation
+    assert not violation, violation
+
+
 def test_every_scenario_has_a_seeded_bug() -> None:
     assert {each.scenario for each in MUTATIONS if each.scenario} == SCENARIOS.keys()
 

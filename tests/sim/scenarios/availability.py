@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import product
+from typing import Any
 
 from sim.invariants import require
 from sim.scenarios.driver import (
@@ -64,7 +65,7 @@ def failed_node(driver: Driver) -> None:
     random, keys, locked = driver.random, driver.keys(1, 2), driver.keys(1, 2)
     victim = driver.machines[random.choice((2, 2, 1, COORDINATOR))]
     pause_clients = partial(driver.send, victim.number, ("CLIENT", "PAUSE", 7000, "WRITE"))
-    fault = random.choice((victim.kill, victim.pause, victim.stall, pause_clients))
+    fault: Callable[[], Any] = random.choice((victim.kill, victim.pause, victim.stall, pause_clients))
     driver.send(COORDINATOR, *random.choice((pipeline, transaction, script))(*keys, *locked))
     driver.at(random.choice(STEPS), lambda: driver.cluster.events.after(0, lambda _: fault()))
     nodes, shards = ([each for each in numbers if each != victim.number] for numbers in (NODES, SHARDS))

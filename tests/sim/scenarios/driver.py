@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
-from itertools import count, permutations
+from itertools import count, permutations, product
 from typing import Any
 
 from redraft.ids import GroupId
@@ -128,6 +128,11 @@ class Driver:
         self.run(20)
         yield
         self.cluster.network.open(*hold[1:])
+
+    def block(self, senders: Iterable[int], receivers: Iterable[int]) -> None:
+        """Hold back all data from some nodes to others."""
+        for sender, receiver in product(senders, receivers):
+            self.cluster.network.block(sender, receiver)
 
     def disconnect(self, first: int, second: int) -> None:
         """Partition two nodes and break their connections."""

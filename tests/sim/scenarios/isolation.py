@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from itertools import product
 
 from redraft.slots import key_slot
@@ -146,7 +147,7 @@ def locked_migration(driver: Driver) -> None:
         steps: list[bytes] = []
         driver.cluster.on_move = [lambda word, *_, steps=steps: steps.append(word)]
         driver.send(1, ("REDRAFT", "MOVE", key_slot(first.encode()), 3))
-        driver.cluster.run_until(steps.__len__, RECOVERY_NS, "a migration does not start")
+        driver.cluster.run_until(partial(bool, steps), RECOVERY_NS, "a migration does not start")
         holder = driver.send(COORDINATOR, *transaction(first, second))
         with driver.holding(hold):
             driver.run(800)

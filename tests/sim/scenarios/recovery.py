@@ -36,7 +36,7 @@ def late_coordinator(driver: Driver) -> None:
     for _ in range(3):
         keys = driver.keys(1, 2)
         holder = driver.send(COORDINATOR, *transaction(*keys))
-        driver.at(PREPARED, lambda: [driver.cluster.network.block(node, COORDINATOR) for node in (1, 2)])
+        driver.at(PREPARED, lambda: driver.block((1, 2), (COORDINATOR,)))
         driver.run(10)
         for node in 1, 2:
             driver.cluster.cut(node, COORDINATOR)
@@ -77,7 +77,7 @@ def prepared_failover(driver: Driver) -> None:
         first, second, volatile = driver.keys(1, 2, 1)
         driver.call(1, "SET", volatile, "", "PX", 500)
         driver.send(COORDINATOR, *holder(first, second))
-        driver.at(("Vote", 1, COORDINATOR), lambda: [cluster.cut(1, node) for node in (2, 3, COORDINATOR)])
+        driver.at(("Vote", 1, COORDINATOR), lambda: driver.block((1,), (2, 3, COORDINATOR)))
         driver.machines[1].kill()
         driver.machines[2].shard_ctx(GroupId(1)).shard.raft.suspend_elections(5)  # it would know the outcome at once
         cluster.network.slow = {(2, 3): 120 * MS, (2, COORDINATOR): 120 * MS}
