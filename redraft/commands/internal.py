@@ -216,7 +216,7 @@ def unblock(context: Context, argv: list[bytes]) -> int:
     if argv[2] == b"ALL":
         locked = context.keyspace.ledger.locked_keys().names()
         kept = {each.token for key in locked & waiters.by_key.keys() for each in waiters.at(key) if not each.local}
-        before = [(ALL_WAITS, (parse.positive(argv[3]) if len(argv) > 3 else 0, kept))]
+        before = [(ALL_WAITS, (parse.positive(argv[3]) if len(argv) > 3 else 0, sorted(kept)))]
         replies = {each.token: each for each in waiters.replicated() if each.token not in kept}
         ended = list(replies)
         reply: Reply = None

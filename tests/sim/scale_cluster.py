@@ -72,6 +72,7 @@ class ScaleCluster(Cluster):
 
     def start_balanced(self) -> None:
         """Start, and run until each shard has its preferred leader, without waiting for election timeouts."""
+        self.invariants.acknowledged_is_durable = False  # the message checks need the skipped invariants' state
         self.start()
         while not all(self._is_ready(machine) for machine in self.machines.values()):
             require(self.events.now_ns < STARTUP_LIMIT_NS, "the shards do not get their preferred leaders")

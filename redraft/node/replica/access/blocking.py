@@ -340,12 +340,12 @@ class Blocking:
         """Set the reply to use if the log ends the wait without serving it."""
         self._calls[token] = self._calls[token]._replace(ends=reply)
 
-    def _end_following(self, before: Term, kept: set[int]) -> None:
+    def _end_following(self, before: Term, kept: list[int]) -> None:
         """Retry the waits of earlier terms, which a new leader has ended. It ends the `kept` ones later."""
         for token in [token for token, term in self._following.items() if term < before and token not in kept]:
             self._retry(token)
         if self._shard.raft.leader is not None and self._shard.raft.term == before:
-            for token in sorted(kept):
+            for token in kept:
                 self._log_end(token, b"RETRY")
 
     def on_log_skipped(self) -> None:
