@@ -45,9 +45,9 @@ from redraft.node.dispatch.read_batcher import ReadBatcher
 from redraft.node.dispatch.resolver import Destination, Resolved, Resolver
 from redraft.node.dispatch.transaction_plan import REQUEUED_EXEC, Queued, database_after
 from redraft.node.replica.access.blocking import Blocking
+from redraft.node.replica.access.lock_gate import UNSHARE, Refusal
 from redraft.node.replica.access.shard_access import ShardAccess
 from redraft.node.replica.access.watches import Watches
-from redraft.node.replica.locks.gate import UNSHARE, Refusal
 from redraft.node.replica.memory.memory_quota import MemoryQuota
 from redraft.node.replica.memory.write_quota import Verdict, WriteQuota
 from redraft.node.scripts.busy_script import BusyScript

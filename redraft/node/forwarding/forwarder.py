@@ -56,9 +56,9 @@ from redraft.node.forwarding.forwarded_rights import with_rights
 from redraft.node.forwarding.read_index import ReadIndexReads
 from redraft.node.forwarding.write_batcher import WriteBatcher
 from redraft.node.replica.access.blocking import FOLLOW_MS, TOKEN_BITS, BlockedCall, Blocking
+from redraft.node.replica.access.lock_gate import UNSHARE
 from redraft.node.replica.access.watches import Watches
 from redraft.node.replica.leadership import Leadership
-from redraft.node.replica.locks.gate import UNSHARE
 from redraft.node.replica.memory.memory_quota import MemoryQuota
 from redraft.node.scripts.busy_script import is_kill
 from redraft.node.stats.recorder import StatsRecorder

@@ -30,7 +30,7 @@ from redraft.node.clients.origin import Origin, SessionKind
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import Session
 from redraft.node.dispatch.forward_request import NO_TARGET, ClientWrites, ForwardedRequest
-from redraft.node.replica.locks.gate import UNSHARE
+from redraft.node.replica.access.lock_gate import UNSHARE
 from redraft.resp.elements import split_replies
 from redraft.resp.encoder import ENCODED_OK
 from redraft.shard.entry import pack_all

@@ -39,7 +39,7 @@ from redraft.node.clients.origin import Origin
 from redraft.node.clients.registry import HELD, SessionRegistry
 from redraft.node.clients.scheduler import Scheduler
 from redraft.node.clients.session import Session
-from redraft.node.replica.locks.gate import UNSHARE
+from redraft.node.replica.access.lock_gate import UNSHARE
 from redraft.node.routing.sub_sessions import SubSessions
 from redraft.node.shards.context import ShardContext
 from redraft.node.stats.recorder import StatsRecorder

@@ -29,6 +29,7 @@ from redraft.node.replica.access.apply_prefetch import ApplyPrefetch
 from redraft.node.replica.access.blocking import Blocking
 from redraft.node.replica.access.claim_timers import ClaimTimers
 from redraft.node.replica.access.expiry import ActiveExpiry
+from redraft.node.replica.access.lock_gate import LockGate
 from redraft.node.replica.access.prepared_keys import PreparedKeys
 from redraft.node.replica.access.proxy_sessions import ProxySessions
 from redraft.node.replica.access.session_prefetch import SessionPrefetch
@@ -42,7 +43,6 @@ from redraft.node.replica.flush.image_repair import ImageRepair
 from redraft.node.replica.flush.replica_repair import ReplicaRepair
 from redraft.node.replica.flush.storage import ShardStorage
 from redraft.node.replica.leadership import Leadership
-from redraft.node.replica.locks.gate import LockGate
 from redraft.node.replica.locks.table import LockTable
 from redraft.node.replica.memory.eviction import Evictor
 from redraft.node.replica.memory.eviction_candidates import EvictionCandidates

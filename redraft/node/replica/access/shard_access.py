@@ -12,10 +12,10 @@ from typing import NamedTuple
 from redraft.commands.command import Command, Kind, Reply
 from redraft.node.clients.session import ReplyMode, Session
 from redraft.node.replica.access.expiry import ActiveExpiry
+from redraft.node.replica.access.lock_gate import LockGate
 from redraft.node.replica.access.prepared_keys import PreparedKeys
 from redraft.node.replica.access.session_prefetch import SessionPrefetch
 from redraft.node.replica.access.watches import Watches
-from redraft.node.replica.locks.gate import LockGate
 from redraft.node.replica.locks.table import LockTable
 from redraft.shard.batch import Recipients, Run, Transaction
 from redraft.shard.mixed import UNLIMITED_NS, WRITE, Mixed
