@@ -32,6 +32,7 @@ class BlockingCall(NamedTuple):
     """The minimum idle time of XREADGROUP CLAIM."""
     has_numkeys: bool = False
     has_destination: bool = False
+    pops_left: bool = False
 
     @property
     def reads_streams(self) -> bool:
@@ -59,7 +60,7 @@ class BlockingCall(NamedTuple):
     def as_placeholder(self, indexes: Sequence[int]) -> list[bytes]:
         """The command that stands for this one in the queues of some of its `keys`."""
         if self.has_destination:
-            return [b"BLPOP", *self.keys, b"0"]
+            return [b"BLPOP" if self.pops_left else b"BRPOP", *self.keys, b"0"]
         argv = self.restricted_to(indexes)
         if self.reads_streams:  # `+` waits for any entry, and older nodes cannot parse it
             argv[-len(indexes) :] = [b"0-0" if word == b"+" else word for word in argv[-len(indexes) :]]
@@ -84,10 +85,11 @@ def parse_blocking(argv: list[bytes]) -> BlockingCall:
         )
     type_name = SortedSet.type_name if name.startswith(b"bz") else List.type_name
     if name.endswith(b"mpop"):
-        keys, count, _ = lists.parse_mpop(argv, 2) if name == b"blmpop" else sorted_set_pops.parse_mpop(argv, 2)
-        return BlockingCall(argv, 3, keys, type_name, timeout_ms(argv[1]), count, has_numkeys=True)
+        keys, count, side = lists.parse_mpop(argv, 2) if name == b"blmpop" else sorted_set_pops.parse_mpop(argv, 2)
+        return BlockingCall(argv, 3, keys, type_name, timeout_ms(argv[1]), count, has_numkeys=True, pops_left=side)
     if name in (b"blmove", b"brpoplpush"):
-        for direction in argv[3:-1]:
-            lists.is_left(direction)
-        return BlockingCall(argv, 1, argv[1:2], type_name, timeout_ms(argv[-1]), has_destination=True)
-    return BlockingCall(argv, 1, argv[1:-1], type_name, timeout_ms(argv[-1]))
+        sides = [*map(lists.is_left, argv[3:-1]), False]
+        return BlockingCall(
+            argv, 1, argv[1:2], type_name, timeout_ms(argv[-1]), has_destination=True, pops_left=sides[0]
+        )
+    return BlockingCall(argv, 1, argv[1:-1], type_name, timeout_ms(argv[-1]), pops_left=name == b"blpop")

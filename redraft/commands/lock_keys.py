@@ -7,7 +7,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from contextlib import suppress
 
 from redraft.commands.command import Command, Kind
@@ -17,13 +17,13 @@ from redraft.commands.table import TABLE
 from redraft.commands.traits import FOR_CLIENTS
 from redraft.errors import CommandError
 from redraft.keyspace.key_set import FUNCTIONS, RECEIPTS, SCRIPTS, WHOLE_SHARD, KeySet
-from redraft.keyspace.waiters import DbKey
+from redraft.keyspace.waiters import DbKey, ListEnd
 
 Call = tuple[Command, list[bytes], int]
 """A command, its arguments and its database."""
 
 _WRITE, _SESSION = Kind.DATA_WRITE, Kind.SESSION
-_IGNORE_ELEMENTS = frozenset({"lpush", "rpush", "lpushx", "rpushx", "zadd", "xadd", "xack"})
+_PUSHES_LEFT = {"lpush": True, "lpushx": True, "rpush": False, "rpushx": False}
 
 
 def keys_of(calls: Iterable[Call]) -> KeySet:
@@ -73,7 +73,15 @@ def _add_script(keys: KeySet, names: set[DbKey], call: Call) -> None:
         (keys.reads if command.name == "script|load" else names).add(library)  # additions commute
 
 
-def observed_keys(calls: Iterable[Call]) -> KeySet:
-    """The keys whose elements the calls may return or remove. Further pushes can thus share a batch with the one that
-    wakes a blocked client."""
-    return keys_of([call for call in calls if call[0].name not in _IGNORE_ELEMENTS])
+def observed_keys(popped_ends: Container[ListEnd], calls: Iterable[Call]) -> KeySet:
+    """The keys whose elements the calls may return, remove or take the place of, given where blocked clients pop.
+    Other pushes can share a batch with the one that wakes such a client."""
+    return keys_of([call for call in calls if not _only_appends(popped_ends, *call)])
+
+
+def _only_appends(popped_ends: Container[ListEnd], command: Command, argv: list[bytes], database: int) -> bool:
+    if command.name in _PUSHES_LEFT:
+        return ((database, argv[1]), _PUSHES_LEFT[command.name]) not in popped_ends
+    if command.name == "xadd":
+        return b"~" in argv or {b"maxlen", b"minid"}.isdisjoint(map(bytes.lower, argv[2:-3]))
+    return command.name == "xack"

@@ -25,6 +25,8 @@ from __future__ import annotations
 
 import msgspec
 
+ListEnd = tuple["DbKey", bool]
+"""A list, and whether its left end is meant."""
 DbKey = tuple[int, bytes]
 """(database, key)"""
 

@@ -238,6 +238,10 @@ class Speculator:
         executor.read_clock.set_clock(time_ms)  # an earlier trial may have run at another leader's later time
         return self._undo
 
+    def execute_items(self, items: list[Run]) -> list[list[Reply]]:
+        """Execute items that contain no script, and return the replies of each."""
+        return self._executor.execute_items(items)
+
     def seed_reads(self, seed: int) -> None:
         """Make random reads repeatable. Otherwise a script that acts on one would diverge from every probe."""
         self._reading.begin_reads(Random(seed << 1 | 1))

@@ -47,6 +47,8 @@ TRIALS = (
 STRUCT = "(msgspec.Struct"
 UNCOMPILED = frozenset(
     {
+        "tests/sim/scale_cluster.py",  # assigns to __class__
+        "tests/sim/scale_components.py",
         "redraft/resp/reply.py",  # inherits from built-in types
         "redraft/shard/speculation.py",  # inherits from a class with __slots__ that is not compiled
         "redraft/node/base/process_info.py",  # chained assignment in a class body

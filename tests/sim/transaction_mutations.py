@@ -131,6 +131,14 @@ TRANSACTION_MUTATIONS = (
     directed("held-back-exec-not-aborted", "EXEC does not wait for a transaction that has locked its watched key",
              "locked-watch",
              (GATE, "keys.update(watched)", "pass")),
+    # Early replies.
+    directed("watch-ignores-lock", "WATCH does not wait for an acknowledged transaction", "early-reply",
+             (GATE, "queued is None and WATCHES in command.traits", "False")),
+    directed("session-overtakes-commit", "a session command precedes its session's COMMIT", "early-reply",
+             ("node/dispatch/resolver.py", "session.unapplied_commits and", "False and")),
+    _bug("preview-at-another-time", "a preview does not execute at its transaction's time",
+         ("node/transactions/participant/preview.py", "submit.header.time_ms", "submit.header.time_ms + 1000"),
+         aim="key-locks"),
     # Blocking commands.
     directed("wake-up-ignored", "a blocked command is not tried again when its key gets an element", "waiter-order",
              (WAITS, "self._try(wait)\n        elif (shard", "pass\n        elif (shard")),

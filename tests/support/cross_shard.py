@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from contextlib import contextmanager
 from itertools import count
+from unittest import mock
 
 from redraft.ids import SLOT_COUNT
+from redraft.node.transactions.participant.outcomes import Outcomes
 from redraft.slots import key_slot
 from support.fleet import RAFT_TICK_MS, Fleet
 from support.shards import FourShardWorld, know_each_other
@@ -42,3 +45,30 @@ def key_in(shard: int, prefix: str = "k") -> str:
 
 
 A, B, C, D = map(key_in, range(4))
+
+
+def start(fleet, *lines, node=1):
+    client = fleet[min(node, len(fleet.worlds))].connect()
+    client.send("".join(f"{line}\r\n" for line in lines).encode())
+    return client
+
+
+def run(fleet, *lines, node=1):
+    client = start(fleet, *lines, node=node)
+    fleet.settle()
+    return client.replies()
+
+
+@contextmanager
+def prepared(fleet, *lines):
+    """Keep one transaction from logging its outcome."""
+    held, log = set(), Outcomes._log
+    with mock.patch.object(Outcomes, "_log", lambda _, doubt: held.add(doubt.prepared.header.id)):
+        client = start(fleet, *lines)
+        fleet.settle()
+    assert held
+    with mock.patch.object(
+        Outcomes, "_log", lambda self, each: each.prepared.header.id not in held and log(self, each)
+    ):
+        yield client
+    fleet.pass_time(200)

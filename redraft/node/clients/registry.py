@@ -18,7 +18,7 @@ from typing import Any
 
 from redraft.common.clock import Clock
 from redraft.config.settings import Settings
-from redraft.ids import NodeId
+from redraft.ids import GroupId, Index, NodeId
 from redraft.node.base.events import Event
 from redraft.node.base.timers import Timers
 from redraft.node.clients.blocked import Blocked
@@ -34,6 +34,7 @@ from redraft.resp.reply import NIL_ARRAY
 _NIL_REPLIES = (encode(NIL_ARRAY, 2), encode(NIL_ARRAY, 3))
 _NS_PER_CLIENT_ID = 100_000
 """A lower bound on the mean time between a process's new connections."""
+_AWAITS_COMMITS = Blocked("lock")
 HELD = Blocked("leader")
 """The value of `Session.blocked` after `SessionRegistry.hold`."""
 MAX_FANOUT_PER_TICK = 512
@@ -271,6 +272,19 @@ class SessionRegistry:
             session.release_messages()
         self.outgoing[session] = None
         self.woken[session] = None
+
+    @staticmethod
+    def await_commits(session: Session) -> None:
+        """Block a session until it has no `unapplied_commits`."""
+        session.blocked = _AWAITS_COMMITS
+
+    def on_commit_applied(self, session: Session, written: dict[GroupId, Index]) -> None:
+        """Record the log indexes of an operation that was acknowledged earlier."""
+        session.unapplied_commits -= 1
+        for group, index in written.items():
+            session.written[group] = max(index, session.written.get(group, 0))
+        if session.blocked is _AWAITS_COMMITS and not session.unapplied_commits:
+            self.unblock(session, NO_REPLY)
 
     def reroute(self, session: Session, commands: list[list[bytes]]) -> None:
         """End a session's wait, and have these commands admitted and routed next. None may have had an effect."""

@@ -116,6 +116,7 @@ class Session:
         "subscriptions",
         "tracking",
         "transport",
+        "unapplied_commits",
         "unread",
         "user",
         "waiting_call",
@@ -177,6 +178,8 @@ class Session:
         """READONLY: a follower may serve reads from possibly stale local data."""
         self.written: dict[GroupId, int] = {}
         """The log index of the session's last acknowledged write in each shard, if recorded."""
+        self.unapplied_commits = 0
+        """The number of its acknowledged cross-shard operations that a shard has yet to apply."""
         self.shard_index = 0
         """The index of the shard whose keys the session watches or, for a proxy session, of its target shard."""
         self.map_version = 0

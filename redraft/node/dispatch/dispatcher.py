@@ -425,6 +425,9 @@ class Dispatcher:
         if where is Destination.LEVEL_UNKNOWN:
             self._level_wait.defer(session)
             return False
+        if where is Destination.COMMITTING:
+            self._registry.await_commits(session)
+            return False
         if where is Destination.PAUSED:
             self._pause.defer(session)
             return False

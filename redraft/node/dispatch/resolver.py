@@ -10,6 +10,7 @@ row applies:
 | `LEVEL_UNKNOWN` | it needs a feature level that the cluster may turn out to have (`level_wait`) |
 | `PAUSED`   | CLIENT PAUSE or a write stall applies |
 | `LATER`    | an earlier command of the session must finish first |
+| `COMMITTING` | a session command, and the session's acknowledged cross-shard writes are not yet applied |
 | `BEHIND`   | it reports on local data (INFO), and the session's writes are not yet applied locally |
 | `HERE`     | a session or node command, or a data command that this node may serve |
 | `MOVED`    | `redirect moved` sends the client to the leader (`redirect`) |
@@ -32,7 +33,16 @@ from typing import NamedTuple
 
 from redraft.commands import errors
 from redraft.commands.command import Command, Kind
-from redraft.commands.traits import AFTER_REPLIES, ASKS_PEERS, AWAITS_LEADER, EXECUTES_QUEUE, IN_PLACE, REPORTS_DATA
+from redraft.commands.traits import (
+    AFTER_REPLIES,
+    ASKS_PEERS,
+    AWAITS_LEADER,
+    EXECUTES_QUEUE,
+    IN_PLACE,
+    REPORTS_DATA,
+    STATELESS,
+    WATCHES,
+)
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE
 from redraft.levels import PEER_QUERIES
@@ -62,6 +72,7 @@ class Destination(enum.Enum):
     LEVEL_UNKNOWN = "level unknown"
     PAUSED = "paused"
     REFUSED = "refused"
+    COMMITTING = "committing"
     BEHIND = "behind"
     HERE = "here"
     MOVED = "moved"
@@ -152,6 +163,8 @@ class Resolver:
             return LATER
         if session.segments and walk_ns(self._shard.keyspace, session, command, argv) >= CHECK_INTERVAL_NS:
             return LATER
+        if session.unapplied_commits and _waits_for_commits(command):
+            return LATER if session.segments else Resolved(Destination.COMMITTING, command)
         if may_serve or node.loading:
             return Resolved(Destination.HERE, command)
         return self._resolve_without_permit(session, command, argv)
@@ -243,6 +256,11 @@ class Resolver:
             return all(key_slot(argv[position]) in slots for position in command.key_positions(argv))
         except CommandError:
             return True  # the command will be rejected
+
+
+def _waits_for_commits(command: Command) -> bool:
+    """Whether a command could observe a transaction's progress without meeting its locks."""
+    return command.kind is Kind.SESSION and command.role is None and command.traits.isdisjoint((STATELESS, WATCHES))
 
 
 def _waits_for_replies(session: Session, command: Command, argv: list[bytes]) -> bool:

@@ -9,14 +9,15 @@ from msgspec import structs
 
 from redraft.commands.command import Command, Kind
 from redraft.error_codes import NO_LEADER, UNKNOWN_OUTCOME
-from redraft.ids import GroupId
+from redraft.ids import FIRST_SHARD_GROUP, GroupId, Index
 from redraft.keyspace.transactions import Mark, TransactionHeader
-from redraft.keyspace.waiters import DbKey
+from redraft.keyspace.waiters import DbKey, ListEnd
 from redraft.node.base.slot_map import shard_index_of
 from redraft.node.forwarding.forwarder import HOLD_MS
 from redraft.node.replica.min_replicas import TOO_FEW_REPLICAS, needs_replicas
 from redraft.node.transactions.ballot import Ballot
 from redraft.node.transactions.batching import batches_of
+from redraft.node.transactions.early_reply import may_reply_early
 from redraft.node.transactions.environment import Environment
 from redraft.node.transactions.execution import Execution
 from redraft.node.transactions.local_reads import read_locally
@@ -46,6 +47,7 @@ class Attempt:
         self._env = env
         self.id = next(env.tickets.numbers)
         self.operations = operations
+        self.weight = sum([each.weight for each in operations])
         self._others = others
         self.locks_keys = locks_keys
         self.locks = LockSet(env, self.id, operations, locks_keys=locks_keys)
@@ -58,6 +60,10 @@ class Attempt:
         self._reports: list[Waiting] = []
         self._partition: Partition
         self._done: dict[int, Done] = {}
+        self._indexes: dict[int, Index] = {}
+        """The shards whose replies have arrived, each with the log index of its latest step."""
+        self.has_replied = False
+        """Whether the operations were completed early."""
         self._refusals: dict[int, str] = {}
         self._has_expired = self._publishes = False
         self._inquired: set[int] = set()
@@ -85,7 +91,7 @@ class Attempt:
             if message.refusal:
                 self._refusals[shard] = message.refusal
         elif isinstance(message, Done):
-            self._partition.store(shard, message.replies)
+            self._store(shard, message.replies, message.index)
             self._done[shard] = message
             if not self._publishes:
                 self.locks.forget(shard)
@@ -96,6 +102,13 @@ class Attempt:
         """Count a vote on this attempt's transaction."""
         if self.ballot is not None:
             self.ballot.count(vote)
+            if vote.preview is not None:
+                self._store(shard_index_of(vote.group), vote.preview, vote.index)
+
+    def _store(self, shard: int, replies: list[bytes], index: Index) -> None:
+        if shard not in self._indexes:
+            self._partition.store(shard, replies)
+        self._indexes[shard] = index
 
     def tick(self) -> None:
         """Enforce timeouts. Called once per heartbeat interval."""
@@ -125,6 +138,12 @@ class Attempt:
                 yield from self._wait(self._is_done)
             else:
                 yield from self._decide(self.ballot)
+                while self.ballot.commits and not self._is_done():
+                    if len(self._indexes) == len(self.ballot.header.terms):
+                        return (yield from self._report_early(execution, partition))
+                    if self._publishes and self.is_stuck:  # message order is not worth holding committed keys
+                        self.locks.release(self.locks.claims.keys() & self._done.keys())
+                    yield
             return self._report(execution, partition)
         except RestartError:
             return self._replanned(self.operations)
@@ -225,8 +244,10 @@ class Attempt:
         """Postpone the work that would see an element which earlier work pushes for a blocked command. Returns whether
         that changed any plan."""
         awaited, fed = set[DbKey]().union(*[grant.awaited for grant in self.locks.grants.values()]), set[DbKey]()
-        ordered = execution_order(self.operations) if awaited else []
-        changed = [each for each in ordered if each.yield_to_waiters(awaited, fed)]
+        if not awaited:
+            return False
+        ends = set[ListEnd]().union(*[grant.popped_ends for grant in self.locks.grants.values()])
+        changed = [each for each in execution_order(self.operations) if each.yield_to_waiters(awaited, ends, fed)]
         for operation in changed:
             operation.plan(self._env.slot_map)
         return bool(changed)
@@ -264,6 +285,11 @@ class Attempt:
             if self.locks_keys:
                 header = structs.replace(header, marks=self._marks())
             self.ballot = Ballot(header, env.messenger)
+        wants_preview = (
+            mode is Mode.PREPARE
+            and not execution.publishes
+            and may_reply_early(env, self.operations, locks, sum([each.weight for each in self._others.values()]))
+        )
         for shard, claim in locks.claims.items():
             sections = execution.effects.get(shard, []) + partition.sections.get(shard, [])
             submit = Submit(
@@ -276,6 +302,7 @@ class Attempt:
                 shard in execution.used,
                 speculation.level,
                 self._publishes,
+                wants_preview,
             )
             env.messenger.send(claim.leader, submit)
 
@@ -290,7 +317,7 @@ class Attempt:
         return marks
 
     def _decide(self, ballot: Ballot) -> Iterator[None]:
-        """Collect the votes, announce the outcome, and wait for the replies. May end with the outcome unknown."""
+        """Collect the votes and announce the outcome. May end with the outcome unknown."""
         while ballot.commits is None:
             if ballot.waited_ms >= HOLD_MS:
                 return
@@ -303,18 +330,32 @@ class Attempt:
             self._env.messenger.send(claim.leader, Decide(claim.group, self.id, ballot.commits, ballot.time_ms))
         if not ballot.commits:
             raise _AbortedError
-        while not self._is_done():
-            if self._publishes and self.is_stuck:  # the order of its messages is not worth holding committed keys
-                self.locks.release(self.locks.claims.keys() & self._done.keys())
-            yield
 
     def _is_done(self) -> bool:
         return self.locks.claims.keys() <= self._done.keys()
 
+    def _written(self) -> dict[GroupId, Index]:
+        return {GroupId(FIRST_SHARD_GROUP + shard): index for shard, index in self._indexes.items() if self.ballot}
+
+    def _report_early(self, execution: Execution, partition: Partition) -> Generator[None, None, list[Operation]]:
+        """Complete the operations now, and tell their sessions when the commit is applied."""
+        self.has_replied = True
+        for operation in self.operations:
+            operation.session.unapplied_commits += 1
+        again = self._report(execution, partition)
+        try:
+            while not self._is_done():
+                yield
+        finally:
+            written = self._written()
+            for operation in self.operations:
+                self._env.node.registry.on_commit_applied(operation.session, written)
+        return again
+
     def _report(self, execution: Execution, partition: Partition) -> list[Operation]:
         """Complete the operations whose replies are known. Returns those to queue again."""
         is_committed, statistics = self.ballot is None or self.ballot.commits, self._env.statistics
-        written = {} if self.ballot is None else {done.group: done.index for done in self._done.values()}
+        written = self._written()
         if is_committed:
             statistics.batches += 1
             if self.ballot is None:
@@ -327,7 +368,7 @@ class Attempt:
                     action()
         again, postponed, replies = [], [], partition.replies()
         for operation in self.operations:
-            if is_committed and (operation.is_speculative or operation.shards <= self._done.keys()):
+            if is_committed and (operation.is_speculative or operation.shards <= self._indexes.keys()):
                 if not operation.is_read_only:
                     operation.session.written.update(written)
                 if operation.is_postponed:

@@ -15,7 +15,7 @@ from redraft.commands.traits import PICKS, PUBLISHES
 from redraft.error_codes import EARLIER_WRITE_FAILED, NO_LEADER, UNKNOWN_OUTCOME
 from redraft.errors import CommandError
 from redraft.keyspace.key_set import KeySet
-from redraft.keyspace.waiters import DbKey
+from redraft.keyspace.waiters import DbKey, ListEnd
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.clients.pause import changes_data
 from redraft.node.clients.session import Session
@@ -183,9 +183,9 @@ class Pipeline(Operation):
             return self.shards
         return self.shards.union(*[unit.discovered.likely_shards for unit in self._units if unit.discovered])
 
-    def yield_to_waiters(self, awaited: set[DbKey], fed: set[DbKey]) -> bool:
+    def yield_to_waiters(self, awaited: set[DbKey], popped_ends: set[ListEnd], fed: set[DbKey]) -> bool:
         for position, unit in enumerate(self._units):
-            if fed and unit.keys(observed_keys).uses(fed):
+            if fed and unit.keys(partial(observed_keys, popped_ends)).uses(fed):
                 self._postponed[:0], self._units = self._units[position:], self._units[:position]
                 return True
             if unit.refusal is None and not awaited.isdisjoint(unit.keys().writes):
@@ -195,6 +195,10 @@ class Pipeline(Operation):
     @property
     def is_postponed(self) -> bool:
         return bool(self._postponed)
+
+    @property
+    def may_complete_early(self) -> bool:
+        return not (self._postponed or any(step.answer for unit in self._units for step in unit.steps))
 
     def _run_unit(self, execution: Execution, unit: Unit) -> Reply:
         if not all(each.map_version == self.map_version and execution.is_watch_intact(each) for each in self.watchers):
@@ -326,12 +330,12 @@ class CommandPipeline(Pipeline):
         self._build_units()
         super().refuse_keys(shard, names, text)
 
-    def yield_to_waiters(self, awaited: set[DbKey], fed: set[DbKey]) -> bool:
+    def yield_to_waiters(self, awaited: set[DbKey], popped_ends: set[ListEnd], fed: set[DbKey]) -> bool:
         if not self.keys.uses(awaited):
             return False
         had_units = self.has_units
         self._build_units()
-        return super().yield_to_waiters(awaited, fed) or not had_units
+        return super().yield_to_waiters(awaited, popped_ends, fed) or not had_units
 
     def complete(self, replies: list[bytes]) -> None:
         if self.has_units:

@@ -84,7 +84,8 @@ class Coordinator:
                             self._polling[number] = None
                 except StopIteration as end:
                     del self._steps[number]
-                    self.pacer.on_answered(len(self.attempts.pop(number).operations) - len(end.value))
+                    if not (attempt := self.attempts.pop(number)).has_replied:
+                        self.pacer.on_answered(len(attempt.operations) - len(end.value))
                     self.queue[:0] = end.value
                     self.reconsider()
 
@@ -177,7 +178,7 @@ class Coordinator:
         for number in list(self.attempts):
             attempt = self.attempts.pop(number)
             self._steps.pop(number).close()
-            for operation in attempt.operations:
+            for operation in () if attempt.has_replied else attempt.operations:
                 operation.fail(NO_LEADER if attempt.ballot is None or operation.is_read_only else UNKNOWN_OUTCOME)
         for operation in queue:
             operation.fail(NO_LEADER)

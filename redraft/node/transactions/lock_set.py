@@ -175,7 +175,12 @@ class LockSet:
     def _on_extended(self, shard: int, grant: Granted) -> None:
         keys = self.extending.pop(shard)
         if (earlier := self.grants.get(shard)) is not None:
-            grant = structs.replace(grant, watches=earlier.watches, awaited=earlier.awaited | grant.awaited)
+            grant = structs.replace(
+                grant,
+                watches=earlier.watches,
+                awaited=earlier.awaited | grant.awaited,
+                popped_ends=earlier.popped_ends | grant.popped_ends,
+            )
         elif any(database < 0 for database, _ in grant.denied):  # the shard as a whole, or its library
             self.release([shard])
             return

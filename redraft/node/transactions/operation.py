@@ -7,7 +7,7 @@ from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 
 from redraft.commands.command import Command
 from redraft.keyspace.key_set import KeySet
-from redraft.keyspace.waiters import DbKey
+from redraft.keyspace.waiters import DbKey, ListEnd
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.clients.session import Session
 from redraft.node.transactions.execution import Execution
@@ -79,7 +79,7 @@ class Operation(ABC):
         """Its shards, and those that any of its runs has reached."""
         return self.shards
 
-    def yield_to_waiters(self, awaited: set[DbKey], fed: set[DbKey]) -> bool:
+    def yield_to_waiters(self, awaited: set[DbKey], popped_ends: set[ListEnd], fed: set[DbKey]) -> bool:
         """Leave the work that would see a key of `fed` to a later attempt, and add the `awaited` keys that the rest
         writes to `fed`. Returns whether `plan` must be called next."""
         return False
@@ -87,6 +87,11 @@ class Operation(ABC):
     @property
     def is_postponed(self) -> bool:
         """Whether work is left for a later attempt, which `complete` then makes the current work."""
+        return False
+
+    @property
+    def may_complete_early(self) -> bool:
+        """Whether `complete` may be called before the commit is applied (`early_reply`)."""
         return False
 
     def refuse_keys(self, shard: int, names: set[DbKey], text: str) -> None:

@@ -9,7 +9,7 @@ import msgspec
 from redraft.ids import Index, NodeId, Term
 from redraft.keyspace.key_set import KeySet
 from redraft.keyspace.transactions import Mark, TransactionHeader
-from redraft.keyspace.waiters import DbKey
+from redraft.keyspace.waiters import DbKey, ListEnd
 from redraft.levels import TRANSACTIONS
 from redraft.node.transport.probe_messages import Probe, Probed
 from redraft.node.transport.shard_message import LockMessage, ShardMessage
@@ -92,6 +92,7 @@ class Submit(LockMessage, frozen=True):
     """The feature level of the speculative execution. The participant may know a different one."""
     publishes: bool = False
     """Whether the lock is to last until `Release`, which follows the transaction's Pub/Sub messages."""
+    wants_preview: bool = False
 
 
 class Decide(ShardMessage, frozen=True):
@@ -141,6 +142,7 @@ class Granted(LockMessage, frozen=True):
     denied: set[DbKey] = set()
     awaited: set[DbKey] = set()
     """The locked keys from which a blocked cross-shard command is waiting to consume."""
+    popped_ends: set[ListEnd] = set()
 
 
 class Waiting(LockMessage, frozen=True):
@@ -188,6 +190,10 @@ class Vote(ShardMessage, frozen=True):
     time_ms: int = 0
     """The shard's replicated time."""
     has_committed: bool = False
+    preview: list[bytes] | None = None
+    """The replies that `Done` will have, if the clients may get them before that."""
+    index: Index = Index(0)
+    """With a preview, a log index that includes the PREPARE."""
 
 
 class Available(ShardMessage, frozen=True):

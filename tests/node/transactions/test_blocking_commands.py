@@ -265,7 +265,7 @@ def test_a_node_that_ignores_a_wake_up_is_evicted(monkeypatch):
     assert elements([second]) == [b"1"]
 
 
-def test_exec_aborts_if_removing_a_placeholder_serves_a_watched_key(monkeypatch):
+def test_watch_waits_for_the_waiter_behind_a_removed_placeholder(monkeypatch):
     fleet = sharded_fleet()
     monkeypatch.setattr(fleet[1].node.transactions.waits, "on_wake", lambda message: None)
     first, second, watcher = block(fleet, f"BLPOP {A} {B} 0"), block(fleet, f"BLPOP {A} 0"), connect(fleet)
@@ -273,7 +273,7 @@ def test_exec_aborts_if_removing_a_placeholder_serves_a_watched_key(monkeypatch)
     say(fleet, watcher, f"WATCH {A}", "MULTI", f"LPOP {A}")
     first.hang_up()
     tick(fleet, 1)
-    assert say(fleet, watcher, "EXEC") == [None]
+    assert say(fleet, watcher, "EXEC") == [b"OK", b"OK", b"QUEUED", [None]]
     assert elements([second]) == [b"1"]
 
 

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from contextlib import contextmanager
 from unittest import mock
 
 import pytest
 
 from redraft.node.transactions.participant.outcomes import Outcomes
-from support.cross_shard import LAYOUTS, A, B, C, D, key_in, sharded_fleet
+from support.cross_shard import LAYOUTS, A, B, C, D, key_in, prepared, run, sharded_fleet, start
 
 A2, B2, C2 = (key_in(shard, "other") for shard in range(3))
 
@@ -16,18 +15,6 @@ A2, B2, C2 = (key_in(shard, "other") for shard in range(3))
 @pytest.fixture(params=LAYOUTS)
 def fleet(request):
     return sharded_fleet(request.param)
-
-
-def start(fleet, *lines, node=1):
-    client = fleet[min(node, len(fleet.worlds))].connect()
-    client.send("".join(f"{line}\r\n" for line in lines).encode())
-    return client
-
-
-def run(fleet, *lines, node=1):
-    client = start(fleet, *lines, node=node)
-    fleet.settle()
-    return client.replies()
 
 
 def codes(replies):
@@ -41,21 +28,6 @@ def ledger(fleet, node, shard):
 def call(*words):
     """A script that makes one call and declares only a key in the shard of B."""
     return f"EVAL return(redis.call({','.join(f'[[{each}]]' for each in words)})) 1 {B2}"
-
-
-@contextmanager
-def prepared(fleet, *lines):
-    """Keep one transaction from logging its outcome."""
-    held, log = set(), Outcomes._log
-    with mock.patch.object(Outcomes, "_log", lambda _, doubt: held.add(doubt.prepared.header.id)):
-        client = start(fleet, *lines)
-        fleet.settle()
-    assert held
-    with mock.patch.object(
-        Outcomes, "_log", lambda self, each: each.prepared.header.id not in held and log(self, each)
-    ):
-        yield client
-    fleet.pass_time(200)
 
 
 @pytest.fixture
@@ -201,3 +173,24 @@ def test_a_ledger_forgets_finished_commits_but_not_one_that_a_partner_has_yet_to
     assert run(fleet, f"MGET {B} {C}") == [[b"1", b"1"]]
     run(fleet, f"MSET {B2} 1 {C2} 1")
     assert not ledger(fleet, 2, 1).has_committed(first)
+
+
+@pytest.mark.parametrize("other", [B2, C], ids=["one shard", "two shards"])
+@pytest.mark.parametrize(
+    ("wait", "push"),
+    [
+        (f"BLPOP {A} {B} 0", f"LPUSH {B} %d"),
+        (f"BRPOP {A} {B} 0", f"RPUSH {B} %d"),
+        (f"BRPOP {A} {B} 0", f"LPUSH {B} %d"),
+        (f"BRPOPLPUSH {B} {A} 0", f"RPUSH {B} %d"),
+        (f"BLMOVE {B} {A} LEFT RIGHT 0", f"LPUSH {B} %d"),
+        (f"BLMPOP 0 2 {A} {B} LEFT COUNT 2", f"RPUSH {B} %d"),
+        (f"BZPOPMAX {A} {B} 0", f"ZADD {B} 0 %d"),
+    ],
+)
+def test_a_later_push_does_not_change_what_a_waiter_gets(fleet, wait, push, other):
+    waiter = start(fleet, wait)
+    fleet.settle()
+    run(fleet, push % 777, f"INCR {other}", push % 888)
+    served = str(waiter.replies())
+    assert ("777" in served, "888" in served) == (True, False)

@@ -9,7 +9,7 @@ from redraft.slots import key_slot
 from sim.backup_cuts import check_cut
 from sim.events import MS
 from sim.invariants import require
-from sim.scenarios.driver import COMMITTED, COORDINATOR, GRANTED, NODES, PREPARED, RECOVERY_NS, Driver, expect
+from sim.scenarios.driver import COMMITTED, COORDINATOR, GRANTED, NODES, PREPARED, RECOVERY_NS, SHARDS, Driver, expect
 from sim.scenarios.operations import KEYED, script, transaction, undeclared, whole_shards
 from sim.transaction_round import in_multi
 
@@ -88,6 +88,18 @@ def locked_watch(driver: Driver) -> None:
     holder.result()
     driver.run(30)
     expect(watcher.replies[3:], [None], "EXEC misses a change of its watched key")
+
+
+def early_reply(driver: Driver) -> None:
+    """After a reply that precedes the COMMIT, nothing sees the old state."""
+    first, second = driver.keys(1, 2)
+    holder = driver.send(COORDINATOR, *transaction(first, second), ("READONLY",), ("GET", second))
+    with driver.holding(COMMITTED):
+        expect(holder.replies[3:], [[1, 1]], "only EXEC is answered before the COMMIT")
+        watcher = driver.send(driver.random.choice(SHARDS), ("WATCH", second), *in_multi([("GET", second)]))
+        driver.run(30)
+    expect(holder.result(), b"1", "a client misses its own write")
+    expect(watcher.result(), [b"1"], "an acknowledged write breaks a later watch")
 
 
 def locked_expiry(driver: Driver) -> None:

@@ -27,6 +27,7 @@ def late_participant(driver: Driver) -> None:
     _commit(driver, COORDINATOR, 1, 3)
     expect(driver.call(3, "MGET", *keys), [b"1", b"1"], "a transaction is partly applied")
     _commit(driver, 3, 1, 2)
+    driver.run(30)
     remembered = driver.machines[1].shard_ctx(GroupId(1)).shard.keyspace.ledger.for_partners[GroupId(2)]
     expect(len(remembered), 1, "a ledger keeps outcomes that nobody can ask for")
 

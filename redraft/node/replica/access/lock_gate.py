@@ -15,7 +15,7 @@ from redraft.commands import parse
 from redraft.commands.command import Command, Kind, Role
 from redraft.commands.lock_keys import Call, keys_of, keys_of_run, observed_keys
 from redraft.commands.table import CommandTable
-from redraft.commands.traits import EXECUTES_QUEUE, NOT_QUEUED, SCANS, SELECTS
+from redraft.commands.traits import EXECUTES_QUEUE, NOT_QUEUED, SCANS, SELECTS, WATCHES
 from redraft.errors import CommandError
 from redraft.keyspace.key_set import REQUESTS, KeySet
 from redraft.node.clients.blocked import Blocked
@@ -67,6 +67,8 @@ class LockGate:
             return len(commands)
         if not session.authenticated:
             return 1
+        if turn is None and not self._locks.has_locks and self._avoids_waiters(session, commands):
+            return len(commands)
         has_waited = first is commands[0]
         count, needed = self._count_free(session, commands[:MAX_LOOKAHEAD_CALLS], has_waited=has_waited)
         result: int | Refusal = count
@@ -84,6 +86,17 @@ class LockGate:
         if turn is not None:
             self._locks.remove(turn)
         return result
+
+    def _avoids_waiters(self, session: Session, commands: list[list[bytes]]) -> bool:
+        """A quick test for the usual calls beside idle cross-shard waiters."""
+        known, awaited, database = self._table.calls, self._locks.waiter_keys.awaited(), session.database
+        for argv in commands:
+            command = known.get((argv[0], len(argv)))
+            if command is None or command.role is None:
+                return False
+            if len(argv) > 1 and (not command.uses_first_key_only or (database, argv[1]) in awaited):
+                return False
+        return session.multi is None and not session.watch.keys
 
     def delays(self, session: Session, argv: list[bytes]) -> bool:
         """Whether a command that cannot wait in the queue would meet a lock."""
@@ -107,7 +120,7 @@ class LockGate:
             return len(steps), None
         fed, is_queued = locks.fed_keys(), bool(session.segments)
         for position, calls in enumerate(steps):
-            keys, observed = keys_of(calls), observed_keys(calls) if fed else KeySet()
+            keys, observed = keys_of(calls), observed_keys(locks.waiter_keys.popped_ends, calls) if fed else KeySet()
             if calls and EXECUTES_QUEUE in calls[0][0].traits:
                 keys.update(watched)
             elif calls and SCANS in calls[0][0].traits:  # it is not atomic, so later transactions need not wait for it
@@ -146,6 +159,10 @@ class LockGate:
                 yield []
             elif command.kind is not Kind.SESSION:
                 yield [(command, argv, database)]
+            elif queued is None and WATCHES in command.traits:  # an acknowledged write must not break a later watch
+                read = [b"EXISTS", *argv[1:]]
+                yield [(table.lookup_logged(read), read, database)]
+                return
             elif queued is not None and EXECUTES_QUEUE in command.traits:
                 calls = [(command, argv, database), *self._with_databases(queued, database)]
                 yield calls

@@ -25,7 +25,7 @@ class PreparedKeys:
 
     def blocks(self, command: Command, argvs: list[list[bytes]], database: int) -> bool:
         """Whether these reads must wait. Stale reads never do."""
-        if not self._locks.is_active or self._shard.read_clock.is_stale:
+        if not (self._locks.is_active and self._locks.may_block()) or self._shard.read_clock.is_stale:
             return False
         if self._locks.blocks(keys_of_run(command, argvs, database)):
             return True

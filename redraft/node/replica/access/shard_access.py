@@ -119,7 +119,9 @@ class ShardAccess:
 
     def may_hold_reads(self, database: int) -> bool:
         """Whether `check_reads` can find anything in a database."""
-        return self._shard.read_clock.is_any_newly_expired(database) or self.locks.is_active
+        return self._shard.read_clock.is_any_newly_expired(database) or (
+            self.locks.is_active and self.locks.may_block()
+        )
 
     def check_reads(self, run: Run) -> tuple[bool, bool]:
         """Whether reads need a newly expired key, and whether they need a key of a transaction."""

@@ -74,6 +74,8 @@ class LockTable:
         self.pending = PendingKeys(shard, table)
         self.is_active = True
         """Whether any command may have to wait. This is all that commands check otherwise."""
+        self.has_locks = True
+        """Whether there is another reason for that than cross-shard waiters, which may stay for hours."""
         self.was_used = False
         """Whether a lock on single keys has been requested here."""
         self.holders: dict[KeyLock, None] = {}
@@ -112,10 +114,10 @@ class LockTable:
     def refresh(self) -> None:
         """Follow the replicated state."""
         keyspace = self._shard.executor.keyspace
-        self.is_active = bool(
-            self.holders or self._queue or self._deferred
-            or keyspace.ledger.keyed or keyspace.ledger.prepared or keyspace.waiters.placeholders
-        )  # fmt: skip
+        self.has_locks = bool(
+            self.holders or self._queue or self._deferred or keyspace.ledger.keyed or keyspace.ledger.prepared
+        )
+        self.is_active = self.has_locks or bool(keyspace.waiters.placeholders)
 
     # Queries.
 
@@ -139,6 +141,10 @@ class LockTable:
 
     def _locks(self, but: KeyLock | None = None) -> list[KeySet]:
         return [*self._prepared.values(), *[each.keys for each in self.holders if each is not but]]
+
+    def may_block(self) -> bool:
+        """Whether `blocks` can hold for any key."""
+        return self.has_locks or bool(self.waiter_keys.reserved())
 
     def blocks(self, keys: KeySet) -> bool:
         """Whether a command would meet a lock or a reserved key. A lock on the whole shard stops its log, so reads need
@@ -219,7 +225,7 @@ class LockTable:
         """Add a request to the queue, unless it already has a place there."""
         self._queue[request] = self._served_with = None
         self.was_used = self.was_used or (isinstance(request, KeyLock) and not request.keys.is_whole)
-        self.is_active = True
+        self.is_active = self.has_locks = True
         self.needs_step.emit()
 
     def is_queued(self, turn: Turn) -> bool:
@@ -390,7 +396,7 @@ class LockTable:
     def check(self) -> None:
         """Assert the invariants."""
         self.held()
-        assert self.is_active or self.is_idle
+        assert (self.is_active and self.has_locks) or self.is_idle
         assert self._shard.is_locked or not any(each.keys.is_whole for each in self.holders)
         if self._shard.raft.leader is not None:
             assert not any(one.conflicts(other) for one, other in combinations(self._locks(), 2)), "locks conflict"

@@ -9,12 +9,13 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable
+from itertools import product
 
 from redraft.commands.blocking_calls import parse_blocking
 from redraft.commands.lock_keys import keys_of
 from redraft.commands.table import CommandTable
 from redraft.keyspace.key_set import KeySet
-from redraft.keyspace.waiters import DbKey, Waiter
+from redraft.keyspace.waiters import DbKey, ListEnd, Waiter
 from redraft.shard.shard import Shard
 
 
@@ -39,6 +40,9 @@ class WaiterKeys:
         self._targets: set[DbKey] = set()
         """The keys that a waiter may change when it is served from another."""
         self._awaited: set[DbKey] = set()
+        self._ends: dict[int, frozenset[ListEnd]] = {}
+        self.popped_ends: set[ListEnd] = set()
+        """Where a push would change what a cross-shard waiter gets, as of the last call of `awaited`."""
 
     def linked(self, keys: set[DbKey]) -> set[DbKey]:
         """These keys and all that are linked to them. May return its argument."""
@@ -90,12 +94,16 @@ class WaiterKeys:
         for token in current.keys() - self._known.keys():
             self._add(current[token])
         self._targets = set[DbKey]().union(*{*self._changed_by.values()})
+        self.popped_ends = set[ListEnd]().union(*{*self._ends.values()})
         self._awaited = self._reach(set[DbKey]().union(*{*self._consumers.values()}))
 
     def _add(self, waiter: Waiter) -> None:
         if waiter.node:
             group = frozenset(source_keys(waiter))
-            if parse_blocking(waiter.argv).consumes:
+            if (call := parse_blocking(waiter.argv)).consumes:
+                self._ends[waiter.token] = frozenset(
+                    product(group, (True, False) if call.demand > 1 else [call.pops_left])
+                )
                 self._consumers[waiter.token] = group
         else:
             group = frozenset(keys_of([(self._table.lookup_logged(waiter.argv), waiter.argv, waiter.database)]).names())
@@ -107,6 +115,7 @@ class WaiterKeys:
     def _forget(self, tokens: Iterable[int]) -> None:
         for token in tokens:
             _, group = self._known.pop(token)
+            self._ends.pop(token, None)
             self._consumers.pop(token, None)
             self._changed_by.pop(token, None)
             for key in group if len(group) > 1 else ():

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass
+from itertools import product
 
 from redraft.error_codes import NO_LEADER
 from redraft.ids import NodeId
@@ -45,6 +46,7 @@ class Branch:
     """The submitted commands."""
     entry: Batch | None = None
     """The entry that is in flight for `submit`."""
+    preview: list[bytes] | None = None
     is_aborted: bool = False
     """Whether that decision came before its PREPARE was applied."""
     arrival: int = 0
@@ -144,6 +146,8 @@ class Branches:
         branch.lock.time_ms = min(branch.lock.time_ms, time_ms)
         branch.mark = branch.mark or self._new_mark(branch)
         awaited = self._locks.waiter_keys.awaited()
+        if not granted.keys.is_whole:
+            awaited = awaited & granted.keys.writes
         grant = Granted(
             shard.group,
             request.ticket,
@@ -156,7 +160,8 @@ class Branches:
             self._node.policy.min_replicas.refuses(shard),
             branch.mark,
             granted.denied,
-            awaited if granted.keys.is_whole else awaited & granted.keys.writes,
+            awaited,
+            self._locks.waiter_keys.popped_ends.intersection(product(awaited, (True, False))),
         )
         self._messenger.send(branch.sender, grant)
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from msgspec import structs
+
 from redraft.keyspace.transactions import Prepared
 from redraft.node.shards.context import ShardContext
 from redraft.node.shards.services import NodeServices
@@ -11,6 +13,7 @@ from redraft.node.transactions.ballot import Ballot
 from redraft.node.transactions.messenger import Messenger
 from redraft.node.transactions.participant.branches import Branch, Branches
 from redraft.node.transactions.participant.entries import propose
+from redraft.node.transactions.participant.preview import maybe_preview
 from redraft.node.transactions.sections import batch_of_entry
 from redraft.node.transactions.statistics import TransactionStatistics
 from redraft.node.transport.transaction_messages import Decide, Inquire, Vote
@@ -79,6 +82,9 @@ class Outcomes:
         if branch is not None and branch.is_aborted:
             doubt.ballot.conclude(0, commits=False)
         elif branch is not None:
+            if branch.submit is not None and branch.submit.wants_preview:
+                branch.preview = maybe_preview(self._shard, branch.submit)
+                vote = structs.replace(vote, preview=branch.preview, index=self._shard.applied.index)
             self._messenger.send(branch.sender, vote)
         if doubt.ballot.commits is None:
             self._inquire(doubt)

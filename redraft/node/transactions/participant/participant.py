@@ -15,6 +15,7 @@ from redraft.node.transactions.messenger import Messenger
 from redraft.node.transactions.participant.branches import Branch, Branches
 from redraft.node.transactions.participant.entries import client_batch, commit_batch, encoded, prepare_batch, propose
 from redraft.node.transactions.participant.outcomes import Outcomes
+from redraft.node.transactions.participant.preview import check_preview
 from redraft.node.transactions.prefetch import message_keys
 from redraft.node.transactions.probes import run_probe
 from redraft.node.transactions.reply_limits import ReplyLimit
@@ -251,6 +252,8 @@ class Participant:
             self.branches.revoke([branch])
             return
         replies, applied = encode_replies(branch.batch, branch.submit.sections), self._shard.applied
+        if branch.preview is not None and self._shard.speculator.verifies_replies:
+            check_preview(branch.preview, replies)
         if branch.sender != self._node.id and sum(map(len, replies)) > MAX_ANSWER_BYTES:
             ReplyLimit(self._node.table, self._reply_limit_bytes).fit_encoded(branch.submit.sections, replies)
         if branch.submit.publishes:

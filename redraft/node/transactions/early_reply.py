@@ -1,0 +1,32 @@
+"""Decides which batches are answered at their last vote, two round trips before their COMMIT entries are applied.
+
+Their keys stay locked until then, so no data command can tell. A session command, such as WAIT or INFO, takes no lock
+and waits for its session's transactions instead (`Session.unapplied_commits`).
+"""
+
+from __future__ import annotations
+
+from redraft.node.transactions.environment import Environment
+from redraft.node.transactions.lock_set import LockSet
+from redraft.node.transactions.operation import Operation
+
+MAX_PREVIEW_WEIGHT = 64
+"""Direct commands must execute twice for it, which pays only while a node has this few of them in progress."""
+
+
+def may_reply_early(env: Environment, operations: list[Operation], locks: LockSet, running_weight: int) -> bool:
+    """Whether to ask the participants for previews. `running_weight` is that of all the node's attempts."""
+    node = env.node
+    if locks.keys.is_whole or (running_weight > MAX_PREVIEW_WEIGHT and any(each.commands for each in operations)):
+        return False
+    records = [node.config.metadata.shards.get(claim.group) for claim in locks.claims.values()]
+    if all(each is None or len(each.replicas) < 2 for each in records):
+        return False  # a commit takes no round trip
+    if any(node.shards[shard].shard.executor.key_recorder is not None for shard in locks.claims):
+        return False
+    return all(
+        each.may_complete_early
+        and each.session.tracking is None
+        and not (each.session.is_internal or each.session.accepts_stale(node.settings))
+        for each in operations
+    )

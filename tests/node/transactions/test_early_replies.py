@@ -1,0 +1,81 @@
+"""A transaction is answered at its last vote, and no client can tell that it is not applied yet."""
+
+from __future__ import annotations
+
+import pytest
+
+from support.cross_shard import A, B, prepared, run, sharded_fleet, start
+
+MSET = f"MSET {A} 1 {B} 1"
+SCRIPT = f"return(redis.call([[INCR]],KEYS[1])+redis.call([[INCR]],KEYS[2])) 2 {A} {B}"
+
+
+@pytest.fixture
+def fleet():
+    return sharded_fleet()
+
+
+@pytest.mark.parametrize(
+    ("lines", "reply"),
+    [
+        ([MSET], b"OK"),
+        ([f"INCR {A}", f"INCR {B}", f"GET {B}"], b"1"),
+        (["MULTI", f"INCR {A}", f"INCRBY {B} 3", f"DECRBY {B} 2", "EXEC"], [1, 3, 1]),
+        ([f"EVAL {SCRIPT}"], 2),
+    ],
+)
+def test_the_reply_does_not_wait_for_the_commit_entries(fleet, lines, reply):
+    run(fleet, f"SCRIPT LOAD {SCRIPT.split()[0]}")
+    with prepared(fleet, *lines) as client:
+        assert client.replies()[-1] == reply
+    assert run(fleet, f"MGET {A} {B}") == [[b"1", b"1"]]
+    assert client.replies() == []
+
+
+def test_a_random_write_takes_what_it_has_announced(fleet):
+    run(fleet, f"SADD {B} {' '.join(map(str, range(100)))}")
+    with prepared(fleet, f"INCR {A}", f"SPOP {B} 50") as client:
+        taken = client.replies()[1]
+    assert sorted(map(int, [*taken, *run(fleet, f"SMEMBERS {B}")[0]])) == [*range(100)]
+
+
+@pytest.mark.parametrize(
+    "lines",
+    [
+        ["READONLY", MSET],
+        ["CLIENT TRACKING ON", MSET],
+        [f"EVAL {SCRIPT}"],
+        ["SCRIPT LOAD return"],
+        ["MULTI", MSET, "INFO keyspace", "EXEC"],
+        ["MULTI", MSET, f"LPOP {B}", "EXEC"],
+    ],
+)
+def test_a_change_that_no_lock_hides_is_applied_before_the_reply(fleet, lines):
+    with prepared(fleet, *lines) as client:
+        assert (count := len(client.replies())) < len(lines)
+    assert count + len(client.replies()) == len(lines)
+
+
+@pytest.mark.parametrize("line", ["WAIT 2 0", "INFO keyspace", "READONLY", "PUBLISH channel done", "SCAN 0"])
+def test_later_commands_without_keys_wait_for_the_commit(fleet, line):
+    with prepared(fleet, MSET, line) as client:
+        assert client.replies() == [b"OK"]
+    assert len(client.replies()) == 1
+
+
+@pytest.mark.parametrize("node", [1, 2])
+@pytest.mark.parametrize("keys", [B, f"{A} {B}"])
+def test_an_acknowledged_write_breaks_no_later_watch(fleet, node, keys):
+    with prepared(fleet, MSET):
+        other = start(fleet, f"WATCH {keys}", "MULTI", f"INCR {B}", "EXEC", node=node)
+        fleet.settle()
+    assert other.replies()[-1] == [2]
+
+
+@pytest.mark.parametrize("victim", [1, 2])
+def test_an_acknowledged_transaction_survives_a_failure_before_its_commit(fleet, victim):
+    with prepared(fleet, MSET) as client:
+        assert client.replies() == [b"OK"]
+        fleet.kill(victim)
+    fleet.pass_time(3000)
+    assert run(fleet, f"MGET {A} {B}", node=3) == [[b"1", b"1"]]
