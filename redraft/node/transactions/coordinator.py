@@ -67,7 +67,9 @@ class Coordinator:
     def reconsider(self) -> None:
         """Have `start` look at the whole queue again."""
         self._examined = 0
-        self.pacer.running = sum([len(each.operations) for each in self.attempts.values() if not each.is_stuck])
+        running = [each for each in self.attempts.values() if not each.is_stuck]
+        self.pacer.running = sum([len(each.operations) for each in running])
+        self.pacer.running_weight = sum([each.weight for each in running])
 
     def advance(self) -> None:
         """Continue the attempts for which something has happened."""
@@ -117,6 +119,7 @@ class Coordinator:
             self.attempts[attempt.id], self._steps[attempt.id] = attempt, attempt.steps()
             self._runnable[attempt.id] = None
             self.pacer.running += len(batch)
+            self.pacer.running_weight += attempt.weight
             self._taken.update(attempt.locks.keys)
 
     def _take_ready(self, operations: list[Operation]) -> list[Operation]:

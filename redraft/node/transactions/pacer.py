@@ -11,7 +11,9 @@ from redraft.node.base.timers import Timer, Timers
 
 FEW_OPERATIONS = 4
 """No operation waits because of this many others."""
-MAX_DELAY_NS = 25_000_000
+MIN_DELAY_NS, MAX_DELAY_NS = 25_000_000, 100_000_000
+DELAY_PER_WEIGHT_NS = 200_000
+"""Between these limits, the wait is about as long as the running operations keep the nodes' CPUs busy."""
 
 
 class Pacer:
@@ -20,8 +22,8 @@ class Pacer:
     def __init__(self, timers: Timers, clock: Clock) -> None:
         self._timers = timers
         self._clock = clock
-        self.running = 0
-        """The number of operations in attempts that are expected to end soon."""
+        self.running = self.running_weight = 0
+        """The number and weight of the operations in attempts that are expected to end soon."""
         self._expected = 0
         """The length that the queue will have if the clients just answered send more."""
         self._answered = 0
@@ -47,7 +49,8 @@ class Pacer:
             return False
         if self.running <= max(FEW_OPERATIONS, queued) or self._is_due:
             return True
-        self._timer = self._timer or self._timers.at(self._clock.monotonic_ns() + MAX_DELAY_NS, self._on_timeout)
+        delay_ns = min(max(MIN_DELAY_NS, DELAY_PER_WEIGHT_NS * self.running_weight), MAX_DELAY_NS)
+        self._timer = self._timer or self._timers.at(self._clock.monotonic_ns() + delay_ns, self._on_timeout)
         return False
 
     def _on_timeout(self) -> None:
