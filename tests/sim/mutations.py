@@ -215,7 +215,7 @@ MUTATIONS = (
     ), only="expire", profiles="light wall-time"),
     Mutation("time-goes-back", "entry timestamps may decrease", (
         ("shard/shard.py", "header = header._replace(time_ms=time_ms)", "pass"),
-    ), profiles="light wall-time", only="transfer wall_jump"),
+    ), scenario="locked-expiry"),
     Mutation("stamps-its-own-wall-clock", "a leader timestamps entries with its own wall clock", (
         ("node/shards/ready_loop.py", "shard.propose(self._clocks.now_ms(), everything=everything)",
          "shard.propose(self._node.clock.now_ms(), everything=everything)"),
@@ -248,7 +248,8 @@ MUTATIONS = (
     ), only="setting kill", profiles="light short-logs frequent-faults"),
     Mutation("encodings-not-kept", "a record omits that its collection uses the larger encoding", (
         ("values/codec.py", "tag = value.tag | HAS_GROWN if", "tag = value.tag if"),
-    )),
+        ("values/packed.py", "tag if value.compact else tag | HAS_GROWN", "tag"),
+    ), only="history"),
     Mutation("local-randomness", "each replica uses its own random seed", (
         ("shard/executor.py", "self.write_context.begin(header.time_ms, header.seed,",
          "self.write_context.begin(header.time_ms, self._monotonic_ns(),"),

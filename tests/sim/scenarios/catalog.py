@@ -36,7 +36,7 @@ SCENARIOS = {
         Scenario(isolation.pipeline_order, (0,)),
         Scenario(isolation.pending_writes, (0,)),
         Scenario(isolation.locked_watch),
-        Scenario(isolation.early_reply),
+        Scenario(isolation.early_reply, (0,)),
         Scenario(isolation.locked_expiry),
         Scenario(isolation.volatile_read),
         Scenario(isolation.locked_eviction),
