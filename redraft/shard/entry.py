@@ -102,6 +102,12 @@ def with_time(data: bytes, time_ms: int) -> bytes:
     return data if own_ms >= time_ms else _HEADER.pack(version, time_ms, seed, count) + data[HEADER_BYTES:]
 
 
+def with_command(data: bytes, fragment: bytes) -> bytes:
+    """An entry's data with one more packed command at its end."""
+    version, time_ms, seed, count = _HEADER.unpack_from(data)
+    return _HEADER.pack(version, time_ms, seed, count + 1) + data[HEADER_BYTES:] + fragment
+
+
 def header(data: bytes) -> EntryHeader:
     """The header of an entry's data. Raises CorruptDataError."""
     if len(data) < HEADER_BYTES:

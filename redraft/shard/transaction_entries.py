@@ -46,6 +46,13 @@ def is_abort(data: bytes) -> bool:
     return data.startswith(_ABORT, entry.HEADER_BYTES)
 
 
+def maybe_commit_header(data: bytes) -> TransactionHeader | None:
+    """The transaction that an entry commits, if that has marks."""
+    if not data.startswith(TIMED_COMMIT, entry.HEADER_BYTES):
+        return None
+    return decode_header(next(entry.commands(data)).argv[-1])
+
+
 def execution_header(data: bytes, header: entry.EntryHeader) -> entry.EntryHeader:
     """An entry's header with the time at which its commands execute, which for a commit may precede the log's."""
     if not data.startswith(TIMED_COMMIT, entry.HEADER_BYTES):

@@ -3,7 +3,8 @@
 The commit protocol's own recovery needs every participant, and logs without holes. Here the outcome is derived from
 whatever survives. A transaction follows any outcome that a shard has logged, and otherwise commits if all have prepared
 it. An ABORT outweighs the PREPAREs, because a survivor's log may end in entries that Raft never committed. The caller
-logs the outcome, so no key starts locked.
+logs the outcome, so no key starts locked. A lost PREPARE is rebuilt from its COMMIT, since the expiry cycles between
+them spare only prepared keys.
 
 A transaction that one shard has committed and another has lost entirely cannot be completed. Undoing it would discard
 all later acknowledged writes too, so it is kept and reported.
@@ -11,6 +12,7 @@ all later acknowledged writes too, so it is kept and reported.
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple
@@ -19,12 +21,14 @@ from redraft.commands.all import TABLE
 from redraft.commands.lock_keys import keys_of
 from redraft.common.plural import counted
 from redraft.ids import GroupId, Index
+from redraft.keyspace.key_set import KeySet, encode_keys
 from redraft.keyspace.transactions import EMPTY_LEDGER, Ledger, Prepared, missing_commits
+from redraft.levels import TRANSACTIONS
 from redraft.raft.messages import Entry, EntryKind
 from redraft.shard.cold_keys import command_of
-from redraft.shard.entry import commands, with_time
+from redraft.shard.entry import commands, encode, pack, with_command, with_time
 from redraft.shard.entry import header as entry_header
-from redraft.shard.transaction_entries import abort_entry, is_abort, ledger_after
+from redraft.shard.transaction_entries import abort_entry, is_abort, ledger_after, maybe_commit_header, prepare_call
 
 
 class ShardHistory(NamedTuple):
@@ -56,11 +60,18 @@ class _Doubt(NamedTuple):
     """The lost entry that its outcome replaces; None if that follows the log."""
 
 
+class _LostPrepare(NamedTuple):
+    group: GroupId
+    hole: Index
+    call: list[bytes]
+
+
 def resolve(shards: Mapping[GroupId, ShardHistory]) -> Resolution:
     """Decide the transactions in doubt, and report those that stay incomplete. Raises StorageError."""
     doubts: list[_Doubt] = []
     aborted: set[int] = set()
-    ledgers = {group: _replay(group, history, doubts, aborted) for group, history in shards.items()}
+    lost: list[_LostPrepare] = []
+    ledgers = {group: _replay(group, history, doubts, aborted, lost) for group, history in shards.items()}
     commit_times = _commit_times(shards, doubts, aborted) if doubts else {}
     resolution = Resolution()
     for group, prepared, hole in doubts:
@@ -76,29 +87,38 @@ def resolve(shards: Mapping[GroupId, ShardHistory]) -> Resolution:
             ledgers[group] = ledgers[group].with_commit(header)
         outcome = "committed" if commits else "aborted"
         resolution.report.append(f"shard {group}: cross-shard transaction {header.id} was in doubt, and is {outcome}")
+    for group, index, call in lost:  # a hole may take several, and an outcome too
+        data = resolution.replaced.get((group, index)) or encode(0, 0, [], level=TRANSACTIONS)
+        resolution.replaced[group, index] = with_command(data, pack((*call,)))
     for group, other, count in missing_commits(ledgers):
         commits_text = counted(count, "cross-shard commit")
         resolution.report.append(f"warning: shard {group} lacks its part of {commits_text} that shard {other} has")
     return resolution
 
 
-def _replay(group: GroupId, history: ShardHistory, doubts: list[_Doubt], aborted: set[int]) -> Ledger:
+def _replay(
+    group: GroupId, history: ShardHistory, doubts: list[_Doubt], aborted: set[int], lost: list[_LostPrepare]
+) -> Ledger:
     """Return the ledger at the end of a log, and add each PREPARE that its outcome does not follow to `doubts`.
 
     A lost outcome takes the first free hole after its PREPARE. Those whose keys are used again first choose first, so
-    each precedes the entries that conflict with it.
+    each precedes the entries that conflict with it. A lost PREPARE is added to `lost`.
     """
     ledger = history.ledger
     holes: dict[int, list[Index]] = {}  # by transaction, the lost entries since its PREPARE
     released: dict[int, Prepared] = {}  # those whose keys were used after a hole
+    all_holes: list[Index] = []
     for entry in history.entries:
         if not entry.term:
+            all_holes.append(entry.index)
             for prepared in ledger.all_prepared():
                 holes.setdefault(prepared.header.id, []).append(entry.index)
         elif entry.kind is EntryKind.NORMAL and entry.data:
             for prepared in ledger.all_prepared():
                 if prepared.header.id in holes and _may_conflict(entry.data, prepared):
                     released[prepared.header.id], ledger = prepared, ledger.without(prepared.header.id)
+            if all_holes and (found := _maybe_lost_prepare(group, entry, all_holes, {*ledger.keyed, *released})):
+                lost.append(found)
             aborted.update(_aborted_by(entry.data, ledger))
             ledger = ledger_after(ledger, entry.data)
             for transaction_id in [*released]:
@@ -111,11 +131,26 @@ def _replay(group: GroupId, history: ShardHistory, doubts: list[_Doubt], aborted
     return ledger
 
 
+def _maybe_lost_prepare(group: GroupId, entry: Entry, holes: list[Index], prepared: set[int]) -> _LostPrepare | None:
+    """The PREPARE that a COMMIT lacks, in the first hole after its lock was granted."""
+    header = maybe_commit_header(entry.data)
+    if header is None or len(header.terms) < 2 or header.id in prepared:
+        return None
+    since = holes[bisect_right(holes, header.marks[header.shard].index) :]
+    if not since or since[0] + len(since) == entry.index:  # no surviving entry depends on the lock
+        return None
+    return _LostPrepare(group, since[0], prepare_call(header, entry.data, encode_keys(_keys_of_entry(entry.data))))
+
+
+def _keys_of_entry(data: bytes) -> KeySet:
+    return keys_of([(found, argv, number) for number, argv in commands(data) if (found := command_of(TABLE, argv))])
+
+
 def _may_conflict(data: bytes, prepared: Prepared) -> bool:
     """Whether an entry appears to need a transaction's lock."""
     if not prepared.keys:
         return True  # even an ABORT, which may name no transaction
-    keys = keys_of([(found, argv, number) for number, argv in commands(data) if (found := command_of(TABLE, argv))])
+    keys = _keys_of_entry(data)
     for other in ledger_after(EMPTY_LEDGER, data).all_prepared():
         keys.update(other.locked_keys())
     return keys.conflicts(prepared.locked_keys())

@@ -39,15 +39,18 @@ def data_of(group, word):
 
 def keyed_data_of(group, word):
     """pn, cn and an are steps with key locks, on a key named by the last digit of n. wn writes that key, r is an expiry
-    cycle, and x one that ignores locks. @ gives a later timestamp."""
+    cycle, and x one that ignores locks. vn gives the key a deadline, which transactions from 100 remove. @ gives a
+    later timestamp."""
     word, _, time_ms = word.partition("@")
     header = TransactionHeader(int(word[1:] or 0), 3, {1: 50, 2: 50}, 1, {1: Mark(), 2: Mark()}, group)
     key = b"{%b}%d" % (KEYS[group], header.id % 10)
-    commit = encode(1, 0, [pack((*commit_call(header),)), pack((b"APPEND", key, b"%d" % header.id))])
+    write = (b"APPEND", key, b"%d" % header.id) if header.id < 100 else (b"PERSIST", key)
+    commit = encode(1, 0, [pack((*commit_call(header),)), pack(write)])
     calls = {
         "p": prepare_call(header, commit, encode_keys(KeySet(writes={(0, key)}))),
         "w": [b"APPEND", key, b"w"],
-        "r": b"REDRAFT REAP-UNLOCKED 9 1".split(),
+        "v": [b"SET", key, b"v", b"PXAT", b"5"],
+        "r": b"REDRAFT REAP-UNLOCKED 9 9".split(),
         "x": b"REDRAFT REAP 9".split(),
     }
     data = {"c": commit, "a": abort_entry(header)}.get(word[0]) or encode(1, 0, [pack((*calls[word[0]],))])
@@ -169,6 +172,13 @@ def test_repair_restores_a_lost_commit_in_its_place(tmp_path):
     status, text = redraft("repair", path, "--yes")
     assert (status, "transaction 2 was in doubt, and is aborted" in text) == (0, True), text
     assert values_after_a_write(path) == [b"1w.", b"1."]
+
+
+@pytest.mark.parametrize("steps", ["? p102 r@9", "? r@2 ? r@9", "p3 ? ? ? r@9 w3"])
+def test_repair_keeps_expiry_from_the_keys_of_a_lost_prepare(tmp_path, steps):
+    path = stopped_node(tmp_path / "n1", 1, (1,), f"v1 v2 {steps} c102 c101", "p3 p101 p102 c101 c102")
+    assert redraft("repair", path, "--yes")[0] == 0
+    assert values_after_a_write(path, ["{b}1", "{b}2", "{b}3"]) == [b"v.", b"v.", b"3w." if "p3" in steps else b"."]
 
 
 @pytest.mark.parametrize("tool", ["recover", "merge", "repair"])
