@@ -35,6 +35,8 @@ class MemoryLimits:
         self.measure_free: Callable[[int], int] = lambda capacity_bytes: capacity_bytes
         """Returns how much of the capacity the process really has left; the server sets it."""
         self.replies = ReplyBudget(self.reply_limit_bytes, _pending_reply_bytes, self._held_bytes)
+        self.committing: dict[object, int] = {}
+        """The bytes reserved for the growth of submitted cross-shard transactions, by owner."""
         self._shards: dict[GroupId, Shard] = {}
         self._used: dict[GroupId, tuple[AppliedPoint, int]] = {}
 
@@ -68,12 +70,14 @@ class MemoryLimits:
     def pending_bytes(self) -> int:
         """The estimated growth from writes that were admitted and are not applied yet."""
         shards = self._shards.values()
-        return sum([batch.reserved_bytes + batch.expected_bytes for shard in shards for batch in shard.unapplied()])
+        sizes = [batch.reserved_bytes + batch.expected_bytes for shard in shards for batch in shard.unapplied()]
+        return sum(sizes) + sum(self.committing.values())
 
     def reserved_bytes(self, *, without: Shard) -> int:
-        """The part of `pending_bytes` in other shards that can no longer be refused."""
+        """The part of `pending_bytes` in other shards and in transactions that can no longer be refused."""
         shards = [shard for shard in self._shards.values() if shard is not without]
-        return sum([batch.reserved_bytes for shard in shards for batch in shard.unapplied()])
+        sizes = [batch.reserved_bytes for shard in shards for batch in shard.unapplied()]
+        return sum(sizes) + sum(self.committing.values())
 
     def write_limit_bytes(self) -> int:
         """How much all unapplied writes together may allocate. Unless `maxmemory` stops the keys from growing to the

@@ -17,7 +17,7 @@ from redraft.node.forwarding.forwarder import HOLD_MS
 from redraft.node.replica.min_replicas import TOO_FEW_REPLICAS, needs_replicas
 from redraft.node.transactions.ballot import Ballot
 from redraft.node.transactions.batching import batches_of
-from redraft.node.transactions.early_reply import may_reply_early
+from redraft.node.transactions.early_reply import may_reply_early, report_when_applied
 from redraft.node.transactions.environment import Environment
 from redraft.node.transactions.execution import Execution
 from redraft.node.transactions.local_reads import read_locally
@@ -347,9 +347,8 @@ class Attempt:
             while not self._is_done():
                 yield
         finally:
-            written = self._written()
-            for operation in self.operations:
-                self._env.node.registry.on_commit_applied(operation.session, written)
+            sessions, lost = [each.session for each in self.operations], self._indexes.keys() - self._done.keys()
+            report_when_applied(self._env, self.id, sessions, self._written(), lost)
         return again
 
     def _report(self, execution: Execution, partition: Partition) -> list[Operation]:

@@ -7,6 +7,7 @@ from itertools import groupby, islice, repeat
 from operator import itemgetter
 
 from redraft.commands.command import Kind, Reply
+from redraft.commands.lock_keys import Call
 from redraft.commands.table import CommandTable
 from redraft.ids import NO_NODE, NodeId
 from redraft.node.clients.no_touch import NoTouchOwner
@@ -20,6 +21,16 @@ MULTI, EXEC = [b"MULTI"], [b"EXEC"]
 LONG_RUN = 12
 """Runs of this mean length execute faster than mixed calls."""
 _NAME = itemgetter(0)
+
+
+def calls_of(table: CommandTable, sections: list[Section]) -> list[Call]:
+    """The calls of the sections, without MULTI and EXEC."""
+    return [
+        (table.lookup_logged(argv), argv, each.database)
+        for each in sections
+        for argv in each.commands
+        if argv not in (MULTI, EXEC)
+    ]
 
 
 def build_batch(table: CommandTable, sections: list[Section], coordinator: NodeId = NO_NODE) -> Batch:

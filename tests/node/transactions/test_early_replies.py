@@ -79,3 +79,25 @@ def test_an_acknowledged_transaction_survives_a_failure_before_its_commit(fleet,
         fleet.kill(victim)
     fleet.pass_time(3000)
     assert run(fleet, f"MGET {A} {B}", node=3) == [[b"1", b"1"]]
+
+
+def test_a_client_reads_its_own_write_from_a_replica_after_the_leader_failed(fleet):
+    with prepared(fleet, MSET, "READONLY", f"GET {B}") as client:
+        fleet.kill(2)
+        fleet.pass_time(3000)
+    assert client.replies() == [b"OK", b"OK", b"1"]
+
+
+def test_a_session_does_not_wait_forever_for_a_commit(fleet):
+    with prepared(fleet, MSET, "CLIENT GETNAME") as client:
+        fleet.cut(1)
+        fleet.pass_time(8000)
+        assert client.replies() == [b"OK", None]
+
+
+@pytest.mark.parametrize("write", [f"SET {B} {'x' * 60_000}", f"SETRANGE {B} 60000 x"], ids=["SET", "SETRANGE"])
+def test_a_write_that_may_reach_maxmemory_is_applied_before_the_reply(write):
+    fleet = sharded_fleet(maxmemory=50_000)
+    with prepared(fleet, f"INCR {A}", write) as client:
+        assert client.replies() == []
+    assert len(client.replies()) == 2

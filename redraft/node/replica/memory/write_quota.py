@@ -19,9 +19,11 @@ from collections.abc import Iterable
 from redraft.commands import errors
 from redraft.commands.command import Basis, Command
 from redraft.commands.context import Context
+from redraft.commands.lock_keys import keys_of
 from redraft.config.settings import Settings
 from redraft.errors import CommandError
 from redraft.keyspace.keyspace import Keyspace
+from redraft.keyspace.waiters import DbKey
 from redraft.node.clients.memory_limits import MemoryLimits
 from redraft.node.replica.memory.memory_quota import MAX_GROWTH, MemoryQuota
 from redraft.shard.shard import Shard
@@ -97,11 +99,40 @@ class WriteQuota:
         if self.admit([(command, argv, database)], may_wait=True) is Verdict.LOG:
             return None
         size = self._estimate(command, argv, database)
-        reserved = sum([batch.reserved_bytes for batch in self._shard.unapplied()])
-        if size > UNCHECKED_BYTES and (refusal := self.refusal(size, reserved + size)) is not None:
+        if (refusal := self._refusal_beside_unapplied(size)) is not None:
             return CommandError(refusal)
         self._shard.batch.reserved_bytes += size
         return None
+
+    def admit_commit(self, owner: object, calls: Iterable[Call]) -> str | None:
+        """Reserve memory for a shard's part of a transaction until `release_commit`, or return its refusal. Its
+        speculative run has shown that it fits alone, but may not have known of other unapplied writes."""
+        sizes: dict[frozenset[DbKey], int] = {}  # all estimates start from the applied state, so repeats do not add up
+        for call in calls:
+            if (growth := call[0].growth) is not None and growth.basis is not Basis.RELOCATION:
+                keys = frozenset(keys_of([call]).writes)
+                sizes[keys] = max(sizes.get(keys, 0), self._estimate(*call))
+        if size := sum(sizes.values()):
+            if (refusal := self._refusal_beside_unapplied(size)) is not None and self._limits.pending_bytes():
+                return refusal
+            self._limits.committing[owner] = size
+        return None
+
+    def release_commit(self, owner: object) -> None:
+        """End a reservation of `admit_commit`, if there is one."""
+        self._limits.committing.pop(owner, None)
+
+    def may_fill_at_commit(self) -> bool:
+        """Whether the prepared transactions may reach `maxmemory`. Their clients' next writes must then see that."""
+        if not self._settings.maxmemory:
+            return False
+        logged = sum([len(each.entry) for each in self._shard.keyspace.ledger.keyed.values()])
+        return logged + sum(self._limits.committing.values()) // MAX_GROWTH >= self._memory_quota.remaining_bytes
+
+    def _refusal_beside_unapplied(self, size: int) -> str | None:
+        if size <= UNCHECKED_BYTES:
+            return None
+        return self.refusal(size, size + sum([batch.reserved_bytes for batch in self._shard.unapplied()]))
 
     def _estimate(self, command: Command, argv: list[bytes], database: int) -> int:
         assert command.growth is not None

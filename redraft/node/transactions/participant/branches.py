@@ -194,6 +194,7 @@ class Branches:
     def remove(self, branch: Branch) -> None:
         """Forget a branch, and release its lock."""
         del self.by_ticket[branch.sender, branch.request.ticket]
+        self._shard_ctx.quota.release_commit(branch)
         self._locks.remove(branch.lock)
         if branch.queued is not None:
             del self.waiting[branch.queued]

@@ -82,7 +82,11 @@ class Outcomes:
         if branch is not None and branch.is_aborted:
             doubt.ballot.conclude(0, commits=False)
         elif branch is not None:
-            if branch.submit is not None and branch.submit.wants_preview:
+            if (
+                branch.submit is not None
+                and branch.submit.wants_preview
+                and not self._shard_ctx.quota.may_fill_at_commit()
+            ):
                 branch.preview = maybe_preview(self._shard, branch.submit)
                 vote = structs.replace(vote, preview=branch.preview, index=self._shard.applied.index)
             self._messenger.send(branch.sender, vote)

@@ -19,7 +19,7 @@ from redraft.node.transactions.participant.preview import check_preview
 from redraft.node.transactions.prefetch import message_keys
 from redraft.node.transactions.probes import run_probe
 from redraft.node.transactions.reply_limits import ReplyLimit
-from redraft.node.transactions.sections import encode_replies
+from redraft.node.transactions.sections import calls_of, encode_replies
 from redraft.node.transactions.statistics import TransactionStatistics
 from redraft.node.transport.probe_messages import Probe
 from redraft.node.transport.transaction_messages import (
@@ -205,12 +205,14 @@ class Participant:
             branch.batch = client_batch(self._node, submit.sections, branch.sender)
             return
         branch.entry = branch.batch = commit_batch(self._node, submit, branch.sender)
-        size = len(branch.batch.data)
+        size, quota, table = len(branch.batch.data), self._shard_ctx.quota, self._node.table
         if submit.mode is Mode.PREPARE:
             branch.entry = prepare_batch(self._node, submit, branch.batch, branch.lock.keys)
             size += len(branch.entry.data)
         if not self._shard.admit_entry(size):
             self.branches.revoke([branch], NO_DISK)
+        elif submit.was_speculated and (refusal := quota.admit_commit(branch, calls_of(table, submit.sections))):
+            self.branches.revoke([branch], refusal)
         elif not propose(self._shard_ctx, branch.entry):
             self.branches.revoke([branch])
 
@@ -257,6 +259,7 @@ class Participant:
         if branch.sender != self._node.id and sum(map(len, replies)) > MAX_ANSWER_BYTES:
             ReplyLimit(self._node.table, self._reply_limit_bytes).fit_encoded(branch.submit.sections, replies)
         if branch.submit.publishes:
+            self._shard_ctx.quota.release_commit(branch)
             branch.submit, branch.submitted_ms, messages = None, 0, self._node.clients.channels.order.recent()
         else:
             messages = []

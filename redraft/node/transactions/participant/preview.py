@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from redraft.commands.command import Command, Kind
-from redraft.node.transactions.sections import EXEC, MULTI, build_batch, encode_replies
+from redraft.node.transactions.sections import build_batch, calls_of, encode_replies
 from redraft.node.transactions.splitting import ERRORS
 from redraft.node.transport.transaction_messages import Submit
 from redraft.shard.shard import Shard
@@ -18,10 +18,8 @@ def maybe_preview(shard: Shard, submit: Submit) -> list[bytes] | None:
     depend on the machine's state, so it is left to the commit too.
     """
     speculator = shard.speculator
-    calls = [argv for each in submit.sections for argv in each.commands if argv not in (MULTI, EXEC)]
-    if shard.executor.key_recorder is not None or not all(
-        _qualifies(speculator.table.lookup_logged(each)) for each in calls
-    ):
+    calls = calls_of(speculator.table, submit.sections)
+    if shard.executor.key_recorder is not None or not all(_qualifies(command) for command, _, _ in calls):
         return None
     if not any(each.protocol for each in submit.sections):
         return []
