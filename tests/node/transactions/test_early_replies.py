@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from redraft.node.transactions.participant.outcomes import Outcomes
 from support.cross_shard import A, B, prepared, run, sharded_fleet, start
 
 MSET = f"MSET {A} 1 {B} 1"
@@ -101,3 +102,12 @@ def test_a_write_that_may_reach_maxmemory_is_applied_before_the_reply(write):
     with prepared(fleet, f"INCR {A}", write) as client:
         assert client.replies() == []
     assert len(client.replies()) == 2
+
+
+def test_scan_does_not_skip_an_acknowledged_key_that_stays_in_doubt(fleet, monkeypatch):
+    monkeypatch.setattr(Outcomes, "on_decision", lambda *_: None)
+    monkeypatch.setattr(Outcomes, "on_vote", lambda *_: False)
+    assert run(fleet, MSET) == [b"OK"]
+    client = start(fleet, "SCAN 0 COUNT 1000")
+    fleet.pass_time(7000)
+    assert str(client.replies()[0]).startswith("CLUSTERDOWN")
