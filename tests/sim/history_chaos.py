@@ -1,4 +1,4 @@
-"""Checks that replica-local history affects neither FLUSHDB, encodings nor the order in which SWAPDB serves waiters.
+"""Checks that replica-local history affects neither FLUSHDB nor the order in which SWAPDB serves waiters.
 
 In one scenario, a replica restarted from an image does not know of an earlier waiter on a key that another client still
 waits for. In the other, a database is empty but one replica has an unflushed deletion in it.
@@ -84,7 +84,6 @@ class HistoryChaos:
         at(0, b"SELECT " + THERE, b"BLPOP second 0.3")
         at(50, b"SELECT " + THERE, b"BRPOPLPUSH first served 5")
         at(100, b"SELECT " + THERE, b"BRPOPLPUSH second served 5")
-        at(100, b"SELECT " + THERE, b"SADD shrunk 1 " + b"x" * 100, b"SREM shrunk " + b"x" * 100)
         cluster.events.after(600 * MS, flush)
         cluster.events.after(1500 * MS, restart)
         lists = (b"FLUSHDB", b"RPUSH first 1", b"RPUSH second 2")

@@ -249,7 +249,7 @@ MUTATIONS = (
     Mutation("encodings-not-kept", "a record omits that its collection uses the larger encoding", (
         ("values/codec.py", "tag = value.tag | HAS_GROWN if", "tag = value.tag if"),
         ("values/packed.py", "tag if value.compact else tag | HAS_GROWN", "tag"),
-    ), only="history"),
+    ), scenario="stored-encoding"),
     Mutation("local-randomness", "each replica uses its own random seed", (
         ("shard/executor.py", "self.write_context.begin(header.time_ms, header.seed,",
          "self.write_context.begin(header.time_ms, self._monotonic_ns(),"),

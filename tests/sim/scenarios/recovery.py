@@ -120,3 +120,15 @@ def lost_new_log(driver: Driver) -> None:
     intact.kill()
     cluster.heal(behind.number, rolled_back.number)
     driver.run(5000)
+
+
+def stored_encoding(driver: Driver) -> None:
+    """A collection that has shrunk keeps its larger encoding on a replica that starts from its image."""
+    (key,), machine = driver.keys(1), driver.machines[COORDINATOR]
+    driver.send(1, ("HSET", key, "field", "x" * 100), ("HSET", key, "field", 1)).result()
+    driver.run(100)
+    driver.call(COORDINATOR, "SAVE")
+    machine.kill()
+    machine.start(at_once=True)
+    driver.place_leaders()
+    expect(driver.call(COORDINATOR, "OBJECT", "ENCODING", key), b"hashtable", "a restart changes an encoding")
