@@ -6,6 +6,7 @@ Traits are declared with each command (`traits=`), so that routing, queuing and 
 from __future__ import annotations
 
 NEEDS_KEYS = "needs_keys"
+AFTER_COMMITS = "after_commits"
 AFTER_REPLIES = "after_replies"
 IN_PLACE = "in_place"
 NOT_QUEUED = "not_queued"
@@ -83,6 +84,7 @@ TRAITS = {
     SETS_PROTOCOL: "May change the protocol version of subsequent replies.",
     FOR_CLIENTS: "An internal command that clients may call too, with its required arguments only.",
     FOR_LEADER: "A session command that only the leader can execute.",
+    AFTER_COMMITS: "It takes no lock, but must see acknowledged transactions (`report_barrier`).",
     ASKS_PEERS: "With `for_leader`: any node can execute it by querying its peers, while another shard has a leader.",
     AWAITS_LEADER: "Used by clients to rediscover the leader, so the reply waits until one is elected.",
     MAY_WAIT: "May block on something other than keys.",

@@ -76,7 +76,7 @@ def _format_changes(found: list[Entry], count: int) -> list[Any]:
 
 @command(
     "REDRAFT CHANGES", -5, _FLAGS, group="server", since="7.0.0", acl="admin dangerous",
-    summary="Return a shard's committed writes in log order", traits="while_unconfirmed",
+    summary="Return a shard's committed writes in log order", traits="after_commits while_unconfirmed",
 )  # fmt: skip
 def changes(context: SessionContext, argv: list[bytes]) -> Any:
     node, session = context.node, context.session

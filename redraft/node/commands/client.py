@@ -318,7 +318,7 @@ def _set_flag(session: Session, flag: str, word: bytes) -> Any:
 
 @_admin(
     "CLIENT UNBLOCK", -3, since="5.0.0", summary="End another connection's blocking command",
-    syntax="client-id [TIMEOUT|ERROR]", traits="after_replies while_unconfirmed",
+    syntax="client-id [TIMEOUT|ERROR]", traits="after_commits after_replies while_unconfirmed",
 )  # fmt: skip
 def client_unblock(context: SessionContext, argv: list[bytes]) -> Any:
     by_error = False

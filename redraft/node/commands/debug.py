@@ -71,6 +71,7 @@ _sub = partial(
     enabled_by="enable-debug-command",
     traits="in_place while_unconfirmed",
 )
+_report = partial(_sub, traits="in_place while_unconfirmed after_commits")
 _blocking = partial(_sub, flags="admin noscript loading stale no_multi")
 """Declares a subcommand that blocks its session and therefore cannot run in MULTI."""
 
@@ -164,7 +165,7 @@ def _encoding(context: SessionContext, key: bytes) -> bytes:
     return objects.encoding(key, _value(context, key), context.node.has_redis_8_formats())
 
 
-@_sub("DEBUG OBJECT", 3, summary="Show a value's encoding and serialized length")
+@_report("DEBUG OBJECT", 3, summary="Show a value's encoding and serialized length")
 def object_(context: SessionContext, argv: list[bytes]) -> Any:
     value = _value(context, argv[2])
     size = len(codec.encode(value, None)) - 1
@@ -274,7 +275,7 @@ def _set_active_expire(node: Node, is_enabled: bool) -> None:
     node.settings.set_many([(b"active-expire", b"yes" if is_enabled else b"no")])
 
 
-@_sub("DEBUG DIGEST", 2, summary="Return a checksum of all keys and values")
+@_report("DEBUG DIGEST", 2, summary="Return a checksum of all keys and values")
 def digest(context: SessionContext, argv: list[bytes]) -> Any:
     whole = hashlib.sha1(usedforsecurity=False)
     is_empty = True
@@ -288,7 +289,7 @@ def digest(context: SessionContext, argv: list[bytes]) -> Any:
     return Status(b"0" * 40 if is_empty else whole.hexdigest().encode())
 
 
-@_sub("DEBUG DIGEST-VALUE", -2, summary="Return a checksum of each key's value")
+@_report("DEBUG DIGEST-VALUE", -2, summary="Return a checksum of each key's value")
 def digest_value(context: SessionContext, argv: list[bytes]) -> Any:
     return [_digest_value(context, key) for key in argv[2:]]
 

@@ -426,7 +426,10 @@ class Dispatcher:
             self._level_wait.defer(session)
             return False
         if where is Destination.COMMITTING:
-            self._registry.await_commits(session)
+            if session.unapplied_commits:
+                self._registry.await_commits(session)
+            else:
+                self._resolver.barrier.wait(session, self._shard.group)
             return False
         if where is Destination.PAUSED:
             self._pause.defer(session)

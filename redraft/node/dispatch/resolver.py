@@ -10,7 +10,7 @@ row applies:
 | `LEVEL_UNKNOWN` | it needs a feature level that the cluster may turn out to have (`level_wait`) |
 | `PAUSED`   | CLIENT PAUSE or a write stall applies |
 | `LATER`    | an earlier command of the session must finish first |
-| `COMMITTING` | a session command, and the session's acknowledged cross-shard writes are not yet applied |
+| `COMMITTING` | a session command that could miss an acknowledged write (`early_reply`, `report_barrier`) |
 | `BEHIND`   | it reports on local data (INFO), and the session's writes are not yet applied locally |
 | `HERE`     | a session or node command, or a data command that this node may serve |
 | `MOVED`    | `redirect moved` sends the client to the leader (`redirect`) |
@@ -34,14 +34,13 @@ from typing import NamedTuple
 from redraft.commands import errors
 from redraft.commands.command import Command, Kind
 from redraft.commands.traits import (
+    AFTER_COMMITS,
     AFTER_REPLIES,
     ASKS_PEERS,
     AWAITS_LEADER,
     EXECUTES_QUEUE,
     IN_PLACE,
     REPORTS_DATA,
-    STATELESS,
-    WATCHES,
 )
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE
@@ -52,6 +51,7 @@ from redraft.node.base.slot_map import SlotMap
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.level_wait import LevelPendingError, LevelWait
 from redraft.node.clients.pause import Pause
+from redraft.node.clients.report_barrier import ReportBarrier
 from redraft.node.clients.scheduler import CHECK_INTERVAL_NS, walk_ns
 from redraft.node.clients.session import Session
 from redraft.node.dispatch.transaction_plan import Queued
@@ -94,6 +94,7 @@ class Resolved(NamedTuple):
 
 IGNORED = Resolved(Destination.IGNORED)
 LATER = Resolved(Destination.LATER)
+_REPORTS = REPORTS_DATA, AFTER_COMMITS
 
 
 class Resolver:
@@ -113,7 +114,9 @@ class Resolver:
         scripts: Scripts,
         slot_map: SlotMap,
         min_replicas: MinReplicas,
+        barrier: ReportBarrier,
     ) -> None:
+        self.barrier = barrier
         self._node = node
         self._state = state
         self._shard = state.shard
@@ -164,6 +167,8 @@ class Resolver:
         if session.segments and walk_ns(self._shard.keyspace, session, command, argv) >= CHECK_INTERVAL_NS:
             return LATER
         if session.unapplied_commits and _waits_for_commits(command):
+            return LATER if session.segments else Resolved(Destination.COMMITTING, command)
+        if not command.traits.isdisjoint(_REPORTS) and self.barrier.delays(session, self._shard.group):
             return LATER if session.segments else Resolved(Destination.COMMITTING, command)
         if may_serve or node.loading:
             return Resolved(Destination.HERE, command)
@@ -260,7 +265,7 @@ class Resolver:
 
 def _waits_for_commits(command: Command) -> bool:
     """Whether a command could observe a transaction's progress without meeting its locks."""
-    return command.kind is Kind.SESSION and command.role is None and command.traits.isdisjoint((STATELESS, WATCHES))
+    return command.kind is Kind.SESSION and command.group not in ("connection", "pubsub", "transactions")
 
 
 def _waits_for_replies(session: Session, command: Command, argv: list[bytes]) -> bool:

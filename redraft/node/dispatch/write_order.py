@@ -7,7 +7,7 @@ from itertools import compress
 
 from redraft.commands.command import Command
 from redraft.commands.table import CommandTable
-from redraft.commands.traits import EXECUTES_QUEUE
+from redraft.commands.traits import EXECUTES_QUEUE, WATCHES
 from redraft.error_codes import EARLIER_WRITE_FAILED, NO_LEADER
 from redraft.errors import CommandError
 from redraft.levels import KEY_LOCKS
@@ -47,19 +47,25 @@ class WriteOrder:
         if (command := self._maybe_command(session, argv)) is None:
             return False
         if session.multi is None:
-            return self._writes([(command, argv)])
+            return self._guards_writes(command, argv)
         return EXECUTES_QUEUE not in command.traits or self._writes(session.multi)
 
     def failed_writers(self, request: ForwardedRequest, data: bytes) -> Iterable[Session]:
         """The sessions with a write that failed with CLUSTERDOWN, given a request's replies. Raises ValueError."""
-        if not request.writes or _ENCODED not in data or request.is_internal:
+        if not (request.writes or request.begins_watch) or _ENCODED not in data or request.is_internal:
             return ()
         if request.split is not None:
             return [request.session] if data.startswith(_ENCODED) and self._writes(request.split.queued) else ()
         shares = request.client_writes or [(request.session, request.commands, b"")]
         calls = [(session, argv) for session, commands, _ in shares for argv in commands]
         failed = compress(calls, [reply.startswith(_ENCODED) for reply in split_replies(data, len(calls))])
-        return {session: None for session, argv in failed if self._writes([(self._table.lookup_forwarded(argv), argv)])}
+        return {
+            session: None for session, argv in failed if self._guards_writes(self._table.lookup_forwarded(argv), argv)
+        }
+
+    def _guards_writes(self, command: Command, argv: list[bytes]) -> bool:
+        """Whether later writes rely on a call. An EXEC behind a failed WATCH would run unchecked."""
+        return WATCHES in command.traits or self._writes([(command, argv)])
 
     def _writes(self, calls: Iterable[tuple[Command, list[bytes]]]) -> bool:
         return any(

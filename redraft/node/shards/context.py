@@ -167,6 +167,7 @@ class ShardContext(ShardState):
             self.scripts,
             node.slot_map,
             node.policy.min_replicas,
+            node.report_barrier,
         )
         self.read_batcher = ReadBatcher(node, self, self.access, node.registry, self.leadership, node.clients.scheduler)
         self.dispatcher = Dispatcher(

@@ -16,6 +16,7 @@ from redraft.node.base.slot_map import SlotMap
 from redraft.node.base.state import NodeState, S_co
 from redraft.node.clients.components import ClientComponents
 from redraft.node.clients.registry import SessionRegistry
+from redraft.node.clients.report_barrier import ReportBarrier
 from redraft.node.feed.components import FeedComponents
 from redraft.node.forwarding.forwarder import Forwarder
 from redraft.node.forwarding.read_index import ReadIndexReads
@@ -69,6 +70,7 @@ class NodeServices(NodeState[S_co]):
         self.clients = ClientComponents(self, registry, peers, queries, peer_sync, on_mode_changed)
         self.feeds = FeedComponents(self, queries, peer_sync, self.clients.channels)
         self.stats = StatsComponents(self, registry, peers, queries, self.clients.siblings, on_mode_changed)
+        self.report_barrier = ReportBarrier(self, registry)
         self.scripting = ScriptingComponents(self, self.network, factories.busy)
         self.policy = PolicyComponents(self, registry, peers, self.network, self.stats.recorder, on_mode_changed)
         self.memory = MemoryComponents(self, self.jobs, peers, self.network.proposals, self.clients)

@@ -5,7 +5,9 @@ from __future__ import annotations
 import pytest
 
 from redraft.node.transactions.participant.outcomes import Outcomes
+from redraft.slots import key_slot
 from support.cross_shard import A, B, prepared, run, sharded_fleet, start
+from support.fleet import deaf
 
 MSET = f"MSET {A} 1 {B} 1"
 SCRIPT = f"return(redis.call([[INCR]],KEYS[1])+redis.call([[INCR]],KEYS[2])) 2 {A} {B}"
@@ -57,7 +59,7 @@ def test_a_change_that_no_lock_hides_is_applied_before_the_reply(fleet, lines):
     assert count + len(client.replies()) == len(lines)
 
 
-@pytest.mark.parametrize("line", ["WAIT 2 0", "INFO keyspace", "READONLY", "PUBLISH channel done", "SCAN 0"])
+@pytest.mark.parametrize("line", ["WAIT 2 0", "INFO keyspace", "READONLY", "SCAN 0"])
 def test_later_commands_without_keys_wait_for_the_commit(fleet, line):
     with prepared(fleet, MSET, line) as client:
         assert client.replies() == [b"OK"]
@@ -111,3 +113,40 @@ def test_scan_does_not_skip_an_acknowledged_key_that_stays_in_doubt(fleet, monke
     client = start(fleet, "SCAN 0 COUNT 1000")
     fleet.pass_time(7000)
     assert str(client.replies()[0]).startswith("CLUSTERDOWN")
+
+
+def test_commands_that_cannot_see_data_do_not_wait(fleet):
+    with prepared(fleet, MSET, "PUBLISH channel done", "SELECT 1", "CLIENT SETNAME me") as client:
+        assert client.replies() == [b"OK", 0, b"OK", b"OK"]
+
+
+@pytest.mark.parametrize("line", [f"CLUSTER GETKEYSINSLOT {key_slot(B.encode())} 1", "REDRAFT CHANGES 2 FROM -"])
+def test_another_client_s_report_at_the_leader_has_the_write(fleet, line):
+    with prepared(fleet, MSET):
+        other = start(fleet, line, node=2)
+        fleet.settle()
+        assert other.replies() == []
+    assert B in str(other.replies())
+
+
+def test_a_report_does_not_wait_for_a_stalled_transaction(fleet):
+    with prepared(fleet, MSET):
+        fleet.pass_time(1500)
+        assert len(run(fleet, "INFO keyspace", node=2)) == 1
+
+
+def test_a_follower_s_report_has_the_client_s_own_write_in_any_shard(fleet):
+    with deaf(fleet[1].node.shards[1].shard.raft):
+        client = start(fleet, f"SET {B} 1", f"CLUSTER COUNTKEYSINSLOT {key_slot(B.encode())}")
+        fleet.settle()
+    fleet.pass_time(500)
+    assert client.replies() == [b"OK", 1]
+
+
+def test_a_client_that_an_acknowledged_push_serves_cannot_be_unblocked(fleet):
+    waiter = start(fleet, f"BLPOP {B} 0", node=2)
+    fleet.settle()
+    with prepared(fleet, f"SET {A} 1", f"RPUSH {B} x"):
+        other = start(fleet, f"CLIENT UNBLOCK {waiter.id}", node=2)
+        fleet.settle()
+    assert (other.replies(), waiter.replies()) == ([0], [[B.encode(), b"x"]])

@@ -194,3 +194,10 @@ def test_a_later_push_does_not_change_what_a_waiter_gets(fleet, wait, push, othe
     run(fleet, push % 777, f"INCR {other}", push % 888)
     served = str(waiter.replies())
     assert ("777" in served, "888" in served) == (True, False)
+
+
+@pytest.mark.parametrize("node", [1, 2])
+@pytest.mark.parametrize("keys", [B, f"{A} {B}"])
+def test_a_transaction_does_not_run_behind_its_failed_watch(in_doubt, keys, node):
+    replies = run(in_doubt, f"WATCH {keys}", "MULTI", f"SET {B2} 1", "EXEC", f"GET {B2}", node=node)
+    assert (codes(replies)[0], replies[-1]) == ("CLUSTERDOWN", None)

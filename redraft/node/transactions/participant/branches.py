@@ -195,6 +195,7 @@ class Branches:
         """Forget a branch, and release its lock."""
         del self.by_ticket[branch.sender, branch.request.ticket]
         self._shard_ctx.quota.release_commit(branch)
+        self._node.report_barrier.on_ended(branch)
         self._locks.remove(branch.lock)
         if branch.queued is not None:
             del self.waiting[branch.queued]
@@ -217,6 +218,8 @@ class Branches:
             branch.silent_ticks += 1
             if branch.submit is not None:
                 branch.submitted_ms += settings.heartbeat_interval
+                if branch.submitted_ms > settings.election_timeout:
+                    self._node.report_barrier.on_ended(branch)
             elif self._messenger.has_timed_out(branch.sender, branch.silent_ticks):
                 self.revoke([branch])
             elif self._messenger.is_late(branch.silent_ticks) and self._delays_others(branch):

@@ -88,6 +88,8 @@ class Outcomes:
                 and not self._shard_ctx.quota.may_fill_at_commit()
             ):
                 branch.preview = maybe_preview(self._shard, branch.submit)
+                if branch.preview is not None:
+                    self._node.report_barrier.previewed.add(branch)
                 vote = structs.replace(vote, preview=branch.preview, index=self._shard.applied.index)
             self._messenger.send(branch.sender, vote)
         if doubt.ballot.commits is None:

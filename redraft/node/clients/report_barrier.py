@@ -1,0 +1,68 @@
+"""Delays a report on a node's replicas, such as INFO, until they contain the writes that its client may know of.
+
+Those are its own, and the transactions that were acknowledged before this node, as their leader, applied them. A report
+takes no lock and must work during faults, so it waits for at most an election timeout.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+
+from redraft.ids import GroupId
+from redraft.node.base.slot_map import shard_index_of
+from redraft.node.base.state import NodeState, ShardState
+from redraft.node.clients.blocked import Blocked
+from redraft.node.clients.registry import SessionRegistry
+from redraft.node.clients.session import NO_REPLY, Session
+
+
+class ReportBarrier:
+    """Holds the sessions of one node."""
+
+    def __init__(self, node: NodeState[ShardState], registry: SessionRegistry) -> None:
+        self._node = node
+        self._registry = registry
+        self.previewed: set[object] = set()
+        """The parts of transactions whose replies have left, until they are applied or stalled."""
+        self._waiting: dict[Session, tuple[set[object], GroupId]] = {}
+        self._passed: set[Session] = set()
+        node.entries_applied.subscribe(self._resume)
+        registry.session_closed.subscribe(self._passed.discard)
+
+    def delays(self, session: Session, ignored: GroupId) -> bool:
+        """Whether a session's next report must wait. The caller handles its writes to the shard `ignored`."""
+        if session in self._passed:
+            self._passed.remove(session)
+            return False
+        return bool(self.previewed) or self._is_behind(session, ignored)
+
+    def _is_behind(self, session: Session, ignored: GroupId) -> bool:
+        shards = self._node.shards
+        return any(
+            (shard := shards[at].shard).is_held and shard.applied.index < index
+            for group, index in session.written.items()
+            if group != ignored and (at := shard_index_of(group)) < len(shards)
+        )
+
+    def wait(self, session: Session, ignored: GroupId) -> None:
+        """Block a session for which `delays` holds."""
+        self._waiting[session] = {*self.previewed}, ignored
+        blocked = Blocked("lock", on_cancel=partial(self._waiting.__delitem__, session))
+        self._registry.block(session, blocked)
+        due_ns = self._node.clock.monotonic_ns() + self._node.settings.election_timeout * 1_000_000
+        blocked.timer = self._registry.timers.at(due_ns, partial(self._release, session))
+
+    def on_ended(self, part: object) -> None:
+        """Stop waiting for a part of a transaction."""
+        self.previewed.discard(part)
+        self._resume()
+
+    def _resume(self) -> None:
+        for session, (parts, ignored) in list(self._waiting.items()) if self._waiting else ():
+            if parts.isdisjoint(self.previewed) and not self._is_behind(session, ignored):
+                self._release(session)
+
+    def _release(self, session: Session) -> None:
+        del self._waiting[session]
+        self._passed.add(session)
+        self._registry.unblock(session, NO_REPLY)
