@@ -429,6 +429,7 @@ def _handshake(node: NodeClient, credentials: Credentials) -> None:
         _authenticate(node, refusal)
     with suppress(RefusedError):  # unsupported by Redis and older releases
         node("CLIENT", "REDIRECT", "PROXY")
+        node("CLIENT", "ON-UNKNOWN-OUTCOME", "ERROR")  # a missing leader must not look like a failed node
 
 
 def _login_required(node: NodeClient) -> RefusedError | None:
