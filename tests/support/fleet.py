@@ -92,9 +92,13 @@ class Fleet:
     def settle(self) -> None:
         """Tick until no messages remain and all followers know the commit index."""
         self._come_to_rest()
-        rafts = [world.node.shards[0].shard.raft for node, world in self.worlds.items() if node not in self.down]
+        nodes = [world.node for node, world in self.worlds.items() if node not in self.down]
+        count = None if any(node.report_barrier.waiting for node in nodes) else 1
+        rafts = [each.shard.raft for node in nodes for each in node.shards[:count]]
         for raft in rafts:
             raft.broadcast_commit()
+        for shard_ctx in [each for node in nodes for each in node.shards[1:count]]:
+            shard_ctx.visit()
         if any(raft.has_ready() for raft in rafts):
             self._come_to_rest()
 

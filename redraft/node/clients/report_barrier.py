@@ -24,7 +24,7 @@ class ReportBarrier:
         self._registry = registry
         self.previewed: set[object] = set()
         """The parts of transactions whose replies have left, until they are applied or stalled."""
-        self._waiting: dict[Session, tuple[set[object], GroupId]] = {}
+        self.waiting: dict[Session, tuple[set[object], GroupId]] = {}
         self._passed: set[Session] = set()
         node.entries_applied.subscribe(self._resume)
         registry.session_closed.subscribe(self._passed.discard)
@@ -46,8 +46,8 @@ class ReportBarrier:
 
     def wait(self, session: Session, ignored: GroupId) -> None:
         """Block a session for which `delays` holds."""
-        self._waiting[session] = {*self.previewed}, ignored
-        blocked = Blocked("lock", on_cancel=partial(self._waiting.__delitem__, session))
+        self.waiting[session] = {*self.previewed}, ignored
+        blocked = Blocked("lock", on_cancel=partial(self.waiting.__delitem__, session))
         self._registry.block(session, blocked)
         due_ns = self._node.clock.monotonic_ns() + self._node.settings.election_timeout * 1_000_000
         blocked.timer = self._registry.timers.at(due_ns, partial(self._release, session))
@@ -58,11 +58,11 @@ class ReportBarrier:
         self._resume()
 
     def _resume(self) -> None:
-        for session, (parts, ignored) in list(self._waiting.items()) if self._waiting else ():
+        for session, (parts, ignored) in list(self.waiting.items()) if self.waiting else ():
             if parts.isdisjoint(self.previewed) and not self._is_behind(session, ignored):
                 self._release(session)
 
     def _release(self, session: Session) -> None:
-        del self._waiting[session]
+        del self.waiting[session]
         self._passed.add(session)
         self._registry.unblock(session, NO_REPLY)
