@@ -10,6 +10,7 @@ from redraft.node.transactions.calls import RunAborted
 from redraft.node.transactions.coverage import Coverage, MissingLock
 from redraft.node.transactions.environment import Environment
 from redraft.node.transactions.execution import Execution
+from redraft.node.transactions.footprint import keys_by_shard
 from redraft.node.transactions.lock_set import LockSet
 from redraft.node.transactions.operation import Operation
 from redraft.node.transactions.remote_shard import RemoteShard
@@ -129,11 +130,14 @@ class Speculation:
             self._check_batch()
         self._has_guessed = True
         time_ms, indexes = self.time_ms, {each: self._env.node.shards[each].shard.applied.index for each in shards}
+        lacking, added = coverage.keys.without(locks.keys), shards - locks.grants.keys()
         locks.extend(coverage.keys, shards, keeps_time=coverage.keeps_time)
         yield from self._wait(lambda: not locks.extending)
         if coverage.needed_keys.without(locks.keys) or not coverage.needed_shards <= locks.grants.keys():
             raise RestartError
-        self._follow_grants(shards)
+        # A guessed key that stays denied must void no probe, or the two would alternate forever.
+        granted = keys_by_shard(self._env.slot_map, lacking.without(lacking.without(locks.keys)), shards)
+        self._follow_grants(added | {shard for shard, keys in granted.items() if keys})
         self._on_locked()
         if self.time_ms != time_ms or any(each.refusal or each.lacks_replicas for each in locks.grants.values()):
             return False

@@ -68,7 +68,7 @@ class Lock(LockMessage, frozen=True):
     extends: bool = False
     """Whether it adds to the granted lock with the same ticket."""
     keeps_time: bool = False
-    """Whether the grant's time is to be 0 if none of the keys exists."""
+    """Whether the grant's time is to be that of the last expiry if none of the keys exists."""
 
 
 class Renew(LockMessage, frozen=True):

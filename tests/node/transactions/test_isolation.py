@@ -6,6 +6,8 @@ from unittest import mock
 
 import pytest
 
+from redraft.node.transactions import coverage
+from redraft.node.transactions.participant.branches import Branches
 from redraft.node.transactions.participant.outcomes import Outcomes
 from support.cross_shard import LAYOUTS, A, B, C, D, key_in, prepared, run, sharded_fleet, start
 
@@ -201,3 +203,16 @@ def test_a_later_push_does_not_change_what_a_waiter_gets(fleet, wait, push, othe
 def test_a_transaction_does_not_run_behind_its_failed_watch(in_doubt, keys, node):
     replies = run(in_doubt, f"WATCH {keys}", "MULTI", f"SET {B2} 1", "EXEC", f"GET {B2}", node=node)
     assert (codes(replies)[0], replies[-1]) == ("CLUSTERDOWN", None)
+
+
+def test_a_script_that_keeps_its_time_finds_no_key_expired_after_it(monkeypatch):
+    monkeypatch.setattr(coverage, "MOVING_TIME_EXTENSIONS", 0)
+    fleet, held, enqueue = sharded_fleet(), [], Branches.enqueue
+    run(fleet, "MULTI", f"SET {A} 1 PX 100", f"SET {B} 1 PX 100", "EXEC")
+    with mock.patch.object(Branches, "enqueue", lambda *call: held.append(call) if call[2].extends else enqueue(*call)):
+        client = start(fleet, f"EVAL return(redis.call([[MGET]],KEYS[1],ARGV[1])) 2 {A} {B2} {B}")
+        fleet.settle()
+        fleet.pass_time(300)
+    enqueue(*held[0])
+    fleet.pass_time(100)
+    assert client.replies() == [[None, None]]

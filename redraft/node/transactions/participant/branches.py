@@ -71,6 +71,9 @@ class Branches:
         self._statistics = statistics
         self.by_ticket: dict[tuple[NodeId, int], Branch] = {}
         self.waiting: dict[KeyLock, Branch] = {}
+        self._expiry_state: object = None
+        self._last_expiry_ms = 0
+        """No key has expired later than this, while `_expiry_state` stays the same."""
 
     def of_transaction(self, transaction_id: int) -> list[Branch]:
         """The branches that are known to belong to a transaction."""
@@ -170,8 +173,14 @@ class Branches:
         floor_ms, databases = max(self._shard.time_ms, self._locks.expired_until_ms), self._shard.keyspace.databases
         if request.may_wait:
             return max(floor_ms, self._shard_ctx.clocks.now_ms())
+        if request.extends and all(number == REQUESTS for number, _ in granted.keys.names()):
+            return 0  # all its keys were denied
         if request.keeps_time and not any(key in databases.get(number, ()) for number, key in granted.keys.names()):
-            return 0
+            # An absent key may have expired after the transaction's time.
+            counts = [(each.generation, each.expired, each.expired_fields) for each in databases.values()]
+            if self._expiry_state != (state := (self._shard.raft.term, counts)):
+                self._expiry_state, self._last_expiry_ms = state, floor_ms
+            return self._last_expiry_ms
         return floor_ms
 
     def _new_mark(self, branch: Branch) -> Mark:
