@@ -102,7 +102,8 @@ class Speculation:
         """Whether no local replica is about to catch up with its leader's grant."""
         replicas = [(self._env.node.shards[shard].shard, grant) for shard, grant in self._locks.grants.items()]
         self.awaits_replica = any(
-            each.applied.index < grant.index <= each.raft.commit_index for each, grant in replicas
+            each.applied.index < grant.index <= each.raft.commit_index and not each.raft.is_apply_paused
+            for each, grant in replicas
         )
         return not self.awaits_replica
 

@@ -9,6 +9,7 @@ import pytest
 from redraft.node.transactions import coverage
 from redraft.node.transactions.participant.branches import Branches
 from redraft.node.transactions.participant.outcomes import Outcomes
+from redraft.slots import key_slot
 from support.cross_shard import LAYOUTS, A, B, C, D, key_in, prepared, run, sharded_fleet, start
 
 A2, B2, C2 = (key_in(shard, "other") for shard in range(3))
@@ -216,3 +217,21 @@ def test_a_script_that_keeps_its_time_finds_no_key_expired_after_it(monkeypatch)
     enqueue(*held[0])
     fleet.pass_time(100)
     assert client.replies() == [[None, None]]
+
+
+def test_a_script_does_not_hold_its_locks_for_a_replica_that_has_stopped_applying():
+    fleet = sharded_fleet()
+    replica = fleet[1].node.shards[1].shard
+    replica.raft.pause_apply(replica.applied.index)
+    run(fleet, f"SET {B} 1", node=2)
+    assert run(fleet, f"EVAL return(redis.call([[INCR]],KEYS[2])) 2 {A} {B}") == [2]
+
+
+def test_a_locked_key_beside_hidden_slots_does_not_keep_expiry_busy():
+    fleet = sharded_fleet("one node")
+    run(fleet, f"SET {B} 1 PX 50", f"SET {B2} 1 PX 60")
+    shard, hidden = fleet[1].node.shards[1].shard, frozenset([key_slot(B2.encode())])
+    with prepared(fleet, f"MSET {A} 1 {B} 1"), mock.patch.object(type(shard.keyspace), "hidden", return_value=hidden):
+        before = shard.raft.last_index
+        fleet.pass_time(500)
+        assert shard.raft.last_index - before <= 10

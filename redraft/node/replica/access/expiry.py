@@ -179,7 +179,8 @@ class ActiveExpiry:
         if cursor := self._maybe_cursor(number):
             cursor.advance(self._shard.applied.time_ms, count)
             argv = [b"REDRAFT", b"REAP-FROM", b"%d" % count, *cursor.arguments()]
-            has_backlog = cursor.has_due(last_ms)
+            # The cursor cannot pass a locked key, so another cycle at once would do nothing.
+            has_backlog = not all(self._locks.is_locked((number, key)) for key in cursor.next_due(last_ms))
         else:
             argv = [b"REDRAFT", b"REAP", b"%d" % count]
             has_backlog = due > count + MIN_KEYS or has_field_backlog

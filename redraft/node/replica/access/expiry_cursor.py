@@ -7,7 +7,7 @@ once the hidden slots change.
 
 from __future__ import annotations
 
-from itertools import chain, islice
+from itertools import islice
 
 from redraft.keyspace.database import Database
 from redraft.keyspace.deadlines import Deadlines
@@ -37,8 +37,12 @@ class ExpiryCursor:
 
     def has_due(self, now_ms: int) -> bool:
         """Whether a key or field beyond the positions has expired."""
+        return bool(self.next_due(now_ms))
+
+    def next_due(self, now_ms: int) -> list[bytes]:
+        """The first such key and the first such hash, if there are any."""
         keys, hashes = self.database.expiry_index, self.database.field_deadlines.firsts.index
-        return next(chain(keys.due(now_ms, self.first_key), hashes.due(now_ms, self.first_hash)), None) is not None
+        return [*islice(keys.due(now_ms, self.first_key), 1), *islice(hashes.due(now_ms, self.first_hash), 1)]
 
     def arguments(self) -> list[bytes]:
         """The positions as REDRAFT REAP-FROM takes them."""
