@@ -95,6 +95,7 @@ def test_a_request_waits_for_the_disk_while_other_reads_are_served(new_fleet, no
         finish(fleet)
         other.replies()
         fleet.pass_time(100)
+        finish(fleet)  # a follower that learns of a commit late may read cold values for it
         with slow_disks(*fleet.worlds.values()):
             say(fleet, other, "SET {a}hot 3")
             client = fleet[node].connect()
