@@ -139,6 +139,7 @@ def test_a_locked_key_does_not_expire_but_its_neighbors_do(fleet):
         reader, last_index = start(fleet, f"GET {B}"), raft.last_index
         fleet.pass_time(100)
         assert raft.last_index == last_index
+        fleet.pass_time(1000)  # INFO waits for an acknowledged transaction until that is stalled
         assert b"expired_keys:1\r" in run(fleet, "INFO stats", node=2)[0]
     assert (client.replies()[-1], reader.replies()) == ([1, b"OK"], [b"1"])
 
