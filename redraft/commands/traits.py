@@ -34,6 +34,7 @@ ALONE = "alone"
 NAMES_WAITER = "names_waiter"
 BY_NODE = "by_node"
 WHILE_SUBSCRIBED = "while_subscribed"
+SUBSCRIBES = "subscribes"
 IN_ONE_SHARD = "in_one_shard"
 NOT_TWICE = "not_twice"
 PICKS = "picks"
@@ -99,6 +100,7 @@ TRAITS = {
     ALONE: "An internal command with its own log entry, so that `node.migration.payload_elision` can find it.",
     BY_NODE: "A write that runs as a session command. The node issues the actual writes as an internal client.",
     WHILE_SUBSCRIBED: "Allowed in RESP2 subscriber mode, because its replies are distinguishable from messages.",
+    SUBSCRIBES: "Changes subscriptions, which need not wait until the peers know of earlier changes.",
     SPECULATIVE: (
         "Its effects are unknown in advance, so the leader executes it speculatively and logs the resulting writes "
         "instead (see `shard.speculation`)."

@@ -2,6 +2,9 @@
 
 The client can then rely on the command's effect at any node. Links are ordered, so one empty query per peer suffices. A
 peer that misses the timeout is skipped until it answers again, so a hung node does not slow down every command.
+
+The client's later commands wait too, except for subscriptions: libraries send several without reading the replies, and
+then publish on another connection.
 """
 
 from __future__ import annotations
@@ -13,7 +16,6 @@ from typing import Any
 
 from redraft.common.clock import Clock
 from redraft.ids import NodeId
-from redraft.node.clients.blocked import Blocked
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import NO_REPLY, Segment, Session
 from redraft.node.transport.outbox import Outbox
@@ -51,7 +53,7 @@ class PeerBarrier:
         gate = Segment(session, Batch())
         session.segments.append(gate)
         session.reply(reply)
-        self._registry.block(session, Blocked("leader"))
+        session.add_unconfirmed(1)
         self._queries.ask(BARRIER, None, awaited, partial(self._on_answers, gate, is_pending, awaited))
         return NO_REPLY
 
@@ -59,9 +61,11 @@ class PeerBarrier:
         if is_pending():
             self._registry.timers.at(self._clock.monotonic_ns() + POLL_NS, partial(self._release, gate, is_pending))
             return
-        gate.batch = None
-        gate.session.drain()
-        self._registry.unblock(gate.session, NO_REPLY)
+        session, gate.batch = gate.session, None
+        session.drain()
+        session.add_unconfirmed(-1)
+        if not session.closed:
+            self._registry.outgoing[session] = self._registry.woken[session] = None
 
     def _on_answers(
         self, gate: Segment, is_pending: Callable[[], bool], awaited: list[NodeId], answers: dict[NodeId, None]

@@ -117,6 +117,7 @@ class Session:
         "tracking",
         "transport",
         "unapplied_commits",
+        "unconfirmed",
         "unread",
         "user",
         "waiting_call",
@@ -180,6 +181,8 @@ class Session:
         """The log index of the session's last acknowledged write in each shard, if recorded."""
         self.unapplied_commits = 0
         """The number of its acknowledged cross-shard operations that a shard has yet to apply."""
+        self.unconfirmed = 0
+        """The number of its commands whose replies wait for a round trip to the peers (`peer_barrier`)."""
         self.shard_index = 0
         """The index of the shard whose keys the session watches or, for a proxy session, of its target shard."""
         self.map_version = 0
@@ -228,6 +231,7 @@ class Session:
             and not self.closed
             and not self.is_over_limit
             and self.write_refusal is None
+            and not self.unconfirmed
         )
 
     def is_only_queuing(self) -> bool:
@@ -257,6 +261,11 @@ class Session:
     def set_subscriptions(self, subscriptions: Subscriptions | None) -> None:
         """Set the client's subscriptions; None if it has none."""
         self.subscriptions = subscriptions
+        self.fast_path = self._allows_fast_path()
+
+    def add_unconfirmed(self, count: int) -> None:
+        """Change `unconfirmed`."""
+        self.unconfirmed += count
         self.fast_path = self._allows_fast_path()
 
     def begin_multi(self, queued: list[tuple[Command, list[bytes]]]) -> None:

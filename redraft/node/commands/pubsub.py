@@ -16,7 +16,7 @@ from redraft.node.node import SessionContext
 from redraft.resp.reply import Push, Pushes
 
 _subscription_command = partial(
-    command, flags="pubsub noscript loading stale", group="pubsub", traits="in_place while_subscribed"
+    command, flags="pubsub noscript loading stale", group="pubsub", traits="in_place while_subscribed subscribes"
 )
 _publish_command = partial(
     command, flags="pubsub loading stale fast", group="pubsub", traits="in_place pauses_with_writes publishes"

@@ -41,6 +41,7 @@ from redraft.commands.traits import (
     EXECUTES_QUEUE,
     IN_PLACE,
     REPORTS_DATA,
+    SUBSCRIBES,
 )
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE
@@ -271,6 +272,8 @@ def _waits_for_commits(command: Command) -> bool:
 def _waits_for_replies(session: Session, command: Command, argv: list[bytes]) -> bool:
     """Whether a command must wait for the session's pending replies. EXEC waits while a write to a watched key is in
     flight: it may be the session's own, and may be a no-op."""
+    if session.unconfirmed:
+        return SUBSCRIBES not in command.traits
     if EXECUTES_QUEUE in command.traits:
         return session.watch.suspect is not None and not session.watch.suspect.applied
     if AFTER_REPLIES in command.traits or IN_PLACE in command.traits:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from redraft.node.clients import cluster_clients
 from redraft.node.transport.queries import TIMEOUT_MS
 from support.fleet import Fleet, say
@@ -96,4 +98,22 @@ def test_a_hung_peer_delays_only_one_subscription_and_messages_follow_the_confir
     assert say(fleet, client, "SUBSCRIBE a", "SUBSCRIBE b") == []
     assert say(fleet, fleet[2].connect(), "PUBLISH a m") == [1]
     fleet.pass_time(TIMEOUT_MS)
-    assert client.replies() == [[b"subscribe", b"a", 1], [b"message", b"a", b"m"], [b"subscribe", b"b", 2]]
+    assert client.replies() == [[b"subscribe", b"a", 1], [b"subscribe", b"b", 2], [b"message", b"a", b"m"]]
+    assert say(fleet, client, "SUBSCRIBE c") == [[b"subscribe", b"c", 3]]
+
+
+@pytest.mark.parametrize("protocol", [2, 3])
+def test_only_subscriptions_run_behind_an_unconfirmed_one(protocol):
+    fleet, _ = subscribed_fleet()
+    client, other = fleet[1].connect(), fleet[1].connect()
+    say(fleet, client, f"HELLO {protocol}")
+    fleet.down.add(3)
+    for line in ["SUBSCRIBE a", "PSUBSCRIBE b*", "UNSUBSCRIBE a"]:
+        assert say(fleet, client, line) == []
+    assert say(fleet, other, "PUBLISH a m", "PUBLISH b m") == [0, 1]
+    assert say(fleet, client, "PUNSUBSCRIBE") + say(fleet, client, "SET k 1") == []
+    assert say(fleet, other, "GET k") == [None]
+    fleet.pass_time(TIMEOUT_MS)
+    *pushes, last = client.replies()
+    assert [each[0] for each in pushes] == [b"subscribe", b"psubscribe", b"unsubscribe", b"pmessage", b"punsubscribe"]
+    assert last == b"OK"
