@@ -75,8 +75,13 @@ def _add_script(keys: KeySet, names: set[DbKey], call: Call) -> None:
 
 def observed_keys(popped_ends: Container[ListEnd], calls: Iterable[Call]) -> KeySet:
     """The keys whose elements the calls may return, remove or take the place of, given where blocked clients pop.
-    Other pushes can share a batch with the one that wakes such a client."""
+    Concurrent pushes of other clients can share a batch with the one that wakes such a client."""
     return keys_of([call for call in calls if not _only_appends(popped_ends, *call)])
+
+
+def pushed_keys(calls: Iterable[Call]) -> KeySet:
+    """The lists to which the calls push. Their replies count the elements."""
+    return keys_of([call for call in calls if call[0].name in _PUSHES_LEFT])
 
 
 def _only_appends(popped_ends: Container[ListEnd], command: Command, argv: list[bytes], database: int) -> bool:

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from redraft.commands import errors as command_errors
 from redraft.commands.command import Basis, Command, Kind, Reply
-from redraft.commands.lock_keys import Call, keys_of, observed_keys
+from redraft.commands.lock_keys import Call, keys_of, observed_keys, pushed_keys
 from redraft.commands.traits import PICKS, PUBLISHES
 from redraft.error_codes import EARLIER_WRITE_FAILED, NO_LEADER, UNKNOWN_OUTCOME
 from redraft.errors import CommandError
@@ -184,12 +184,15 @@ class Pipeline(Operation):
         return self.shards.union(*[unit.discovered.likely_shards for unit in self._units if unit.discovered])
 
     def yield_to_waiters(self, awaited: set[DbKey], popped_ends: set[ListEnd], fed: set[DbKey]) -> bool:
+        has_fed = False
         for position, unit in enumerate(self._units):
-            if fed and unit.keys(partial(observed_keys, popped_ends)).uses(fed):
+            self.feeds_waiter = has_fed and unit.keys(pushed_keys).uses(fed)
+            if self.feeds_waiter or (fed and unit.keys(partial(observed_keys, popped_ends)).uses(fed)):
                 self._postponed[:0], self._units = self._units[position:], self._units[:position]
                 return True
             if unit.refusal is None and not awaited.isdisjoint(unit.keys().writes):
                 fed |= awaited  # they may be linked
+                has_fed = True
         return False
 
     @property

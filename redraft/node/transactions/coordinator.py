@@ -155,6 +155,8 @@ class Coordinator:
         if operation.serves_waiter:  # the others may be waiting for it
             rivals = [each for each in self.attempts.values() if each.operations[0].serves_waiter and not each.is_stuck]
             return any(keys.conflicts(each.locks.keys) for each in rivals)
+        if operation.feeds_waiter:  # it goes first at the leader
+            return False
         if self._obstacles and keys.conflicts(self._obstacles.get(operation.kind, KeySet())):
             return True
         if must_wait := keys.conflicts(self._taken):

@@ -56,6 +56,7 @@ class LockSet:
         self._is_speculative = any(each.is_speculative for each in operations)
         self._is_read_only = all(each.is_read_only or each.declares_no_writes for each in operations)
         self._serves_waiter = operations[0].serves_waiter or not locks_keys
+        self._feeds_waiter = any(each.feeds_waiter for each in operations)
         self.is_shared = self._is_read_only and not self._is_speculative
         self._watchers = [watcher for each in operations for watcher in each.watchers]
         self.keys = KeySet()
@@ -98,6 +99,7 @@ class LockSet:
             claim.group, claim.ticket, self.is_shared, self._is_speculative, watchers, self._is_read_only,
             keys if self._locks_keys else None, self._transaction_id, self._serves_waiter,
             may_wait=shard not in self.extending, extends=extends, keeps_time=keeps_time,
+            feeds_waiter=self._feeds_waiter,
         )  # fmt: skip
         self._messenger.send(claim.leader, lock)
 

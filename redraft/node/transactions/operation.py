@@ -28,6 +28,8 @@ class Operation(ABC):
         """What to lock in them."""
         self.serves_waiter = False
         """Whether it tries a blocked command again, for which a key may be reserved."""
+        self.feeds_waiter = False
+        """Whether it continues with a push that had to wait for a blocked command."""
         self.contended: Hashable = None
         """What it has had to wait for. It is then batched apart from others, unless they all write one key."""
         self.may_guess_shards = True
@@ -62,7 +64,7 @@ class Operation(ABC):
     @property
     def kind(self) -> Hashable:
         """Equal for operations that need the same kind of lock."""
-        return self.is_read_only or self.declares_no_writes, self.keys.is_whole, self.serves_waiter
+        return self.is_read_only or self.declares_no_writes, self.keys.is_whole, self.serves_waiter, self.feeds_waiter
 
     @abstractmethod
     def plan(self, slot_map: SlotMap) -> None:

@@ -69,6 +69,7 @@ class Lock(LockMessage, frozen=True):
     """Whether it adds to the granted lock with the same ticket."""
     keeps_time: bool = False
     """Whether the grant's time is to be that of the last expiry if none of the keys exists."""
+    feeds_waiter: bool = False
 
 
 class Renew(LockMessage, frozen=True):

@@ -201,6 +201,24 @@ def test_a_later_push_does_not_change_what_a_waiter_gets(fleet, wait, push, othe
 
 
 @pytest.mark.parametrize("node", [1, 2])
+@pytest.mark.parametrize("other", [B2, C], ids=["one shard", "two shards"])
+def test_a_later_push_does_not_count_a_waiters_element(fleet, other, node):
+    for _ in range(2):
+        run(fleet, f"BLPOP {A} {B} 0")
+    assert run(fleet, *[f"RPUSH {B} x", f"INCR {other}"] * 4, node=node)[::2] == [1, 1, 1, 2]
+
+
+@pytest.mark.parametrize("node", [1, 2])
+@pytest.mark.parametrize("other", [B2, C, A2], ids=["one shard", "third shard", "same shards"])
+def test_workers_that_block_again_do_not_delay_each_push_of_a_pipeline(fleet, other, node):
+    for number in range(4):
+        run(fleet, *[f"BLPOP {A} {B} 0"] * 20, node=1 + number % 2)
+    lengths = run(fleet, *[f"RPUSH {B} x", f"INCR {other}"] * 30, node=node)[::2]
+    assert len(lengths) == 30
+    assert lengths.count(1) <= 10
+
+
+@pytest.mark.parametrize("node", [1, 2])
 @pytest.mark.parametrize("keys", [B, f"{A} {B}"])
 def test_a_transaction_does_not_run_behind_its_failed_watch(in_doubt, keys, node):
     replies = run(in_doubt, f"WATCH {keys}", "MULTI", f"SET {B2} 1", "EXEC", f"GET {B2}", node=node)

@@ -13,7 +13,7 @@ from itertools import chain
 
 from redraft.commands import parse
 from redraft.commands.command import Command, Kind, Role
-from redraft.commands.lock_keys import Call, keys_of, keys_of_run, observed_keys
+from redraft.commands.lock_keys import Call, keys_of, keys_of_run, observed_keys, pushed_keys
 from redraft.commands.table import CommandTable
 from redraft.commands.traits import EXECUTES_QUEUE, NOT_QUEUED, SCANS, SELECTS, WATCHES
 from redraft.errors import CommandError
@@ -119,6 +119,7 @@ class LockGate:
         if self._is_free(keys):
             return len(steps), None
         fed, is_queued = locks.fed_keys(), bool(session.segments)
+        fed_by_session = fed if is_queued else set()
         for position, calls in enumerate(steps):
             keys, observed = keys_of(calls), observed_keys(locks.waiter_keys.popped_ends, calls) if fed else KeySet()
             if calls and EXECUTES_QUEUE in calls[0][0].traits:
@@ -126,13 +127,17 @@ class LockGate:
             elif calls and SCANS in calls[0][0].traits:  # it is not atomic, so later transactions need not wait for it
                 locked = () if has_waited else locks.held().writes
                 keys = observed = KeySet(reads={name for name in locked if name[0] == session.database})
+            pushed = pushed_keys(calls) if awaited else KeySet()
+            if pushed.uses(fed_by_session):
+                observed = keys
             is_queued = is_queued or bool(keys.writes)
             if locks.blocks(keys) or (
                 is_queued
                 and (observed.uses(fed) or locks.is_deferred(keys) or (not has_waited and locks.is_wanted(keys)))
             ):
-                return position, Turn(keys, lambda: None, observed, may_fail=True)
-            fed = fed | locks.waiter_keys.linked(keys.writes & awaited)
+                return position, Turn(keys, lambda: None, observed, may_fail=True, feeds_waiter=pushed.uses(awaited))
+            fed_by_session = fed_by_session | locks.waiter_keys.linked(keys.writes & awaited)
+            fed = fed | fed_by_session
         return len(steps), None
 
     def _is_free(self, keys: KeySet) -> bool:

@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from itertools import combinations
+from operator import attrgetter
 
 from redraft.commands.table import CommandTable
 from redraft.keyspace.key_set import WHOLE_SHARD, KeySet
@@ -26,6 +27,7 @@ from redraft.shard.shard import Shard
 
 MAX_TURN_TICKS = 2
 """A turn that is not used within this many heartbeat intervals ends."""
+_FEEDS_WAITER = attrgetter("feeds_waiter")
 
 
 @dataclass(slots=True, eq=False)
@@ -39,6 +41,9 @@ class Turn:
     """The keys in which it must not see an element that an unapplied write pushes for a blocked client."""
     may_fail: bool = False
     """Whether it ends when its keys are overdue."""
+    feeds_waiter: bool = False
+    """Whether it pushes to an awaited key. It then goes first: if the served clients blocked again in the meantime,
+    each push of a pipeline would cost a transaction."""
     ready_ticks: int | None = None
 
 
@@ -52,6 +57,8 @@ class KeyLock:
     serves_waiter: bool = False
     may_wait: bool = True
     """If not, the keys that others hold move to `denied`."""
+    feeds_waiter: bool = False
+    """See `Turn.feeds_waiter`."""
     extends: KeyLock | None = None
     """The lock to which the keys are added."""
     denied: set[DbKey] = field(default_factory=set)
@@ -314,7 +321,7 @@ class LockTable:
     def _serve_queue(self) -> list[KeyLock]:
         granted, reserved, fed = [], self.waiter_keys.reserved(), self.fed_keys()
         self.must_poll = bool(fed)
-        for request in list(self._queue):
+        for request in sorted(self._queue, key=_FEEDS_WAITER, reverse=True):
             if isinstance(request, Turn):
                 self._serve_turn(request, reserved, fed)
             elif self._may_grant(request, set() if request.serves_waiter else reserved):

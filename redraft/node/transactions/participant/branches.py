@@ -81,7 +81,13 @@ class Branches:
 
     def enqueue(self, sender: NodeId, request: Lock) -> None:
         """Queue a request, or the extension of one."""
-        lock = KeyLock(self._keys_of(sender, request), request.is_shared, request.serves_waiter, request.may_wait)
+        lock = KeyLock(
+            self._keys_of(sender, request),
+            request.is_shared,
+            request.serves_waiter,
+            request.may_wait,
+            request.feeds_waiter,
+        )
         if not request.extends:
             lock.transaction_id = request.transaction_id
             branch = self.by_ticket[sender, request.ticket] = Branch(sender, request, lock, lock)
