@@ -24,19 +24,26 @@ class ReportBarrier:
         self._registry = registry
         self.previewed: set[object] = set()
         """The parts of transactions whose replies have left, until they are applied or stalled."""
-        self.waiting: dict[Session, tuple[set[object], GroupId]] = {}
+        self.waiting: dict[Session, set[object]] = {}
         self._passed: set[Session] = set()
         node.entries_applied.subscribe(self._resume)
         registry.session_closed.subscribe(self._passed.discard)
 
-    def delays(self, session: Session, ignored: GroupId) -> bool:
+    def concerns(self, session: Session) -> bool:
+        """Whether a session's EXEC must be checked for reports. Its own writes were awaited when they were queued."""
+        return bool(self.previewed) or session in self._passed
+
+    def take_pass(self, session: Session) -> bool:
+        """Whether a session's next report has just waited. It must then run without another wait."""
+        has_waited = session in self._passed
+        self._passed.discard(session)
+        return has_waited
+
+    def delays(self, session: Session, ignored: GroupId | None) -> bool:
         """Whether a session's next report must wait. The caller handles its writes to the shard `ignored`."""
-        if session in self._passed:
-            self._passed.remove(session)
-            return False
         return bool(self.previewed) or self._is_behind(session, ignored)
 
-    def _is_behind(self, session: Session, ignored: GroupId) -> bool:
+    def _is_behind(self, session: Session, ignored: GroupId | None = None) -> bool:
         shards = self._node.shards
         return any(
             (shard := shards[at].shard).is_held and shard.applied.index < index
@@ -44,9 +51,9 @@ class ReportBarrier:
             if group != ignored and (at := shard_index_of(group)) < len(shards)
         )
 
-    def wait(self, session: Session, ignored: GroupId) -> None:
-        """Block a session for which `delays` holds."""
-        self.waiting[session] = {*self.previewed}, ignored
+    def wait(self, session: Session) -> None:
+        """Block a session for which `delays` holds. The wait covers its writes to all shards."""
+        self.waiting[session] = {*self.previewed}
         blocked = Blocked("lock", on_cancel=partial(self.waiting.__delitem__, session))
         self._registry.block(session, blocked)
         due_ns = self._node.clock.monotonic_ns() + self._node.settings.election_timeout * 1_000_000
@@ -58,8 +65,8 @@ class ReportBarrier:
         self._resume()
 
     def _resume(self) -> None:
-        for session, (parts, ignored) in list(self.waiting.items()) if self.waiting else ():
-            if parts.isdisjoint(self.previewed) and not self._is_behind(session, ignored):
+        for session, parts in list(self.waiting.items()) if self.waiting else ():
+            if parts.isdisjoint(self.previewed) and not self._is_behind(session):
                 self._release(session)
 
     def _release(self, session: Session) -> None:

@@ -319,7 +319,7 @@ class Dispatcher:
         if NOT_QUEUED not in command.traits:
             session.queue(command, argv)
             session.answer(QUEUED)
-        elif session.segments:
+        elif session.segments or (session.multi and self._resolver.barrier.concerns(session)):
             return False
         else:
             self._state.activate()
@@ -429,7 +429,7 @@ class Dispatcher:
             if session.unapplied_commits:
                 self._registry.await_commits(session)
             else:
-                self._resolver.barrier.wait(session, self._shard.group)
+                self._resolver.barrier.wait(session)
             return False
         if where is Destination.PAUSED:
             self._pause.defer(session)

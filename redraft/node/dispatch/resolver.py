@@ -169,8 +169,11 @@ class Resolver:
             return LATER
         if session.unapplied_commits and _waits_for_commits(command):
             return LATER if session.segments else Resolved(Destination.COMMITTING, command)
-        if not command.traits.isdisjoint(_REPORTS) and self.barrier.delays(session, self._shard.group):
-            return LATER if session.segments else Resolved(Destination.COMMITTING, command)
+        if _reports(session, command):
+            if self.barrier.take_pass(session):
+                may_serve = may_serve or not command.needs_leader  # after `BEHIND` it would meet the barrier again
+            elif self.barrier.delays(session, self._shard.group if _may_be_behind(session, command) else None):
+                return LATER if session.segments else Resolved(Destination.COMMITTING, command)
         if may_serve or node.loading:
             return Resolved(Destination.HERE, command)
         return self._resolve_without_permit(session, command, argv)
@@ -186,7 +189,7 @@ class Resolver:
         if AWAITS_LEADER in command.traits and session.multi is None and self._redirect.leader() == NO_NODE:
             return Resolved(Destination.LEADER, command)
         if not command.needs_leader or (ASKS_PEERS in command.traits and self._can_ask_other_leaders()):
-            is_behind = REPORTS_DATA in command.traits and session.multi is None and self._lacks_writes_of(session)
+            is_behind = _may_be_behind(session, command) and self._lacks_writes_of(session)
             return Resolved(Destination.BEHIND if is_behind and self._shard.is_held else Destination.HERE, command)
         if (error := self.maybe_moved(session, command, argv)) is not None:
             return Resolved(Destination.MOVED, command, error)
@@ -262,6 +265,18 @@ class Resolver:
             return all(key_slot(argv[position]) in slots for position in command.key_positions(argv))
         except CommandError:
             return True  # the command will be rejected
+
+
+def _reports(session: Session, command: Command) -> bool:
+    """Whether a command is a report (`report_barrier`), or executes a queued one."""
+    if session.multi and EXECUTES_QUEUE in command.traits:
+        return any(not each.traits.isdisjoint(_REPORTS) for each, _ in session.multi)
+    return not command.traits.isdisjoint(_REPORTS)
+
+
+def _may_be_behind(session: Session, command: Command) -> bool:
+    """Whether `BEHIND` makes a command wait for the session's writes to the resolver's shard."""
+    return REPORTS_DATA in command.traits and session.multi is None
 
 
 def _waits_for_commits(command: Command) -> bool:

@@ -92,10 +92,11 @@ def test_a_client_reads_its_own_write_from_a_replica_after_the_leader_failed(fle
 
 
 def test_a_session_does_not_wait_forever_for_a_commit(fleet):
-    with prepared(fleet, MSET, "CLIENT GETNAME") as client:
+    with prepared(fleet, MSET, "READONLY") as client:
+        assert client.replies() == [b"OK"]
         fleet.cut(1)
         fleet.pass_time(8000)
-        assert client.replies() == [b"OK", None]
+        assert client.replies() == [b"OK"]
 
 
 @pytest.mark.parametrize("write", [f"SET {B} {'x' * 60_000}", f"SETRANGE {B} 60000 x"], ids=["SET", "SETRANGE"])
@@ -150,3 +151,32 @@ def test_a_client_that_an_acknowledged_push_serves_cannot_be_unblocked(fleet):
         other = start(fleet, f"CLIENT UNBLOCK {waiter.id}", node=2)
         fleet.settle()
     assert (other.replies(), waiter.replies()) == ([0], [[B.encode(), b"x"]])
+
+
+@pytest.mark.parametrize(
+    "lines", [["REDRAFT CHANGES 1 FROM -"], ["MULTI", f"CLUSTER GETKEYSINSLOT {key_slot(A.encode())} 1", "EXEC"]]
+)
+def test_any_report_has_the_client_s_own_write_in_the_first_shard(fleet, lines):
+    with deaf(fleet[2].node.shards[0].shard.raft):
+        client = start(fleet, f"SET {A} 1", *lines, node=2)
+        fleet.settle()
+    fleet.pass_time(500)
+    assert A in str(client.replies())
+
+
+def test_a_report_does_not_wait_forever_for_several_replicas(fleet):
+    for shard_ctx in fleet[3].node.shards[:2]:
+        shard_ctx.shard.raft.pause_apply(shard_ctx.shard.applied.index)
+    client = start(fleet, MSET, "INFO keyspace", node=3)
+    fleet.pass_time(2 * fleet[3].node.settings.election_timeout)
+    assert len(client.replies()) == 2
+
+
+@pytest.mark.parametrize(("node", "key"), [(1, A), (2, B)])
+def test_a_queued_report_has_a_write_that_was_acknowledged_before_its_exec(fleet, node, key):
+    other = start(fleet, "MULTI", f"CLUSTER COUNTKEYSINSLOT {key_slot(key.encode())}", node=node)
+    fleet.settle()
+    with prepared(fleet, MSET):
+        other.ask("EXEC")
+        fleet.settle()
+    assert other.replies()[-1] == [1]
