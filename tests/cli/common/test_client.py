@@ -17,6 +17,7 @@ from redraft.cli.common.client import (
     PASSWORD_VARIABLE,
     Connector,
     NodeClient,
+    RefusedError,
     Tls,
     add_node_options,
     connect_any,
@@ -24,6 +25,7 @@ from redraft.cli.common.client import (
 )
 from redraft.cli.common.parser import Parser
 from redraft.errors import UserError
+from support.cross_shard import B, sharded_fleet
 from support.processes import Server, free_port
 
 
@@ -245,3 +247,22 @@ def test_a_password_given_to_the_address_flag_is_not_echoed(
         assert done.status != 0
         assert PASSWORD_VARIABLE in done.out + done.err
         assert "hunter2" not in done.out + done.err
+
+
+def test_a_connection_stays_open_while_a_shard_has_no_leader(monkeypatch: pytest.MonkeyPatch) -> None:
+    fleet = sharded_fleet("remote", on_unknown_outcome="close")
+    fleet.kill(2)
+    client = fleet[1].connect()
+
+    def receive(_: int) -> bytes:
+        client.raw = b""
+        for _ in range(100):
+            if not (client.raw or client.closed):
+                fleet.pass_time(100)
+        return client.raw
+
+    monkeypatch.setattr(socket, "create_connection", lambda *_: Mock(sendall=client.send, recv=receive))
+    with connect_any("127.0.0.1", "", None) as node:
+        with pytest.raises(RefusedError, match="CLUSTERDOWN"):
+            node("SET", B, "1")
+        assert node("ECHO", "open") == b"open"
