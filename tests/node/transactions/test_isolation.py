@@ -9,6 +9,7 @@ import pytest
 from redraft.node.transactions import coverage
 from redraft.node.transactions.participant.branches import Branches
 from redraft.node.transactions.participant.outcomes import Outcomes
+from redraft.node.transactions.participant.participant import Participant
 from redraft.slots import key_slot
 from support.cross_shard import LAYOUTS, A, B, C, D, key_in, prepared, run, sharded_fleet, start
 
@@ -225,14 +226,17 @@ def test_a_transaction_does_not_run_behind_its_failed_watch(in_doubt, keys, node
     assert (codes(replies)[0], replies[-1]) == ("CLUSTERDOWN", None)
 
 
-def test_a_script_that_keeps_its_time_finds_no_key_expired_after_it(monkeypatch):
+@pytest.mark.parametrize("meanwhile", ["PING", "CONFIG RESETSTAT"])
+def test_a_script_that_keeps_its_time_finds_no_key_expired_after_it(monkeypatch, meanwhile):
     monkeypatch.setattr(coverage, "MOVING_TIME_EXTENSIONS", 0)
     fleet, held, enqueue = sharded_fleet(), [], Branches.enqueue
+    run(fleet, script := f"EVAL return(redis.call([[MGET]],KEYS[1],ARGV[1])) 2 {A} {B2} {B}")
     run(fleet, "MULTI", f"SET {A} 1 PX 100", f"SET {B} 1 PX 100", "EXEC")
     with mock.patch.object(Branches, "enqueue", lambda *call: held.append(call) if call[2].extends else enqueue(*call)):
-        client = start(fleet, f"EVAL return(redis.call([[MGET]],KEYS[1],ARGV[1])) 2 {A} {B2} {B}")
+        client = start(fleet, script)
         fleet.settle()
         fleet.pass_time(300)
+    run(fleet, meanwhile, node=2)
     enqueue(*held[0])
     fleet.pass_time(100)
     assert client.replies() == [[None, None]]
@@ -254,3 +258,37 @@ def test_a_locked_key_beside_hidden_slots_does_not_keep_expiry_busy():
         before = shard.raft.last_index
         fleet.pass_time(500)
         assert shard.raft.last_index - before <= 10
+
+
+def test_an_unprepared_lock_beside_hidden_slots_does_not_keep_expiry_busy():
+    fleet = sharded_fleet("one node")
+    run(fleet, f"SET {B2} 1 PX 10", f"SET {key_in(1, 'free')} 1 PX 260", f"SET {B} 1 PX 261")
+    shard_ctx, hidden = fleet[1].node.shards[1], frozenset([key_slot(B2.encode())])
+    with (
+        mock.patch.object(type(shard_ctx.shard.keyspace), "hidden", return_value=hidden),
+        mock.patch.object(Participant, "_on_submit"),
+    ):
+        fleet.pass_time(100)
+        start(fleet, f"MSET {A} 1 {B} 1")
+        fleet.pass_time(500)
+        before = shard_ctx.shard.raft.last_index
+        for _ in range(20):
+            shard_ctx.activate()
+            fleet.tick_all()
+        assert shard_ctx.shard.raft.last_index - before <= 1
+
+
+def test_a_denied_guess_does_not_make_a_script_probe_until_the_key_is_free():
+    """A copy has no idle time, so only a probe that still counts gets the script past its second call."""
+    fleet, target = sharded_fleet("remote"), key_in(1, "target")
+    run(fleet, f"SET {B2} 1")
+    fleet.pass_time(2000)
+    script = "redis.call([[SET]],KEYS[3],redis.call([[OBJECT]],[[IDLETIME]],KEYS[2]));"
+    script += "return(redis.call([[GET]],ARGV[1]))"
+    with prepared(fleet, f"MSET {A} 1 {B} 1"):
+        client = start(fleet, f"EVAL {script} 3 {A2} {B2} {target} {B}")
+        for _ in range(100):
+            fleet.tick_all()
+        assert fleet[1].node.transactions.statistics.probes <= 4
+        assert client.replies() == []
+    assert client.replies() == [b"1"]

@@ -176,11 +176,15 @@ class ActiveExpiry:
         count = 0 if self._pause.is_active else max(key_count, field_count)
         self._volatile_keys[number] = held - min(due, count)
         self._cycle_keys = count
+        limit_ms = self._shard.read_clock.clock_ms
+        if spares_locks := self._locks.was_used or self._shard.keyspace.ledger.keyed:
+            limit_ms = self._locks.expiry_limit_ms(limit_ms)
         if cursor := self._maybe_cursor(number):
             cursor.advance(self._shard.applied.time_ms, count)
             argv = [b"REDRAFT", b"REAP-FROM", b"%d" % count, *cursor.arguments()]
-            # The cursor cannot pass a locked key, so another cycle at once would do nothing.
-            has_backlog = not all(self._locks.is_locked((number, key)) for key in cursor.next_due(last_ms))
+            # The cursor cannot pass a locked key or the limit, so another cycle at once would do nothing.
+            next_keys = cursor.next_due(min(last_ms, limit_ms))
+            has_backlog = not all(self._locks.is_locked((number, key)) for key in next_keys)
         else:
             argv = [b"REDRAFT", b"REAP", b"%d" % count]
             has_backlog = due > count + MIN_KEYS or has_field_backlog
@@ -188,8 +192,7 @@ class ActiveExpiry:
             self._behind.add(number)
         else:
             self._behind.discard(number)
-        if spares_locks := self._locks.was_used or self._shard.keyspace.ledger.keyed:
-            limit_ms = self._locks.expiry_limit_ms(self._shard.read_clock.clock_ms)
+        if spares_locks:
             argv = [b"REDRAFT", b"REAP-UNLOCKED", *argv[2:], b"%d" % limit_ms]
         batch = self._shard.add_write(None, self._reaps[argv[1]], argv, number)
         if not spares_locks:

@@ -74,6 +74,10 @@ class Branches:
         self._expiry_state: object = None
         self._last_expiry_ms = 0
         """No key has expired later than this, while `_expiry_state` stays the same."""
+        node.stats.recorder.was_reset.subscribe(self._on_counters_reset)
+
+    def _on_counters_reset(self) -> None:
+        self._expiry_state = None  # the counts of expired keys may return to their recorded values
 
     def of_transaction(self, transaction_id: int) -> list[Branch]:
         """The branches that are known to belong to a transaction."""
