@@ -107,6 +107,7 @@ class Both:
         self.fleets = [Fleet(), Fleet()]
         for fleet in self.fleets:
             fleet.elect()
+            fleet.pass_time(2000)  # otherwise the feature levels would rise during different tests
         self.clients: list[Client] = []
 
     def connect(self) -> None:
