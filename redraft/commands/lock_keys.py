@@ -80,13 +80,15 @@ def observed_keys(popped_ends: Container[ListEnd], calls: Iterable[Call]) -> Key
 
 
 def pushed_keys(calls: Iterable[Call]) -> KeySet:
-    """The lists to which the calls push. Their replies count the elements."""
-    return keys_of([call for call in calls if call[0].name in _PUSHES_LEFT])
+    """The keys to which the calls add elements while counting or trimming the earlier ones."""
+    return keys_of([call for call in calls if call[0].name in _PUSHES_LEFT or _adds_and_trims(*call[:2])])
+
+
+def _adds_and_trims(command: Command, argv: list[bytes]) -> bool:
+    return command.name == "xadd" and not {b"maxlen", b"minid"}.isdisjoint(map(bytes.lower, argv[2:-3]))
 
 
 def _only_appends(popped_ends: Container[ListEnd], command: Command, argv: list[bytes], database: int) -> bool:
     if command.name in _PUSHES_LEFT:
         return ((database, argv[1]), _PUSHES_LEFT[command.name]) not in popped_ends
-    if command.name == "xadd":
-        return b"~" in argv or {b"maxlen", b"minid"}.isdisjoint(map(bytes.lower, argv[2:-3]))
-    return command.name == "xack"
+    return command.name in ("xadd", "xack") and not _adds_and_trims(command, argv)

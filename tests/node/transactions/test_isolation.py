@@ -201,6 +201,15 @@ def test_a_later_push_does_not_change_what_a_waiter_gets(fleet, wait, push, othe
     assert ("777" in served, "888" in served) == (True, False)
 
 
+@pytest.mark.parametrize("trimming", ["MAXLEN 1 2 f ~", "MAXLEN ~ 0 2 f v", "MINID ~ 3 2 f v"])
+def test_a_later_entry_does_not_trim_a_waiters_entry(fleet, trimming):
+    run(fleet, *[f"XGROUP CREATE {key} g $ MKSTREAM" for key in (A, B)])
+    waiter = start(fleet, f"XREADGROUP GROUP g c BLOCK 0 STREAMS {A} {B} > >")
+    fleet.settle()
+    run(fleet, f"XADD {B} 1 f v", f"XADD {B} {trimming}")
+    assert waiter.replies() == [[[B.encode(), [[b"1-0", [b"f", b"v"]]]]]]
+
+
 @pytest.mark.parametrize("node", [1, 2])
 @pytest.mark.parametrize("other", [B2, C], ids=["one shard", "two shards"])
 def test_a_later_push_does_not_count_a_waiters_element(fleet, other, node):
@@ -292,3 +301,13 @@ def test_a_denied_guess_does_not_make_a_script_probe_until_the_key_is_free():
         assert fleet[1].node.transactions.statistics.probes <= 4
         assert client.replies() == []
     assert client.replies() == [b"1"]
+
+
+def test_a_new_leader_reserves_memory_for_a_prepared_write():
+    fleet = sharded_fleet()
+    with prepared(fleet, "MULTI", f"SET {A} 1", f"SETRANGE {B} 1000000 x", "EXEC"):
+        fleet.kill(2)
+        fleet.pass_time(3000)
+        limits = [fleet[node].node.clients.limits for node in (1, 3)]
+        assert sum(sum(each.committing.values()) for each in limits) >= 1_000_000
+    assert not any(each.committing for each in limits)

@@ -104,7 +104,7 @@ class WriteQuota:
         self._shard.batch.reserved_bytes += size
         return None
 
-    def admit_commit(self, owner: object, calls: Iterable[Call]) -> str | None:
+    def admit_commit(self, owner: object, calls: Iterable[Call], *, is_prepared: bool = False) -> str | None:
         """Reserve memory for a shard's part of a transaction until `release_commit`, or return its refusal. Its
         speculative run has shown that it fits alone, but may not have known of other unapplied writes."""
         sizes: dict[frozenset[DbKey], int] = {}  # all estimates start from the applied state, so repeats do not add up
@@ -113,7 +113,7 @@ class WriteQuota:
                 keys = frozenset(keys_of([call]).writes)
                 sizes[keys] = max(sizes.get(keys, 0), self._estimate(*call))
         if size := sum(sizes.values()):
-            if (refusal := self._refusal_beside_unapplied(size)) is not None and self._limits.pending_bytes():
+            if not is_prepared and (refusal := self._refusal_beside_unapplied(size)) and self._limits.pending_bytes():
                 return refusal
             self._limits.committing[owner] = size
         return None

@@ -59,19 +59,23 @@ class Outcomes:
 
     def on_leadership_lost(self) -> None:
         """Leave the prepared transactions to the next leader, which finds them in the ledger."""
-        self.doubts.clear()
+        for transaction_id in list(self.doubts):
+            self._remove(transaction_id)
         self._later_terms.clear()
 
     def step(self) -> bool:
         """Follow the ledger, and propose the outcomes that are known. Returns whether Raft has accepted them all."""
         ledger = self._shard.keyspace.ledger
         for transaction_id in [each for each in self.doubts if not ledger.is_prepared(each)]:
-            del self.doubts[transaction_id]
+            self._remove(transaction_id)
         for prepared in ledger.all_prepared() if self._shard.has_applied_earlier_terms() else ():
             doubt = self.doubts.get(prepared.header.id) or self._add(prepared)
             if doubt.ballot.commits is not None and not doubt.is_logged:
                 doubt.is_logged = self._log(doubt)
         return all(each.is_logged or each.ballot.commits is None for each in self.doubts.values())
+
+    def _remove(self, transaction_id: int) -> None:
+        self._shard_ctx.quota.release_commit(self.doubts.pop(transaction_id).ballot)
 
     def _add(self, prepared: Prepared) -> Doubt:
         header = prepared.header
@@ -79,9 +83,12 @@ class Outcomes:
         doubt = self.doubts[header.id] = Doubt(prepared, Ballot(header, self._messenger), branch)
         vote = Vote(self._shard.group, header.id, accepts=True, time_ms=self._shard.applied.time_ms)
         doubt.ballot.count(vote)
-        if branch is not None and branch.is_aborted:
+        if branch is None:
+            calls = [call for run in batch_of_entry(self._node.table, prepared.entry).items for call in run.calls()]
+            self._shard_ctx.quota.admit_commit(doubt.ballot, calls, is_prepared=True)
+        elif branch.is_aborted:
             doubt.ballot.conclude(0, commits=False)
-        elif branch is not None:
+        else:
             if (
                 branch.submit is not None
                 and branch.submit.wants_preview
