@@ -101,7 +101,7 @@ LOCK_MUTATIONS = (
     directed("pop-shares-batch-with-push", "a command sees an unapplied push for a waiter", "waiter-priority",
              (GATE, "observed.uses(fed) or ", "")),
     directed("transaction-overtakes-waiter", "an operation sees its batch's push for a waiter", "waiter-priority",
-             ("node/transactions/client_operations.py", "if fed and unit.keys(", "if False and unit.keys(")),
+             ("node/transactions/client_operations.py", "(fed and unit.keys(", "(False and unit.keys(")),
     directed("waiters-out-of-order", "a new waiter goes to the front of the queue", "waiter-order",
              ("node/transactions/blocking/operation.py", 'b"%d" % wait.began_ms,', 'b"%d" % (wait.began_ms or 1),')),
     directed("pop-for-departed-client", "an element is popped for a client that has left", "departed-waiter",
