@@ -43,6 +43,8 @@ with an error if restarted on their data directory. A new cluster starts at the 
 | 24    | New clusters have the reply formats of Redis 8             | node.base.state                    |
 | 24    | Only the owner of a slot expires its keys; entry format 4  | node.replica.access.expiry         |
 | 24    | Writes validate and unblock as in Redis 8                  | shard.entry                        |
+| 25    | Key locks, and concurrent transactions in a shard          | node.replica.locks                 |
+| 26    | Recorded replies of forwarded writes                       | shard.reply_plans                  |
 """
 
 FIRST = 1
@@ -81,7 +83,9 @@ EXACT_SIZES = 23
 REDIS_8_FORMATS = 24
 OWNER_EXPIRY = 24
 KEY_LOCKS = 25
-NEWEST = 25
+EXACTLY_ONCE = 26
+GATEWAYS = 26
+NEWEST = 26
 """The highest level this version supports."""
 
 KEEPS_REDIS_7 = 1 << 16
