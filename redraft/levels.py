@@ -45,6 +45,7 @@ with an error if restarted on their data directory. A new cluster starts at the 
 | 24    | Writes validate and unblock as in Redis 8                  | shard.entry                        |
 | 25    | Key locks, and concurrent transactions in a shard          | node.replica.locks                 |
 | 26    | Recorded replies of forwarded writes                       | shard.reply_plans                  |
+| 26    | Relaying of broken links through a third member            | node.peers.routes                  |
 """
 
 FIRST = 1
@@ -85,6 +86,7 @@ OWNER_EXPIRY = 24
 KEY_LOCKS = 25
 EXACTLY_ONCE = 26
 GATEWAYS = 26
+RELAYS = 26
 NEWEST = 26
 """The highest level this version supports."""
 

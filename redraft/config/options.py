@@ -367,6 +367,9 @@ _EFFECTIVE = (
     _row(RAFT, "node-stall-timeout", Int(1000, 3_600_000), "30000",
          "Milliseconds a node may stall on a long command or slow disk before peers consider it failed. A separate "
          "process sends keepalives during the stall. A crashed node is still detected after election-timeout."),
+    _row(RAFT, "peer-relay", _YES_NO, "yes",
+         "Reach a peer through a third member while the direct link is broken, and relay such links for others.",
+         is_fixed=True),
     _row(RAFT, "max-clock-drift", Int(0, 60_000), "100",
          "Maximum clock drift between two nodes during one election timeout, in milliseconds. Lease reads depend on "
          "this bound, and use the largest value if nodes differ. If you cannot guarantee a bound, set it to "

@@ -134,6 +134,7 @@ class Settings:
     loglevel: str
     max_clock_drift: int
     node_stall_timeout: int
+    peer_relay: bool
     max_uncommitted_bytes: int
     maxclients: int
     lua_memory_limit: int

@@ -70,6 +70,7 @@ class Nodes:
             "--dir", str(self.data(node)), *self._membership(node),
             "--cluster-secret", SECRET, "--protected-mode", "no", "--enable-debug-command", "yes",
             "--loglevel", "verbose", "--flush-dirty-keys", "500", "--log-retain-entries", "300",
+            "--peer-relay", "no",  # relays would hide partial partitions from Raft
             # Make only some pauses long enough to cause an election.
             "--node-stall-timeout", "1000", *self.own_arguments(), *self._arguments,
         ]  # fmt: skip

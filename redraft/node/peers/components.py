@@ -14,6 +14,7 @@ from redraft.node.peers.fencing import Fencing
 from redraft.node.peers.inbound import InboundLinks
 from redraft.node.peers.members import Members
 from redraft.node.peers.metadata_proposals import MetadataProposals
+from redraft.node.peers.routes import Routes
 from redraft.node.transport.liveness import Liveness
 from redraft.node.transport.outbox import Outbox
 from redraft.node.transport.peer_sync import PeerSync
@@ -38,6 +39,7 @@ class NetworkComponents:
         self.members = Members(node, self.inbound, peers)
         self.fencing = Fencing(node, registry, self.bootstrap, self.inbound, self.liveness, self.members, peers)
         self.dialer = NodeDialer(node, self.fencing, self.bootstrap, self.members)
+        self.routes = Routes(node, self.fencing, self.inbound, self.liveness, self.members)
         self.state_loss = StateLossDetector(node, self.members, peers)
         self.clock_offsets = new_clock_offsets(node, self.members)
         self.proposals = MetadataProposals(node.config, peers, node.clock, node.random)

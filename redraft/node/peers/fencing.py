@@ -40,7 +40,7 @@ from redraft.node.clients.session import NO_REPLY, Session
 from redraft.node.peers.bootstrap import Bootstrap
 from redraft.node.peers.inbound import FRESH_NS, InboundLinks, IncomingLink, KeepaliveLink
 from redraft.node.peers.members import Members
-from redraft.node.transport.handshake import REFUSED, Introduction, decode_introduction
+from redraft.node.transport.handshake import REFUSED, RELAY, Introduction, decode_introduction
 from redraft.node.transport.link_state import Hello, Link
 from redraft.node.transport.liveness import Liveness
 from redraft.node.transport.outbox import Frame, Outbox
@@ -114,6 +114,8 @@ class Fencing:
         self._warned_of_foreign = False
         self.receive_snapshot: Callable[[Session, NodeId], Link] | None = None
         """Creates the receiver of an incoming snapshot; set by the server."""
+        self.open_relay: Callable[[Session, NodeId, bytes], None] | None = None
+        """Relays a peer's connection to a member (see `routes`), and replies later; set by the server."""
 
     def on_foreign_node(self, session: Session, cluster_id: bytes) -> None:
         """Warn once that a node of another cluster considers this node a member."""
@@ -136,14 +138,15 @@ class Fencing:
             raise self._fence(session, refusal)
         introduction = decode_introduction(hello.introduction)
         run_id = introduction.run_id
+        if purpose != b"FRAMES" and (here := self.duplicate_reason(peer, run_id)):
+            raise CommandError(f"{REFUSED}{here}")
+        if purpose.startswith(RELAY) and self.open_relay is not None:
+            self.open_relay(session, peer, purpose.removeprefix(RELAY))
+            return NO_REPLY
         if purpose == b"SNAPSHOT" and self.receive_snapshot is not None:
-            if here := self.duplicate_reason(peer, run_id):
-                raise CommandError(f"{REFUSED}{here}")
             session.link = self.receive_snapshot(session, peer)
             return OK
         if purpose == b"PULSE":
-            if here := self.duplicate_reason(peer, run_id):
-                raise CommandError(f"{REFUSED}{here}")
             self._inbound.accept_keepalive(session, KeepaliveLink(self._inbound, self._liveness, peer))
             return OK
         if purpose != b"FRAMES":
@@ -158,6 +161,10 @@ class Fencing:
             return NO_REPLY
         self._admit(contender)
         return OK
+
+    def reporters(self, peer: NodeId) -> list[NodeId]:
+        """The nodes whose latest ping reported that a peer is alive."""
+        return sorted(each for each, report in self._reports.items() if peer in report.run_ids)
 
     def duplicate_reason(self, peer: NodeId, run_id: str) -> str:
         """The rejection reason if another process is connected as the same node; otherwise empty."""

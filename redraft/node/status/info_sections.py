@@ -25,6 +25,8 @@ def raft(node: Node) -> dict[str, Any]:
         "raft_shards_held": status.shards_held,
         "raft_shards_led": status.shards_led,
         "raft_pulses": len(node.network.inbound.keepalive_peers()),
+        "raft_relayed_links": " ".join(f"{peer}>{relay}" for peer, relay in node.network.routes.relayed().items()),
+        "raft_relaying": node.network.routes.relaying,
         "raft_forgetful": int(node.network.state_loss.is_amnesiac(node.id)),
         "cluster_feature_level": node.config.metadata.level,
         "clock_offset_ms": node.network.clock_offsets.offset_ms,

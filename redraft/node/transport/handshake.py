@@ -26,7 +26,8 @@ Additions that can be ignored or gated by a feature level (`levels`) do not chan
 
 The dialer sends its address because a newly admitted node may not know any current member, and could not otherwise
 reply to its leader. With SNAPSHOT instead of FRAMES, the connection carries a snapshot, which must not delay heartbeats
-(see `server.transfer.snapshots`). With PULSE, it carries keepalives (see `keepalive`).
+(see `server.transfer.snapshots`). With PULSE, it carries keepalives (see `keepalive`). With `RELAY <id>`, it leads
+to that member (see `node.peers.routes`).
 """
 
 from __future__ import annotations
@@ -44,6 +45,7 @@ from redraft.node.transport.link_state import Hello
 
 VERSION = b"7"
 NONCE_BYTES = 16
+RELAY = b"RELAY "
 
 REFUSED = "ERR peer connection rejected: "
 
@@ -63,6 +65,11 @@ class Introduction(msgspec.Struct, frozen=True, array_like=True):
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(Introduction).decode
+
+
+def relay_purpose(target: NodeId) -> bytes:
+    """The purpose that asks the responder to relay the connection to another member."""
+    return RELAY + b"%d" % target
 
 
 def encode_introduction(introduction: Introduction) -> bytes:

@@ -30,7 +30,7 @@ from redraft.raft.member import RaftNode
 class PeerLiveness:
     """The liveness state of one peer."""
 
-    __slots__ = ("counted", "frame_began_ns", "grace_began_ns", "heard_ns", "progress", "rounds")
+    __slots__ = ("counted", "frame_began_ns", "grace_began_ns", "heard_ns", "progress", "receiving_ns", "rounds")
 
     def __init__(self) -> None:
         self.progress = 0
@@ -43,6 +43,8 @@ class PeerLiveness:
         """When its last frame arrived."""
         self.grace_began_ns = 0
         """When the peer's grace period was last renewed."""
+        self.receiving_ns = 0
+        """When the peer last reported that it is receiving a large frame from this node."""
         self.frame_began_ns = 0
         """Since when every read from the peer has ended mid-frame; 0 if the last one did not."""
 
@@ -164,7 +166,7 @@ class Liveness:
         known.progress = keepalive.progress
         if keepalive.receiving:
             # Raft messages to the peer are queued behind a large frame, so it has nothing to respond to.
-            known.rounds = 0
+            known.rounds, known.receiving_ns = 0, self._clock.monotonic_ns()
         settings = self._settings
         if keepalive.stalled_ms >= settings.node_stall_timeout:
             return
@@ -177,9 +179,14 @@ class Liveness:
                 if view.group in self._rafts:
                     self._rafts[view.group].on_keepalive(peer, view.term, view.leader)
 
+    def is_receiving(self, peer: NodeId) -> bool:
+        """Whether a peer has recently reported that it is receiving a large frame from this node."""
+        return self._is_recent(self._state_of(peer).receiving_ns)
+
+    def _is_recent(self, at_ns: int) -> bool:
+        return bool(at_ns) and self._clock.monotonic_ns() - at_ns < self._settings.election_timeout * 1_000_000
+
     def is_in_grace(self, peer: NodeId) -> bool:
         """Whether a peer's keepalives currently give it a grace period."""
         known = self._states.get(peer)
-        if peer == NO_NODE or known is None or not known.grace_began_ns:
-            return False
-        return self._clock.monotonic_ns() - known.grace_began_ns < self._settings.election_timeout * 1_000_000
+        return peer != NO_NODE and known is not None and self._is_recent(known.grace_began_ns)

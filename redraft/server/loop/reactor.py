@@ -36,8 +36,9 @@ from redraft.node.shards.context import ShardContext
 from redraft.server.loop.read_pool import ReadPool, thread_counters
 from redraft.server.net.acceptor import Acceptor
 from redraft.server.net.certificates import Certificates
-from redraft.server.net.connection import RECEIVE_BYTES, RETRY_ERRNOS, Connection, Listener
+from redraft.server.net.connection import RECEIVE_BYTES, RETRY_ERRNOS, ByteSocket, Connection, Listener
 from redraft.server.net.peer_sockets import PeerSockets
+from redraft.server.net.relay_sockets import RelaySockets
 from redraft.server.net.writer import Writer
 from redraft.server.store.log_writer import LogWriter
 from redraft.server.system.gc_control import collect_burst
@@ -106,6 +107,7 @@ class Reactor:
         self._connections: dict[int, Connection] = {}
         self.acceptor = Acceptor(node, self._epoll, self._connections, listeners, certificates)
         self.links = PeerSockets(node, self._epoll, self.wake)
+        self.relays = RelaySockets(self._epoll, node.network.routes.release)
         self.writer = Writer(node, self._epoll, self.close, self.wake)
         node.scripting.busy.poll_sockets = self._serve_while_busy
         self._busy_responder = BusyResponder(
@@ -335,7 +337,10 @@ class Reactor:
     def _serve_while_busy(self) -> None:
         """Called during a long-running script: flush output and serve the clients that can be answered now."""
         busy, registry = self._node.scripting.busy, self._node.registry
-        for fd, _ in self._epoll.poll(0, EVENTS_PER_TICK):
+        for fd, event in self._epoll.poll(0, EVENTS_PER_TICK):
+            if fd in self.relays:
+                self.relays.handle_event(fd, event)
+                continue
             connection = self._connections.get(fd) or self.acceptor.handle_event(fd)
             if connection is None or not busy.may_read(connection.session):
                 if connection is not None and isinstance(connection.session.link, IncomingLink):
@@ -374,6 +379,8 @@ class Reactor:
                 self._node.receive(self._intercepted.pop(), b"")
         elif fd in self.links:
             self.links.handle_event(fd, event)
+        elif fd in self.relays:
+            self.relays.handle_event(fd, event)
         elif (connection := self.acceptor.handle_event(fd)) is not None:
             self._serve([(connection.fd, select.EPOLLIN)])
 
@@ -505,20 +512,25 @@ class Reactor:
 
     def close(self, connection: Connection) -> None:
         """Close a connection and its session."""
-        if self._connections.pop(connection.fd, None) is None:
-            return
+        if connection.fd in self._connections:
+            self.detach(connection).close()
+
+    def detach(self, connection: Connection) -> ByteSocket:
+        """Close a connection's session, and return its socket, which stays open."""
+        del self._connections[connection.fd]
         self._epoll.unregister(connection.fd)
         self._paused.discard(connection)
-        connection.socket.close()
         self._node.registry.close(connection.session)
         # Break the reference cycle: the old generation is never collected (`gc_control`).
         connection.session.transport = None
+        return connection.socket
 
     def _close_all(self) -> None:
         for connection in list(self._connections.values()):
             self.close(connection)
         self.acceptor.close()
         self.links.close()
+        self.relays.close()
         self._epoll.close()
 
     def dispose(self) -> None:

@@ -31,6 +31,8 @@ class KeepaliveConfig(msgspec.Struct, frozen=True):
     """The addresses of the other nodes."""
     tls: dict[str, Any] = {}
     """TLS options by attribute name; empty without TLS."""
+    relays: dict[NodeId, NodeId] = {}
+    """The relay of each peer whose direct link is broken."""
 
     @property
     def cluster(self) -> Cluster:
@@ -46,7 +48,12 @@ class KeepaliveConfig(msgspec.Struct, frozen=True):
 
     def without_peers(self) -> KeepaliveConfig:
         """Return the configuration without the peers: the part common to all senders."""
-        return structs.replace(self, peers={})
+        return structs.replace(self, peers={}, relays={})
+
+    def routes(self) -> set[tuple[NodeId, NodeId, str]]:
+        """Return each peer, with the id and address of the node to dial: its relay or the peer itself."""
+        dialed = {peer: self.relays.get(peer, peer) for peer in self.peers}
+        return {(peer, first, self.peers[first]) for peer, first in dialed.items() if first in self.peers}
 
     def tls_context(self) -> ssl.SSLContext | None:
         """Return the TLS context for dialing peers, or None without TLS. Raises UserError."""

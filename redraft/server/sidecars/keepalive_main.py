@@ -41,10 +41,14 @@ LENGTH = struct.Struct("<I")
 class KeepaliveSender:
     """A thread that sends keepalives to one peer with a fixed configuration."""
 
-    def __init__(self, config: KeepaliveConfig, shared_status: SharedStatus, peer: NodeId, address: str) -> None:
+    def __init__(
+        self, config: KeepaliveConfig, shared_status: SharedStatus, peer: NodeId, dialed: NodeId, address: str
+    ) -> None:
+        """`dialed` is the node at `address`: the peer or its relay."""
         self._config = config
         self._shared_status = shared_status
         self._peer = peer
+        self._dialed = dialed
         self._address = address
         self._stopped = threading.Event()
         threading.Thread(target=self._run, name=f"keepalive to {peer}", daemon=True).start()
@@ -70,9 +74,7 @@ class KeepaliveSender:
     def _dial(self) -> socket.socket:
         """Connect and perform the peer handshake. Raises OSError, RedraftError."""
         from redraft.common.addresses import split_address
-        from redraft.node.peers.dialer import OutboundHandshake
-        from redraft.node.transport.handshake import NONCE_BYTES
-        from redraft.resp.client import ErrorReply
+        from redraft.node.transport.handshake import relay_purpose
 
         sock = socket.create_connection(split_address(self._address), timeout=HANDSHAKE_TIMEOUT_SECONDS)
         try:
@@ -80,17 +82,26 @@ class KeepaliveSender:
             context = self._config.tls_context()
             if context is not None:
                 sock = context.wrap_socket(sock)
-            call = OutboundHandshake(self._config, self._peer, b"PULSE", os.urandom(NONCE_BYTES))
-            reply = ask(sock, call.hello_command())
-            if isinstance(reply, ErrorReply):
-                reply = ask(sock, call.on_refused(str(reply)))
-            reply = ask(sock, call.on_answered(reply))
-            if isinstance(reply, ErrorReply):
-                call.on_refused(str(reply))
+            if self._dialed != self._peer:
+                self._authenticate(sock, self._dialed, relay_purpose(self._peer))
+            self._authenticate(sock, self._peer, b"PULSE")
         except BaseException:
             sock.close()
             raise
         return sock
+
+    def _authenticate(self, sock: socket.socket, peer: NodeId, purpose: bytes) -> None:
+        from redraft.node.peers.dialer import OutboundHandshake
+        from redraft.node.transport.handshake import NONCE_BYTES
+        from redraft.resp.client import ErrorReply
+
+        call = OutboundHandshake(self._config, peer, purpose, os.urandom(NONCE_BYTES))
+        reply = ask(sock, call.hello_command())
+        if isinstance(reply, ErrorReply):
+            reply = ask(sock, call.on_refused(str(reply)))
+        reply = ask(sock, call.on_answered(reply))
+        if isinstance(reply, ErrorReply):
+            call.on_refused(str(reply))
 
     def _send_loop(self, sock: socket.socket) -> None:
         """Send keepalives until stopped. Raises OSError."""
@@ -130,18 +141,18 @@ def follow(config: BinaryIO, shared_status: SharedStatus) -> None:
     """Apply configuration updates until the pipe closes."""
     from redraft.server.sidecars.keepalive_ipc import decode_config
 
-    senders: dict[tuple[NodeId, str], KeepaliveSender] = {}
+    senders: dict[tuple[NodeId, NodeId, str], KeepaliveSender] = {}
     common: KeepaliveConfig | None = None
     while len(head := config.read(LENGTH.size)) == LENGTH.size:
         update = decode_config(config.read(LENGTH.unpack(head)[0]))
         if update.without_peers() != common:
             wanted, common = set(), update.without_peers()
         else:
-            wanted = set(update.peers.items())
+            wanted = update.routes()
         for over in senders.keys() - wanted:
             senders.pop(over).end()
-        for peer, address in update.peers.items() - senders.keys():
-            senders[peer, address] = KeepaliveSender(update, shared_status, peer, address)
+        for route in update.routes() - senders.keys():
+            senders[route] = KeepaliveSender(update, shared_status, *route)
 
 
 def main(argv: list[str]) -> None:

@@ -23,7 +23,7 @@ from contextlib import closing
 from typing import Any, NamedTuple
 
 from redraft.errors import UserError
-from redraft.server.loop.peer_dialer import MAX_BACKOFF_SECONDS
+from redraft.node.peers.dial_plan import MAX_BACKOFF_SECONDS
 from redraft.server.net.certificates import Certificates
 from redraft.server.net.connection import RETRY_ERRNOS, Listener
 from redraft.server.net.tls import PeekableTlsSocket

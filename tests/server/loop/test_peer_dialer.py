@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import socket
+from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
@@ -14,6 +15,7 @@ from redraft.ids import NodeId
 from redraft.server.loop import peer_dialer
 from redraft.server.net.peer_sockets import OutgoingLink
 from redraft.server.net.stream import Stream, connect
+from support.world import World
 
 PEER = NodeId(2)
 
@@ -28,6 +30,9 @@ class Reactor:
     def peer_context(self) -> None:
         """There is no TLS."""
 
+    def drop(self, peer: NodeId) -> None:
+        """There is no earlier link."""
+
     def add(self, link: OutgoingLink) -> None:
         """Accept an established link."""
         self.there = link
@@ -36,6 +41,8 @@ class Reactor:
 def test_every_peer_outage_of_two_seconds_is_logged(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
+    node = World().node
+    caplog.clear()
     caplog.set_level(logging.INFO)
     runs = False
     reactor = Reactor()
@@ -45,10 +52,14 @@ def test_every_peer_outage_of_two_seconds_is_logged(
             raise ConnectionRefusedError(111, "Connection refused")
         return Stream(here)
 
+    async def greet(*_: object) -> tuple[object, list[bytes]]:
+        there.sendall(b"+OK\r\n")
+        return SimpleNamespace(on_accepted=lambda: None), [b"PROOF"]
+
     async def go() -> None:
         nonlocal runs
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(peer_dialer.maintain_link, cast("Any", reactor), cast("Any", None), PEER, "h:1")
+            peer_dialer.PeerDialer(node, cast("Any", reactor), nursery, PEER, "h:1", pytest.fail).step()
             for seconds in (1.5, 10, 1, 10):
                 await trio.sleep(seconds)
                 runs = True
@@ -58,7 +69,8 @@ def test_every_peer_outage_of_two_seconds_is_logged(
                 reactor.there.lost.set()
             nursery.cancel_scope.cancel()
 
-    monkeypatch.setattr(peer_dialer, "dial", dial)
+    monkeypatch.setattr(peer_dialer, "connect", dial)
+    monkeypatch.setattr(peer_dialer, "_greet", greet)
     here, there = socket.socketpair()
     with here, there:
         trio.run(go, clock=MockClock(autojump_threshold=0))

@@ -1,0 +1,65 @@
+"""A loopback TCP proxy for the connections that one node opens to another."""
+
+from __future__ import annotations
+
+import socket
+import threading
+from contextlib import suppress
+
+
+class LinkProxy:
+    """Passes connections to a port, unless it is told to `close` or to `drop` them silently."""
+
+    def __init__(self, target_port: int) -> None:
+        self._target = ("127.0.0.1", target_port)
+        self._listener = socket.create_server(("127.0.0.1", 0))
+        self.port = self._listener.getsockname()[1]
+        self._mode = "pass"
+        self._sockets: list[socket.socket] = []
+        self._lock = threading.Lock()
+        threading.Thread(target=self._accept, daemon=True).start()
+
+    def set_mode(self, mode: str) -> None:
+        """Connections that have lost bytes cannot continue, so leaving `drop` closes them."""
+        with self._lock:
+            if mode not in ("drop", self._mode):
+                _shut_down(*self._sockets)
+            self._mode = mode
+
+    def stop(self) -> None:
+        self.set_mode("close")
+        _shut_down(self._listener)
+        for sock in (self._listener, *self._sockets):
+            sock.close()
+
+    def _accept(self) -> None:
+        with suppress(OSError):
+            while True:
+                near, _ = self._listener.accept()
+                with self._lock:
+                    self._connect(near)
+
+    def _connect(self, near: socket.socket) -> None:
+        far = socket.socket()
+        if self._mode == "close" or far.connect_ex(self._target):
+            near.close()
+            far.close()
+            return
+        self._sockets += near, far
+        for source, sink in ((near, far), (far, near)):
+            sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            threading.Thread(target=self._copy, args=(source, sink), daemon=True).start()
+
+    def _copy(self, source: socket.socket, sink: socket.socket) -> None:
+        with suppress(OSError):
+            while data := source.recv(1 << 16):
+                if self._mode == "pass":
+                    sink.sendall(data)
+        if self._mode == "pass":
+            _shut_down(source, sink)
+
+
+def _shut_down(*sockets: socket.socket) -> None:
+    for sock in sockets:
+        with suppress(OSError):
+            sock.shutdown(socket.SHUT_RDWR)
