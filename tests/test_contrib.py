@@ -40,3 +40,18 @@ def test_prometheus_is_admitted_and_needs_only_the_documented_secret() -> None:
         "from": [{"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "metrics"}}}],
         "ports": [{"port": "http", "protocol": "TCP"}],
     }
+
+
+@needs_helm
+def test_the_zone_label_is_used_for_spreading_and_for_the_lookup() -> None:
+    objects = {each["kind"]: each for each in render("--set", "zones.label=rack", "--namespace", "db")}
+    pod = objects["StatefulSet"]["spec"]["template"]["spec"]
+    assert [each["topologyKey"] for each in pod["topologySpreadConstraints"]] == ["rack"]
+    assert '--label "rack"' in pod["containers"][0]["command"][2]
+    assert objects["ClusterRoleBinding"]["subjects"][0]["namespace"] == "db"
+
+
+@needs_helm
+@pytest.mark.parametrize("value", ["zones.lookup=false", "zones=null"])
+def test_without_the_lookup_the_chart_needs_no_cluster_wide_rights(value: str) -> None:
+    assert [each for each in render("--set", value) if each["kind"].startswith("Cluster")] == []

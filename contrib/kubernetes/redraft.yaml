@@ -3,7 +3,7 @@
 #   kubectl create secret generic redraft --from-literal=password=… --from-literal=cluster-secret=…
 #   kubectl apply -f redraft.yaml
 ---
-# Admits the pods of this namespace.
+# Admits the pods of this namespace and, with a ServiceMonitor, Prometheus on the HTTP port.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -31,6 +31,22 @@ apiVersion: v1
 kind: ServiceAccount
 metadata:
   name: redraft
+---
+# Lets a starting pod read the zone of its machine.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: redraft:default:redraft
+rules:
+  - {apiGroups: [""], resources: [nodes], verbs: [get]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  name: redraft:default:redraft
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: "redraft:default:redraft"}
+subjects:
+  - {kind: ServiceAccount, name: redraft, namespace: "default"}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
@@ -95,10 +111,18 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       topologySpreadConstraints:
         - maxSkew: 1
-          topologyKey: kubernetes.io/hostname
+          topologyKey: topology.kubernetes.io/zone
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
             matchLabels: {app.kubernetes.io/name: redraft, app.kubernetes.io/instance: redraft}
+      affinity:  # a second spread constraint would be ignored on machines without a zone
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector:
+                  matchLabels: {app.kubernetes.io/name: redraft, app.kubernetes.io/instance: redraft}
       containers:
         - name: redraft
           image: redraft:0.3.0
@@ -112,15 +136,22 @@ spec:
               else
                 set -- --join "$CLUSTER:6379" "$@"
               fi
+              if [ -z "$ZONE" ]; then
+                ZONE=$(redraft zone "$MACHINE" --label "topology.kubernetes.io/zone") || echo "starting without a zone" >&2
+              fi
               exec redraft server --dir /data --bind "${BIND:-*}" --http-port 8080 --rejoin "$CLUSTER:6379" \
                 --announce-address "$HOSTNAME.$CLUSTER-nodes:6379" --require-bootstrap yes --enable-debug-command no \
-                --requirepass "$PASSWORD" --cluster-secret "$CLUSTER_SECRET" "$@"
+                --requirepass "$PASSWORD" --cluster-secret "$CLUSTER_SECRET" --zone "$ZONE" "$@"
             - redraft
           args: ["--initial-shards","1","--replicas","3"]
           env:
             - {name: CLUSTER, value: redraft}
             - {name: FOUNDERS, value: "3"}
             - {name: MEMBERS, value: "1=redraft-0.redraft-nodes:6379,2=redraft-1.redraft-nodes:6379,3=redraft-2.redraft-nodes:6379"}
+            - name: ZONE
+              valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
+            - name: MACHINE
+              valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
             - name: PASSWORD
               valueFrom: {secretKeyRef: {name: redraft, key: password}}
             - name: CLUSTER_SECRET

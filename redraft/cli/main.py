@@ -47,6 +47,7 @@ usage: redraft COMMAND [ARGUMENT ...]
   redraft image dump DIR                              print a stopped node's on-disk keys
   redraft repair DIR                                  salvage a corrupt data directory
   redraft recover --dir DIR                           force a new cluster after a permanent loss of quorum
+  redraft zone NODE                                   in a Kubernetes pod, print the zone of a machine
   redraft completion bash | zsh | fish                print a shell completion script
   redraft --version
   redraft --help

@@ -91,6 +91,8 @@ class NodeReport(msgspec.Struct, frozen=True, rename="kebab"):
     restorable_until_ms: int = 0
     problems: list[str] = []
     """The problems that only this node can see."""
+    zones: dict[NodeId, str] = {}
+    """The zone of each member that has one."""
 
     def reachable(self) -> set[NodeId]:
         """Return this node and the peers that it reaches."""

@@ -120,6 +120,8 @@ class ClusterView(msgspec.Struct, frozen=True, rename="kebab"):
     """What needs an operator's attention, most serious first."""
     nodes: list[NodeSummary]
     shards: list[ShardSummary]
+    warnings: list[str] = []
+    """Risks that do not degrade the cluster."""
 
 
 decode_view = msgspec.json.Decoder(ClusterView).decode

@@ -13,6 +13,7 @@ from msgspec import structs
 
 from redraft.cluster.reports import MemberStatus, NodeReport, ReplicaReport, ShardReport
 from redraft.cluster.view import ClusterView, NodeSummary, ReplicaState, ReplicaSummary, ShardSummary, name_shards
+from redraft.cluster.zones import zone_warnings
 from redraft.ids import NO_NODE, GroupId, NodeId
 from redraft.raft.messages import ConfState
 from redraft.raft.quorum import VoteResult, vote_result
@@ -37,6 +38,7 @@ def assemble_view(origin: NodeId, reports: Mapping[NodeId, NodeReport], presumed
     problems = [*describe_unavailable(shards), *_node_problems(nodes, reports)]
     if at_risk := [shard.id for shard in shards if shard.is_under_replicated and shard.leader]:
         problems.append(f"too few healthy replicas of {name_shards(at_risk)}")
+    zones = max((report.zones for report in reports.values()), key=len)  # older versions report none
     return ClusterView(
         origin=origin,
         serves=all(shard.leader for shard in shards if shard.slots),
@@ -46,6 +48,7 @@ def assemble_view(origin: NodeId, reports: Mapping[NodeId, NodeReport], presumed
         problems=problems,
         nodes=nodes,
         shards=shards,
+        warnings=zone_warnings(shards, zones),
     )
 
 

@@ -16,6 +16,7 @@ from threading import Thread
 from typing import Any
 
 import pytest
+import redis
 import yaml
 
 from support.certificates import Authority
@@ -39,7 +40,7 @@ STATEFUL_SET = "/apis/apps/v1/namespaces/db/statefulsets/redraft"
 
 
 class Kubernetes(ThreadingHTTPServer):
-    """A fake Kubernetes API that reports the desired replica count to the service account."""
+    """A fake Kubernetes API that reports the desired replica count and some machines' labels to the service account."""
 
     def __init__(self, directory: Path) -> None:
         super().__init__(("127.0.0.1", 0), _Answer)
@@ -60,10 +61,15 @@ class _Answer(BaseHTTPRequestHandler):
     server: Kubernetes
 
     def do_GET(self) -> None:
-        known = (self.path, self.headers["Authorization"]) == (STATEFUL_SET, "Bearer of-the-pods")
+        objects = {
+            STATEFUL_SET: {"spec": {"replicas": self.server.replicas}, "metadata": {}},
+            "/api/v1/nodes/machine-1": {"metadata": {"labels": {"topology.kubernetes.io/zone": "looked-up"}}},
+            "/api/v1/nodes/machine-3": {"metadata": {}},
+        }
+        known = self.path in objects and self.headers["Authorization"] == "Bearer of-the-pods"
         self.send_response(200 if known else 403)
         self.end_headers()
-        self.wfile.write(json.dumps({"spec": {"replicas": self.server.replicas}, "metadata": {}}).encode())
+        self.wfile.write(json.dumps(objects.get(self.path)).encode())
 
     def log_message(self, *_: object) -> None:
         """Suppress request logging."""
@@ -110,11 +116,12 @@ class Pods:
     def _tell_to_stop(self, number: int) -> subprocess.Popen[bytes]:
         words = self._pod["lifecycle"]["preStop"]["exec"]["command"]
         words = [word.replace("leave", f"leave -a 127.0.0.1:{self.ports[number]}") for word in words]
-        environment = self._environment(number) | self._kubernetes.environment
+        environment = self._environment(number)
         return subprocess.Popen(words, env=environment, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
 
     def _environment(self, number: int) -> dict[str, str]:
         values = {each["name"]: each.get("value", "secret") for each in self._pod["env"]}
+        values |= {"ZONE": "" if number else "inherited", "MACHINE": f"machine-{number}"} | self._kubernetes.environment
         names = [f"redraft-{place}.redraft-nodes" for place in range(len(self.ports))]
         return {
             **os.environ, **values, "MEMBERS": self._adapted(values["MEMBERS"], number), "BIND": "127.0.0.1",
@@ -170,6 +177,9 @@ def test_the_cluster_follows_its_stateful_set(pods: Pods) -> None:
     eventually(lambda: sorted(pods.roles()) == ["leader", "voter", "voter"])
     pods.scale(4)
     eventually(lambda: sorted(pods.roles()) == ["leader", "voter", "voter", "voter"])
+    for port, zone in zip(pods.ports, ("inherited", "looked-up", "", ""), strict=True):
+        with redis.Redis("127.0.0.1", port, password="secret") as client:
+            assert client.info("server")["availability_zone"] == zone
     assert pods.scale(1) == ["removed: 2\n", "removed: 3\n", "removed: 4\n"]
     eventually(lambda: pods.roles() == ["leader"])
     pods.scale(3)

@@ -8,6 +8,15 @@ nodes: 3
 shards: 1
 replicas: 3
 
+zones:
+  # The label of Kubernetes nodes that names their zone. Pods are spread over its values, and pass theirs as --zone.
+  label: topology.kubernetes.io/zone
+  # DoNotSchedule enforces an even spread, but then no pod runs on a node without the label.
+  whenUnsatisfiable: ScheduleAnyway
+  # Read the label from the API, through a ClusterRole that may get nodes. From Kubernetes 1.35 on, pods inherit the
+  # default label and need no lookup.
+  lookup: true
+
 # A Secret with the keys `password` (for clients) and `cluster-secret` (for peers).
 secret: redraft
 

@@ -17,6 +17,7 @@ MODULES = {
     "import": "import_data",
     "recover": "recover",
     "repair": "repair",
+    "zone": "zone",
 }
 """The module of each subcommand, imported on demand so that `redraft status` does not load the server. Subcommands that
 are not listed are in `cluster.COMMANDS`."""

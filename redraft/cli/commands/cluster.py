@@ -303,6 +303,7 @@ def _status(seen: HealthReport) -> dict[str, Any]:
         "nodes": seen.nodes,
         "health": seen.state,
         "wrong": seen.problems,
+        "warnings": seen.warnings,
         "shard-count": len(view.shards),
         "unavailable": view.unavailable,
         "under-replicated": view.under_replicated,
@@ -419,6 +420,8 @@ def _print_status(answer: dict[str, Any]) -> None:
     print(answer["health"] + (":" if answer["wrong"] else ""))
     for sentence in answer["wrong"]:
         print(f"  {sentence}")
+    for sentence in answer["warnings"]:
+        print(f"warning: {sentence}")
     if answer["advice"]:
         print("what to do:", *answer["advice"], sep="\n  ")
 

@@ -94,7 +94,8 @@ def check_cluster(node: NodeClient, connect: Connect) -> HealthReport:
     if not (has_leader or leaderless):
         leaderless = [_no_leader_reason(rows, found)]
     state = NO_LEADER if leaderless else DEGRADED if problems else HEALTHY
-    return HealthReport(found.probes[view.origin].status, rows, state, leaderless + problems, view, _warnings(statuses))
+    warnings = _warnings(statuses) + view.warnings
+    return HealthReport(found.probes[view.origin].status, rows, state, leaderless + problems, view, warnings)
 
 
 def _warnings(statuses: list[Row]) -> list[str]:

@@ -140,6 +140,7 @@ def _server(node: Node) -> Lines:
         "executable": sys.executable,
         "config_file": settings.config_file,
         "io_threads_active": 0,
+        "availability_zone": settings.zone,
         "redraft_version": __version__,
         "python_version": platform.python_version(),
     }

@@ -60,9 +60,9 @@ def node_report(node: Node) -> NodeReport:
         disk_free_percent=int(process.disk_free_percent()),
         shared_port=node.settings.shared_port,
     )
-    return NodeReport(
-        node.id, member_statuses(node), shards, table.copies, usage, process.archive_until_ms(), [*_problems(node)]
-    )
+    zones = {member: record.zone for member, record in table.nodes.items() if record.zone}
+    members, problems = member_statuses(node), [*_problems(node)]
+    return NodeReport(node.id, members, shards, table.copies, usage, process.archive_until_ms(), problems, zones)
 
 
 def visible_keys(keyspace: Keyspace) -> int:

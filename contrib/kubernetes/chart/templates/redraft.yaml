@@ -1,4 +1,7 @@
 {{- $name := .Release.Name }}
+{{- /* `helm upgrade --reuse-values` from an older chart has no `zones`. */}}
+{{- $zones := .Values.zones | default dict }}
+{{- $zoneLabel := $zones.label | default "topology.kubernetes.io/zone" }}
 {{- $members := list }}
 {{- range until (int .Values.founders) }}
 {{- $members = append $members (printf "%d=%s-%d.%s-nodes:6379" (add1 .) $name . $name) }}
@@ -78,6 +81,25 @@ metadata:
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }}}
 subjects:
   - {kind: ServiceAccount, name: {{ $name }}}
+{{- if $zones.lookup }}
+{{- $role := printf "redraft:%s:%s" .Release.Namespace $name }}
+---
+# Lets a starting pod read the zone of its machine.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: {{ $role }}
+rules:
+  - {apiGroups: [""], resources: [nodes], verbs: [get]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  name: {{ $role }}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: {{ quote $role }}}
+subjects:
+  - {kind: ServiceAccount, name: {{ $name }}, namespace: {{ quote .Release.Namespace }}}
+{{- end }}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -102,10 +124,18 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       topologySpreadConstraints:
         - maxSkew: 1
-          topologyKey: kubernetes.io/hostname
-          whenUnsatisfiable: ScheduleAnyway
+          topologyKey: {{ $zoneLabel }}
+          whenUnsatisfiable: {{ $zones.whenUnsatisfiable | default "ScheduleAnyway" }}
           labelSelector:
             matchLabels: {app.kubernetes.io/name: redraft, app.kubernetes.io/instance: {{ $name }}}
+      affinity:  # a second spread constraint would be ignored on machines without a zone
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector:
+                  matchLabels: {app.kubernetes.io/name: redraft, app.kubernetes.io/instance: {{ $name }}}
       containers:
         - name: redraft
           image: {{ .Values.image }}
@@ -119,15 +149,24 @@ spec:
               else
                 set -- --join "$CLUSTER:6379" "$@"
               fi
+              {{- if $zones.lookup }}
+              if [ -z "$ZONE" ]; then
+                ZONE=$(redraft zone "$MACHINE" --label {{ quote $zoneLabel }}) || echo "starting without a zone" >&2
+              fi
+              {{- end }}
               exec redraft server --dir /data --bind "${BIND:-*}" --http-port 8080 --rejoin "$CLUSTER:6379" \
                 --announce-address "$HOSTNAME.$CLUSTER-nodes:6379" --require-bootstrap yes --enable-debug-command no \
-                --requirepass "$PASSWORD" --cluster-secret "$CLUSTER_SECRET" "$@"
+                --requirepass "$PASSWORD" --cluster-secret "$CLUSTER_SECRET" --zone "$ZONE" "$@"
             - redraft
           args: {{ toJson (concat (list "--initial-shards" (toString .Values.shards) "--replicas" (toString .Values.replicas)) .Values.options) }}
           env:
             - {name: CLUSTER, value: {{ $name }}}
             - {name: FOUNDERS, value: "{{ .Values.founders }}"}
             - {name: MEMBERS, value: "{{ join "," $members }}"}
+            - name: ZONE
+              valueFrom: {fieldRef: {fieldPath: "metadata.labels['{{ $zoneLabel }}']"}}
+            - name: MACHINE
+              valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
             - name: PASSWORD
               valueFrom: {secretKeyRef: {name: {{ .Values.secret }}, key: password}}
             - name: CLUSTER_SECRET
