@@ -25,8 +25,8 @@ def with_remaining_timeout(argv: list[bytes], passed_ms: int) -> list[bytes]:
     """Rewrite a blocking command for a retry, reducing its timeout by `passed_ms` to no less than 1 ms. A zero or
     invalid timeout is left unchanged."""
     name = argv[0].lower()
-    in_ms = name.startswith(b"x")
-    if in_ms:
+    in_ms = name.startswith((b"x", b"wait"))
+    if name.startswith(b"x"):
         at = block_time_at(argv)
     else:
         at = 1 if name.endswith(b"mpop") else len(argv) - 1

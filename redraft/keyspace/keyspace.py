@@ -34,6 +34,7 @@ from redraft.keyspace.library import Library, LibrarySnapshot
 from redraft.keyspace.loading import ImageLoader
 from redraft.keyspace.migration_ledger import MigrationLedger
 from redraft.keyspace.ownership import Ownership
+from redraft.keyspace.reply_cache import NO_REPLIES, ReplyCache, ReplySnapshot
 from redraft.keyspace.scan_index import CRC_BITS
 from redraft.keyspace.segments import LOADED_KEYS
 from redraft.keyspace.sizes import MEASURED_PER_QUERY
@@ -64,6 +65,8 @@ class KeyspaceMeta(msgspec.Struct, frozen=True, array_like=True):
     """Whether image keys include the slot (see `image_keys`). Not replicated."""
     ownership: Ownership | None = None
     ledger: Ledger = EMPTY_LEDGER
+    replies: ReplySnapshot = NO_REPLIES
+    """May differ between replicas."""
 
     def image_generations(self) -> set[int]:
         """The on-disk generation numbers of all databases, including the idempotency database."""
@@ -122,6 +125,7 @@ class Keyspace:
         "observers",
         "on_empty_flush",
         "ownership",
+        "replies",
         "thresholds",
         "undo_log",
         "waiters",
@@ -152,6 +156,7 @@ class Keyspace:
         """Whether image keys include the slot."""
         self.ownership: Ownership | None = None
         """Slot ownership. None until the shard's first migration, while it still owns its initial slots."""
+        self.replies = ReplyCache()
         self.ledger = EMPTY_LEDGER
         """The state of cross-shard transactions."""
         self.bulk_cache = BulkCache()
@@ -373,7 +378,7 @@ class Keyspace:
         waiters = self.waiters.replicated()
         return KeyspaceMeta(
             generations, self._next_generation, self.limit, waiters, self.thresholds, self.library.snapshot(),
-            self.has_slots, self.ownership, self.ledger,
+            self.has_slots, self.ownership, self.ledger, self.replies.snapshot(),
         )  # fmt: skip
 
     @classmethod
@@ -403,6 +408,7 @@ class Keyspace:
         keyspace.has_slots = keyspace.cold_store.has_slots = meta.has_slots
         keyspace.ownership = meta.ownership
         keyspace.ledger = meta.ledger
+        keyspace.replies = ReplyCache(meta.replies)
         keyspace.generations = meta.generations.copy()
         keyspace.databases = {0: keyspace._new_database(meta.generations[0])}
         numbers, idempotency_prefix = meta.numbers(), prefix_of(idempotency.GENERATION, has_slots=meta.has_slots)

@@ -18,6 +18,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
+import msgspec
+
 from redraft.commands.command import Command, Kind, Reply
 from redraft.commands.joined import Joined
 from redraft.errors import CommandError
@@ -29,9 +31,24 @@ from redraft.levels import NEWEST
 from redraft.resp.reply import NIL_ARRAY
 from redraft.shard import entry
 from redraft.shard.mixed import Mixed
+from redraft.shard.reply_plans import Plan
 
 NEVER_MS = 1 << 63
 """A deadline that is never reached."""
+
+
+class KnownAnswer(msgspec.Struct, frozen=True):
+    """The `answer` of a step whose reply is known before its transaction is logged."""
+
+    reply: Reply
+    script: Command | None = None
+    logged_calls: int = 0
+    apply: Callable[[], Reply] | None = None
+    """Applies a script's effects, and returns its reply."""
+
+    def __call__(self) -> Reply:
+        """Run the step."""
+        return self.reply if self.apply is None else self.apply()
 
 
 class TransactionStep(NamedTuple):
@@ -58,15 +75,24 @@ class Transaction(NamedTuple):
     may_leave_shard: bool = False
     """Whether it has a read-only script that may need other shards. It is speculated to find that out."""
 
+    def before_speculation(self) -> Transaction:
+        """The transaction with its scripts in place of their effects."""
+        steps = [*self.steps]
+        for position, (_, argv, database, answer) in enumerate(steps):
+            if isinstance(answer, KnownAnswer) and answer.script is not None:
+                steps[position] = TransactionStep(answer.script, argv, database)
+        return self._replace(steps=steps)
+
 
 class EffectReplay(NamedTuple):
     """Replaces a speculatively executed `Command` in a batch item, and applies its effects after commit."""
 
     repeat: Callable[[], list[Reply]]
     """Executes the writes again, and returns the replies to the commands."""
+    replies: list[Reply]
 
 
-ABORTED = EffectReplay(lambda: [NIL_ARRAY])
+ABORTED = EffectReplay(lambda: [NIL_ARRAY], [NIL_ARRAY])
 """Replaces an aborted transaction."""
 
 
@@ -140,6 +166,7 @@ class Batch:
         "applied",
         "data",
         "database",
+        "effect_calls",
         "expected_bytes",
         "expiring",
         "fragments",
@@ -152,7 +179,7 @@ class Batch:
         "items",
         "joined",
         "joined_calls",
-        "joined_end",
+        "joined_items",
         "joined_start",
         "joins",
         "keys",
@@ -160,6 +187,7 @@ class Batch:
         "logged_bytes",
         "on_executed",
         "owners",
+        "plan",
         "relocates",
         "replies",
         "reserved_bytes",
@@ -182,8 +210,14 @@ class Batch:
         self.database = 0
         """The database that the fragments so far have selected."""
         self.joined: Joined | None = None
-        self.joined_calls = self.joined_start = self.joined_end = 0
-        """Call count and fragment range of the latest coalesced command. It can grow until another fragment follows."""
+        self.joined_calls = self.joined_start = 0
+        """The call count and first fragment of the latest coalesced command."""
+        self.joined_items: set[int] = set()
+        """The items that are logged as one such command."""
+        self.effect_calls: dict[int, int] = {}
+        """For each speculated item with effects, the number of its logged calls without MULTI, EXEC and SELECT."""
+        self.plan: Plan | None = None
+        """The leader's version of the entry's reply plan."""
         self.joins: Command | None = None
         """The command being coalesced; None once another item is added."""
         self.index: Index | None = None
@@ -253,20 +287,17 @@ class Batch:
             recipients.append((owner, count))
             self.joined_calls += count
         else:
-            self._add(owner, command, argvs, database)
             if database != self.database:
                 self._select(database)
             if joined is None or arguments is None:
+                self._add(owner, command, argvs, database)
                 self.fragments.append(packed)
                 self.logged += count
                 return
-            if joined is self.joined and self.joined_end == len(self.fragments):
-                self.joined_calls += count
-            else:
-                self._begin_joined(joined, count)
+            self._begin_joined(joined, count)
+            self.items.append(Run(command, argvs, database, [(owner, count)]))
             self.joins = command
         self.fragments.append(arguments)
-        self.joined_end = len(self.fragments)
 
     def add_mixed(self, owner: Any, mixed: Mixed, argvs: list[list[bytes]], database: int, packed: bytes) -> None:
         """Append mixed calls, taking ownership of `mixed` and `argvs`. `packed` is the encoding of `mixed.logged`."""
@@ -298,8 +329,9 @@ class Batch:
         self._add(owner, command, argvs, database)
 
     def _add(self, owner: Any, command: Command | Transaction, argvs: list[list[bytes]], database: int) -> None:
-        self.joins = None
-        if self.items:
+        if self.joins is not None:
+            self.joins = None
+        elif self.items:
             last = self.items[-1]
             if (
                 last.command is command
@@ -428,6 +460,7 @@ class Batch:
         estimates = self.writes, self.logged_bytes
         self.items, self.fragments, self.speculative, self.expiring = [], [], [], []
         self.joined = self.joins = None
+        self.joined_items.clear()
         self.logged = self.database = 0
         self.scanned = 0, 0
         for at, run in enumerate(items):
@@ -453,6 +486,7 @@ class Batch:
         self._end_joined()
         self.joined, self.joined_calls = joined, count
         self.joined_start = len(self.fragments)
+        self.joined_items.add(len(self.items))
         self.fragments.append(b"")
         self.logged += 1
 

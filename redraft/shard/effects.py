@@ -83,11 +83,11 @@ def parts_of(scripts: list[list[Effect]]) -> list[Part]:
     return parts
 
 
-def logged(parts: list[Part], selected: int) -> tuple[bytes, int]:
-    """Encode `parts` as a log fragment and return it with its command count. The fragment starts and ends in database
-    `selected`."""
+def logged(parts: list[Part], selected: int) -> tuple[bytes, int, int]:
+    """Encode `parts` as a log fragment that starts and ends in database `selected`. Returns it with its command count,
+    and that count without MULTI, EXEC and SELECT."""
     fragments: list[bytes] = []
-    count = 0
+    count = calls = 0
     database = selected
     for part in parts:
         effects = part.effects
@@ -98,7 +98,7 @@ def logged(parts: list[Part], selected: int) -> tuple[bytes, int]:
                 count += 1
             fragment, size = _run(effects)
             fragments.append(fragment)
-            count += size
+            calls += size
             continue
         writes = [effect for effect in effects if effect.command.kind is WRITE]
         if not writes:
@@ -111,11 +111,12 @@ def logged(parts: list[Part], selected: int) -> tuple[bytes, int]:
                 count += 1
             fragments.append(entry.pack(tuple(effect.argv)))
         fragments.append(entry.EXEC)
-        count += len(writes) + 2
+        calls += len(writes)
+        count += 2
     if database != selected:
         fragments.append(entry.select(selected))
         count += 1
-    return b"".join(fragments), count
+    return b"".join(fragments), count + calls, calls
 
 
 def _run(effects: list[Effect]) -> tuple[bytes, int]:

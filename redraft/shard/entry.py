@@ -7,6 +7,7 @@ byte 0       format version: 2; 3 from feature level 22; 4 from level 24. The hi
 4 bytes      number of RESP arrays
 the rest     RESP arrays, with `SELECT n` at each database change (an entry starts in database 0)
              and `MULTI` … `EXEC` around transactions
+optional     a reply plan (`reply_plans`) and its size in 4 bytes, if byte 0 has the bit `HAS_PLAN`; from level 26
 ```
 
 All versions have this layout. The version selects the commands' semantics (`Context.level`), so that an entry always
@@ -30,7 +31,10 @@ from redraft.levels import FIRST, KEEPS_REDIS_7, NEWEST, OWNER_EXPIRY, REDIS_8
 
 VERSION = 4
 _KEEPS_BIT = 0x80
+HAS_PLAN = 0x40
+_PLAN_SIZE_BYTES = 4
 _LEVEL_OF_VERSION = {2: FIRST, 3: REDIS_8, 4: OWNER_EXPIRY, 4 | _KEEPS_BIT: OWNER_EXPIRY | KEEPS_REDIS_7}
+_LEVEL_OF_VERSION |= {version | HAS_PLAN: level for version, level in _LEVEL_OF_VERSION.items()}
 _HEADER = struct.Struct(">BqQI")
 HEADER_BYTES = _HEADER.size
 
@@ -105,7 +109,24 @@ def with_time(data: bytes, time_ms: int) -> bytes:
 def with_command(data: bytes, fragment: bytes) -> bytes:
     """An entry's data with one more packed command at its end."""
     version, time_ms, seed, count = _HEADER.unpack_from(data)
-    return _HEADER.pack(version, time_ms, seed, count + 1) + data[HEADER_BYTES:] + fragment
+    end = _commands_end(data)
+    return _HEADER.pack(version, time_ms, seed, count + 1) + data[HEADER_BYTES:end] + fragment + data[end:]
+
+
+def with_plan(data: bytes, plan: bytes) -> bytes:
+    """An entry's data with an encoded reply plan."""
+    return b"".join((bytes([data[0] | HAS_PLAN]), memoryview(data)[1:], plan, len(plan).to_bytes(_PLAN_SIZE_BYTES)))
+
+
+def plan_of(data: bytes) -> bytes:
+    """An entry's encoded reply plan; empty if it has none."""
+    return data[_commands_end(data) : -_PLAN_SIZE_BYTES]
+
+
+def _commands_end(data: bytes) -> int:
+    if not data[0] & HAS_PLAN:
+        return len(data)
+    return max(HEADER_BYTES, len(data) - _PLAN_SIZE_BYTES - int.from_bytes(data[-_PLAN_SIZE_BYTES:]))
 
 
 def header(data: bytes) -> EntryHeader:
@@ -130,7 +151,7 @@ def commands(data: bytes) -> Iterator[LoggedCommand]:
 
 def runs(data: bytes) -> Iterator[LoggedRun]:
     """As `commands`, in runs. Raises CorruptDataError."""
-    argvs = unpack(data, header(data).commands, HEADER_BYTES)
+    argvs = unpack(data, header(data).commands, HEADER_BYTES, _commands_end(data))
     if not argvs:
         return
     names = [argv[0] for argv in argvs]
@@ -151,12 +172,12 @@ def runs(data: bytes) -> Iterator[LoggedRun]:
         start = stop
 
 
-def unpack(data: bytes, count: int, start: int = 0) -> list[list[bytes]]:
-    """Decode the `count` commands in `data[start:]`, as one nested RESP array. Raises CorruptDataError."""
+def unpack(data: bytes, count: int, start: int = 0, end: int = 0) -> list[list[bytes]]:
+    """Decode the `count` commands in `data[start:end]`, as one nested RESP array. Raises CorruptDataError."""
     reader = hiredis.Reader(notEnoughData=None)
     try:
         reader.feed(b"*%d\r\n" % count)
-        reader.feed(data, start, len(data) - start)
+        reader.feed(data, start, (end or len(data)) - start)
         argvs = reader.gets()
     except hiredis.ProtocolError as error:
         raise CorruptDataError(f"a log entry contains invalid RESP: {error}") from error

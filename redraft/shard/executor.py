@@ -477,8 +477,13 @@ class Executor:
 
     def apply_logged(self, header: EntryHeader, runs: list[LoggedRun]) -> None:
         """Apply an entry that has no local client, on a follower or during replay."""
-        self.counts_calls, self.write_context.tally = False, _UNCOUNTED
         self.begin(header)
+        self.apply_runs(runs)
+
+    def apply_runs(self, runs: list[LoggedRun]) -> list[Reply]:
+        """Apply runs of such an entry. Returns a reply for each call except MULTI and EXEC."""
+        self.counts_calls, self.write_context.tally = False, _UNCOUNTED
+        replies: list[Reply] = []
         commands: list[Command] = []  # consecutive single writes, which execute as mixed calls
         calls: list[list[bytes]] = []
         selected = 0
@@ -487,23 +492,37 @@ class Executor:
             if command is not None and (command.role is not WRITE or self.write_context.waiter_token is not None):
                 command = None
             if commands and (command is None or database != selected):
-                self.execute([], commands, calls, selected)
+                replies += self.execute([], commands, calls, selected)
                 commands, calls = [], []
             if command is None:
-                self._apply_run(argvs, database)
+                replies += self._apply_run(argvs, database)
             else:
                 commands.append(command)
                 calls += argvs
                 selected = database
                 self.followed += len(argvs[0]) // 2  # an MSET stands for many SETs
         if commands:
-            self.execute([], commands, calls, selected)
+            replies += self.execute([], commands, calls, selected)
         self.counts_calls, self.write_context.tally = True, self.tally
+        return replies
 
-    def _apply_run(self, argvs: list[list[bytes]], database: int) -> None:
+    def repeat_read(self, argv: list[bytes], database: int) -> Reply:
+        """Execute a read of a reply plan at the entry's time. It is not counted, and never blocks."""
+        context = self.read_context
+        if database >= self.keyspace.limit:
+            return CommandError(errors.DB_INDEX_OUT_OF_RANGE)
+        context.select(database)
+        saved = context.tally, context.clock_ms, context.in_transaction
+        context.tally, context.clock_ms, context.in_transaction = _UNCOUNTED, context.now_ms, True
+        try:
+            return invoke(context, self._logged(argv), argv)
+        finally:
+            context.tally, context.clock_ms, context.in_transaction = saved
+
+    def _apply_run(self, argvs: list[list[bytes]], database: int) -> list[Reply]:
         if argvs[0] in _MARKS:
             self.enter_transaction(inside=argvs[0] == MULTI)
-            return
+            return []
         command = self._logged(argvs[0])
         if "|" not in command.name and all(map(command.accepts, set(map(len, argvs)))):
             self.followed += len(argvs) if len(argvs) > 1 else len(argvs[0]) // 2
@@ -512,9 +531,8 @@ class Executor:
             if token is not None and command.blocking and not isinstance(replies[0], Waiter):
                 # The client may be connected here, and the leader it was forwarded to may have failed.
                 self.write_context.served.append((token, replies[0]))
-        else:
-            for argv in argvs:
-                self.write(None, self._logged(argv), [argv], database)
+            return replies
+        return [self.write(None, self._logged(argv), [argv], database)[0] for argv in argvs]
 
     def abort_entry(self) -> None:
         """Reset the execution state after an entry was interrupted."""

@@ -48,6 +48,8 @@ from redraft.shard import entry
 from redraft.shard.batch import Batch, Recipients, Transaction
 from redraft.shard.executor import Executor
 from redraft.shard.mixed import Mixed
+from redraft.shard.reply_plans import decode_plan
+from redraft.shard.reply_recording import apply_with_reads, record_plan, record_served
 from redraft.shard.speculation import SpeculationAbortedError, Speculator
 from redraft.shard.transaction_entries import TIMED_COMMIT, execution_header
 
@@ -169,6 +171,8 @@ class Shard:
         """Called after each applied entry. It may call `RaftNode.pause_apply`."""
         self.admit_entry: Callable[[int], bool] = lambda _: True
         """Whether the disk has room for a new entry of this size."""
+        self.plan_replies: Callable[[Batch], bytes] = lambda _: b""
+        """Returns the encoded reply plan of a batch, if it needs one."""
         self.log_observers: tuple[LogObserver, ...] = ()
         self.flushing_bytes = 0
         """The log bytes that the running flush covers."""
@@ -420,6 +424,8 @@ class Shard:
             except SpeculationAbortedError:
                 outcomes.append(_refused(batch, RETRY if self.raft.is_halted else NOT_PROPOSED))
                 continue
+            if plan := self.plan_replies(batch):  # a script that only publishes must not be repeated either
+                data = entry.with_plan(data or batch.encode(self._time_ms, 0, self._table.entry_level), plan)
             if not data:
                 outcomes.append(self._execute(batch, entry.EntryHeader(self.applied.time_ms, 0)))
                 continue
@@ -497,12 +503,7 @@ class Shard:
                 time_ms = header.time_ms
                 if committed.data.startswith(TIMED_COMMIT, entry.HEADER_BYTES):
                     header = execution_header(committed.data, header)
-                if self._in_flight and self._in_flight[0].index == committed.index:
-                    outcomes.append(self._execute(self._in_flight[0], header))
-                    self._pop_in_flight()
-                else:
-                    self.logged_bytes_since_flush += len(committed.data)
-                    self.executor.apply_logged(header, list(entry.runs(committed.data)))
+                self._execute_entry(committed, header, time_ms, outcomes)
                 if header.time_ms < time_ms:
                     self.read_clock.set_state(time_ms)
                 self._time_ms = max(self._time_ms, time_ms)
@@ -522,6 +523,35 @@ class Shard:
                 break
         if ready.committed:
             self.raft.applied_to(self.applied.index)
+
+    def _execute_entry(
+        self, committed: Entry, header: entry.EntryHeader, time_ms: int, outcomes: list[Outcome]
+    ) -> None:
+        """Execute an entry's commands, and record the replies that its plan asks for."""
+        executor, data, position = self.executor, committed.data, (committed.term, committed.index)
+        cache, has_plan = executor.keyspace.replies, data[0] & entry.HAS_PLAN
+        batch = self._in_flight[0] if self._in_flight and self._in_flight[0].index == committed.index else None
+        if batch is None:
+            self.logged_bytes_since_flush += len(data)
+        if batch is not None and batch.plan is not None:
+            if batch.plan.reads:
+                executor.begin(header)
+            repeated = [executor.repeat_read(each.argv, each.database) for each in batch.plan.reads]
+            outcomes.append(self._execute(batch, header))
+            record_plan(cache, batch.plan, [repeated, *outcomes[-1].replies], position, time_ms)
+        elif has_plan:  # also for a COMMIT that an earlier leader has prepared
+            executor.begin(header)
+            plan = decode_plan(entry.plan_of(data))
+            record_plan(cache, plan, apply_with_reads(executor, list(entry.runs(data)), plan.reads), position, time_ms)
+        elif batch is not None:
+            outcomes.append(self._execute(batch, header))
+        else:
+            executor.apply_logged(header, list(entry.runs(data)))
+        if batch is not None:
+            self._pop_in_flight().applied = True
+        if cache.waits:
+            record_served(cache, executor.write_context.served, position, time_ms)
+        cache.trim(time_ms)
 
     def reject_unproposed(self) -> list[Outcome]:
         """Reject all unproposed batches after losing leadership. The log decides the outcome of the others."""
@@ -595,7 +625,8 @@ class Shard:
         while self._in_flight:
             batch = self._in_flight[0]
             assert batch.index is not None
-            if batch.index == committed.index and batch.term != committed.term:
+            is_outdated = batch.index > committed.index and (batch.term or 0) < committed.term
+            if is_outdated or (batch.index == committed.index and batch.term != committed.term):
                 displaced = batch.term
             if displaced is not None and batch.term == displaced:
                 outcomes.append(_refused(batch, NOT_PROPOSED, is_retryable=True))
@@ -689,6 +720,8 @@ class Shard:
         assert places == sorted(places)
         assert self.flushed <= self.applied.index
         self.keyspace.check()
+        self.keyspace.replies.check()
+        assert self.raft.is_halted or self.keyspace.replies.waits.keys() <= self.keyspace.waiters.by_token.keys()
 
 
 def _refused(batch: Batch, text: str, *, is_retryable: bool = False) -> Outcome:

@@ -47,7 +47,7 @@ from redraft.resp.budget import TOO_LARGE_AFTER_WRITE, reply_bytes
 from redraft.resp.encoder import ENCODED_OK, encode
 from redraft.resp.reply import OK
 from redraft.shard import entry
-from redraft.shard.batch import ABORTED, Batch, EffectReplay, Recipients, Run, Transaction, TransactionStep
+from redraft.shard.batch import ABORTED, Batch, EffectReplay, KnownAnswer, Recipients, Run, Transaction, TransactionStep
 from redraft.shard.effects import WRITE, Effect, EffectApplier, Part, ScriptRun, logged, parts_of
 from redraft.shard.executor import RUN_NS, Executor, recipient_at
 from redraft.shard.invocation import error_reply, invoke
@@ -207,7 +207,9 @@ class Speculator:
                 if self.services.is_aborting:
                     raise SpeculationAbortedError
             for item, fragment, selected in batch.speculative:
-                batch.fragments[fragment], count = logged(self._parts[item], selected)
+                batch.fragments[fragment], count, calls = logged(self._parts[item], selected)
+                if self._parts[item]:
+                    batch.effect_calls[item] = calls
                 batch.logged += count
             for _, action in self._reports:
                 action()
@@ -335,7 +337,7 @@ class Speculator:
     def _refuse(self, batch: Batch, item: int, error: CommandError) -> list[Part]:
         self._apply_executor.errors.count(error.text)
         replies = [error.with_traceback(None)]
-        batch.items[item] = batch.items[item]._replace(command=EffectReplay(lambda: replies))
+        batch.items[item] = batch.items[item]._replace(command=EffectReplay(lambda: replies, replies))
         return []
 
     def _is_watch_broken(self, transaction: Transaction, time_ms: int) -> bool:
@@ -382,7 +384,7 @@ class Speculator:
         parts = parts_of(run.effects)
         if replies:  # otherwise all its calls were withdrawn
             repeat = partial(self._applier.apply_run, command, argvs, run, parts)
-            batch.items[item] = Run(EffectReplay(repeat), argvs, database, recipients)
+            batch.items[item] = Run(EffectReplay(repeat, replies), argvs, database, recipients)
         return parts
 
     def _attempt_one(self, command: Command, argv: list[bytes]) -> list[Reply]:
@@ -475,7 +477,8 @@ class Speculator:
             took_ns = self._monotonic_ns() - started_ns
             count = partial(self._apply_executor.count_script, owner, command, argv, reply, took_ns, tally)
             effects += self._effects
-            answer = partial(self._applier.apply_step, self._effects, count)
+            writes = sum([each.command.kind is WRITE for each in self._effects])
+            answer = KnownAnswer(reply, command, writes, partial(self._applier.apply_step, self._effects, count))
             steps[position] = TransactionStep(None, argv, database, answer)
         executor.enter_transaction(inside=False)
         transaction.steps[:] = steps

@@ -315,7 +315,7 @@ MUTATIONS = (
     ), only="rush", profiles="light busy registers scripts"),
     Mutation("effects-cut-short", "only the first write of a script is logged", (
         ("shard/effects.py", "        for effect in writes:\n", "        for effect in writes[:1]:\n"),
-        ("shard/effects.py", "count += len(writes) + 2", "count += 3"),
+        ("shard/effects.py", "calls += len(writes)", "calls += 1"),
     )),
     Mutation("killed-after-writing", "SCRIPT KILL stops a script that has written, and keeps its writes", (
         ("node/scripts/busy_script.py", "        if self._has_written():\n", "        if False:\n"),

@@ -12,6 +12,7 @@ from redraft.cluster.metadata_group import decode_proposal
 from redraft.errors import CommandError
 from redraft.ids import FIRST_SHARD_GROUP, METADATA_GROUP, NO_NODE, GroupId, Index
 from redraft.keyspace.keyspace import Keyspace, KeyspaceMeta
+from redraft.keyspace.reply_cache import NO_REPLIES
 from redraft.levels import FIRST, KEEPS_REDIS_7
 from redraft.raft.messages import ConfState, Entry, EntryKind
 from redraft.raft.status import Role
@@ -28,7 +29,7 @@ if TYPE_CHECKING:
 
 def replicated_meta(keyspace: Keyspace) -> KeyspaceMeta:
     """Return the replicated keyspace metadata."""
-    return msgspec.structs.replace(keyspace.meta(), has_slots=False)
+    return msgspec.structs.replace(keyspace.meta(), has_slots=False, replies=NO_REPLIES)
 
 
 def digest_of(machine: Machine, group: GroupId = FIRST_SHARD_GROUP) -> str:

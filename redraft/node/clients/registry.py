@@ -117,15 +117,32 @@ class SessionRegistry:
         """Release all that a closed session holds. Repeated whenever its in-flight EXEC runs a session command."""
         self.unlist(session)
         self.session_closed.emit(session)
+        self._cancel_wait(session)
+        if session.forwarding.recording is not None and session.segments:
+            session.forwarding.recording.segments = [*session.segments]
+        session.segments.clear()
+        session.backlog.clear()
+        session.unread.clear()
+
+    @staticmethod
+    def _cancel_wait(session: Session) -> None:
         if (blocked := session.blocked) is not None:
             session.blocked = None  # break the reference cycle: old objects are not garbage collected
             if blocked.timer is not None:
                 blocked.timer.cancel()
             if blocked.on_cancel is not None:
                 blocked.on_cancel()
-        session.segments.clear()
-        session.backlog.clear()
-        session.unread.clear()
+
+    def cut_short(self, proxy: Session) -> bool:
+        """If a session has a recorded request, return its unstarted calls to the sender. Returns whether it has."""
+        if (recording := proxy.forwarding.recording) is None:
+            return False
+        recording.is_cut_short = True
+        self._cancel_wait(proxy)
+        proxy.backlog.clear()
+        if not proxy.closed:
+            self.outgoing[proxy] = None
+        return True
 
     def unlist(self, session: Session) -> None:
         """Stop serving a closed session or an idle sub-session."""

@@ -6,6 +6,7 @@ from typing import Generic, TypeVar
 
 import msgspec
 
+from redraft.node.clients.recording import Recording
 from redraft.node.transport.link_state import Hello
 from redraft.shard.batch import Batch
 
@@ -63,3 +64,5 @@ class ForwardingState(msgspec.Struct, eq=False):
     """When the next command first blocked, on the replicated clock, if under an earlier leader; otherwise 0."""
     wait_token: int = 0
     """For a proxy session, the wait token that the origin node assigned to the next command; 0 for none."""
+    recording: Recording | None = None
+    """For a proxy session, set while the replies to its request are recorded."""

@@ -51,7 +51,9 @@ def _wait(context: SessionContext, wanted: DurabilityTarget, timeout_ms: int) ->
 def wait(context: SessionContext, argv: list[bytes]) -> Any:
     others = parse.integer(argv[1])
     timeout_ms = _timeout_ms(context, argv[2])
-    return _wait(context, DurabilityTarget(_last_write(context), 0, others, lambda durable: durable.others), timeout_ms)
+    return _wait(
+        context, DurabilityTarget(_last_write(context), 0, others, lambda durable: durable.others, argv), timeout_ms
+    )
 
 
 @command(
@@ -67,4 +69,4 @@ def waitaof(context: SessionContext, argv: list[bytes]) -> Any:
     timeout_ms = _timeout_ms(context, argv[3])
     if here and context.node.settings.appendfsync != "always":
         raise CommandError(_NOT_ALWAYS)
-    return _wait(context, DurabilityTarget(_last_write(context), here, others, list), timeout_ms)
+    return _wait(context, DurabilityTarget(_last_write(context), here, others, list, argv), timeout_ms)

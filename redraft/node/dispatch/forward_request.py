@@ -64,3 +64,7 @@ class ForwardedRequest(msgspec.Struct, eq=False):
     """Deadline for finding a leader."""
     reply_deadline_ns: int = 0
     """Deadline for a former leader's reply; 0 while the target is still leader."""
+    sent_after: int | None = None
+    """If its replies are recorded, a log index that was applied when it was sent."""
+    is_in_doubt: bool = False
+    """Whether its answer may be lost, so that the leader is being asked for its outcome."""

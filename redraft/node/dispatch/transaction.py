@@ -6,13 +6,13 @@ the client's node (`transaction_plan`).
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
 from redraft.commands import errors
 from redraft.commands.command import Command, Kind
-from redraft.commands.traits import IN_PLACE
+from redraft.commands.traits import IN_PLACE, SELECTS
 from redraft.errors import CommandError
 from redraft.keyspace.waiters import DbKey
 from redraft.node.admission.session_commands import SessionCommands
@@ -25,14 +25,14 @@ from redraft.node.clients.session import NO_REPLY, Session
 from redraft.node.dispatch.dispatcher import Dispatcher
 from redraft.node.dispatch.forward_request import ForwardedRequest
 from redraft.node.dispatch.resolver import Destination, Resolver
-from redraft.node.dispatch.transaction_plan import Queued, TransactionPlan
+from redraft.node.dispatch.transaction_plan import Queued, TransactionPlan, database_after
 from redraft.node.replica.access.shard_access import ShardAccess
 from redraft.node.replica.access.watches import Watches
 from redraft.node.replica.memory.write_quota import Verdict, WriteQuota
 from redraft.node.scripts.runner import Scripts
 from redraft.node.stats.recorder import StatsRecorder
 from redraft.resp.reply import NIL_ARRAY
-from redraft.shard.batch import NEVER_MS, Transaction, TransactionStep
+from redraft.shard.batch import NEVER_MS, KnownAnswer, Transaction, TransactionStep
 from redraft.slots import key_slot
 
 
@@ -115,6 +115,16 @@ class Transactions:
         # Local watches are rechecked if this node ends up executing the request as leader.
         self._needs_leader.emit(request)
 
+    def coordinate(self, session: Session, queued: Queued) -> None:
+        """Pass a transaction that its leader has returned to this node's coordinator."""
+        database, steps = session.database, []
+        for command, argv in queued:
+            if SELECTS in command.traits:
+                database = database_after(argv, self._state.databases(), database)
+            answer = partial(self.step_reply, session, command, argv)
+            steps.append(TransactionStep(None if command.kind is Kind.SESSION else command, argv, database, answer))
+        self._scripts.handover.coordinate(session, [(Transaction(steps), [b"EXEC"])])
+
     def run_local_commands(self, session: Session, split: TransactionPlan) -> list[Any]:
         """Execute a transaction's session and node commands after the leader has run the rest. Returns their
         replies."""
@@ -150,12 +160,12 @@ class Transactions:
                 grows = grows or command.growth is not None
                 steps.append(TransactionStep(command, argv, session.database))
                 if command.is_scripting and not command.is_speculative:
-                    may_leave_shard = self._scripts.handover.is_enabled
+                    # A recorded reply must be known before the entry is logged.
+                    may_leave_shard = self._scripts.handover.is_enabled or session.forwarding.recording is not None
             else:
-                answer = partial(self.step_reply, session, command, argv)
+                answer: Callable[[], Any] = partial(self.step_reply, session, command, argv)
                 if IN_PLACE not in command.traits:
-                    reply = answer()
-                    answer = partial(_same, reply)
+                    answer = KnownAnswer(answer())
                 steps.append(TransactionStep(None, argv, session.database, answer))
             self._recorder.feed_monitors(session, command, argv)
         is_metered = False
@@ -170,10 +180,6 @@ class Transactions:
             return self._scripts.handover.read(session, transaction, [b"EXEC"])
         replies = self._access.read([(session, 1)], transaction, [[b"EXEC"]], session.database, session)
         return NO_REPLY if replies is None else replies[0]
-
-
-def _same(reply: Any) -> Any:
-    return reply
 
 
 def _runs_before_data(command: Command) -> bool:

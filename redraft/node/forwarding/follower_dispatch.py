@@ -84,8 +84,8 @@ class FollowerDispatch:
         """Whether a request could overtake a script that is yet to leave the shard, or a write that may yet fail."""
         if self._shard.has_pending_speculation():
             return True
-        is_ordered = not session.is_internal and session.has_strict_order(self._node.settings)
-        return is_ordered and session.segments[0].batch in self._shard.unapplied()
+        unapplied = self._shard.unapplied()
+        return any(each.batch in unapplied for each in session.segments)
 
     def _route_chunk(self, session: Session, commands: list[list[bytes]], packed: bytes | None) -> bool:
         """Route ordinary data commands as a unit, without resolving or encoding each. Returns whether it did."""
@@ -114,6 +114,7 @@ class FollowerDispatch:
     def _route_each(self, session: Session, commands: list[list[bytes]]) -> None:
         scheduler = self._scheduler
         where, gathered = Destination.HERE, ForwardedRequest(session, [])
+        has_script_read = False
         for position, argv in (rest := enumerate(commands)):
             if position and scheduler.is_exhausted():
                 self._send(where, gathered)
@@ -129,7 +130,9 @@ class FollowerDispatch:
             found = self._resolver.resolve(session, argv, may_serve=False)
             command = found.command
             may_block = command is not None and found.where in _MAY_WAIT and may_wait(command, argv)
-            if gathered.commands and (may_block or found.where not in GROUPABLE_WITH[where]):
+            # Replicas repeat the reads before a write to record their replies, but run no scripts.
+            follows_script = has_script_read and command is not None and command.kind is _WRITE
+            if gathered.commands and (may_block or follows_script or found.where not in GROUPABLE_WITH[where]):
                 self._send(where, gathered)
                 gathered = ForwardedRequest(session, [])
                 if session.is_blocked():
@@ -146,6 +149,7 @@ class FollowerDispatch:
             else:
                 if not gathered.commands or found.where is Destination.LEADER:
                     where = found.where
+                has_script_read |= command.is_scripting and command.kind is not _WRITE
                 self._join(gathered, command, argv)
                 gathered.may_wait = may_block
                 gathered.blocks_locally = may_block and command.kind is Kind.DATA_READ and self._shard.is_held

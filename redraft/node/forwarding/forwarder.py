@@ -5,10 +5,11 @@ until the reply arrives. This keeps replies in order, and a pipeline costs one m
 (protocol, MULTI queue, name) stays on the client's node, which also runs session and node commands, even in a
 transaction (`transaction_plan`). The leader keeps a proxy session (`request_handler`).
 
-Writes execute at most once. If the link or the leader is lost before the reply, a request with writes fails with an
-unknown-outcome error, while a read-only request is retried. A former leader refuses a request before executing any of
-it, so that is retried too. A blocking command is sent alone, with a random token that identifies its outcome in the log
-(`blocking`).
+Writes execute exactly once (docs/exactly-once.md). If the link or the leader is lost before the reply, a read-only
+request is retried. For one with writes, the leader is asked which calls were executed (`outcome_inquiries`), and the
+others are retried; below feature level 26 it fails with an unknown outcome. A former leader refuses a request before
+executing any of it, so that is retried too. A blocking command is sent alone, with a random token that identifies its
+outcome in the log (`blocking`).
 
 Requests are held while the node waits for a leader, its own lease or a leadership transfer. They fail with CLUSTERDOWN
 after `HOLD_MS`, unless this node is the leader or the leader is stalled but sending keepalives (`liveness`). After one
@@ -26,16 +27,21 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable
+from functools import partial
+from itertools import takewhile
+from random import Random
 from typing import Any
 
 from redraft.acl.user import DEFAULT_USER
 from redraft.commands import errors
 from redraft.commands.blocking_pops import with_remaining_timeout
-from redraft.commands.command import Command
+from redraft.commands.command import Command, Kind
 from redraft.commands.traits import ALONE, MAY_WAIT, URGENT
 from redraft.error_codes import NO_LEADER, UNKNOWN_OUTCOME
-from redraft.errors import CommandError
-from redraft.ids import NO_NODE, NodeId, Term
+from redraft.errors import CommandError, CorruptDataError
+from redraft.ids import NO_NODE, Index, NodeId, Term
+from redraft.keyspace.reply_cache import Record, RequestId
+from redraft.levels import EXACTLY_ONCE
 from redraft.node.admission.redirect import gets_redirects
 from redraft.node.base.events import Event
 from redraft.node.base.read_permit import ReadPermit
@@ -53,6 +59,7 @@ from redraft.node.dispatch.resolver import Resolver
 from redraft.node.dispatch.transaction import Transactions
 from redraft.node.dispatch.transaction_plan import REQUEUED_EXEC, TransactionPlan
 from redraft.node.forwarding.forwarded_rights import with_rights
+from redraft.node.forwarding.outcome_inquiries import Inquiry, OutcomeInquiries
 from redraft.node.forwarding.read_index import ReadIndexReads
 from redraft.node.forwarding.write_batcher import WriteBatcher
 from redraft.node.replica.access.blocking import FOLLOW_MS, TOKEN_BITS, BlockedCall, Blocking
@@ -61,22 +68,26 @@ from redraft.node.replica.access.watches import Watches
 from redraft.node.replica.leadership import Leadership
 from redraft.node.replica.memory.memory_quota import MemoryQuota
 from redraft.node.scripts.busy_script import is_kill
+from redraft.node.scripts.handover import Handover
 from redraft.node.stats.recorder import StatsRecorder
 from redraft.node.transport.framing import FrameError
 from redraft.node.transport.liveness import Liveness
-from redraft.node.transport.outbox import Answer, Interrupt, Outbox, Request
+from redraft.node.transport.outbox import Answer, AnswerKind, Interrupt, Outbox, Request
 from redraft.raft.ready import ReadState
+from redraft.resp.elements import replies as replies_in
 from redraft.resp.elements import split_replies
 from redraft.resp.encoder import encode
 from redraft.resp.parser import pack_large
 from redraft.resp.reply import NIL_ARRAY
-from redraft.shard.entry import pack_all
+from redraft.shard.entry import pack_all, unpack
 
 HOLD_MS = 5000
 """How long a client waits for a leader."""
 FORMER_LEADER_GRACE_MS = 500
 """How long a former leader may take to report a write's outcome."""
 _NO_ARRAY = (encode(NIL_ARRAY, 2), encode(NIL_ARRAY, 3))
+_DEPOSED = encode(CommandError(errors.UNBLOCKED_BY_CHANGE), 2)
+_IN_DOUBT = AnswerKind.IN_DOUBT
 
 
 class Forwarder:
@@ -101,7 +112,11 @@ class Forwarder:
         slot_map: SlotMap,
         scheduler: Scheduler,
         watches: Watches,
+        handover: Handover,
+        inquiries: OutcomeInquiries,
     ) -> None:
+        self._handover = handover
+        self._inquiries = inquiries
         self._node = node
         self._state = state
         self._shard = state.shard
@@ -126,6 +141,11 @@ class Forwarder:
         """The unsent requests, waiting for a leader."""
         self.script_spans: Event[[bytes, list[int]]] = Event()
         """The leader reported the name of a script that left the shard, and the shards that it used."""
+        self.replies_recovered: Event[[Session]] = Event()
+        """A session is about to get recorded replies, without the messages that accompanied the lost answer."""
+        self._sender = Random(f"{node.run_id} {node.started_us}").getrandbits(62) + 1
+        self._answered_index = 0
+        """The highest write index in any answer."""
         self._next_number = 1
         self._unapplied_indexes: deque[ReadState] = deque()
         """Confirmed read indexes that are not yet applied locally."""
@@ -256,6 +276,8 @@ class Forwarder:
         for request in list(self.held.values()):
             if self.held.get(request.session.id) is not request:
                 continue
+            if leading is None and self._registry.cut_short(request.session):
+                continue
             if (
                 not request.is_internal
                 and gets_redirects(request.session, self._node.settings)
@@ -299,7 +321,7 @@ class Forwarder:
             if request.split is not None:
                 session.begin_multi(request.split.queued)
                 commands = [REQUEUED_EXEC]
-            elif request.token:
+            elif request.may_wait:
                 commands = [with_remaining_timeout(commands[0], passed_ms)]
             self._end(request)
             session.forwarding.wait_began_ms = request.began_ms
@@ -375,17 +397,19 @@ class Forwarder:
         packed, permissions = request.packed or pack_all(request.commands), b""
         if session.permissions is not None or session.user != DEFAULT_USER:
             packed, permissions = with_rights(self._node.table, request, packed)
-        group = self._shard.group
+        group, sender = self._shard.group, 0
+        if request.writes and not request.is_internal and self._node.table.level >= EXACTLY_ONCE:
+            sender, request.sent_after = self._sender, max(self._answered_index, self._shard.applied.index)
         self._peers.send_request(
             leader,
             Request(
                 session.id, request.number, session.database,
                 session.protocol if request.split is None else request.split.protocol, packed,
                 request.split is not None,
-                session.written.get(group, 0), request.token, term if request.token or request.watches else 0,
+                session.written.get(group, 0), request.token, term if sender or request.token or request.watches else 0,
                 group, request.began_ms, epoch, request.is_internal, gets_redirects(session, self._node.settings),
                 session.user, permissions, session.reports_reads, self._node.table.log_level,
-                is_no_touch=NO_TOUCH_FLAG in session.flags, is_shared=self._is_shared(request),
+                is_no_touch=NO_TOUCH_FLAG in session.flags, is_shared=self._is_shared(request), sender=sender,
             ),
         )  # fmt: skip
 
@@ -424,6 +448,8 @@ class Forwarder:
 
     def _end(self, request: ForwardedRequest) -> Any:
         """Stop tracking a request. Returns a blocking command's reply if the log has produced one, else NO_REPLY."""
+        if request.is_in_doubt:
+            self._end_doubt(request)
         self._requests.pop(request.session.id, None)
         self.held.pop(request.session.id, None)
         return self._blocking.untrack_forwarded(request.token) if request.token else NO_REPLY
@@ -465,7 +491,12 @@ class Forwarder:
         request = self._requests.get(answer.session)
         if request is None or request.to != sender or request.number != answer.number:
             return
-        if answer.refused:
+        if answer.kind is _IN_DOUBT:
+            self._abandon(sender, [request])
+            return
+        if request.is_in_doubt:
+            self._end_doubt(request)
+        if answer.refused or (answer.data == _DEPOSED and self._may_wait_again(request)):
             request.refused_by = (sender, request.term, request.epoch)
             request.began_ms = answer.began_ms or request.began_ms
             self._on_refused(request)
@@ -478,10 +509,74 @@ class Forwarder:
         for group, index in answer.other_write_indexes:
             for session in [share[0] for share in request.client_writes] or [request.session]:
                 session.written[group] = max(session.written.get(group, 0), index)
+        self._answered_index = max(self._answered_index, answer.write_index)
         try:
-            self._on_executed(request, answer.data)
-        except ValueError as error:
+            if not answer.kind:
+                self._on_executed(request, answer.data)
+            elif answer.kind is AnswerKind.BLOCKED:
+                request.commands, request.packed = unpack(answer.data, 1), None
+            elif answer.data:
+                self._on_partly_executed(request, answer.data, len(replies_in(answer.data)))
+            else:
+                self._coordinate(request)
+        except (ValueError, CorruptDataError) as error:
             raise FrameError(f"malformed reply to a forwarded request: {error}") from error
+
+    def _may_wait_again(self, request: ForwardedRequest) -> bool:
+        """Whether a request is a blocking read or WAIT that the next leader can continue."""
+        return request.may_wait and not request.writes and self._node.table.level >= EXACTLY_ONCE
+
+    def _on_partly_executed(self, request: ForwardedRequest, data: bytes, count: int) -> None:
+        """Complete the first `count` calls of a request, and route the others again. Raises ValueError."""
+        if request.client_writes:
+            data += UNSHARE * (len(request.called) - count)
+        elif request.split is None:
+            request.session.backlog.extendleft(reversed(request.commands[count:]))
+            request.commands, request.called = request.commands[:count], request.called[:count]
+        self._on_executed(request, data)
+
+    def _coordinate(self, request: ForwardedRequest) -> None:
+        """Pass an unexecuted request whose first call cannot run within the shard to this node's coordinator."""
+        if request.watches:
+            self._abort(request)
+            return
+        self._end(request)
+        if request.split is not None:
+            self._exec.coordinate(request.session, request.split.queued)
+            return
+        called = [(self._node.table.lookup_forwarded(argv), argv) for argv in request.commands]
+        calls = [*takewhile(lambda call: call[0].kind is not Kind.SESSION, called)]
+        request.session.backlog.extendleft(reversed(request.commands[len(calls) :]))
+        self._handover.coordinate(request.session, calls)
+
+    def _inquiry(self, request: ForwardedRequest) -> Inquiry:
+        request_id = RequestId(self._sender, request.session.id, request.number)
+        return Inquiry(self._shard.group, request_id, request.term, request.sent_after or 0, request.token)
+
+    def _end_doubt(self, request: ForwardedRequest) -> None:
+        request.is_in_doubt = False
+        self._inquiries.cancel(self._inquiry(request))
+
+    def _on_outcome(self, request: ForwardedRequest, record: Record, index: Index) -> None:
+        """Continue with a request that was in doubt."""
+        session, now_ns = request.session, self._node.clock.monotonic_ns()
+        if record.replies is None:
+            if index and request.term != self._shard.raft.term and self._is_reachable(request.to):
+                request.reply_deadline_ns = now_ns + FORMER_LEADER_GRACE_MS * 1_000_000
+            else:
+                self._fail(request, UNKNOWN_OUTCOME)
+            return
+        request.is_in_doubt = False
+        if record.count:
+            session.written[self._shard.group] = max(session.written.get(self._shard.group, 0), index)
+            self.replies_recovered.emit(session)
+            self._on_partly_executed(request, record.replies, record.count)
+        else:
+            request.began_ms = record.began_ms or request.began_ms
+            if not request.may_wait:
+                request.deadline_ns = now_ns + HOLD_MS * 1_000_000
+            self._on_refused(request)
+        self.step()
 
     def _on_refused(self, request: ForwardedRequest) -> None:
         """Handle a request that was refused without being executed."""
@@ -498,6 +593,7 @@ class Forwarder:
             if request.token:  # the log may still report the old token's wait as ended
                 self._blocking.untrack_forwarded(request.token)
                 self._assign_token(request)
+            if request.may_wait:
                 now_ns = self._node.clock.monotonic_ns()
                 passed_ms = (now_ns - request.deadline_ns) // 1_000_000 + HOLD_MS
                 request.commands, request.packed = [with_remaining_timeout(request.commands[0], passed_ms)], None
@@ -583,6 +679,8 @@ class Forwarder:
         now_ns = self._node.clock.monotonic_ns()
         requests = [each for each in self._requests.values() if each.to == peer]
         for each in requests:
+            if each.sent_after is not None:
+                continue
             if each.writes and not each.token:
                 each.reply_deadline_ns = now_ns + FORMER_LEADER_GRACE_MS * 1_000_000
             elif each.token and not self._shard.is_held:
@@ -591,7 +689,14 @@ class Forwarder:
 
     def _abandon(self, peer: NodeId, lost: list[ForwardedRequest]) -> None:
         for request in lost:
-            if request.token and self._shard.is_held:
+            if request.is_in_doubt:
+                continue
+            if request.sent_after is not None:
+                request.is_in_doubt = True
+                self._inquiries.begin(self._inquiry(request), HOLD_MS, partial(self._on_outcome, request))
+            elif self._may_wait_again(request):
+                self._on_refused(request)
+            elif request.token and self._shard.is_held:
                 asked_ns = request.deadline_ns - HOLD_MS * 1_000_000
                 call = BlockedCall(None, request.commands[0], asked_ns, request.began_ms, request.unblock_reply)
                 self._blocking.follow_log(request.session, request.token, request.term, call, self._end(request))
@@ -622,7 +727,7 @@ class Forwarder:
             assert request.session.blocked is not None
             assert request.session.id not in self.held or request.to == NO_NODE
             assert request.session.id not in self.held or request.is_internal or self._has_current_route(request)
-            assert request.to == NO_NODE or self._peers.can_answer(request.to)
+            assert request.to == NO_NODE or request.is_in_doubt or self._peers.can_answer(request.to)
             assert not request.may_wait or len(request.commands) == 1
 
     def add_internal(self, session: Session, commands: list[list[bytes]], packed: bytes | None = None) -> None:

@@ -4,8 +4,8 @@ A session stays on its client's node. The leader keeps a proxy session with the 
 blocked command, positions in batches. Proxy sessions are not listed or counted as clients. One lasts until its session
 closes, the link is lost, or this node loses leadership.
 
-A blocking command executes only in the term that its sender specifies, because a new term ends the waits of earlier
-ones (see `blocking`).
+A recorded or blocking request executes only in the term that its sender specifies, so that the first entry of a later
+term decides its outcome.
 
 Invariants: a proxy session has at most one request; a request executes only if there is a link for its reply.
 """
@@ -13,16 +13,19 @@ Invariants: a proxy session has at most one request; a request executes only if 
 from __future__ import annotations
 
 from contextlib import suppress
+from functools import partial
 
 from redraft.commands import errors
 from redraft.commands.command import Command
 from redraft.commands.traits import WATCHES
 from redraft.errors import CommandError, CorruptDataError
 from redraft.ids import NodeId
+from redraft.keyspace.reply_cache import RequestId
 from redraft.node.admission.checks import Admission
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.no_touch import set_no_touch
+from redraft.node.clients.recording import Recording
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.scheduler import Scheduler
 from redraft.node.clients.script_reads import ScriptReads
@@ -32,6 +35,8 @@ from redraft.node.dispatch.transaction import Transactions
 from redraft.node.dispatch.transaction_plan import REQUEUED_EXEC
 from redraft.node.forwarding.forwarded_rights import adopt_rights
 from redraft.node.forwarding.forwarder import Forwarder
+from redraft.node.forwarding.outcome_inquiries import Finding, Inquiry
+from redraft.node.forwarding.recorded_requests import plan_replies, recorded_calls
 from redraft.node.replica.access.blocking import Blocking, end_early
 from redraft.node.replica.access.proxy_sessions import NO_LIMITS, ProxySessions
 from redraft.node.replica.access.watches import Watches
@@ -60,6 +65,12 @@ def _is_paused(proxy: Session) -> bool:
     return proxy.blocked is not None and proxy.blocked.kind in ("pause", "disk", "lock")
 
 
+def _serves(proxy: Session | None, request: RequestId) -> bool:
+    return (
+        proxy is not None and proxy.forwarding.recording is not None and proxy.forwarding.recording.request == request
+    )
+
+
 class RequestHandler:
     """Handles forwarded requests and owns the proxy sessions of one shard."""
 
@@ -83,6 +94,7 @@ class RequestHandler:
         script_reads: ScriptReads,
     ) -> None:
         self._node = node
+        self._state = state
         self._shard = state.shard
         self._admission = admission
         self._memory_quota = memory_quota
@@ -100,6 +112,9 @@ class RequestHandler:
         self._script_reads = script_reads
         self._unsent: dict[NodeId, list[Answer]] = {}
         """Refusals waiting for an outbound link. Without them the sender would wait forever."""
+        self._fenced: dict[int, int] = {}
+        """By `Request.sender`, the highest number that an inquiry has named in this term."""
+        self._plan_replies = partial(plan_replies, node.table)
 
     def on_request(self, sender: NodeId, request: Request) -> None:
         """Handle a forwarded request. Raises FrameError."""
@@ -111,6 +126,8 @@ class RequestHandler:
             return
         raft = self._shard.raft
         is_for_another = raft.leader is None or (request.term and request.term != raft.term)
+        if self._fenced and request.number <= self._fenced.get(request.sender, 0):
+            is_for_another = True
         if is_for_another or not (request.is_internal or self._has_slots(request)):
             self._peers.send_answer(sender, refusal(request))
             return
@@ -140,6 +157,10 @@ class RequestHandler:
         proxy.forwarding.wait_token, proxy.forwarding.wait_began_ms = request.token, request.began_ms
         if not proxy.fast_path:
             proxy.set_reply_mode(ReplyMode.ON)
+        if request.sender:
+            request_id = RequestId(request.sender, request.session, request.number)
+            proxy.forwarding.recording = Recording(request_id, commands, proxy.segments)
+            self._shard.plan_replies = self._plan_replies
         self._proxies.unanswered[proxy] = (sender, request)
         self._registry.outgoing[proxy] = None
         if request.is_internal:
@@ -197,6 +218,26 @@ class RequestHandler:
         """Whether a proxy session's outstanding request was routed with an outdated view of the shard's slots."""
         return proxy in self._proxies.unanswered and not self._knows_slots(self._proxies.unanswered[proxy][1])
 
+    def on_inquiry(self, sender: NodeId, inquiry: Inquiry) -> Finding:
+        """Stop a request, and report its outcome once no entry can change that any more."""
+        shard, leader, request = self._shard, self._shard.raft.leader, inquiry.request
+        self._state.activate()
+        if leader is None or shard.raft.term < inquiry.term or shard.applied.index < leader.first_index:
+            return Finding()
+        if shard.raft.term == inquiry.term and not inquiry.transaction_id:
+            self._fenced[request.sender] = max(request.number, self._fenced.get(request.sender, 0))
+            if _serves(self._proxies.sessions.get((sender, request.session)), request):
+                self._proxies.close(sender, request.session)
+            for batch in shard.unapplied():
+                if batch.is_abandoned or any(_serves(each, request) for each in recorded_calls(batch)):
+                    return Finding()
+        keyspace = shard.keyspace
+        if inquiry.token in keyspace.replies.waits or shard.raft.is_halted:
+            return Finding()
+        if inquiry.transaction_id and keyspace.ledger.is_prepared(inquiry.transaction_id):
+            return Finding()
+        return Finding(keyspace.replies.find(request, (inquiry.term, inquiry.sent_after)), shard.applied.index)
+
     def on_interrupt(self, sender: NodeId, interrupt: Interrupt) -> None:
         """Unblock a proxy session's command if it is still blocked."""
         proxy = self._proxies.sessions.get((sender, interrupt.session))
@@ -225,9 +266,12 @@ class RequestHandler:
         """Close proxy sessions after losing leadership. Completed replies are still sent, as are the outcomes of writes
         and blocking commands once the log shows them. Unstarted requests are refused; for the rest, the sender notices
         the leader change."""
+        self._fenced.clear()
         for sender, number in list(self._proxies.sessions):
             proxy = self._proxies.sessions[sender, number]
             asked = self._proxies.unanswered.get(proxy)
+            if asked is not None and not self._blocking.follows(asked[1].token) and self._registry.cut_short(proxy):
+                continue
             if asked is not None and (proxy.is_done() or proxy.segments or self._blocking.follows(asked[1].token)):
                 continue
             # A proxy that still has its MULTI queue has not started EXEC.

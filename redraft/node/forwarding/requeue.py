@@ -2,7 +2,7 @@
 
 They were never proposed, or another leader overwrote their entry, so they had no visible effect. Local commands are
 routed again as if newly received; forwarded ones are refused so that the sender retries. This requires that the client
-has nothing else in flight: commands behind one whose outcome is unknown are rejected (`NOT_PROPOSED`).
+has nothing else in flight: see `resubmission` for the other cases.
 
 Blocking commands are handled by `blocking` instead.
 """
@@ -31,7 +31,7 @@ class _Piece(NamedTuple):
 
 
 def reroute(registry: SessionRegistry, proxies: ProxySessions, batches: Sequence[Batch]) -> None:
-    """Remove the retryable commands from `batches` and requeue them. The caller rejects the rest."""
+    """Remove the retryable commands from `batches` and requeue them. The caller handles the rest."""
     segments = {segment for batch in batches for segment in batch.owners}
     pieces: dict[Session, list[_Piece]] = {
         segment.session: []
@@ -74,6 +74,7 @@ def _requeue_session(registry: SessionRegistry, session: Session, pieces: list[_
         transaction = pieces[0].command
         if len(argvs) > 1 or not isinstance(transaction, Transaction):
             return False
+        transaction = transaction.before_speculation()
         queued = [(step.command, step.argv) for step in transaction.steps if step.command is not None]
         if len(queued) < len(transaction.steps):
             return False  # its session commands have already run

@@ -13,10 +13,12 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from redraft.commands import errors
+from redraft.commands.blocking_pops import with_remaining_timeout
 from redraft.commands.command import Reply
 from redraft.common.clock import Clock
 from redraft.errors import CommandError
 from redraft.node.clients.blocked import Blocked
+from redraft.node.clients.origin import SessionKind
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import NO_REPLY, Session
 from redraft.raft.member import RaftNode
@@ -37,6 +39,8 @@ class DurabilityTarget(NamedTuple):
     here: int
     others: int
     reply: Callable[[Durable], Reply]
+    argv: list[bytes]
+    since_ns: int = 0
 
 
 class DurabilityWaits:
@@ -54,7 +58,7 @@ class DurabilityWaits:
         durable = self.durable(wanted.write_index)
         if _is_enough(durable, wanted):
             return wanted.reply(durable)
-        self.wanted[session] = wanted
+        self.wanted[session] = wanted._replace(since_ns=self._clock.monotonic_ns())
         deadline_ns = self._clock.monotonic_ns() + timeout_ms * 1_000_000 if timeout_ms else None
         blocked = Blocked("wait", deadline_ns, lambda: self._answer(session), lambda: self._forget(session))
         blocked.on_error = lambda: self._refuse(session, errors.UNBLOCKED)
@@ -71,7 +75,7 @@ class DurabilityWaits:
 
     def _answer(self, session: Session) -> None:
         if self._raft.leader is None:  # leadership was lost, but the callbacks have not run yet
-            self._refuse(session, errors.UNBLOCKED_BY_CHANGE)
+            self._retry(session)
             return
         wanted = self.wanted.pop(session)
         self._registry.unblock(session, wanted.reply(self.durable(wanted.write_index)))
@@ -90,9 +94,17 @@ class DurabilityWaits:
                 self._answer(session)
 
     def on_leadership_lost(self) -> None:
-        """Fail all waits, because only the leader knows the followers' progress."""
+        """Leave all waits to the next leader, because only it knows the followers' progress."""
         for session in list(self.wanted):
+            self._retry(session)
+
+    def _retry(self, session: Session) -> None:
+        if session.kind is SessionKind.PROXY:  # its sender retries
             self._refuse(session, errors.UNBLOCKED_BY_CHANGE)
+            return
+        wanted = self.wanted.pop(session)
+        passed_ms = (self._clock.monotonic_ns() - wanted.since_ns) // 1_000_000
+        self._registry.reroute(session, [with_remaining_timeout(wanted.argv, passed_ms)])
 
     def check(self) -> None:
         """Assert the invariants."""

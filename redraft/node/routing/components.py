@@ -63,6 +63,7 @@ class RoutingComponents:
 
     def confine_scripts(self, shard_ctx: ShardContext) -> None:
         """Restrict a shard's scripts to its own keys, if routing is enabled."""
+        shard_ctx.handover.submit = partial(submit_handed_over, self._node, self._transactions)
         if self.router is not None:
             shard_ctx.scripts.policy.check_keys = partial(self.router.check_keys, shard_ctx.shard_index)
-            shard_ctx.handover.submit = partial(submit_handed_over, self._node, self._transactions)
+            shard_ctx.handover.has_router = True

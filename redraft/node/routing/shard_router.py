@@ -9,8 +9,9 @@ replies in order across shards (`session`). Keyless commands that do not span al
 * With `redirect moved`, clients route by slot, and keys in several slots fail with CROSSSLOT. Below feature level 20,
   so does anything that `scatter_gather` cannot split.
 * A proxy session's commands go to its own shard, since the client's node has already routed them. If slots move while
-  they wait, they follow their keys, with two exceptions that are refused: an all-shard command, which only the client's
-  node can restart, and a blocking write, whose outcome that node reads from this shard's log (`blocking`).
+  they wait, a request with writes returns to that node. Others, and all below feature level 26, follow their keys, with
+  two exceptions that are refused: an all-shard command, which only the client's node can restart, and a blocking write,
+  whose outcome that node reads from this shard's log (`blocking`).
 
 Leadership and read permits are handled by `resolver`.
 """
@@ -124,6 +125,8 @@ class ShardRouter:
         if session.is_internal:
             if session.map_version == self._slot_map.version:
                 self._dispatch(session.shard_index, session, commands, packed, permit)
+                return
+            if self._registry.cut_short(session):
                 return
             if session.forwarding.wait_token and self._node.shards[session.shard_index].proxies.refuse(session):
                 return

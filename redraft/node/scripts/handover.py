@@ -2,20 +2,25 @@
 
 The session's later commands may already be in the shard's batches. They are withdrawn and follow the script in one
 operation (`node.routing.handed_over`). Until that ends, the session's first segment waits for `HANDED_OVER`, which
-holds back its replies and its new commands.
+holds back its replies and its new commands. It starts once the session's earlier calls are applied.
 
-A forwarded script is coordinated here too, because its request may be partly executed. The response tells the
-client's node to coordinate later calls itself (`spanning`).
+A recorded request (`node.clients.recording`) returns to the client's node instead, which alone can learn the outcome if
+this node fails. Any other forwarded script is coordinated here, and the response tells the client's node to coordinate
+later calls itself (`spanning`).
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from functools import partial
+from itertools import islice
 from typing import Any
 
 from redraft.commands.command import Command, Reply
 from redraft.commands.lock_keys import keys_of
 from redraft.config.settings import Settings
+from redraft.error_codes import NOT_PROPOSED
+from redraft.errors import CommandError
 from redraft.levels import TRANSACTIONS
 from redraft.node.admission.redirect import gets_redirects
 from redraft.node.clients.level_wait import LevelWait
@@ -23,6 +28,7 @@ from redraft.node.clients.registry import HELD, SessionRegistry
 from redraft.node.clients.session import NO_REPLY, Segment, Session
 from redraft.node.clients.unknown_outcome import ends_with_lost_leader
 from redraft.node.replica.access.shard_access import ShardAccess
+from redraft.resp.encoder import encode
 from redraft.shard.batch import Batch, Transaction, WithdrawnCall
 from redraft.shard.executor import recipient_at
 from redraft.shard.script_context import LeftShard
@@ -46,15 +52,19 @@ class Handover:
         self._registry = registry
         self._settings = settings
         self._access = access
-        self.submit: Callable[[Session, list[WithdrawnCall], Finish], None] | None = None
-        """Submits calls to the coordinator; None while there is one shard."""
+        self.submit: Callable[[Session, list[WithdrawnCall], Finish], None]
+        """Submits calls to the coordinator."""
+        self.has_router = False
+        """Whether the node has had several shards."""
+        self.postponed: dict[Session, list[tuple[list[WithdrawnCall], Finish]]] = {}
+        """The calls that wait for earlier ones of their session, in order."""
         self._reader: Session | None = None
         self._reports: list[Callable[[], None]] = []
 
     @property
     def is_enabled(self) -> bool:
         """Whether any script may be handed over."""
-        return self.submit is not None and self._level.expects(TRANSACTIONS)
+        return self.has_router and self._level.expects(TRANSACTIONS)
 
     def leave(self) -> None:
         """Raise LeftShard if the running script may use other shards."""
@@ -76,7 +86,7 @@ class Handover:
         """Run `action` once the running script cannot leave the shard any more. Drop it if the script does."""
         if self._reader is not None:
             self._reports.append(action)
-        elif self.submit is not None and self._shard.speculator.current_owner() is not None:
+        elif self.has_router and self._shard.speculator.current_owner() is not None:
             self._shard.speculator.report(action)
         else:
             action()
@@ -102,11 +112,15 @@ class Handover:
         return NO_REPLY
 
     def _hand_over_read(self, session: Session, command: Command | Transaction, argv: list[bytes]) -> Reply:
+        self.coordinate(session, [(command, argv)])
+        return NO_REPLY
+
+    def coordinate(self, session: Session, calls: Iterable[tuple[Command | Transaction, list[bytes]]]) -> None:
+        """Hand over calls that are in no batch."""
         owner = session.reply_segment(Batch())
         session.segments[-1].batch = None
         self._registry.hold(session)  # stops the dispatcher, which may have more of its commands
-        self._start(session, [WithdrawnCall(owner, command, argv, session.database)], is_held=True)
-        return NO_REPLY
+        self.start(session, [WithdrawnCall(owner, *call, session.database) for call in calls], is_held=True)
 
     def withdraw(self, batch: Batch, item: int, position: int) -> None:
         """Hand over a call of the batch that is being speculated, and all later calls of its session."""
@@ -119,9 +133,19 @@ class Handover:
         calls = batch.withdraw(is_own, item, position)
         for later in self._shard.unproposed():
             calls += later.withdraw(is_own)
-        self._start(owner.session, calls, is_held=False)
+        if (recording := owner.session.forwarding.recording) is None:
+            runs = [run for each in (*self._shard.unapplied(), batch) for run in each.items]
+            follows_writes = any(is_own(other) for run in runs for other, _ in run.recipients)
+            self.start(owner.session, calls, is_held=False, follows_writes=follows_writes)
+            return
+        while owner.session.segments and owner.session.segments[-1] is not owner:
+            owner.session.segments.pop()
+        recording.must_coordinate = self._registry.cut_short(owner.session)
 
-    def _start(self, session: Session, calls: list[WithdrawnCall], *, is_held: bool) -> None:
+    def start(
+        self, session: Session, calls: list[WithdrawnCall], *, is_held: bool, follows_writes: bool = False
+    ) -> None:
+        """Submit calls whose replies follow those in their segments. `is_held` is whether to release the session."""
         # A segment may still get the replies to earlier calls, so these replies go into a new one behind it.
         successors = {call.owner: Segment(session, None) for call in calls}
         barrier, segments = Segment(session, HANDED_OVER), [*session.segments]
@@ -150,5 +174,27 @@ class Handover:
                 self._registry.disconnect(session)
             self._registry.outgoing[session] = self._registry.woken[session] = None
 
-        assert self.submit is not None
-        self.submit(session, calls, finish)
+        if follows_writes:
+            self.postponed.setdefault(session, []).insert(0, (calls, finish))
+        else:
+            self.submit(session, calls, finish)
+
+    def step(self) -> None:
+        """Submit the postponed calls whose predecessors have been applied."""
+        waiting = {segment.session for batch in self._shard.unapplied() for segment in batch.owners}
+        for session in [each for each in self.postponed if each not in waiting]:
+            parts = self.postponed.pop(session)
+            self.submit(session, [call for calls, _ in parts for call in calls], partial(_finish_parts, parts))
+
+    def fail_behind(self, batch: Batch) -> None:
+        """Refuse the postponed calls that follow a batch which has lost its leader."""
+        for segment in batch.owners:
+            for calls, finish in self.postponed.pop(segment.session, ()):
+                self._registry.refuse_queued_writes(segment.session)
+                finish([encode(CommandError(NOT_PROPOSED), 2)] * len(calls))
+
+
+def _finish_parts(parts: list[tuple[list[WithdrawnCall], Finish]], replies: list[bytes]) -> None:
+    remaining = iter(replies)
+    for calls, finish in parts:
+        finish([*islice(remaining, len(calls))])

@@ -244,6 +244,8 @@ class ShardContext(ShardState):
             node.slot_map,
             node.clients.scheduler,
             self.watches,
+            self.handover,
+            node.inquiries,
         )
         self.forwarder.script_spans.subscribe(node.scripting.spanning.record_by_name)
         self.follower_dispatch = FollowerDispatch(
@@ -280,7 +282,7 @@ class ShardContext(ShardState):
         )
 
         self.repair = ReplicaRepair(node, self, self.flusher, self.leadership, storage, node.storage.integrity)
-        self.delivery = ReplyDelivery(node, self, self.blocking, self.proxies, self.memory_quota)
+        self.delivery = ReplyDelivery(node, self, self.blocking, self.proxies, self.memory_quota, self.handover)
         self.lifecycle = ReplicaLifecycle(
             node, self, self.delivery, self.flusher, self.repair, storage, self.blocking, self.watches
         )
@@ -364,6 +366,7 @@ class ShardContext(ShardState):
 
     def _register(self, node: NodeServices[ShardContext]) -> None:
         """Connect this shard to the node's shared components and settings."""
+        node.inquiries.responders[self.shard.group] = self.request_handler.on_inquiry
         node.memory.quotas.append(self.memory_quota)
         node.storage.image_repairs.append(self.flusher.repair)
         node.storage.flushers.append(self.flusher)

@@ -10,10 +10,12 @@ from redraft.node.clients.session import Segment, Session
 from redraft.node.clients.unknown_outcome import is_lost_leader_error
 from redraft.node.clients.write_refusal import is_cluster_down
 from redraft.node.forwarding.requeue import reroute
+from redraft.node.forwarding.resubmission import Resubmission
 from redraft.node.replica.access.blocking import FOLLOW_MS, Blocking
 from redraft.node.replica.access.proxy_sessions import ProxySessions
 from redraft.node.replica.access.shard_access import WaitReceiver
 from redraft.node.replica.memory.memory_quota import MemoryQuota
+from redraft.node.scripts.handover import Handover
 from redraft.node.shards.services import NodeServices
 from redraft.resp.encoder import ENCODED_OK, encode, encode_all
 from redraft.resp.reply import OK
@@ -52,6 +54,7 @@ class ReplyDelivery:
         blocking: Blocking,
         proxies: ProxySessions,
         memory_quota: MemoryQuota,
+        handover: Handover,
     ) -> None:
         self._node = node
         self._shard = state.shard
@@ -59,12 +62,15 @@ class ReplyDelivery:
         self._proxies = proxies
         self._memory_quota = memory_quota
         self._registry = node.registry
+        self._handover = handover
+        self._resubmission = Resubmission(node.table, node.registry, handover)
         self._scheduler = node.clients.scheduler
 
     def deliver(self, outcomes: list[Outcome]) -> None:
         """Deliver the replies of executed batches to their sessions."""
         if free := [outcome.batch for outcome in outcomes if outcome.is_retryable]:
             reroute(self._registry, self._proxies, free)
+            self._resubmission.take(free)
         if outcomes and self._node.settings.maxmemory:
             self._memory_quota.refresh()
         outgoing, group = self._registry.outgoing, self._shard.group
@@ -107,6 +113,8 @@ class ReplyDelivery:
                     and not self._scheduler.is_preempted(session)
                 ):
                     resumed.append(session)
+        if self._handover.postponed:
+            self._handover.step()
         if resumed:  # reply to the clients that these batches unblocked before resuming others
             self._blocking.on_served(self._shard.executor.take_served())
             for session in resumed:
@@ -115,6 +123,7 @@ class ReplyDelivery:
     def _on_error(self, batch: Batch, replies: list[list[Reply]]) -> None:
         """Handle a batch that may have failed as a whole."""
         if is_lost_leader_error(replies[0][-1]):
+            self._handover.fail_behind(batch)
             self._disconnect_clients(batch)
         if all(is_cluster_down(answers[-1]) for answers in replies):
             writers = _writers(batch)
@@ -140,4 +149,5 @@ class ReplyDelivery:
 
     def fail_all(self) -> None:
         """Fail all batched and in-flight writes at shutdown."""
+        self._resubmission.is_stopped = True
         self.deliver(self._shard.reject_unproposed() + self._shard.abandon_in_flight())

@@ -19,6 +19,7 @@ from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.report_barrier import ReportBarrier
 from redraft.node.feed.components import FeedComponents
 from redraft.node.forwarding.forwarder import Forwarder
+from redraft.node.forwarding.outcome_inquiries import OutcomeInquiries
 from redraft.node.forwarding.read_index import ReadIndexReads
 from redraft.node.peers.clock_offsets import ClockOffsets
 from redraft.node.peers.components import NetworkComponents
@@ -70,6 +71,7 @@ class NodeServices(NodeState[S_co]):
         self.clients = ClientComponents(self, registry, peers, queries, peer_sync, on_mode_changed)
         self.feeds = FeedComponents(self, queries, peer_sync, self.clients.channels)
         self.stats = StatsComponents(self, registry, peers, queries, self.clients.siblings, on_mode_changed)
+        self.inquiries = OutcomeInquiries(self, self.network.queries, self.network.liveness, self.registry.timers)
         self.report_barrier = ReportBarrier(self, registry)
         self.scripting = ScriptingComponents(self, self.network, factories.busy)
         self.policy = PolicyComponents(self, registry, peers, self.network, self.stats.recorder, on_mode_changed)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Hashable, Iterator, Mapping
+from functools import partial
 from typing import NoReturn
 
 from msgspec import structs
@@ -10,10 +11,13 @@ from msgspec import structs
 from redraft.commands.command import Command, Kind
 from redraft.error_codes import NO_LEADER, UNKNOWN_OUTCOME
 from redraft.ids import FIRST_SHARD_GROUP, GroupId, Index
+from redraft.keyspace.reply_cache import Record, RequestId
 from redraft.keyspace.transactions import Mark, TransactionHeader
 from redraft.keyspace.waiters import DbKey, ListEnd
+from redraft.levels import EXACTLY_ONCE
 from redraft.node.base.slot_map import shard_index_of
 from redraft.node.forwarding.forwarder import HOLD_MS
+from redraft.node.forwarding.outcome_inquiries import Inquiry
 from redraft.node.replica.min_replicas import TOO_FEW_REPLICAS, needs_replicas
 from redraft.node.transactions.ballot import Ballot
 from redraft.node.transactions.batching import batches_of
@@ -24,6 +28,7 @@ from redraft.node.transactions.local_reads import read_locally
 from redraft.node.transactions.lock_set import LockSet
 from redraft.node.transactions.operation import Operation
 from redraft.node.transactions.partition import Partition, execution_order
+from redraft.node.transactions.recorded_replies import split_recorded
 from redraft.node.transactions.speculation import RestartError, Speculation
 from redraft.node.transport.probe_messages import Probed
 from redraft.node.transport.transaction_messages import Decide, Done, LockReply, Mode, Revoked, Submit, Vote, Waiting
@@ -67,6 +72,9 @@ class Attempt:
         self._refusals: dict[int, str] = {}
         self._has_expired = self._publishes = False
         self._inquired: set[int] = set()
+        self._request: RequestId | None = None
+        self._recovering: dict[int, Inquiry] = {}
+        """The lost shards whose leaders are being asked for the recorded replies."""
 
     @property
     def is_stuck(self) -> bool:
@@ -76,7 +84,7 @@ class Attempt:
     @property
     def must_poll(self) -> bool:
         """Whether it waits for something other than a message."""
-        return self._speculation.awaits_replica
+        return self._speculation.awaits_replica or bool(self._recovering)
 
     def receive(self, message: LockReply) -> None:
         """Handle a participant's reply."""
@@ -144,6 +152,8 @@ class Attempt:
                     if self._publishes and self.is_stuck:  # message order is not worth holding committed keys
                         self.locks.release(self.locks.claims.keys() & self._done.keys())
                     yield
+                if self.ballot.commits and self._request is not None and self.locks.lost:
+                    yield from self._recover_replies(self.ballot.header, self._request)
             return self._report(execution, partition)
         except RestartError:
             return self._replanned(self.operations)
@@ -152,6 +162,10 @@ class Attempt:
                 self._on_entry_refused()
             return self._retried(self.operations)
         finally:
+            for inquiry in self._recovering.values():
+                self._env.node.inquiries.cancel(inquiry)
+            if self._request is not None:
+                self._env.tickets.close_request(self._request)
             del self._speculation  # it refers to this object
             self.locks.release(self.locks.claims)
             for shard in sorted(self.locks.lost - self._refusals.keys()):
@@ -285,6 +299,10 @@ class Attempt:
             if self.locks_keys:
                 header = structs.replace(header, marks=self._marks())
             self.ballot = Ballot(header, env.messenger)
+            if env.node.table.level >= EXACTLY_ONCE and not all(
+                env.node.shards[each].shard.raft.is_alone for each in locks.claims
+            ):
+                self._request = env.tickets.open_request()
         wants_preview = (
             mode is Mode.PREPARE
             and not execution.publishes
@@ -303,6 +321,7 @@ class Attempt:
                 speculation.level,
                 self._publishes,
                 wants_preview,
+                self._request,
             )
             env.messenger.send(claim.leader, submit)
 
@@ -330,6 +349,23 @@ class Attempt:
             self._env.messenger.send(claim.leader, Decide(claim.group, self.id, ballot.commits, ballot.time_ms))
         if not ballot.commits:
             raise _AbortedError
+
+    def _recover_replies(self, header: TransactionHeader, request: RequestId) -> Iterator[None]:
+        """Get the replies of the shards whose leaders were lost after the commit point, if possible."""
+        for group, term in header.terms.items():
+            if (shard := shard_index_of(group)) not in self._indexes:
+                inquiry = self._recovering[shard] = Inquiry(group, request, term, transaction_id=self.id)
+                self._env.node.inquiries.begin(inquiry, HOLD_MS, partial(self._on_recovered, shard))
+        while self._recovering:
+            if self.is_stuck:
+                self.locks.release(self.locks.claims)
+            yield
+
+    def _on_recovered(self, shard: int, record: Record, index: Index) -> None:
+        del self._recovering[shard]
+        sections = self._partition.sections.get(shard, [])
+        if record.replies or (index and not sections):
+            self._store(shard, split_recorded(record.replies or b"", sections), index)
 
     def _is_done(self) -> bool:
         return self.locks.claims.keys() <= self._done.keys()

@@ -9,6 +9,7 @@ in `server.loop.peer_dialer`.
 
 from __future__ import annotations
 
+import enum
 from collections.abc import Callable, Iterable
 
 import msgspec
@@ -65,6 +66,22 @@ class Request(msgspec.Struct, frozen=True, array_like=True):
     """Whether the client has CLIENT NO-TOUCH on."""
     is_shared: bool = False
     """Whether the calls are those of several clients, and so must not wait for a lock together."""
+    sender: int = 0
+    """If set, the replies are recorded under this `RequestId.sender`, and the request executes only in `term`."""
+
+
+class AnswerKind(enum.IntEnum):
+    """What an answer's data means. All but the first need feature level 26."""
+
+    COMPLETE = 0
+    PARTIAL = 1
+    """The calls without a reply were not executed."""
+    COORDINATE = 2
+    """The same, because the first of them needs other shards or a locked key."""
+    IN_DOUBT = 3
+    """The data is void: the sender must ask the next leader."""
+    BLOCKED = 4
+    """The data is the call with which to retry a blocking read. The real answer follows."""
 
 
 class Answer(msgspec.Struct, frozen=True, array_like=True):
@@ -84,6 +101,7 @@ class Answer(msgspec.Struct, frozen=True, array_like=True):
     """The request's scripts that left the shard, with the indexes of the undeclared shards that they use."""
     began_ms: int = 0
     """When a refused blocking command began to wait, so that its retry keeps the queue position; otherwise 0."""
+    kind: AnswerKind = AnswerKind.COMPLETE
 
 
 def refusal(request: Request, began_ms: int = 0) -> Answer:

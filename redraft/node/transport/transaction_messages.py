@@ -8,6 +8,7 @@ import msgspec
 
 from redraft.ids import Index, NodeId, Term
 from redraft.keyspace.key_set import KeySet
+from redraft.keyspace.reply_cache import RequestId
 from redraft.keyspace.transactions import Mark, TransactionHeader
 from redraft.keyspace.waiters import DbKey, ListEnd
 from redraft.levels import TRANSACTIONS
@@ -94,6 +95,8 @@ class Submit(LockMessage, frozen=True):
     publishes: bool = False
     """Whether the lock is to last until `Release`, which follows the transaction's Pub/Sub messages."""
     wants_preview: bool = False
+    request: RequestId | None = None
+    """Under which to record the replies, from feature level 26."""
 
 
 class Decide(ShardMessage, frozen=True):

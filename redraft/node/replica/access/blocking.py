@@ -12,10 +12,12 @@ serves the wait. So the session stays blocked and *follows the log* until it is 
 of earlier terms, which is its first action. In that case nothing was popped, so the command is retried with its
 remaining timeout and keeps its queue position.
 
-A session whose command was forwarded follows its own node's log in the same way. If that node has no replica, the
-former leader follows the log for the proxy session, and either answers the request or rejects it for a retry on the
-next leader. The client gets an unknown-outcome error if the log gives no result in time, or a snapshot skips the
-entries that may contain it.
+The client gets an unknown-outcome error if the log gives no result in time, or a snapshot skips the entries that may
+contain it.
+
+The sender of a forwarded command asks the next leader instead (`outcome_inquiries`). Below feature level 26 it follows
+its own log. If it has no replica, the former leader does so for the proxy session, and either answers the request or
+rejects it for a retry.
 
 Commands whose keys span shards are handled by `node.transactions.blocking`, which subscribes to the events here.
 
@@ -194,6 +196,8 @@ class Blocking:
         elif token in self._sessions and token not in self._following:
             command, argv, since_ns, _, ends = self._calls[token]
             self._calls[token] = BlockedCall(command, argv, since_ns, reply.began_ms, ends)
+            if reply.local and reply.argv != argv:
+                self._proxies.report_blocked(receiver.session, reply.argv)
             if reply.timeout_ms:
                 deadline_ns = self._node.clock.monotonic_ns() + reply.timeout_ms * 1_000_000
                 self._timers[token] = self._registry.timers.at(deadline_ns, lambda: self._end(token, b"TIMEOUT"))
@@ -293,8 +297,7 @@ class Blocking:
         if call is not None and call.ends is not NO_REPLY:
             self._registry.unblock(session, call.ends)
             return
-        # The origin node cannot retry a forwarded read, because it does not know what `$` resolved to. So a proxy
-        # session follows migrating keys, but its wait ends when this node loses leadership.
+        # A proxy session follows migrating keys. If this node has lost leadership, the error makes its sender retry.
         if call is None or (session.is_internal and not has_moved):
             self._registry.unblock(session, CommandError(errors.UNBLOCKED_BY_CHANGE))
             return

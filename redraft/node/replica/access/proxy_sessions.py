@@ -6,20 +6,25 @@ from redraft.acl.user import DEFAULT_USER
 from redraft.error_codes import TOO_LARGE_TO_FORWARD
 from redraft.errors import CommandError
 from redraft.ids import GroupId, NodeId
+from redraft.levels import EXACTLY_ONCE
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.internal_sessions import new_internal_session
 from redraft.node.clients.origin import Origin, SessionKind
+from redraft.node.clients.recording import Recording
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import Session
+from redraft.node.clients.unknown_outcome import may_contain_lost_leader
 from redraft.node.peers.inbound import MAX_FRAME_BYTES
-from redraft.node.transport.outbox import Answer, Outbox, Request, refusal
+from redraft.node.transport.outbox import Answer, AnswerKind, Outbox, Request, refusal
 from redraft.resp.encoder import encode
 from redraft.resp.parser import Limits, RequestParser
+from redraft.shard.entry import pack_all
 
 MAX_ANSWER_BYTES = 1 << 30
 """The limit for the replies to one request, since they travel in one frame."""
 NO_LIMITS = Limits(max_bulk_bytes=MAX_FRAME_BYTES, query_buffer_limit=MAX_FRAME_BYTES)
 """Limits are checked by the node that has the client: this node's settings may differ."""
+_COMPLETE = AnswerKind.COMPLETE
 
 
 def _too_large(request: Request) -> bytes:
@@ -87,16 +92,38 @@ class ProxySessions:
     def _send_answer(self, proxy: Session) -> None:
         """Send a proxy session's replies if its request is complete."""
         if proxy in self.unanswered and proxy.is_done():
+            recording, proxy.forwarding.recording = proxy.forwarding.recording, None
+            if recording is not None and recording.is_cut_short and not (proxy.out or recording.must_coordinate):
+                self.refuse(proxy)
+                return
             sender, request = self.unanswered.pop(proxy)
             size = sum(map(len, proxy.out))
             data = b"".join(proxy.out) if size <= MAX_ANSWER_BYTES else _too_large(request)
             proxy.out.clear()
-            self._peers.send_answer(sender, self._answer(proxy, request, data))
+            kind = _COMPLETE if recording is None else self._kind(recording, request, data)
+            self._peers.send_answer(sender, self._answer(proxy, request, data, kind))
             if self._shard.raft.leader is None:
                 # Otherwise its watches would appear valid when this node becomes leader again.
                 self.close(sender, request.session)
 
-    def _answer(self, proxy: Session, request: Request, data: bytes) -> Answer:
+    def _kind(self, recording: Recording, request: Request, data: bytes) -> AnswerKind:
+        raft = self._shard.raft
+        is_deposed = raft.leader is None or raft.term != request.term or self._node.shutdown_requested is not None
+        if is_deposed and may_contain_lost_leader(data):
+            return AnswerKind.IN_DOUBT
+        if recording.is_cut_short:
+            return AnswerKind.COORDINATE if recording.must_coordinate else AnswerKind.PARTIAL
+        return _COMPLETE
+
+    def report_blocked(self, session: Session, argv: list[bytes]) -> None:
+        """If a session is a proxy, tell its sender how to retry its blocking read without missing an entry."""
+        sender, request = self.unanswered.get(session, (None, None))
+        if sender is not None and request is not None and request.level >= EXACTLY_ONCE:
+            call = pack_all([argv])
+            answer = Answer(request.session, request.number, call, group=request.group, kind=AnswerKind.BLOCKED)
+            self._peers.send_answer(sender, answer)
+
+    def _answer(self, proxy: Session, request: Request, data: bytes, kind: AnswerKind) -> Answer:
         """Build the reply to an executed request. A write that followed its key to another shard also advances this
         shard's write index past the seal: a node that has not applied the seal would read the old copy."""
         written, group = proxy.written, request.group
@@ -105,9 +132,7 @@ class ProxySessions:
             elsewhere = tuple((other, written.pop(other)) for other in sorted(written) if other != group)
             written[group] = max(written[group], self._shard.applied.index)
         spanning = self._spanning.pop(proxy, None)
-        return Answer(
-            request.session, request.number, data, False, written[group], group, elsewhere, spanning_scripts=spanning
-        )
+        return Answer(request.session, request.number, data, False, written[group], group, elsewhere, spanning, 0, kind)
 
     def check(self) -> None:
         """Assert the invariants."""

@@ -11,10 +11,12 @@ from redraft.levels import TRANSACTIONS
 from redraft.node.clients.no_touch import enable_exemptions
 from redraft.node.shards.context import ShardContext
 from redraft.node.shards.services import NodeServices
+from redraft.node.transactions.recorded_replies import plan_sections
 from redraft.node.transactions.sections import build_batch
 from redraft.node.transport.transaction_messages import Section, Submit
 from redraft.raft.errors import RaftError
 from redraft.shard.batch import Batch
+from redraft.shard.entry import with_plan
 from redraft.shard.transaction_entries import commit_call, prepare_call
 
 
@@ -29,8 +31,11 @@ def client_batch(node: NodeServices[ShardContext], sections: list[Section], coor
 
 def commit_batch(node: NodeServices[ShardContext], submit: Submit, coordinator: NodeId) -> Batch:
     """The encoded batch that commits a shard's part."""
-    batch = client_batch(node, [Section(0, 0, [commit_call(submit.header)]), *submit.sections], coordinator)
-    return encoded(batch, submit.header.time_ms, submit.seed, submit.level)
+    sections = [Section(0, 0, [commit_call(submit.header)]), *submit.sections]
+    batch = encoded(client_batch(node, sections, coordinator), submit.header.time_ms, submit.seed, submit.level)
+    if submit.request is not None and (plan := plan_sections(batch, sections, submit.request)):
+        batch.data = with_plan(batch.data, plan)
+    return batch
 
 
 def prepare_batch(node: NodeServices[ShardContext], submit: Submit, commit: Batch, keys: KeySet) -> Batch:

@@ -1,0 +1,216 @@
+"""A fault at any step of a request changes neither its replies nor its effect."""
+
+from __future__ import annotations
+
+from itertools import count
+
+import pytest
+
+from redraft.keyspace import reply_cache
+from redraft.shard import reply_plans, shard
+from support.cross_shard import A, B, key_in, run, sharded_fleet, start
+
+B2 = key_in(1, "other")
+INCR = "return(redis.call([[INCR]],ARGV[1]))"
+GET = "return(redis.call([[GET]],ARGV[1]))"
+LARGE = "x" * 2000
+
+REQUESTS = {
+    "run": [f"INCR {B}"] * 3,
+    "sets": [f"SET {B} 1", f"SET {B2} 2"],
+    "reads": [f"GET {B}", f"INCR {B}", f"GET {B}", f"LPOP {B}", f"INCR {B}", f"GET {B}"],
+    "large read": [f"SET {B} {LARGE}", "PING", f"GET {B}", f"STRLEN {B}", f"APPEND {B} y"],
+    "session": [f"INCR {B}", "CLIENT REPLY SKIP", f"INCR {B}", "SELECT 1", f"INCR {B}", "PING", f"INCR {B}"],
+    "multi": [f"INCR {B}", "MULTI", f"GET {B}", f"INCR {B}", f"GET {B}", "EXEC", "PING"],
+    "scripts": [f"EVAL {INCR} 1 {B} {B}", f"GET {B}", f"EVAL_RO {GET} 1 {B} {B}", f"INCR {B}"],
+    "multi script": ["MULTI", f"EVAL {INCR} 1 {B} {B}", "SELECT 1", f"INCR {B}", f"EVAL_RO {GET} 1 {B} {B}", "EXEC"],
+    "undeclared": [f"INCR {B}", f"EVAL {INCR} 1 {B} {A}", f"INCR {B}"],
+    "multi undeclared": ["MULTI", f"INCR {B}", "PING", f"EVAL {INCR} 1 {B} {A}", "EXEC"],
+    "pop": [f"RPUSH {B} 1 2 3", f"BLPOP {B} 0"],
+    "cross-shard": [f"INCR {A}", f"LPOP {A}", "MULTI", f"INCR {B}", f"GET {B}", "EXEC", f"LPOP {B}", f"GET {B}"],
+}
+STATE = [f"DUMP {key}" for key in (A, B, B2)] + ["SELECT 1", f"DUMP {B}", "FLUSHALL"]
+
+
+def wait_for(fleet, is_done):
+    for _ in range(90):
+        if is_done():
+            return
+        fleet.pass_time(50)
+    raise AssertionError("timed out")
+
+
+def leads(fleet, node):
+    return fleet[node].node.shards[1].is_ready_leader
+
+
+def kill(fleet):
+    fleet.kill(2)
+    wait_for(fleet, lambda: leads(fleet, 1) or leads(fleet, 3))
+    fleet.start(2)
+
+
+def partition(fleet):
+    fleet.cut(2)
+    wait_for(fleet, lambda: leads(fleet, 1) or leads(fleet, 3))
+    fleet.heal()
+
+
+def reset_link(fleet):
+    fleet.cut_between(1, 2)
+    fleet.tick_all()
+    fleet.heal()
+
+
+def restart(fleet):
+    fleet.kill(2)
+    fleet.start(2)
+
+
+FAULTS = pytest.mark.parametrize(
+    ("layout", "node", "fault"),
+    [
+        ("replicated", 1, kill),
+        ("replicated", 1, reset_link),
+        ("replicated", 2, partition),
+        ("remote", 1, reset_link),
+        ("remote", 1, restart),
+    ],
+)
+
+
+def collect(fleet, client, number):
+    replies = []
+    wait_for(fleet, lambda: replies.extend(client.replies()) or len(replies) >= number)
+    return [str(each) if isinstance(each, Exception) else each for each in replies]
+
+
+def call(fleet, *lines):
+    return collect(fleet, start(fleet, *lines), len(lines))
+
+
+def restore_leader(fleet):
+    fleet.pass_time(100)
+    wait_for(fleet, lambda: leads(fleet, 2) or run(fleet, "REDRAFT TRANSFER-SHARD 2 2") == [b"OK"])
+    for world in fleet.worlds.values():
+        world.node.scripting.spanning._by_name.clear()
+
+
+def check_each_step(fleet, node, fault, lines):
+    client = start(fleet, *lines, node=node)
+    fleet.settle()
+    expected, state = collect(fleet, client, 1), call(fleet, *STATE)
+    for ticks in count(1):
+        restore_leader(fleet)
+        client = fleet[node].connect()
+        client.ask(*lines)
+        for _ in range(ticks):
+            fleet.tick_all()
+        if not client.session.has_pending_replies():
+            break
+        fault(fleet)
+        assert (collect(fleet, client, len(expected)), call(fleet, *STATE)) == (expected, state), ticks
+    assert ticks > 2
+
+
+@FAULTS
+@pytest.mark.parametrize("name", REQUESTS)
+def test_a_request_runs_once_and_gets_its_replies(layout, node, fault, name):
+    check_each_step(sharded_fleet(layout), node, fault, REQUESTS[name])
+
+
+@FAULTS
+def test_a_request_may_span_entries(layout, node, fault, monkeypatch):
+    monkeypatch.setattr(shard, "BATCH_BYTES", 1)
+    lines = [f"EVAL {INCR} 1 {B} {B}", f"GET {B}", f"INCR {B}", f"GET {B}"] * 2
+    check_each_step(sharded_fleet(layout), node, fault, lines)
+
+
+@FAULTS
+@pytest.mark.parametrize(
+    ("wait", "push", "reply", "length"),
+    [
+        (f"BLPOP {B} 0", f"RPUSH {B} a b", [B.encode(), b"a"], f"LLEN {B}"),
+        (f"BLMOVE {B} {A} LEFT LEFT 0", f"RPUSH {B} a b", b"a", f"LLEN {B}"),
+        (f"XREAD BLOCK 0 STREAMS {B} $", f"XADD {B} 1 f v", [[B.encode(), [[b"1-0", [b"f", b"v"]]]]], f"XLEN {B}"),
+    ],
+    ids=["pop", "cross-shard", "read"],
+)
+def test_a_blocked_client_gets_its_element(layout, node, fault, wait, push, reply, length):
+    fleet = sharded_fleet(layout)
+    for ticks in range(6):
+        restore_leader(fleet)
+        client = start(fleet, wait, node=node)
+        fleet.settle()
+        pusher = start(fleet, push, node=3)
+        for _ in range(ticks):
+            fleet.tick_all()
+        fault(fleet)
+        assert collect(fleet, pusher, 1) in ([2], [b"1-0"])
+        assert (collect(fleet, client, 1), call(fleet, length, f"DEL {B}")) == ([reply], [1, 1]), ticks
+
+
+@pytest.mark.parametrize("node", [1, 2])
+def test_wait_continues_at_the_next_leader(node):
+    fleet = sharded_fleet()
+    client = start(fleet, f"INCR {B}", "WAIT 3 3000", node=node)
+    fleet.settle()
+    partition(fleet)
+    assert collect(fleet, client, 2) == [1, 2]
+
+
+def lose_answer(fleet, line):
+    """Let node 2 execute a command of node 1's client, and break their link before the answer arrives."""
+    client = start(fleet, line)
+    fleet.tick_all()
+    fleet.tick_all()
+    fleet.cut_between(1, 2)
+    fleet.settle()
+    return client
+
+
+def test_a_record_survives_a_restart_from_the_image():
+    fleet = sharded_fleet("remote")
+    client = lose_answer(fleet, f"INCR {B}")
+    run(fleet, "BGSAVE", node=2)
+    replica = fleet[2].node.shards[1].shard
+    wait_for(fleet, lambda: fleet[2].run_jobs() or replica.flushed == replica.applied.index)
+    restart(fleet)
+    fleet.heal()
+    assert collect(fleet, client, 1) + call(fleet, f"GET {B}") == [1, b"1"]
+
+
+@pytest.mark.parametrize(
+    "limits",
+    [
+        [(reply_cache, "MAX_RECORDS")],
+        [(reply_cache, "MAX_BYTES")],
+        [(reply_cache, "MAX_AGE_MS")],
+        [(reply_cache, "MAX_RECORDS"), (reply_cache, "MAX_SENDERS")],
+        [(reply_plans, "MAX_RECORD_BYTES")],
+    ],
+)
+def test_past_a_limit_the_outcome_is_unknown_and_nothing_runs_twice(limits, monkeypatch):
+    for module, name in limits:
+        monkeypatch.setattr(module, name, 0)
+    fleet = sharded_fleet("remote")
+    client = lose_answer(fleet, f"INCR {B}")
+    fleet.pass_time(50)
+    run(fleet, f"INCR {B2}", node=2)
+    fleet.heal()
+    assert collect(fleet, client, 1)[0].startswith("UNKNOWN ")
+    assert call(fleet, f"GET {B}") == [b"1"]
+
+
+def test_a_long_outage_leaves_the_outcome_unknown():
+    fleet = sharded_fleet("remote")
+    client = lose_answer(fleet, f"INCR {B}")
+    fleet.pass_time(4800)
+    assert client.replies() == []
+    assert collect(fleet, client, 1)[0].startswith("UNKNOWN ")
+
+
+def test_a_session_keeps_one_record():
+    fleet = sharded_fleet()
+    run(fleet, *[f"INCR {B}", "PING", f"MSET {A} 1 {B} 1", "DBSIZE"] * 10)
+    assert all(1 <= len(world.node.shards[1].shard.keyspace.replies) <= 3 for world in fleet.worlds.values())
