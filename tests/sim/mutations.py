@@ -23,6 +23,7 @@ from pathlib import Path
 
 from sim.cache_mutations import CACHE_MUTATIONS
 from sim.caching_mutations import CACHING_MUTATIONS
+from sim.failover_mutations import FAILOVER_MUTATIONS
 from sim.field_mutations import FIELD_MUTATIONS
 from sim.lock_mutations import LOCK_MUTATIONS
 from sim.move_mutations import MIGRATION_MUTATIONS
@@ -53,6 +54,7 @@ MUTATIONS = (
     *CACHING_MUTATIONS,
     *TRANSACTION_MUTATIONS,
     *LOCK_MUTATIONS,
+    *FAILOVER_MUTATIONS,
     *CACHE_MUTATIONS,
     *FIELD_MUTATIONS,
     Mutation("vote-not-synced", "a vote is sent before it is durable", (
@@ -158,11 +160,6 @@ MUTATIONS = (
         ("node/forwarding/read_index.py", "if each.index is not None and each.index <= applied]",
          "if each.index is not None]"),
     )),
-    Mutation("write-sent-twice", "a write with an unknown outcome is retried", (
-        ("node/forwarding/forwarder.py",
-         "            elif request.writes or request.token:\n                self._fail(request, UNKNOWN_OUTCOME)",
-         "            elif request.writes:\n                self._hold(request)"),
-    ), only="break rush"),
     Mutation("watch-does-nothing", "EXEC ignores watched keys", (
         ("node/dispatch/transaction.py", "spoiled = self._watches.must_abort(session, self._state.state_ms)",
          "spoiled = False"),

@@ -25,13 +25,14 @@ from sim.scripted_client import Command
 
 STEPS = (("Lock", COORDINATOR, 2), GRANTED, PREPARED, ("Vote", 2, COORDINATOR), COMMITTED)
 Kind = Callable[..., list[Command]]
-DECLARED: tuple[Kind, ...] = (
+KINDS: tuple[Kind, ...] = (
     pipeline,
     transaction,
     script,
     lambda *keys: [("MGET", *keys)],
     lambda *keys: [("BLPOP", *keys, 0.01)],
     lambda *keys: [("WATCH", *keys), *transaction(*keys)],
+    undeclared,
 )
 
 
@@ -40,12 +41,11 @@ def _probe(
     nodes: Sequence[int],
     shards: Sequence[int],
     locked: list[str],
-    kinds: Sequence[Kind] = (*DECLARED, undeclared),
 ) -> None:
     """Run each kind of operation on new keys of healthy shards. It arrives together with another client's, which uses
     any shards and may need a locked key."""
     random, requests = driver.random, []
-    for kind in kinds:
+    for kind in KINDS:
         node, count = random.choice(nodes), random.choice((1, 2, 2))
         driver.send(node, *kind(*random.sample([*driver.keys(*SHARDS), *locked], count)))
         requests.append(driver.send(node, *kind(*driver.keys(*random.sample(shards, count)))))
@@ -85,7 +85,7 @@ def broken_link(driver: Driver) -> None:
     driver.at(step, partial(random.choice((driver.cluster.cut, driver.disconnect)), 1, 2))
     for pause_ms in 1, 1000, 1500:
         driver.run(pause_ms)
-        _probe(driver, (3, COORDINATOR), SHARDS, locked, DECLARED)  # otherwise node 1 or 2 may coordinate
+        _probe(driver, (3, COORDINATOR), SHARDS, locked)
         _probe(driver, (1, 3), (1, 3), locked)
     _check_whole(driver, keys)
 

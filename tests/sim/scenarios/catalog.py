@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from sim.cluster import Cluster
 from sim.run import Outcome, quiet_process, violation_of
-from sim.scenarios import availability, isolation, recovery, waiters
+from sim.scenarios import availability, failover, isolation, recovery, waiters
 from sim.scenarios.driver import NODES, SHARDS, Driver
 from sim.trace import Trace
 
@@ -31,6 +31,10 @@ SCENARIOS = {
         Scenario(availability.blocked_request, (1,)),
         Scenario(availability.stalled_holder),
         Scenario(availability.hot_keys),
+        Scenario(failover.killed_leader, (0, 1, 3)),
+        Scenario(failover.absent_leader, (0, 1, 3)),
+        Scenario(failover.reset_links, (0, 1, 3)),
+        Scenario(failover.moving_keys, (0, 1, 3)),
         Scenario(isolation.locked_writes),
         Scenario(isolation.locked_reads),
         Scenario(isolation.pipeline_order, (0,)),
