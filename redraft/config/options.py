@@ -394,9 +394,21 @@ _EFFECTIVE = (
     _row(RAFT, "redirect", Enum(("proxy", "moved")), "proxy",
          "How to handle keys served by another node. proxy: forward the command when necessary. moved: reply -MOVED "
          "and present the node as a member of a Redis Cluster."),
+    _row(RAFT, "advertise-cluster", _YES_NO, "yes",
+         "Let clients detect a Redis Cluster. With no, INFO reports cluster_enabled:0 and CLUSTER commands fail as in "
+         "a standalone Redis, so libraries do not switch to cluster mode. Use no unless you have cluster clients; "
+         "redirect moved needs yes."),
     _row(RAFT, "sentinel-master-name", _TEXT, "mymaster",
          "The master name that Redis Sentinel clients ask for. Use the same name on all nodes; empty disables "
          "Sentinel discovery."),
+    _row(RAFT, "sentinel-port", Int(0, 65535), "0",
+         "TCP port that answers like a Redis Sentinel; 0 disables it. With it, nodes other than the advertised master "
+         "report the role of a replica. Multiple processes share this port.", is_fixed=True),
+    _row(RAFT, "sentinel-password", Secret(), "",
+         "Password for sentinel-port; empty disables authentication there. Neither requirepass nor ACL users apply "
+         "to that port."),
+    _row(RAFT, "sentinel-tls", _YES_NO, "yes",
+         "Use TLS on sentinel-port, and advertise TLS ports there, if tls-port is set.", is_fixed=True),
     _row(RAFT, "cluster-require-full-coverage", _YES_NO, "yes",
          "Report the cluster as failed in CLUSTER INFO if any shard lacks a leader. With no, it is reported as "
          "failed only if all do. The other shards serve commands either way, but some clients (ioredis) refuse to "

@@ -542,6 +542,8 @@ class SessionContext(CallContext):
         super().__init__()
         self.node = node
         self.shard_ctx = shard_ctx
+        self.table = node.table
+        """The commands that the caller's port offers."""
 
     def answer(self, steps: Steps) -> Any:
         """Run `steps` and return the reply, or NO_REPLY if they continue in later ticks."""

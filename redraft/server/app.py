@@ -54,7 +54,7 @@ from redraft.resp import doubles
 from redraft.server.loop.peer_dialer import maintain_links
 from redraft.server.loop.reactor import Reactor
 from redraft.server.net.certificates import Certificates
-from redraft.server.net.listeners import announce, bind_listeners, guard_bind, own_address
+from redraft.server.net.listeners import announce, bind_listeners, check_sentinel_port, guard_bind, own_address
 from redraft.server.process_info import SystemProcess, resident_bytes
 from redraft.server.processes.control_client import ControlClient
 from redraft.server.recovery.force_new_cluster import complete_recovery
@@ -67,6 +67,7 @@ from redraft.server.startup.member_probe import probe_for_members
 from redraft.server.store.log_writer import LogWriter
 from redraft.server.store.reclaimer import Reclaimer
 from redraft.server.store.scrubber import Scrubber
+from redraft.server.store.sentinel_file import read_view, write_view
 from redraft.server.store.shard_storage import DiskShardStorage, new_shard, open_shard, shard_groups
 from redraft.server.store.watermark_file import WatermarkFile
 from redraft.server.system import capacity, gc_control, sd_notify
@@ -142,6 +143,7 @@ class App:
         guard_bind(settings)
         if needs_member_probe(settings, members):
             listeners = probe_for_members(listeners, settings.maxclients, members, certificates)
+        check_sentinel_port(settings)
         http = _open_http(settings, certificates)
         bound = own_address(listeners, tls=settings.tls_cluster)
         with open_directory(
@@ -163,6 +165,9 @@ class App:
                     settings, node.clients.pause.catch_up
                 )
                 node.startup_gate.close()
+                node.sentinel.restore(read_view(directory.path), partial(write_view, directory.path))
+                if settings.sentinel_port:
+                    listeners = bind_listeners(settings, listeners, with_sentinel=True)
                 reactor = Reactor(node, persistence, listeners, certificates)
                 self._scrubber = Scrubber(node, store, storages, reactor.wake)
                 gc_control.enable_manual_gc()
@@ -349,7 +354,7 @@ class App:
         tls = self._settings.tls_cluster
         before = own_address(reactor.acceptor.listeners, tls=tls)
         try:
-            listeners = bind_listeners(self._settings, reactor.acceptor.listeners)
+            listeners = bind_listeners(self._settings, reactor.acceptor.listeners, with_sentinel=True)
         except UserError as error:
             log.warning("%s", error)
             raise OptionError(refusal) from error

@@ -8,6 +8,7 @@ lives.json        log positions at recent boots, and any lost state (see `node.p
 promises.json     peers' durability watermarks; may be stale
 joining.json      the incarnation used in join requests; deleted once the node has an id
 access.state      the users that the configuration last declared (see `node.users.access_state`)
+sentinel.json     the last master, while Sentinel discovery is in use; may be stale
 log/              the Raft logs of all groups
 log.aside-1/      a log store being rebuilt, or the corrupt one it replaced (see `log_store`)
 shard-1/image/    the image of shard 1
@@ -46,7 +47,7 @@ JOINING_FILE = "joining.json"
 ACCESS_FILE = "access.state"
 OWN_NAMES = (
     "LOCK", "node.*", "peers.*", "lives.*", "promises.*", "joining.*", "access.state", "access.new", "log",
-    "log.aside-*", "shard-*",
+    "log.aside-*", "shard-*", "sentinel.json",
 )  # fmt: skip
 """Patterns of the names that a node creates in its directory."""
 CHECKSUM = b',"crc32":'

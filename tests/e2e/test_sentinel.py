@@ -5,7 +5,7 @@ from __future__ import annotations
 import socket
 import subprocess
 from collections.abc import Callable
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +18,7 @@ from support import packages
 from support.certificates import Authority
 from support.processes import Connection, RedisServer, Server, free_port
 from support.real_cluster import RealCluster, eventually, insist
+from support.sentinel import master_of
 
 Sentinel: Any = redis.Sentinel
 CALLS = (
@@ -72,16 +73,21 @@ def test_replies_have_the_shape_of_redis_sentinel(redis_server: RedisServer, tmp
         theirs.close()
 
 
-def test_redis_py_fails_over_with_tls_and_a_password(tmp_path: Path) -> None:
+@pytest.mark.parametrize("has_own_port", [False, True])
+def test_redis_py_fails_over_with_tls_and_a_password(tmp_path: Path, has_own_port: bool) -> None:
     """Peers use the plaintext ports, so the announced addresses are useless to this client."""
     authority, cluster = Authority(tmp_path / "tls"), RealCluster(tmp_path)
     nodes = {free_port(): node for node in cluster.ports}
+    asked = {port: free_port() if has_own_port else port for port in nodes}
     try:
         for port, node in nodes.items():
-            cluster.start(node, "--tls-port", str(port), "--requirepass", "pw", *authority.options(f"n{node}"))
+            own = ("--sentinel-port", str(asked[port])) if has_own_port else ()
+            cluster.start(node, "--tls-port", str(port), "--requirepass", "pw", *own, *authority.options(f"n{node}"))
         access = {**authority.client_options(), "password": "pw"}
+        discovery = authority.client_options() if has_own_port else access
         sentinel = Sentinel(
-            [("127.0.0.1", port) for port in nodes], sentinel_kwargs={**access, "retry": Retry(NoBackoff(), 0)}
+            [("127.0.0.1", port) for port in asked.values()],
+            sentinel_kwargs={**discovery, "retry": Retry(NoBackoff(), 0)},
         )
         eventually(lambda: all(other_sentinels(each) == 2 for each in sentinel.sentinels))
         master = sentinel.master_for("mymaster", retry=Retry(ConstantBackoff(0.3), 100), **access)
@@ -108,10 +114,27 @@ def test_ioredis_reads_from_a_replica(tmp_path: Path) -> None:
 
 
 def test_processes_are_one_instance_at_the_shared_port(start: Callable[..., Server]) -> None:
-    port = free_port(3)
-    server = start("--port", str(port), "--processes", "2", ready=False)
+    port = free_port(4)
+    options = ("--sentinel-port", str(port + 3), "--advertise-cluster", "no")
+    server = start("--port", str(port), "--processes", "2", *options, ready=False)
     server.wait_printed("ready; try")
     clients: list[Any] = [redis.Redis(port=each) for each in range(port, port + 3)]
+    sentinels: list[Any] = [redis.Redis(port=port + 3) for _ in range(16)]
+    clients += sentinels
     eventually(lambda: all(other_sentinels(each) == 0 for each in clients))
     assert {each.sentinel_masters()["mymaster"]["port"] for each in clients} == {port}
+    assert len({each.execute_command("SENTINEL", "MYID") for each in sentinels}) == 1
+    assert [each.role()[0] for each in clients[:4]] == [b"master"] * 3 + [b"sentinel"]
     assert server.stop() == 0
+
+
+def test_the_sentinel_port_outlasts_a_rebind_and_answers_during_a_script(start: Callable[..., Server]) -> None:
+    port, moved = free_port(), free_port()
+    server = start("--sentinel-port", str(port), "--busy-reply-threshold", "10")
+    with closing(Connection(server.port)) as busy, closing(Connection(server.port)) as other:
+        other("CONFIG", "SET", "port", moved)
+        busy.send(b'EVAL "while true do end" 0\r\n')
+        eventually(lambda: str(other("PING")).startswith("BUSY"))
+        with closing(Connection(port)) as sentinel:
+            assert master_of(sentinel) == [b"127.0.0.1", b"%d" % moved]
+        other("SCRIPT", "KILL")

@@ -24,6 +24,8 @@ from redraft.storage.directory import read_identity, read_peers
 def validate(settings: Settings) -> None:
     """The checks that precede every start. Raises UserError, StorageError."""
     _check_users(settings)
+    if settings.sentinel_port:  # it is bound late, and with processes a conflict would go unnoticed
+        _check_ports(settings)
     if settings.rename_command:
         CommandTable(TABLE).rename(settings.rename_command)
     if settings.processes == 1:
@@ -84,6 +86,7 @@ def _check_ports(settings: Settings) -> None:
         ("port", settings.port, 1 + extra),
         ("tls-port", settings.tls_port, 1 + extra),
         ("http-port", settings.http_port, extra or 1),
+        ("sentinel-port", settings.sentinel_port, 1),
     )
     owners: dict[int, str] = {}
     for name, first, count in ranges:

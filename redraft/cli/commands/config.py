@@ -28,7 +28,7 @@ EXIT_INCOMPLETE = 1
 PER_NODE = frozenset({
     "announce-address", "await-cluster", "bind", "bootstrap", "dir", "http-port", "initial-cluster", "initial-shards",
     "join", "logfile", "node-id", "pidfile", "port", "rejoin", "replicas", "shared-port", "tls-port", "unixsocket",
-    "zone", "tls-cert-file", "tls-key-file", "tls-client-cert-file", "tls-client-key-file",
+    "zone", "tls-cert-file", "tls-key-file", "tls-client-cert-file", "tls-client-key-file", "sentinel-port",
 })  # fmt: skip
 """Settings that identify a node or tell how it was created, and are expected to differ."""
 

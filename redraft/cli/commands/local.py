@@ -99,7 +99,8 @@ def _children(path: Path, plan: Plan, settings: Settings, words: list[str]) -> l
             f"n{number}",
             f"127.0.0.1:{port}",
             ("--port", str(port), "--dir", str(path / f"n{number}"), "--node-id", str(number),
-             "--initial-cluster", members, *words, "--http-port", str(_http_port(settings, number))),
+             "--initial-cluster", members, *words, "--http-port", str(_nth_port(settings.http_port, number)),
+             "--sentinel-port", str(_nth_port(settings.sentinel_port, number))),
             f"cluster-secret {plan.secret}\n",
         )
         for number, port in enumerate(plan.ports, 1)
@@ -122,9 +123,9 @@ def _check_complete(path: Path, nodes: int | None) -> None:
         raise UserError(f"{path} has node directories but no {FILE}; give its size with --nodes")
 
 
-def _http_port(settings: Settings, number: int) -> int:
-    """The HTTP port of node `number`: ports count up from the first node's."""
-    return settings.http_port + (number - 1 if settings.http_port > 0 else 0)
+def _nth_port(first: int, number: int) -> int:
+    """An optional port of node `number`: ports count up from the first node's."""
+    return first + (number - 1 if first > 0 else 0)
 
 
 def check_directory_mode(path: Path, file: str = "") -> None:

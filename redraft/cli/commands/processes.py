@@ -25,7 +25,7 @@ from redraft.config.settings import Settings
 from redraft.errors import EXIT_USAGE, StorageError, UserError
 from redraft.ids import NodeId
 from redraft.server.net.certificates import Certificates
-from redraft.server.net.listeners import borrowed_ports, check_ports
+from redraft.server.net.listeners import borrowed_ports, check_ports, check_sentinel_port
 from redraft.server.processes.control_server import ControlServer
 from redraft.server.processes.local_cluster import Child, LocalCluster
 from redraft.server.processes.supervisor_lock import supervisor_lock
@@ -68,6 +68,7 @@ def run(settings: Settings) -> int:
 
     def probe(ports: list[int]) -> None:
         check_ports(settings, [port, *ports])
+        check_sentinel_port(settings)
         if not _joins_cluster(settings) and are_on_one_host(machines):
             _probe_for_members(settings, ports, _members(machines, len(ports)))
 

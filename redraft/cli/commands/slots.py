@@ -23,6 +23,10 @@ from redraft.errors import EXIT_REFUSED, EXIT_UNKNOWN_OUTCOME, EXIT_UNREACHABLE,
 from redraft.ids import GroupId
 from redraft.slots import bits_of, in_ranges, ranges_of
 
+ADVERTISED = (
+    "INFO now reports cluster_enabled:1, which makes some libraries switch to a cluster client; unless you use one, "
+    "set advertise-cluster no on all nodes (redraft config set advertise-cluster no)"
+)
 POLL_SECONDS = 0.2
 FINAL_STATES = ("done", "cancelled")
 MEASURES = ("keys", "bytes", "load", "slots")
@@ -57,7 +61,8 @@ def move(node: CommandSender, slots: str, shard: int, *, waits: bool) -> list[di
 
 def split(node: CommandSender, shard: int, *how: str) -> list[dict[str, Any]]:
     """Split a shard and return the migrations; none if it was already split this way. Raises UserError."""
-    last = pairs(node("REDRAFT", "TABLE")).get("last-move")
+    table = pairs(node("REDRAFT", "TABLE"))
+    last = table.get("last-move")
     after = () if last is None else ("AFTER", str(last))  # on an older release, a retry may split twice
     words = ("REDRAFT", "SPLIT", str(shard), *how, *after)
     try:
@@ -68,7 +73,19 @@ def split(node: CommandSender, shard: int, *how: str) -> list[dict[str, Any]]:
         if not STALE_SPLIT.matches(error):
             raise
         numbers = node(*words)  # the node now knows the newer migrations, and whether they belong to this split
-    return require_completed(wait(node, numbers))
+    finished = require_completed(wait(node, numbers))
+    if len(table["shards"]) == 1 and _may_mislead_libraries(node):
+        print(f"redraft: {ADVERTISED}", file=sys.stderr)
+    return finished
+
+
+def _may_mislead_libraries(node: CommandSender) -> bool:
+    """Whether the node advertises a cluster to standalone clients; False if it does not say."""
+    try:
+        settings = pairs(node("CONFIG", "GET", "advertise-cluster", "redirect"))
+    except UserError:
+        return False
+    return settings == {"advertise-cluster": "yes", "redirect": "proxy"}
 
 
 def cancel(node: CommandSender, numbers: Collection[int] | None) -> list[dict[str, Any]]:

@@ -25,6 +25,7 @@ from redraft.commands.command import Command, Kind
 from redraft.commands.traits import EXECUTES_QUEUE, FROM_NODES, NOT_QUEUED, WHILE_SUBSCRIBED
 from redraft.errors import CommandError
 from redraft.node.admission.access_control import AccessControl
+from redraft.node.admission.standalone import check_advertised
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.session import Session
 from redraft.node.replica.memory.memory_quota import MemoryQuota
@@ -134,6 +135,8 @@ class Admission:
             raise CommandError(errors.LOADING)
         if session.monitor and command.kind is not Kind.SESSION:
             raise CommandError(errors.MONITORS)
+        if command.group == "cluster" and session.multi is None and not session.is_internal:
+            check_advertised(self._node.settings, session, command)
         if command.blocking or command.name in READS_ALL_KEYS:
             session.waiting_call = command, argv
 

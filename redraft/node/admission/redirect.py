@@ -6,6 +6,8 @@ come back. Until a leader is known, their commands wait (`forwarder`).
 
 from __future__ import annotations
 
+import hashlib
+
 from redraft.commands.command import Command
 from redraft.common.addresses import is_wildcard
 from redraft.errors import CommandError
@@ -56,6 +58,11 @@ def server_mode(node: NodeState[ShardState]) -> str:
     """Return `cluster` if the node redirects clients, else `standalone`, whatever the number of shards: in cluster
     mode, some libraries reject cross-slot commands themselves."""
     return "cluster" if node.settings.redirect == "moved" else "standalone"
+
+
+def member_name(cluster_id: str, member: NodeId) -> str:
+    """Return the id by which cluster and Sentinel clients know a node (40 hexadecimal digits)."""
+    return hashlib.sha1(f"{cluster_id} {member}".encode()).hexdigest()
 
 
 def host_and_port(address: str) -> tuple[str, int]:

@@ -9,6 +9,7 @@ from typing import Any
 
 from redraft.commands.command import Command
 from redraft.errors import CommandError
+from redraft.node.admission.standalone import check_advertised
 from redraft.node.admission.unconfirmed import check_confirmed
 from redraft.node.base.read_permit import ReadPermit
 from redraft.node.base.state import NodeState, ShardState
@@ -69,6 +70,8 @@ class SessionCommands:
         try:
             if "admin" in command.flags and not session.is_internal:
                 check_confirmed(node, session.user, command)
+            if in_transaction:  # as in Redis, the call was queued and fails alone
+                check_advertised(node.settings, session, command)
             reply = (handler or command.handler)(context, argv)  # type: ignore[misc]
         except CommandError as error:
             reply = error

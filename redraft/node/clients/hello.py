@@ -9,7 +9,7 @@ from redraft.errors import CommandError
 from redraft.node.base.user_directory import UserDirectory
 from redraft.node.clients.session import Session
 
-_NEEDS_AUTH = (
+HELLO_NEEDS_AUTH = (
     "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO AUTH <user> <pass> option"
     " can be used to authenticate the client and select the RESP protocol version at the same time"
 )
@@ -50,7 +50,7 @@ def parse_hello(argv: list[bytes], protocol: int) -> HelloArguments:
 def check_authenticated(session: Session) -> None:
     """Raise HELLO's NOAUTH error if the session is not authenticated."""
     if not session.authenticated:
-        raise CommandError(_NEEDS_AUTH)
+        raise CommandError(HELLO_NEEDS_AUTH)
 
 
 def checked_name(name: bytes) -> bytes:

@@ -19,7 +19,7 @@ from redraft.commands import errors
 from redraft.commands.table import command, container
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE, SLOT_COUNT, NodeId
-from redraft.node.admission.redirect import host_and_port
+from redraft.node.admission.redirect import host_and_port, member_name
 from redraft.node.clients.session import NO_REPLY
 from redraft.node.dispatch.forward_request import ForwardedRequest
 from redraft.node.node import Node, SessionContext
@@ -55,7 +55,7 @@ container("CLUSTER", -2, group="cluster", since="3.0.0", summary="Redis Cluster 
 
 def name_of(node: Node, member: NodeId) -> bytes:
     """Return a member's Redis Cluster node name (40 hexadecimal digits)."""
-    return hashlib.sha1(f"{node.cluster.id} {member}".encode()).hexdigest().encode()
+    return member_name(node.cluster.id, member).encode()
 
 
 def _host_and_port(node: Node, member: NodeId) -> tuple[bytes, int]:

@@ -33,7 +33,7 @@ def _entry(context: SessionContext, declared: Command) -> list[Any]:
 def _all(context: SessionContext) -> Iterator[Command]:
     """Yield the top-level commands. REDRAFT lists only subcommands that take keys (ONCE), which cluster clients need
     for routing; the others are for operators and peers."""
-    for declared in context.node.table:
+    for declared in context.table:
         if declared.name == "redraft":
             named = {word: sub for word, sub in declared.subcommands.items() if sub.has_keys and not sub.internal}
             declared = replace(declared, subcommands=named)
@@ -70,7 +70,7 @@ def count(context: SessionContext, argv: list[bytes]) -> Any:
 def info(context: SessionContext, argv: list[bytes]) -> Any:
     if len(argv) == 2:
         return command_(context, argv)
-    found = [context.node.table.find(name) for name in argv[2:]]
+    found = [context.table.find(name) for name in argv[2:]]
     entries = {declared: _entry(context, declared) for declared in set(found) if declared is not None}
     return collect(context.node.clients.limits.replies, (declared and entries[declared] for declared in found))
 
@@ -83,7 +83,7 @@ def docs(context: SessionContext, argv: list[bytes]) -> Any:
     if len(argv) == 2:
         wanted = list(_all(context))
     else:
-        wanted = [declared for name in argv[2:] if (declared := context.node.table.find(name)) is not None]
+        wanted = [declared for name in argv[2:] if (declared := context.table.find(name)) is not None]
     entries = {declared: (declared.name.encode(), described.documentation(declared)) for declared in set(wanted)}
     return Map(collect(context.node.clients.limits.replies, map(entries.get, wanted)))
 
@@ -140,7 +140,7 @@ def getkeysandflags(context: SessionContext, argv: list[bytes]) -> Any:
 
 def _keys_of(context: SessionContext, argv: list[bytes]) -> tuple[Command, list[bytes], list[int]]:
     words = argv[2:]
-    table = context.node.table
+    table = context.table
     declared = table.maybe_get(words[0])
     if declared is not None and declared.subcommands and len(words) > 1:
         declared = declared.subcommands.get(words[1].lower())

@@ -12,10 +12,10 @@ from redraft.node.admission.redirect import server_mode
 from redraft.node.clients.hello import check_authenticated, checked_name, parse_hello
 from redraft.node.clients.session import NO_REPLY, ReplyMode
 from redraft.node.node import SessionContext
-from redraft.node.status.replication import server_role
+from redraft.node.status.replication import reported_master
 from redraft.resp.reply import OK, PONG, Map, Status
 
-_AUTH_WITHOUT_PASSWORD = (
+AUTH_WITHOUT_PASSWORD = (
     "ERR AUTH <password> called without any password configured for the default user."
     " Are you sure your configuration is correct?"
 )
@@ -73,7 +73,7 @@ def auth(context: SessionContext, argv: list[bytes]) -> Any:
     if len(argv) > 3:
         raise CommandError(errors.SYNTAX)
     if len(argv) == 2 and context.node.users.default.nopass:
-        raise CommandError(_AUTH_WITHOUT_PASSWORD)
+        raise CommandError(AUTH_WITHOUT_PASSWORD)
     user, password = (b"default", argv[1]) if len(argv) == 2 else (argv[1], argv[2])
     _authenticate(context, argv, user, password)
     return OK
@@ -101,6 +101,9 @@ def _hello_passwords(argv: list[bytes]) -> Iterator[int]:
 )  # fmt: skip
 def hello(context: SessionContext, argv: list[bytes]) -> Any:
     session = context.session
+    if not context.in_transaction and context.node.sentinel.refuses_handshake(session):
+        context.node.registry.disconnect(session)
+        return NO_REPLY
     request = parse_hello(argv, session.protocol)
     if request.credentials is not None:
         _authenticate(context, argv, *request.credentials)
@@ -115,7 +118,7 @@ def hello(context: SessionContext, argv: list[bytes]) -> Any:
             (b"proto", request.protocol),
             (b"id", session.id),
             (b"mode", server_mode(context.node).encode()),
-            (b"role", server_role(context.node).encode().replace(b"slave", b"replica")),
+            (b"role", b"master" if reported_master(context.node, session) is None else b"replica"),
             (b"modules", []),
         ]
     )

@@ -23,11 +23,13 @@ from redraft.commands.blocking_calls import parse_blocking
 from redraft.commands.table import command
 from redraft.errors import CommandError
 from redraft.node.admission.redirect import host_and_port, server_mode
+from redraft.node.admission.standalone import is_cluster_enabled
 from redraft.node.clients.client_info import SESSION_BYTES
 from redraft.node.clients.gather import node_operation
 from redraft.node.clients.session import Session
 from redraft.node.clients.subscriptions import NAMED, PATTERN, SHARD
 from redraft.node.node import Node, SessionContext
+from redraft.node.sentinel.link import sentinel_sessions
 from redraft.node.stats.command_stats import CommandCounts, command_counts, commandstats, latencystats, merge_counts
 from redraft.node.stats.counters import TICK_BUCKETS
 from redraft.node.status import info_sections, replication, totals, value_cache
@@ -69,15 +71,22 @@ def info(context: SessionContext, argv: list[bytes]) -> Any:
 
 
 def _format(node: Node, session: Session, wanted: set[str], reports: list[_ProcessReport]) -> Verbatim:
-    parts = []
+    sections = {}
     for name, (title, section) in SECTIONS.items():
-        if name in wanted:
-            fields = _COMBINED[name](node, reports) if reports and name in _COMBINED else section(node)
-            if section is _replication and node.sentinel.expects_replica(session):
-                fields = _replication(node, role="slave")
-            # Paths and error messages may contain line breaks and undecodable bytes.
-            lines = "".join(" ".join(f"{field}:{value}".splitlines()) + "\r\n" for field, value in fields.items())
-            parts.append(f"# {title}\r\n{lines}")
+        if name in wanted and section is _replication:
+            sections[title] = _replication(node, session)
+        elif name in wanted:
+            sections[title] = _COMBINED[name](node, reports) if reports and name in _COMBINED else section(node)
+    return format_sections(sections)
+
+
+def format_sections(sections: Mapping[str, Mapping[str, object]]) -> Verbatim:
+    """Format the reply to INFO from each section's title and fields."""
+    parts = []
+    for title, fields in sections.items():
+        # Paths and error messages may contain line breaks and undecodable bytes.
+        lines = "".join(" ".join(f"{field}:{value}".splitlines()) + "\r\n" for field, value in fields.items())
+        parts.append(f"# {title}\r\n{lines}")
     return Verbatim("txt", "\r\n".join(parts).encode(errors="replace"))
 
 
@@ -150,7 +159,7 @@ def _clients(node: Node) -> Lines:
     clients = _sessions(node)
     return {
         "connected_clients": len(clients),
-        "cluster_connections": len(node.registry.clients) - len(clients),
+        "cluster_connections": len(node.registry.clients) - len(clients) - len(sentinel_sessions(node.registry)),
         "maxclients": node.settings.maxclients,
         "client_recent_max_input_buffer": max((client.input_bytes() for client in clients), default=0),
         "client_recent_max_output_buffer": max(map(_unsent_bytes, clients), default=0),
@@ -347,11 +356,11 @@ def _stats(node: Node) -> Lines:
     }
 
 
-def _replication(node: Node, role: str = "") -> Lines:
+def _replication(node: Node, session: Session | None = None) -> Lines:
     applied, lag_ms = replication.offset(node), replication.lag_ms(node)
-    lines: Lines = {"role": role or replication.server_role(node)}
-    if lines["role"] != "master":
-        master = replication.master(node)
+    master = replication.reported_master(node, session)
+    lines: Lines = {"role": "master" if master is None else "slave"}
+    if master is not None:
         lines |= {
             "master_host": master.host,
             "master_port": master.port,
@@ -422,7 +431,7 @@ SECTIONS: dict[str, tuple[str, Callable[[Node], Lines]]] = {
     "commandstats": ("Commandstats", lambda node: commandstats(command_counts(node.table))),
     "errorstats": ("Errorstats", lambda node: _errorstats(node.stats.recorder.errors())),
     "latencystats": ("Latencystats", lambda node: _latencystats(node, command_counts(node.table))),
-    "cluster": ("Cluster", lambda node: {"cluster_enabled": int(node.is_sharded() or server_mode(node) == "cluster")}),
+    "cluster": ("Cluster", lambda node: {"cluster_enabled": int(is_cluster_enabled(node))}),
     "keyspace": ("Keyspace", lambda node: _keyspace(replica_keys(node))),
     "raft": ("Raft", info_sections.raft),
     "shards": ("Shards", info_sections.shards),

@@ -17,6 +17,7 @@ from redraft.node.commands.cluster import name_of
 from redraft.node.commands.secrets import subcommand_arguments
 from redraft.node.node import SessionContext
 from redraft.node.peers.fencing import SILENCE_MS
+from redraft.node.sentinel.link import SentinelLink
 from redraft.node.sentinel.topology import Address, Instance, Topology
 from redraft.resp.reply import NIL_ARRAY, Map, Status
 
@@ -110,9 +111,30 @@ def _describe_master(context: SessionContext, topology: Topology) -> Map:
     return _describe(context, topology.master, "master", node.settings.sentinel_master_name, fields)
 
 
+def sentinel_section(context: SessionContext) -> dict[str, object]:
+    """Return the fields of INFO's `sentinel` section."""
+    name = context.node.settings.sentinel_master_name
+    fields: dict[str, object] = {
+        "sentinel_masters": int(bool(name)),
+        "sentinel_tilt": 0,
+        "sentinel_tilt_since_seconds": -1,
+        "sentinel_running_scripts": 0,
+        "sentinel_scripts_queue_length": 0,
+        "sentinel_simulate_failure_flags": 0,
+    }
+    if name:
+        topology = context.node.sentinel.discover(context.session)
+        host, port = _address(context, topology.master)
+        fields["master0"] = (
+            f"name={name},status={'ok' if topology.master.is_up else 'sdown'},address={host}:{port},"
+            f"slaves={len(topology.replicas)},sentinels={len(topology.sentinels) + 1}"
+        )
+    return fields
+
+
 @_sub("SENTINEL GET-MASTER-ADDR-BY-NAME", 3, summary="Return the master's host and port", syntax="master-name")
 def get_master_addr_by_name(context: SessionContext, argv: list[bytes]) -> Any:
-    if argv[2] != _master_name(context) or not (found := _topology(context, argv[2]).master).is_up:
+    if argv[2] != _master_name(context) or (found := context.node.sentinel.look_up(context.session)) is None:
         return NIL_ARRAY
     host, port = _address(context, found)
     return [host.encode(), b"%d" % port]
@@ -171,7 +193,8 @@ def ckquorum(context: SessionContext, argv: list[bytes]) -> Any:
 
 @_sub("SENTINEL MYID", 2, since="6.2.0", summary="Return this node's Sentinel id")
 def myid(context: SessionContext, argv: list[bytes]) -> Any:
-    return name_of(context.node, context.node.id)
+    node = context.node
+    return name_of(node, node.sentinel.own_node() if isinstance(context.session.link, SentinelLink) else node.id)
 
 
 def _refuse(context: SessionContext, argv: list[bytes]) -> Any:

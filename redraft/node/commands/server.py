@@ -149,13 +149,13 @@ def shutdown(context: SessionContext, argv: list[bytes]) -> Any:
 )  # fmt: skip
 def role(context: SessionContext, argv: list[bytes]) -> Any:
     node = context.node
-    if replication.server_role(node) == "master":
+    if (master := replication.reported_master(node, context.session)) is None:
         replicas = [
             [*map(_text, host_and_port(node.network.members.address(member))), _text(follower.offset)]
             for member, follower in replication.followers(node).items()
         ]
         return [b"master", replication.offset(node) if replicas else 0, replicas]
-    host, port, is_connected = replication.master(node)
+    host, port, is_connected = master
     return [b"slave", host.encode(), port, b"connected" if is_connected else b"connect", replication.offset(node)]
 
 

@@ -2,13 +2,15 @@
 
 Most libraries look up the master only when they connect, so a node that can no longer serve must disconnect them. Their
 data connections look like any other. Other deployments must not be affected, so nothing is published or closed until a
-client uses discovery at this node or at one of its peers.
+client uses discovery at this node or at one of its peers, or `sentinel-port` is set. That port has its own channels;
+using it publishes nothing on the data ports.
 """
 
 from __future__ import annotations
 
 import logging
 import os
+from collections.abc import Callable
 from types import NoneType
 
 import msgspec
@@ -20,8 +22,8 @@ from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import Session
 from redraft.node.clients.subscriptions import NAMED
 from redraft.node.peers.members import Members
-from redraft.node.sentinel.events import SWITCH_MASTER, events_between
-from redraft.node.sentinel.topology import NO_PORTS, ClientPorts, Topology, TopologyReader
+from redraft.node.sentinel.events import SWITCH_MASTER, events_between, sentinel_events_between
+from redraft.node.sentinel.topology import NO_PORTS, Audience, ClientPorts, Instance, Topology, TopologyReader
 from redraft.node.shards.context import ShardContext
 from redraft.node.transport.queries import PeerQueries, QueryKind
 
@@ -37,11 +39,19 @@ class Announcement(msgspec.Struct, frozen=True):
     """What a node tells its peers, on each new link and after each change."""
 
     has_clients: bool = False
-    """Whether a client has used discovery at the node since it started."""
+    """Whether a client has used discovery at the node's data ports since it started."""
     ports: ClientPorts = NO_PORTS
 
 
 ANNOUNCEMENT = QueryKind("sentinel-announcement", Announcement, NoneType)
+
+
+class SavedView(msgspec.Struct, frozen=True):
+    """What a node needs to direct clients if it restarts without a quorum. Empty unless discovery is in use."""
+
+    master: NodeId = NO_NODE
+    is_used_at_data_port: bool = False
+    peer_ports: dict[NodeId, ClientPorts] = {}
 
 
 class SentinelDiscovery:
@@ -58,37 +68,82 @@ class SentinelDiscovery:
         self._node = node
         self._registry = registry
         self._channels = channels
+        self.port_channels = channels.new_namespace()
+        """The channels of the Sentinel port."""
         self._members = members
         self._queries = queries
         self._reader = TopologyReader(node, members)
         self._has_clients = False
         self._is_active = False
+        """Whether discovery is in use at the data port of any node."""
+        self._is_isolated = False
+        """Whether the quorum has been lost for longer than the grace period."""
+        self._saved = SavedView()
+        self._save: Callable[[SavedView], None] = lambda view: None
         self._announced = Announcement()
         self._new_links: set[NodeId] = set()
-        self._published: dict[bool, Topology] = {}
-        """The topology that subscribers know, by whether they use the secondary port."""
+        self._published: dict[Audience, Topology] = {}
+        """The topology that each audience's subscribers know."""
         self._was_master = False
         self._quorum_seen_ms = node.monotonic_ms()
         queries.serve(ANNOUNCEMENT, self._on_announcement)
+        registry.session_closed.subscribe(self._forget)  # precedes the data channels, which then find nothing to remove
+
+    def restore(self, view: SavedView, save: Callable[[SavedView], None]) -> None:
+        """Start from the previous run's view, and pass each change of it to `save`."""
+        self._saved, self._save = view, save
+        self._reader.last_master = view.master
+        self._reader.peer_ports = dict(view.peer_ports)
 
     def discover(self, session: Session) -> Topology:
         """Return the topology for a client, and follow its changes from now on."""
-        if not self._has_clients:
+        audience = self._reader.audience_of(session)
+        if not (self._has_clients or audience.at_sentinel_port):
             self._has_clients = self._is_active = True
             self._announce()
-        secondary = self._reader.uses_secondary_port(session)
-        topology = self._reader.read(secondary=secondary)
-        self._published.setdefault(secondary, topology)
+        topology = self._reader.read(audience)
+        self._published.setdefault(audience, topology)
+        self._save_view()
         return topology
 
-    def expects_replica(self, session: Session) -> bool:
-        """Whether INFO must show a client this node's advertised role of replica. Other libraries would stop sending
-        it writes, even if they were given its address directly."""
-        return (
-            self._is_active
-            and session.details.library_name.startswith(ROLE_CHECKING_LIBRARY)
-            and self._reader.is_replica()
+    def look_up(self, session: Session) -> Instance | None:
+        """Return the master to send a client to, if any.
+
+        Like Sentinel, a node without a quorum names the last master that it knew, because some clients ask no further.
+        If it still reaches that master, both are in the minority, and it names none.
+        """
+        topology = self.discover(session)
+        if self.has_quorum():
+            is_usable = topology.master.is_up or self._reader.audience_of(session).at_sentinel_port
+        else:
+            is_usable = not topology.is_master_reachable and self._node.settings.redirect == "proxy"
+        return topology.master if is_usable and topology.is_master_known else None
+
+    def refuses_handshake(self, session: Session) -> bool:
+        """Whether to close a connection at HELLO, because this node is isolated and can name no master. Some clients
+        ask only the first Sentinel that accepts their handshake."""
+        settings = self._node.settings
+        if not (self._is_isolated and settings.sentinel_master_name) or session.is_internal:
+            return False
+        may_ask = self._reader.audience_of(session).at_sentinel_port or (
+            (self._is_active or self._saved.is_used_at_data_port)
+            and not (_chose_this_node(session) or session.accepts_stale(settings))
         )
+        return may_ask and not self.has_quorum() and self.look_up(session) is None
+
+    def own_node(self) -> NodeId:
+        """The node that this one's instance is named after."""
+        return self._reader.read(Audience()).own.node
+
+    def view_as_replica(self, session: Session) -> Topology | None:
+        """Return the topology if a client must see this node's advertised role of replica. Without a Sentinel port most
+        do not: libraries would stop sending it writes, even if they were given its address directly."""
+        checks_role = self._is_active and session.details.library_name.startswith(ROLE_CHECKING_LIBRARY)
+        if not (self._has_port() or checks_role) or self._node.settings.redirect != "proxy":
+            return None
+        topology = self._reader.read(self._reader.audience_of(session))
+        is_master = topology.is_master_known and topology.master.address == topology.own.address
+        return topology if not is_master and (self._has_port() or topology.master.is_up) else None
 
     def has_quorum(self) -> bool:
         """Whether this node reaches a majority of the cluster."""
@@ -107,11 +162,34 @@ class SentinelDiscovery:
             self._has_clients = self._is_active = True
         self._announce()
         if self._is_active:
-            self._publish(secondary=False)
+            self._publish(Audience())
             if self._reader.own_ports().secondary:
-                self._publish(secondary=True)
+                self._publish(Audience(secondary=True))
+        if self._has_port():
+            self._publish(self._reader.sentinel_port_audience())
+        if self._is_in_use():
             self._check_demotion()
         self._check_quorum()
+        self._save_view()
+
+    def _has_port(self) -> bool:
+        return bool(self._node.settings.sentinel_port and self._node.settings.sentinel_master_name)
+
+    def _is_in_use(self) -> bool:
+        return self._is_active or self._has_port()
+
+    def _forget(self, session: Session) -> None:
+        if session.subscriptions is not None and self._reader.audience_of(session).at_sentinel_port:
+            self.port_channels.forget(session)
+
+    def _save_view(self) -> None:
+        view = SavedView()
+        if self._is_in_use():
+            view = SavedView(self._reader.last_master, self._is_active, dict(self._reader.peer_ports))
+        if view != self._saved and self._reader.master() != NO_NODE:
+            self._saved = view
+            self._reader.last_master = view.master
+            self._save(view)
 
     def _announce(self) -> None:
         current = Announcement(self._has_clients, self._reader.own_ports())
@@ -125,17 +203,24 @@ class SentinelDiscovery:
         self._reader.peer_ports[sender] = announcement.ports
         self._is_active |= announcement.has_clients
 
-    def _publish(self, *, secondary: bool) -> None:
-        after = self._reader.read(secondary=secondary)
-        before = self._published.get(secondary, after)
+    def _publish(self, audience: Audience) -> None:
+        after = self._reader.read(audience)
+        before = self._published.get(audience, after)
         if not after.master.is_up:  # never announce a switch to a node that is not the master
-            after = after._replace(master=before.master._replace(is_up=False))
-        self._published[secondary] = after
-        if after != before:
-            subscribers = [each for each in self._registry.clients.values() if each.subscriptions]
-            excluded = {each for each in subscribers if self._reader.uses_secondary_port(each) != secondary}
-            for channel, message in events_between(before, after, self._node.settings.sentinel_master_name):
-                self._channels.publish_locally(NAMED, channel, os.fsencode(message), excluded)
+            is_handing_over = before.master.is_up and after.is_master_reachable and self.has_quorum()
+            after = after._replace(master=before.master._replace(is_up=is_handing_over))
+        self._published[audience] = after
+        if after == before:
+            return
+        name = self._node.settings.sentinel_master_name
+        events = list(events_between(before, after, name))
+        if audience.at_sentinel_port:
+            events[:0] = sentinel_events_between(before, after, name, self._node.cluster.id)
+        channels = self.port_channels if audience.at_sentinel_port else self._channels
+        subscribers = [each for each in self._registry.clients.values() if each.subscriptions]
+        excluded = {each for each in subscribers if self._reader.audience_of(each) != audience}
+        for channel, message in events:
+            channels.publish_locally(NAMED, channel, os.fsencode(message), excluded)
 
     def _check_demotion(self) -> None:
         """With `redirect moved`, a former master would answer its clients with MOVED forever."""
@@ -150,17 +235,21 @@ class SentinelDiscovery:
         reconnect without a lookup are disconnected again when a command fails."""
         now_ms = self._node.monotonic_ms()
         grace_ms = GRACE_ELECTION_TIMEOUTS * self._node.settings.election_timeout
-        if not self._is_active or self.has_quorum():
+        if not (self._is_in_use() or self._saved.is_used_at_data_port) or self.has_quorum():
             self._quorum_seen_ms = now_ms
+        self._is_isolated = now_ms - self._quorum_seen_ms >= grace_ms
+        if not (self._is_isolated and self._is_in_use()):
             self._registry.sheds_clients = False
-        elif not self._registry.sheds_clients and now_ms - self._quorum_seen_ms >= grace_ms:
+        elif not self._registry.sheds_clients:
             self._registry.sheds_clients = True
             self._disconnect_clients("this node cannot reach a majority")
 
     def _disconnect_clients(self, reason: str) -> None:
         log.warning("%s; closing client connections so that Sentinel clients look up the master again", reason)
         for session in list(self._registry.clients.values()):
-            if session.link is None and not (
-                session.details.unix or session.monitor or session.forwarding.redirect or session.killed
-            ):
+            if session.link is None and not (_chose_this_node(session) or session.killed):
                 self._registry.disconnect(session)
+
+
+def _chose_this_node(session: Session) -> bool:
+    return bool(session.details.unix or session.monitor or session.forwarding.redirect)

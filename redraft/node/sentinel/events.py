@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from redraft.node.admission.redirect import member_name
 from redraft.node.sentinel.topology import Instance, Topology
 
 SWITCH_MASTER = b"+switch-master"
@@ -14,6 +15,11 @@ def events_between(before: Topology, after: Topology, master_name: str) -> Itera
     master = f"{master_name} {_endpoint(after.master)}"
     has_switched = after.master.address != before.master.address
     if has_switched:
+        is_lost = any(
+            each.node == before.master.node and not each.is_up for each in (*after.replicas, *after.sentinels)
+        )
+        if before.master.is_up and is_lost:  # the election ended within one tick
+            yield b"+sdown", f"master {master_name} {_endpoint(before.master)}"
         yield SWITCH_MASTER, f"{master_name} {_endpoint(before.master)} {_endpoint(after.master)}"
     elif after.master.is_up != before.master.is_up:
         yield _health_channel(after.master), f"master {master}"
@@ -24,6 +30,20 @@ def events_between(before: Topology, after: Topology, master_name: str) -> Itera
             yield b"+slave", message
         if replica.is_up != was_up.get(replica.address, True):
             yield _health_channel(replica), message
+
+
+def sentinel_events_between(
+    before: Topology, after: Topology, master_name: str, cluster_id: str
+) -> Iterator[tuple[bytes, str]]:
+    """Yield the changes of the other Sentinels. They precede those of `events_between`."""
+    was_up = {each.address: each.is_up for each in before.sentinels}
+    for sentinel in after.sentinels:
+        name = member_name(cluster_id, sentinel.node)
+        message = f"sentinel {name} {_endpoint(sentinel)} @ {master_name} {_endpoint(before.master)}"
+        if sentinel.address not in was_up:
+            yield b"+sentinel", message
+        if sentinel.is_up != was_up.get(sentinel.address, True):
+            yield _health_channel(sentinel), message
 
 
 def _endpoint(instance: Instance) -> str:

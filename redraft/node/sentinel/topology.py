@@ -15,6 +15,7 @@ from redraft.node.admission.redirect import host_and_port
 from redraft.node.base.state import NodeState
 from redraft.node.clients.session import Session
 from redraft.node.peers.members import Members
+from redraft.node.sentinel.link import SentinelLink
 from redraft.node.shards.context import ShardContext
 from redraft.raft import quorum
 from redraft.raft.messages import ConfState
@@ -27,9 +28,19 @@ class ClientPorts(msgspec.Struct, frozen=True):
     """The shared port of `--processes`."""
     secondary: int = 0
     """The TLS port if peers use plaintext, or the reverse."""
+    sentinel: int = 0
+    """The `sentinel-port`."""
 
 
 NO_PORTS = ClientPorts()
+
+
+class Audience(NamedTuple):
+    """A class of clients that get the same addresses."""
+
+    at_sentinel_port: bool = False
+    secondary: bool = False
+    """Whether they need the secondary ports instead of the announced ones."""
 
 
 class Address(NamedTuple):
@@ -57,7 +68,11 @@ class Topology(NamedTuple):
     """While there is no master, the previous one, marked as down."""
     replicas: list[Instance]
     sentinels: list[Instance]
-    """All instances except this node's."""
+    """All instances except this node's; for clients of the Sentinel port, only those that have one."""
+    own: Instance
+    is_master_known: bool
+    """False if this node has never seen a master, and names itself instead."""
+    is_master_reachable: bool
 
 
 class TopologyReader:
@@ -66,7 +81,7 @@ class TopologyReader:
     def __init__(self, node: NodeState[ShardContext], members: Members) -> None:
         self._node = node
         self._members = members
-        self._last_master = NO_NODE
+        self.last_master = NO_NODE
         self.peer_ports: dict[NodeId, ClientPorts] = {}
 
     def own_ports(self) -> ClientPorts:
@@ -75,12 +90,20 @@ class TopologyReader:
         if settings.shared_port and settings.redirect == "proxy":
             offset = (settings.port or settings.tls_port) - settings.shared_port
             shared = host_and_port(self._members.own_address)[1] - offset  # the announced ports may be translated
-        return ClientPorts(shared, settings.port if settings.tls_cluster else settings.tls_port)
+        return ClientPorts(shared, settings.port if settings.tls_cluster else settings.tls_port, settings.sentinel_port)
 
-    def uses_secondary_port(self, session: Session) -> bool:
-        """Whether a client is connected to the secondary port, and therefore needs those of the other nodes."""
+    def audience_of(self, session: Session) -> Audience:
+        """Classify a client by the port that it is connected to."""
+        if isinstance(session.link, SentinelLink):
+            return self.sentinel_port_audience()
         port = self.own_ports().secondary
-        return bool(port) and session.details.local_address.endswith(f":{port}")
+        return Audience(secondary=bool(port) and session.details.local_address.endswith(f":{port}"))
+
+    def sentinel_port_audience(self) -> Audience:
+        """Clients of the Sentinel port get TLS ports if it uses TLS, or if there are no others."""
+        settings = self._node.settings
+        needs_tls = settings.encrypts_sentinel_port or bool(settings.tls_port and not settings.port)
+        return Audience(at_sentinel_port=True, secondary=needs_tls != settings.tls_cluster)
 
     def has_quorum(self) -> bool:
         """Whether this node reaches a majority of the cluster's voters."""
@@ -98,29 +121,35 @@ class TopologyReader:
                 return raft.leader_id if self._members.is_reachable(raft.leader_id) else NO_NODE
         return NO_NODE
 
-    def read(self, *, secondary: bool) -> Topology:
-        """Return the topology for the clients of the announced ports, or of the `secondary` ones."""
+    def read(self, audience: Audience) -> Topology:
+        """Return the topology with the addresses that an audience needs."""
         node, master, has_quorum = self._node, self.master(), self.has_quorum()
-        self._last_master = master or self._last_master
+        self.last_master = master or self.last_master
         members = sorted({node.id, *filter(self._members.address, [*node.config.metadata.nodes, master])})
-        addresses = {member: self._address(member, secondary=secondary) for member in members}
+        addresses = {member: self._address(member, secondary=audience.secondary) for member in members}
         instances: dict[Address, Instance] = {}
         for member, address in addresses.items():
             first = instances.setdefault(address, Instance(member, address, is_up=False))
             if self._members.is_reachable(member):
                 instances[address] = first._replace(is_up=True)
-        named = instances[addresses.get(self._last_master, addresses[node.id])]
+        named = instances[addresses.get(self.last_master, addresses[node.id])]
         readable = instances.values() if node.settings.redirect == "proxy" else ()
+        own = instances[addresses[node.id]]
+        sentinels = [each for each in instances.values() if each is not own]
+        if audience.at_sentinel_port:
+            sentinels = [
+                each._replace(address=Address(each.address.host, port))
+                for each in sentinels
+                if (port := self.peer_ports.get(each.node, NO_PORTS).sentinel)
+            ]
         return Topology(
             named._replace(is_up=master in addresses),
             [each._replace(is_up=each.is_up and has_quorum) for each in readable if each is not named],
-            [each for each in instances.values() if each.address != addresses[node.id]],
+            sentinels,
+            own,
+            is_master_known=self.last_master in addresses,
+            is_master_reachable=named.is_up,
         )
-
-    def is_replica(self) -> bool:
-        """Whether another instance than this node's is the master."""
-        master, own = self.master(), self._address(self._node.id, secondary=False)
-        return bool(master and self._members.address(master)) and self._address(master, secondary=False) != own
 
     def _reaches_majority(self, conf: ConfState) -> bool:
         return bool(quorum.reached(conf, self._members.is_reachable))

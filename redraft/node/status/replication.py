@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 from redraft.ids import NO_NODE, NodeId
 from redraft.node.admission.redirect import host_and_port
+from redraft.node.clients.session import Session
 from redraft.node.node import Node
 from redraft.node.shards.context import ShardContext
 from redraft.node.status.totals import local_replicas
@@ -32,11 +33,18 @@ class Master(NamedTuple):
     """Whether the leaders of all local replicas are reachable."""
 
 
-def server_role(node: Node) -> str:
-    """Return the node's role in Redis's terms. A forwarding node reports master, because it accepts writes and clients
-    would not send them to a replica."""
-    leads = node.loading or any(shard_ctx.shard.raft.leader is not None for shard_ctx in node.listed_shards())
-    return "master" if leads or node.settings.redirect == "proxy" else "slave"
+_NO_MASTER = Master("", 0, is_connected=False)
+
+
+def reported_master(node: Node, session: Session | None = None) -> Master | None:
+    """Return the master that this node reports to a client; None if it reports being one. A forwarding node does so
+    unless Sentinel clients expect a replica, because it accepts writes and clients would not send them to a replica."""
+    if node.loading:
+        return None
+    if session is not None and (view := node.sentinel.view_as_replica(session)) is not None:
+        return Master(*view.master.address, view.master.is_up) if view.is_master_known else _NO_MASTER
+    leads = any(shard_ctx.shard.raft.leader is not None for shard_ctx in node.listed_shards())
+    return None if leads or node.settings.redirect == "proxy" else _followed_master(node)
 
 
 def offset(node: Node) -> int:
@@ -67,11 +75,10 @@ def followed_shard(node: Node, member: NodeId) -> ShardContext:
     return next((each for each in serving if member in node.network.members.of_shard(each.shard)), serving[0])
 
 
-def master(node: Node) -> Master:
-    """Return this node's master."""
+def _followed_master(node: Node) -> Master:
     leader = followed_shard(node, node.id).redirect.leader()
     if leader == NO_NODE:
-        return Master("", 0, is_connected=False)
+        return _NO_MASTER
     is_connected = all(shard_ctx.redirect.leader() != NO_NODE for shard_ctx in local_replicas(node))
     return Master(*host_and_port(node.network.members.address(leader)), is_connected)
 

@@ -32,6 +32,7 @@ from redraft.node.clients.session import Session
 from redraft.node.forwarding.busy_responder import BusyResponder
 from redraft.node.node import Node
 from redraft.node.peers.inbound import IncomingLink
+from redraft.node.sentinel.link import SentinelLink
 from redraft.node.shards.context import ShardContext
 from redraft.server.loop.read_pool import ReadPool, thread_counters
 from redraft.server.net.acceptor import Acceptor
@@ -342,9 +343,10 @@ class Reactor:
                 self.relays.handle_event(fd, event)
                 continue
             connection = self._connections.get(fd) or self.acceptor.handle_event(fd)
-            if connection is None or not busy.may_read(connection.session):
-                if connection is not None and isinstance(connection.session.link, IncomingLink):
-                    self._intercept(connection, connection.session.link)
+            link = None if connection is None else connection.session.link
+            if connection is None or not (isinstance(link, SentinelLink) or busy.may_read(connection.session)):
+                if connection is not None and isinstance(link, IncomingLink):
+                    self._intercept(connection, link)
                 continue
             try:
                 data = connection.recv(RECEIVE_BYTES)
@@ -352,7 +354,9 @@ class Reactor:
                 if error.errno not in RETRY_ERRNOS:
                     self.close(connection)
                 continue
-            if data:
+            if data and link is not None:
+                link.receive(data)
+            elif data:
                 self._node.busy_input.receive(connection.session, data)
             else:
                 self.close(connection)

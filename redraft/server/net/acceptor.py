@@ -12,6 +12,7 @@ import socket
 import time
 
 from redraft.node.clients.session import Session
+from redraft.node.commands.sentinel_port import serve_as_sentinel
 from redraft.node.node import Node
 from redraft.node.users.node_logins import NODE_USER
 from redraft.server.net.certificates import Certificates
@@ -123,7 +124,7 @@ class Acceptor:
         elif not self._maybe_reject(sock, listener, peer):
             addresses = prepare(raw, listener, peer, self._node.settings.tcp_keepalive)
             self._epoll.register(sock.fileno(), select.EPOLLIN)
-            self.open(sock, addresses, unix=listener.unix)
+            self.open(sock, addresses, unix=listener.unix, sentinel=listener.sentinel)
 
     def _clients(self) -> int:
         """Count the connections that `maxclients` limits, which excludes peer links."""
@@ -142,7 +143,7 @@ class Acceptor:
         """If the client must be rejected, send the error, close the socket and return True."""
         node = self._node
         refusal = refusal_of(node.settings, self._clients(), listener, peer, requires_auth=node.users.requires_auth)
-        if refusal is None or (refusal is TOO_MANY_CLIENTS and self._reserved.has_capacity()):
+        if refusal is None or (refusal is TOO_MANY_CLIENTS and not listener.sentinel and self._reserved.has_capacity()):
             return False
         self._record_rejection(refusal, peer)
         send_and_close(sock, refusal)
@@ -159,14 +160,17 @@ class Acceptor:
             text = "rejected client %s: protected-mode is on and no password is set"
             node.log_throttle.warning(log, peer[0], text, peer[0])
 
-    def open(self, sock: ByteSocket, addresses: tuple[str, str], *, unix: bool) -> Connection:
+    def open(self, sock: ByteSocket, addresses: tuple[str, str], *, unix: bool, sentinel: bool = False) -> Connection:
         """Create a session for a socket that is already registered for input."""
         session = self._node.open_session(*addresses, unix=unix)
         connection = Connection(sock, session)
         session.transport = connection
         if self._clients() >= self._node.settings.maxclients:
             self._reserved.add(connection)
-        self._node.startup_gate.hold(session)
+        if sentinel:
+            serve_as_sentinel(self._node, session)
+        else:
+            self._node.startup_gate.hold(session)
         self._connections[connection.fd] = connection
         return connection
 
@@ -174,7 +178,7 @@ class Acceptor:
         """Admit or reject a client whose TLS handshake has completed."""
         if self._maybe_reject(handshake.socket, handshake.listener, handshake.peer):
             return None
-        connection = self.open(handshake.socket, handshake.addresses, unix=False)
+        connection = self.open(handshake.socket, handshake.addresses, unix=False, sentinel=handshake.listener.sentinel)
         connection.session.details.encrypted = True
         return connection
 

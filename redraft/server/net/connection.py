@@ -55,6 +55,8 @@ class Listener(NamedTuple):
     """Whether other processes share the port (SO_REUSEPORT)."""
     early: tuple[tuple[socket.socket | TlsSocket, object], ...] = ()
     """Connections, with their addresses, that `member_probe` accepted before the node existed."""
+    sentinel: bool = False
+    """Whether this is the `sentinel-port`."""
 
 
 class ByteSocket(Protocol):
@@ -114,6 +116,8 @@ def refusal_of(
     """Return the error that rejects a new client, or None to admit it. `connections` is the current count."""
     if connections >= settings.maxclients:
         return TOO_MANY_CLIENTS
+    if listener.sentinel and settings.sentinel_password:
+        return None
     if not (listener.unix or requires_auth) and is_protected_from(settings, peer[0] if isinstance(peer, tuple) else ""):
         return PROTECTED_MODE_REFUSAL
     return None

@@ -29,10 +29,13 @@ WILDCARD_ADDRESSES = {"*": "0.0.0.0", "::*": "::"}
 """The wildcards of the option `bind`, and the addresses that they stand for."""
 
 
-def bind_listeners(settings: Settings, present: Sequence[Listener] = ()) -> list[Listener]:
+def bind_listeners(
+    settings: Settings, present: Sequence[Listener] = (), *, with_sentinel: bool = False
+) -> list[Listener]:
     """Return the configured listeners, reusing matching ones from `present`.
 
     As in Redis, an address with a leading `-` is optional. On failure, closes the new sockets and raises UserError.
+    Only a node that is ready binds the Sentinel port, so that clients of one that is loading try the next at once.
     """
     listeners: list[Listener] = []
     try:
@@ -46,9 +49,12 @@ def bind_listeners(settings: Settings, present: Sequence[Listener] = ()) -> list
         if settings.unixsocket:
             old = [listener for listener in present if listener.unix]
             listeners += old or [Listener(_bind_unix(settings), unix=True)]
+        if settings.sentinel_port and with_sentinel:
+            tls = settings.encrypts_sentinel_port
+            _bind_addresses(listeners, settings, settings.sentinel_port, present, tls=tls, sentinel=True)
     except UserError:
         for listener in listeners:
-            if listener not in present:
+            if all(listener.socket is not each.socket for each in present):
                 listener.socket.close()
         raise
     return listeners
@@ -87,10 +93,20 @@ def _port_of(listener: Listener) -> int:
 
 
 def _bind_addresses(
-    listeners: list[Listener], settings: Settings, port: int, present: Sequence[Listener], *, tls: bool
+    listeners: list[Listener],
+    settings: Settings,
+    port: int,
+    present: Sequence[Listener],
+    *,
+    tls: bool,
+    sentinel: bool = False,
 ) -> None:
     """Bind a port on each address. Raises UserError."""
-    of_kind = [listener for listener in present if not (listener.unix or listener.shared) and listener.tls == tls]
+    if sentinel:  # CONFIG SET of `tls-port` may have changed its mode
+        of_kind = [each._replace(tls=tls) for each in present if each.sentinel]
+    else:
+        of_kind = [each for each in present if not (each.unix or each.shared or each.sentinel) and each.tls == tls]
+    shared = sentinel and bool(settings.shared_port)
     if not port and of_kind:
         port = _port_of(of_kind[0])
     kept = {listener.host: listener for listener in of_kind if _port_of(listener) == port}
@@ -99,8 +115,8 @@ def _bind_addresses(
             listeners.append(kept[host])
             continue
         try:
-            sock = _bind_tcp(host, port, settings.tcp_backlog, list(kept.values()))
-            listeners.append(Listener(sock, unix=False, tls=tls, host=host))
+            sock = _bind_tcp(host, port, settings.tcp_backlog, list(kept.values()), shared=shared)
+            listeners.append(Listener(sock, unix=False, tls=tls, host=host, sentinel=sentinel))
         except OSError as error:
             if optional and error.errno in (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT):
                 continue
@@ -120,6 +136,12 @@ def check_ports(settings: Settings, ports: Sequence[int]) -> None:
     for port in ports:
         for listener in _bind_port(settings, port, shared=False):
             listener.socket.close()
+
+
+def check_sentinel_port(settings: Settings) -> None:
+    """Raise UserError if `sentinel-port` is in use. For the processes that share it, their parent does this."""
+    if settings.sentinel_port and not settings.shared_port:
+        check_ports(settings, [settings.sentinel_port])
 
 
 @contextmanager
@@ -208,7 +230,7 @@ def _bind_unix(settings: Settings) -> socket.socket:
 def own_address(listeners: list[Listener], *, tls: bool) -> str:
     """Return HOST:PORT of the first TCP listener whose TLS mode matches `tls`, or an empty string."""
     for listener in listeners:
-        if not listener.unix and listener.tls == tls:
+        if not (listener.unix or listener.sentinel) and listener.tls == tls:
             return address_of(listener)
     return ""
 
@@ -225,8 +247,10 @@ def address_of(listener: Listener) -> str:
 def announce(listeners: list[Listener]) -> None:
     """Log the addresses that accept clients."""
     level = max(logging.INFO, log.getEffectiveLevel())  # start scripts wait for this line at every loglevel
+    if where := [address_of(listener) for listener in listeners if listener.sentinel]:
+        log.info("answering Sentinel clients on %s", ", ".join(where))
     for tls, kind in ((False, "connections"), (True, "TLS connections")):
-        if where := [address_of(listener) for listener in listeners if listener.tls == tls]:
+        if where := [address_of(listener) for listener in listeners if listener.tls == tls and not listener.sentinel]:
             log.log(level, "Ready to accept %s on %s", kind, ", ".join(where))
     tcp = next((listener for listener in listeners if not listener.unix), None)
     if tcp is not None:

@@ -27,7 +27,7 @@ from redraft.common.addresses import split_address
 from redraft.levels import NEWEST
 from redraft.node.transport.handshake import HandshakeError
 from redraft.server.loop.node_login import log_in
-from redraft.server.loop.peer_dialer import ask
+from redraft.server.loop.peer_dialer import ask, ask_or_error
 from redraft.server.net.stream import connect
 from redraft.server.processes.control_messages import FD_VARIABLE
 from redraft.server.processes.control_server import ControlServer
@@ -328,6 +328,7 @@ class LocalCluster:
             with trio.fail_after(1.0):
                 async with await connect(address, self._context) as stream:
                     await log_in(stream, secret, password)
+                    await ask_or_error(stream, b"CLIENT", b"REDIRECT", b"PROXY")  # for `advertise-cluster no`
                     return await ask(stream, *words)
         except (OSError, HandshakeError, trio.TooSlowError):
             return None

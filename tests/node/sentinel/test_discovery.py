@@ -2,33 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import pytest
 
 from support.fleet import Fleet, say
-from support.shards import PartiallyReplicatedWorld, know_each_other
+from support.sentinel import address, column, master_of, started
+from support.shards import PartiallyReplicatedWorld
 from support.world import Client, World
-
-
-def master_of(client: Client) -> Any:
-    return client("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster")
-
-
-def address(node: int, port: int = 7000) -> list[bytes]:
-    return [b"10.0.0.%d" % node, b"%d" % port]
-
-
-def column(client: Client, field: bytes, *words: str) -> list[bytes]:
-    return [each[each.index(field) + 1] for each in client("SENTINEL", *words)]
-
-
-def started(**options: Any) -> Fleet:
-    fleet = Fleet(**options)
-    fleet.elect()
-    know_each_other(fleet)
-    fleet.pass_time(100)
-    return fleet
 
 
 def subscriber(fleet: Fleet, node: int) -> Client:
