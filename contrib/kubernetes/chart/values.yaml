@@ -29,6 +29,7 @@ resources:
   limits: {memory: 2Gi}
 
 # Extra arguments for `redraft server`, for example [--maxmemory, 1gb].
+# A new cluster without Redis Cluster clients should have [--advertise-cluster, "no"].
 options: []
 
 # Create a ServiceMonitor for the Prometheus operator. It authenticates with the Secret's `password`.
