@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import chain
 
 from redraft.commands.command import Command
 from redraft.commands.field_expiry import cold_hashes
@@ -15,6 +14,7 @@ from redraft.keyspace.cache.staging import cold_among
 from redraft.keyspace.cold.store import ColdKey
 from redraft.keyspace.keyspace import Keyspace
 from redraft.shard import entry
+from redraft.shard.reply_plans import decode_plan
 
 _NUMBER = re.compile(rb"\d{1,10}")
 _FIRST_WORDS = re.compile(rb"\*\d+\r\n\$\d+\r\n(\w+)\r\n\$\d+\r\n([\w-]{0,32})")
@@ -45,8 +45,11 @@ def of_calls(
 
 
 def of_entry(keyspace: Keyspace, table: CommandTable, data: bytes) -> list[ColdKey]:
-    """The cold keys of a log entry's commands. Raises CorruptDataError."""
-    return _of_named_keys(keyspace, table, data) + _of_expiry_cycles(keyspace, data)
+    """The cold keys of a log entry's commands, and of the reads in its reply plan. Raises CorruptDataError."""
+    found = _of_named_keys(keyspace, table, data) + _of_expiry_cycles(keyspace, data)
+    for read in decode_plan(plan).reads if (plan := entry.plan_of(data)) else ():
+        found += next(of_calls(keyspace, table, [read.argv], read.database))
+    return found
 
 
 def _of_expiry_cycles(keyspace: Keyspace, data: bytes) -> list[ColdKey]:
@@ -71,4 +74,9 @@ def _of_named_keys(keyspace: Keyspace, table: CommandTable, data: bytes) -> list
         command = command_of(table, list(words.groups()))
         if command is not None and not may_read_values(command):  # do not decode coalesced SETs or a migration chunk
             return []
-    return list(chain.from_iterable(of_calls(keyspace, table, entry.unpack(data, count, entry.HEADER_BYTES), 0)))
+    return [
+        key
+        for database, argvs in entry.runs(data)
+        for keys in of_calls(keyspace, table, argvs, database)
+        for key in keys
+    ]

@@ -70,7 +70,7 @@ def test_a_broken_link_is_relayed_within_the_hold_time_and_until_it_heals(cluste
     insist(client, "SET", "key", "before")
     cluster.set_mode(mode, dialers)
     began = time.monotonic()
-    assert client("SET", "key", "after") == b"OK"
+    assert client.set("key", "after")
     assert time.monotonic() - began < HOLD_SECONDS
     cluster.wait_relayed(dialers)
     cluster.servers[dialers[0]].wait_printed("failed; relaying through node 3")

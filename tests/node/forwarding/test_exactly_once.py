@@ -9,6 +9,7 @@ import pytest
 from redraft.keyspace import reply_cache
 from redraft.shard import reply_plans, shard
 from support.cross_shard import A, B, key_in, run, sharded_fleet, start
+from support.shards import run_with_jobs
 
 B2 = key_in(1, "other")
 INCR = "return(redis.call([[INCR]],ARGV[1]))"
@@ -200,6 +201,20 @@ def test_past_a_limit_the_outcome_is_unknown_and_nothing_runs_twice(limits, monk
     fleet.heal()
     assert collect(fleet, client, 1)[0].startswith("UNKNOWN ")
     assert call(fleet, f"GET {B}") == [b"1"]
+
+
+def test_replicas_record_replies_from_cold_values():
+    fleet = sharded_fleet(value_cache_size=1)
+    run(fleet, f"MSET {B} {LARGE} {B2} {LARGE}")
+    for node in fleet.worlds:
+        run(fleet, "BGSAVE", node=node)
+    run_with_jobs(fleet, 1000)
+    assert all(world.node.memory.value_cache.cold_databases for world in fleet.worlds.values())
+    start(fleet, "MULTI", f"APPEND {B} y", f"GETRANGE {B2} 0 1", "EXEC")
+    run_with_jobs(fleet, 500)
+    for world in fleet.worlds.values():
+        records = world.node.shards[1].shard.keyspace.replies.snapshot().records
+        assert records[-1].replies == b"*2\r\n:2001\r\n$2\r\nxx\r\n"
 
 
 def test_a_long_outage_leaves_the_outcome_unknown():
