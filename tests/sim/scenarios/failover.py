@@ -92,7 +92,7 @@ def _keep_busy(driver: Driver, clients: list[Client], duration_ms: int) -> None:
 
 def _compare_records(driver: Driver) -> None:
     """These workloads have no random reads, so a follower must record what its leader does."""
-    seen: dict[object, bytes] = {}
+    seen: dict[object, bytes | None] = {}
     for machine in driver.cluster.up():
         for shard in [each.shard for each in machine.node.shards]:
             for record in shard.keyspace.replies.snapshot().records:
