@@ -46,6 +46,8 @@ with an error if restarted on their data directory. A new cluster starts at the 
 | 25    | Key locks, and concurrent transactions in a shard          | node.replica.locks                 |
 | 26    | Recorded replies of forwarded writes                       | shard.reply_plans                  |
 | 26    | Relaying of broken links through a third member            | node.peers.routes                  |
+| 26    | Invalidations precede write replies at sibling processes   | node.tracking.write_waits          |
+| 26    | Scripts report the declared keys that they read            | node.clients.script_reads          |
 """
 
 FIRST = 1
@@ -87,6 +89,8 @@ KEY_LOCKS = 25
 EXACTLY_ONCE = 26
 GATEWAYS = 26
 RELAYS = 26
+ORDERED_INVALIDATIONS = 26
+ALL_SCRIPT_READS = 26
 NEWEST = 26
 """The highest level this version supports."""
 

@@ -165,6 +165,8 @@ class Node(NodeServices[ShardContext]):
         self.link_lost.subscribe(self.stats.sibling_monitors.drop_subscriber)
         self.clients.scheduler.chunk_ready.subscribe(self.input.parse)
         self.link_opened.subscribe(self.sentinel.on_link_opened)
+        self.shutdown.finished.subscribe(self.tracking.barrier.stop)
+        self.shard_added.subscribe(self.tracking.add_shard)
         self.registry.resumed.subscribe(self.input.resume)
         self.registry.unwatching.subscribe(self.unwatch)
         self.registry.session_closed.subscribe(
@@ -406,6 +408,7 @@ class Node(NodeServices[ShardContext]):
         return bool(
             self.registry.woken
             or self.registry.fanout
+            or self.tracking.barrier.has_work
             or self.memory.eviction.is_behind
             or self.clients.scheduler.preempted
             or self.user_service.requests.collecting
@@ -483,7 +486,7 @@ class Node(NodeServices[ShardContext]):
             self._advance_internal_sessions()
             if self.registry.proxies:  # even without links: only client sessions may remain in the outgoing set
                 self.registry.answer_proxies()
-            if self.tracking.clients:
+            if self.tracking.barrier.is_active:
                 self.tracking.end_tick()
         return self.peers.take_frames(self.clock_report) if self.peers.has_links() else []
 

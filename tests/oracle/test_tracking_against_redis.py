@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from redraft.node.commands.all import TABLE
 from redraft.shard.entry import pack_all
 from redraft.slots import key_slot
 from support.caching import TOPOLOGIES, replicate, start_fleet
@@ -31,6 +32,20 @@ WRITES = (
     "EXPIRE {0} 9999", "PERSIST {0}", "HSET {0} f 1", "MULTI;APPEND {0} 1;UNLINK {1};EXEC",
 )  # fmt: skip
 OTHER_WRITES = ("RENAME {0} {1}", "COPY {0} {1}", "EVAL redis.call('SET',ARGV[1],1) 0 {0}", "FLUSHDB", "FLUSHALL")
+SAMPLE_ARGUMENTS = {"xread": "STREAMS a:1 c 0 0", "sort_ro": "a:1 BY b:* GET c"}
+UNTRACKED_READS = ("SORT a:1", "GETEX c", "BITFIELD c GET u8 0", "GEORADIUS c 0 0 1 m", "SUNIONSTORE c a:1", "KEYS c")
+SCRIPTS = (
+    "EVAL return 2 a:1 c", "EVAL_RO return 2 a:1 c", "EVAL redis.call('SET',KEYS[1],1) 1 c", "EVALSHA 0 1 c",
+    "EVAL_RO redis.call('GET',KEYS[2]) 2 a:1 c", "EVAL redis.call('GET','c')error() 1 a:1",
+    "EVAL redis.call('GET','c')redis.call('SET','c',1) 1 c", "GET c;EVAL return 1 c", "EVAL return 1 c;GET c",
+    "MULTI;EVAL redis.call('GET','b:1') 1 c;GET a:1;EXEC",
+    *(";".join(f"{name} redis.call('GET',KEYS[1]) 1 {key}" for key in KEYS) for name in ("EVAL", "EVAL_RO")),
+    *(f"SET {key} 1;CLIENT ID;EVAL redis.call('GET',redis.call('GET','{key}')and'a:2'or'b:1') 2 a:2 b:1"
+      for key in ("a:1", "c")),
+    "RESET;HELLO 3;CLIENT TRACKING ON OPTIN;CLIENT CACHING YES;EVAL redis.call('GET','c') 0;"
+    "EVAL redis.call('GET','a:1') 0",
+    "CLIENT TRACKING OFF;CLIENT TRACKING ON",
+)  # fmt: skip
 OPTIONS = ("BCAST", "BCAST", "OPTIN", "OPTOUT", "NOLOOP", "PREFIX a", "PREFIX ab", "PREFIX b", "PREFIX", "REDIRECT 0")
 
 
@@ -78,7 +93,9 @@ def _normalized(received: list[Any]) -> tuple[list[Any], set[tuple[Any, ...]]]:
 
 
 @pytest.fixture(
-    scope="module", params=[*(("redis_server", each) for each in TOPOLOGIES), ("redis8", "eight shards")], ids="-".join
+    scope="module",
+    params=[*(("redis_server", each) for each in TOPOLOGIES), *(("redis8", each) for each in TOPOLOGIES[1:])],
+    ids="-".join,
 )
 def variant(request: pytest.FixtureRequest) -> tuple[str, str]:
     """The oracle and the topology."""
@@ -141,6 +158,47 @@ def test_redirected_invalidations_match(
         ours, theirs = reader.exchange(*(f"CLIENT TRACKING ON REDIRECT {each}" for each in ids))
         assert ours == theirs
         _run(Random(setup), reader, writer, listener)
+
+
+def _compare_tracked(reader: Pair, writer: Pair, lines: str) -> None:
+    """Assert that commands cause the same invalidations, at once and when all keys change. Replies are ignored."""
+    at_once = reader.exchange(lines)
+    writer.exchange(f"MSET {' 1 '.join(KEYS)} 1;DEL {' '.join(KEYS)}")
+    for ours, theirs in (at_once, reader.exchange("PING")):
+        assert _normalized(ours)[1] == _normalized(theirs)[1], lines
+
+
+def _sample_call(name: str) -> list[str]:
+    command = TABLE.find(name.encode())
+    words = [*name.split("|"), *(KEYS[:2] if command.last_key != command.first_key else KEYS[:1])]
+    if name in SAMPLE_ARGUMENTS or "movablekeys" in command.flags:
+        return [name, *SAMPLE_ARGUMENTS.get(name, "2 a:1 c").split()]
+    return words + ["1"] * (abs(command.arity) - len(words))
+
+
+def test_every_read_tracks_the_same_keys_also_in_a_script(reader: Pair, writer: Pair, oracle_name: str) -> None:
+    if oracle_name != "redis8":
+        pytest.skip("covers the commands of Redis 8")
+    ours, theirs = reader.exchange("COMMAND LIST FILTERBY ACLCAT read;HELLO 3;CLIENT TRACKING ON")
+    names = sorted(each.decode() for each in {*ours[0]} & {*theirs[0]} if TABLE.find(each).has_keys)
+    assert len(names) > 80
+    for line in [*(" ".join(_sample_call(name)) for name in names), *UNTRACKED_READS]:
+        _compare_tracked(reader, writer, line)
+        _compare_tracked(reader, writer, f"EVAL redis.pcall(unpack(ARGV)) 1 b:1 {line}")
+
+
+def test_only_reads_that_execute_are_tracked(reader: Pair, writer: Pair, oracle_name: str) -> None:
+    reader.exchange("HELLO 3;CLIENT TRACKING ON")
+    for lines in SCRIPTS if oracle_name == "redis8" else ():  # Redis 7.0 tracks the declared keys instead
+        _compare_tracked(reader, writer, lines)
+    _compare_tracked(reader, writer, "WATCH c;SET c 1;MULTI;GET a:1;GET b:1;EXEC")
+    writer.exchange("ACL SETUSER limited on nopass +@all -type %W~a:* %R~c")
+    try:
+        _compare_tracked(reader, writer, "AUTH limited x;LLEN a:1;GET a:2;TYPE c;MGET c b:1")
+        if oracle_name == "redis8":
+            _compare_tracked(reader, writer, "EVAL redis.call('LLEN','a:1')redis.pcall('GET','a:2') 0")
+    finally:
+        writer.exchange("ACL DELUSER limited")
 
 
 def test_options_and_their_errors_match(reader: Pair) -> None:

@@ -2,7 +2,12 @@
 
 The keys are counters, so a value is stale once an INCR has returned a higher one. A stopped process can send nothing,
 so staleness is measured in the client's rounds, each of which needs a reply from its node. Writes are rare, because
-the next invalidation of a key would hide a missed one.
+the next invalidation of a key would hide a missed one. Further rules:
+
+* When a write is answered, its invalidations have been sent to the clients of the same node. With the profile
+  `shared-port`, all nodes are processes of one server, and this covers all clients.
+* A key that a script declares but does not read is not tracked.
+* With the profile `exact-invalidations`, there is no null, and an unchanged key is invalidated only if it migrates.
 """
 
 from __future__ import annotations
@@ -11,7 +16,9 @@ from collections import deque
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from redraft.levels import ALL_SCRIPT_READS
 from redraft.shard.entry import pack
+from redraft.slots import key_slot
 from sim.events import MS
 from sim.invariants import require
 from sim.profiles import parameter
@@ -20,13 +27,23 @@ from sim.single_request import SingleRequest
 from support.processes import ReplyError
 
 if TYPE_CHECKING:
+    from redraft.node.node import Node
     from sim.clients import Clients
 
 KEYS = [b"cached:%d" % number for number in range(32)]
+CONSTANT_KEYS = [b"cached:constant:%d" % number for number in range(8)]
+UNREAD_KEY = b"never-read"
 ROUND_NS = 250 * MS
 MAX_STALE_ROUNDS = 24
 MODES = ("", "", "OPTIN", "NOLOOP", "BCAST PREFIX cached:", "BCAST PREFIX cached: NOLOOP")
 READ_SCRIPT = b"return redis.call('GET', KEYS[1])"
+UNDECLARED_SCRIPT = b"redis.call('INCR', KEYS[1]) return redis.call('GET', ARGV[1])"
+WRITES = (
+    ("INCR",),
+    ("INCR",),
+    ("EVAL", "return redis.call('INCR', KEYS[1])", "1"),
+    ("EVAL", "redis.call('INCR', KEYS[1]) return redis.call('INCR', ARGV[1])", "1", UNREAD_KEY.decode()),
+)
 
 Call = tuple[bytes, ...]
 
@@ -45,13 +62,60 @@ class CachingClient(PubSubClient):
         self._own_writes: dict[bytes, int] = {}
         self._unanswered: deque[tuple[Call, list[bytes]]] = deque()
         """Each call, and the keys whose values its reply has."""
+        self._received_bytes = 0
+        self._open_writes: dict[bytes, set[int]] = {}
+        """For each cached key, the numbers of the writes at this server that began while it was cached."""
+        self._due_bytes: dict[bytes, int] = {}
+        """The value of `_received_bytes` by which each key must be invalidated."""
+        self._read_from: dict[bytes, int] = {}
+        """The shard of each constant key when it was read."""
 
     def connected(self) -> None:
         self._cache, self._stale_rounds, self._own_writes = {}, {}, {}
+        self._open_writes, self._due_bytes, self._read_from = {}, {}, {}
         self._unanswered.clear()
         self._mode = parameter("tracking_mode", self._random.choice(MODES))
         lines = ["HELLO 3", f"CLIENT TRACKING ON {self._mode}", self._random.choice(("PING", "PING", "READONLY"))]
         self._send([(tuple(line.encode().split()), []) for line in lines])
+
+    def on_write_begun(self, key: bytes, number: int) -> None:
+        """Note a write at this client's server."""
+        if key in self._cache:
+            self._open_writes.setdefault(key, set()).add(number)
+
+    def on_write_answered(self, key: bytes, number: int) -> None:
+        """Expect the invalidation among the bytes that were sent to this client by now."""
+        if self._connection is not None and number in self._open_writes.get(key, ()):
+            undelivered = self._connection.wires[1].undelivered_bytes()
+            if undelivered is not None and self._node().shutdown_requested is None:
+                self._due_bytes.setdefault(key, self._received_bytes + undelivered)
+                self._check_due()
+
+    def arrived(self, data: bytes) -> None:
+        super().arrived(data)
+        self._received_bytes += len(data)
+        if self._connection is not None:
+            self._check_due()
+
+    def _check_due(self) -> None:
+        for key, due in self._due_bytes.items():
+            text = f"a write of {key!r} was answered before its invalidation to {self._name} at m{self.machine}"
+            require(self._received_bytes < due, text)
+
+    def _node(self) -> Node:
+        return self._cluster.machines[self.machine].node
+
+    def _drop(self, key: bytes) -> None:
+        for by_key in (self._cache, self._open_writes, self._due_bytes):
+            by_key.pop(key, None)
+
+    def _check_needed(self, keys: list[bytes] | None) -> None:
+        require(UNREAD_KEY not in (keys or ()), f"{self._name} got an invalidation for a key that it never read")
+        if parameter("exact_invalidations", False) and self._cache:
+            require(keys is not None, f"{self._name} ({self._mode or 'default'}) got a null without a failure")
+            for key in self._read_from.keys() & (keys or ()):
+                has_moved = self._read_from.pop(key) != self._node().slot_map.owners[key_slot(key)]
+                require(has_moved, f"{self._name} got an invalidation for {key!r}, which neither changed nor moved")
 
     def heard(self, reply: Any) -> None:
         if self._connection is None:
@@ -59,8 +123,9 @@ class CachingClient(PubSubClient):
         self._cluster.note_event(None, f"{self._name} got {reply}")
         if isinstance(reply, list) and reply[:1] == [b"invalidate"]:
             self._workload.invalidations += 1
-            for key in KEYS if reply[1] is None else reply[1]:
-                self._cache.pop(key, None)
+            self._check_needed(reply[1])
+            for key in [*self._cache, *self._stale_rounds] if reply[1] is None else reply[1]:
+                self._drop(key)
                 self._stale_rounds.pop(key, None)
             return
         call, keys = self._unanswered.popleft()
@@ -81,7 +146,7 @@ class CachingClient(PubSubClient):
     def _on_written(self, key: bytes, reply: Any) -> None:
         self._workload.on_written(key, reply)
         if "NOLOOP" in self._mode:
-            self._cache.pop(key, None)
+            self._drop(key)
             if "BCAST" in self._mode and isinstance(reply, int):
                 self._cache[key] = reply
         elif isinstance(reply, int):
@@ -109,6 +174,9 @@ class CachingClient(PubSubClient):
         random, missing = self._random, [key for key in KEYS if key not in self._cache]
         keys = random.sample(missing, min(len(missing), random.choice((1, 1, 4))))
         calls = self._reads(keys) if keys and not self._stale_rounds else []
+        if parameter("exact_invalidations", False) and (unread := sorted({*CONSTANT_KEYS} - self._read_from.keys())):
+            self._read_from |= {key: self._node().slot_map.owners[key_slot(key)] for key in unread}
+            calls.append(((b"MGET", *unread), []))
         if random.random() < 0.2:
             key = random.choice(keys if calls and random.random() < 0.7 else KEYS)
             if random.random() < parameter("own_write_share", 0.3) and not self._stale_rounds:
@@ -124,6 +192,8 @@ class CachingClient(PubSubClient):
             [((b"MULTI",), []), *[(call, []) for call, _ in gets], ((b"EXEC",), keys)],
             [((b"EVAL_RO", READ_SCRIPT, b"1", keys[0]), keys[:1])],
         ]
+        if self._node().table.level >= ALL_SCRIPT_READS:
+            forms.append([((b"EVAL", UNDECLARED_SCRIPT, b"1", UNREAD_KEY, keys[0]), keys[:1])])
         calls = self._random.choice(forms)
         return [((b"CLIENT", b"CACHING", b"YES"), []), *calls] if self._mode == "OPTIN" else calls
 
@@ -143,6 +213,11 @@ class CachingWorkload:
         self._clients = [CachingClient(clients, self, number) for number in range(3)]
         self.latest = dict.fromkeys(KEYS, 0)
         self.invalidations = 0
+        self._writes = 0
+        self._shares_port = parameter("shares_port", False)
+        if self._shares_port:
+            addresses = " ".join(each.address for each in self._cluster.machines.values())
+            self._cluster.settings |= {"shared_port": 6379, "shared_port_nodes": addresses}
 
     def start(self) -> None:
         """Start the workload."""
@@ -153,7 +228,17 @@ class CachingWorkload:
         """Increment a key on a new connection to any node."""
         if machines := self._cluster.up():
             machine = self._random.choice(machines)
-            SingleRequest(self._cluster, machine, ("INCR", key.decode()), partial(self.on_written, key))
+            self._writes += 1
+            for client in self._clients:
+                if self._shares_port or client.machine == machine.number:
+                    client.on_write_begun(key, self._writes)
+            command = (*self._random.choice(WRITES), key.decode())
+            SingleRequest(self._cluster, machine, command, partial(self._on_answered, key, self._writes))
+
+    def _on_answered(self, key: bytes, number: int, reply: Any) -> None:
+        self.on_written(key, reply)
+        for client in self._clients if isinstance(reply, int) else ():
+            client.on_write_answered(key, number)
 
     def on_written(self, key: bytes, reply: Any) -> None:
         """Record the reply to an INCR."""

@@ -67,6 +67,9 @@ PROFILES: dict[str, dict[str, Any]] = {
         },
     },
     "caching": {"caching": True},
+    # These two check rules that hold only without failures; use them with `--only transfer`.
+    "shared-port": {"shares_port": True},
+    "exact-invalidations": {"exact_invalidations": True, "migrations": True, "migration_interval_ns": 4 * SECOND},
     "noloop": {"tracking_mode": "BCAST PREFIX cached: NOLOOP", "own_write_share": 1.0},
     "budgets": {"has_budgets": True},
     "busy-values": {"value_pause_ns": 200 * MS},

@@ -173,6 +173,10 @@ class Wire:
         else:
             end.arrived(data)
 
+    def undelivered_bytes(self) -> int | None:
+        """The number of bytes that were sent but have not arrived; None if the connection is ending."""
+        return None if self._cut else sum(len(each or b"") for each in (*self._held, *self._in_flight))
+
     def release(self) -> None:
         """Retransmit the held data in order once the route is unblocked."""
         held, self._held = [*self._held], deque()

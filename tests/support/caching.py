@@ -19,9 +19,11 @@ class EightShardWorld(ShardedWorld):
     copies = 2
 
 
-def start_fleet(topology: str, world: type[World] = World) -> Fleet:
+def start_fleet(topology: str, world: type[World] = World, **settings: Any) -> Fleet:
     """Start a cluster whose last node is as the topology says."""
-    fleet = Fleet(1 if topology == "one node" else 3, world=EightShardWorld if topology == "eight shards" else world)
+    fleet = Fleet(
+        1 if topology == "one node" else 3, world=EightShardWorld if topology == "eight shards" else world, **settings
+    )
     fleet.elect()
     for replicas in list(zip(*(each.node.shards for each in fleet.worlds.values()), strict=True))[1:]:
         leader = next(each for each in replicas if each.shard.is_held)

@@ -19,7 +19,7 @@ from redraft.ids import NodeId
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import NO_REPLY, Segment, Session
 from redraft.node.transport.outbox import Outbox
-from redraft.node.transport.queries import PeerQueries, QueryKind
+from redraft.node.transport.queries import PeerQueries, Q, QueryKind
 from redraft.shard.batch import Batch
 
 BARRIER = QueryKind("barrier", NoneType, NoneType)
@@ -42,11 +42,7 @@ class PeerBarrier:
     def reply(self, session: Session, reply: Any, is_pending: Callable[[], bool] = lambda: False) -> Any:
         """Return what a handler outside a transaction must return to send `reply` after the round trip. The reply
         also waits while `is_pending`, which must have its own time limit."""
-        awaited = [
-            peer
-            for peer in self._peers.linked_to()
-            if self._queries.can_reach(peer) and peer not in self._unresponsive and peer not in self._peers.busy
-        ]
+        awaited = self._responsive(self._peers.linked_to())
         if not (awaited or is_pending()) or session.is_internal:
             return reply
         # The reply, and any messages that arrive meanwhile, queue behind a segment that is not ready.
@@ -54,8 +50,20 @@ class PeerBarrier:
         session.segments.append(gate)
         session.reply(reply)
         session.add_unconfirmed(1)
-        self._queries.ask(BARRIER, None, awaited, partial(self._on_answers, gate, is_pending, awaited))
+        self.ask(BARRIER, None, awaited, partial(self._release, gate, is_pending))
         return NO_REPLY
+
+    def ask(self, kind: QueryKind[Q, None], question: Q, peers: list[NodeId], on_done: Callable[[], None]) -> None:
+        """Query those of some peers that are responsive, and call `on_done` when they have answered or timed out."""
+        awaited = self._responsive(peers)
+        self._queries.ask(kind, question, awaited, partial(self._on_answers, on_done, awaited))
+
+    def _responsive(self, peers: list[NodeId]) -> list[NodeId]:
+        return [
+            peer
+            for peer in peers
+            if self._queries.can_reach(peer) and peer not in self._unresponsive and peer not in self._peers.busy
+        ]
 
     def _release(self, gate: Segment, is_pending: Callable[[], bool]) -> None:
         if is_pending():
@@ -67,10 +75,8 @@ class PeerBarrier:
         if not session.closed:
             self._registry.outgoing[session] = self._registry.woken[session] = None
 
-    def _on_answers(
-        self, gate: Segment, is_pending: Callable[[], bool], awaited: list[NodeId], answers: dict[NodeId, None]
-    ) -> None:
-        self._release(gate, is_pending)
+    def _on_answers(self, on_done: Callable[[], None], awaited: list[NodeId], answers: dict[NodeId, None]) -> None:
+        on_done()
         for peer in awaited:
             if peer not in answers and peer not in self._unresponsive:
                 self._probe(peer)

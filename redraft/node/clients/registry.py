@@ -59,7 +59,9 @@ class SessionRegistry:
         self.fanout: dict[Session, None] = {}
         """An ordered set of the sessions with Pub/Sub messages, moved to `outgoing` over the next ticks."""
         self.withheld: dict[Session, int] = {}
-        """The sessions whose output must not be sent yet, with the number of placeholders in it (`pending_reply`)."""
+        """The sessions whose output must not be sent yet, with the number of reasons (`withhold_output`)."""
+        self.output_filter: Callable[[dict[Session, None]], dict[Session, None]] | None = None
+        """While there are tracking clients: selects and orders the sessions to send to (`tracking.reply_barrier`)."""
         self.timers = Timers()
         self.session_closed: Event[[Session]] = Event()
         """Callbacks for each closed session, including proxy sessions. They must be idempotent (`clean_up`)."""
@@ -199,6 +201,8 @@ class SessionRegistry:
         taken, self.outgoing = self.outgoing, {}
         for sub_session in self.sub_sessions.values():  # their replies are consumed internally
             taken.pop(sub_session, None)
+        if self.output_filter is not None:
+            return self.output_filter(taken)
         if self.withheld:
             return {session: None for session in taken if session not in self.withheld}
         return taken

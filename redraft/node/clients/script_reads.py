@@ -1,9 +1,11 @@
-"""Tells a tracking client's node which undeclared keys its scripts read. The report precedes the script's reply."""
+"""Tells a tracking client's node which keys its scripts read. The report precedes the script's reply."""
 
 from __future__ import annotations
 
 from types import NoneType
 
+from redraft.commands.command import Command
+from redraft.errors import CommandError
 from redraft.ids import NodeId
 from redraft.node.base.events import Event
 from redraft.node.clients.session import Session
@@ -11,6 +13,16 @@ from redraft.node.transport.queries import PeerQueries, QueryKind
 
 SCRIPT_READS = QueryKind("tracking.script-reads", tuple[int, list[bytes]], NoneType)
 """A client id and keys."""
+
+
+def tracked_keys(command: Command, argv: list[bytes]) -> list[bytes]:
+    """The keys that a call other than a script makes a client track (Redis: trackingRememberKeys)."""
+    if "readonly" not in command.flags or not command.has_keys:
+        return []
+    try:
+        return [argv[at] for at in command.key_positions(argv)]
+    except CommandError:
+        return []
 
 
 class ScriptReads:

@@ -30,6 +30,7 @@ class _Cursor:
     source: NodeId = NO_NODE
     stream: int = 0
     is_established: bool = False
+    is_complete: bool = False
     catch_up_index: int = 0
     """The local replica counts as lagging until it has applied this index."""
     unfinished: list[Change] = field(default_factory=list)
@@ -93,6 +94,10 @@ class ShardFeed:
     def is_established(self, shard_index: int) -> bool:
         """Whether a shard's changes are being delivered."""
         return shard_index in self._cursors and self._cursors[shard_index].is_established
+
+    def is_complete(self, shard_index: int) -> bool:
+        """Whether a shard's changes were delivered from the start of its log, without an interruption."""
+        return shard_index in self._cursors and self._cursors[shard_index].is_complete
 
     def is_local(self, shard_index: int) -> bool:
         """Whether a shard's changes come from the local replica."""
@@ -213,6 +218,7 @@ class ShardFeed:
                 return
             self._interrupt(update.shard, cursor)
         entries = self._without_delivered(cursor, update) if cursor.unfinished else update.entries
+        cursor.is_complete |= cursor.position is None and update.after == 0
         cursor.position = update.through
         for index, changes in entries:
             self.changed.emit(update.shard, index, changes)
@@ -247,5 +253,5 @@ class ShardFeed:
 
     def _interrupt(self, shard_index: int, cursor: _Cursor) -> None:
         if cursor.is_established:
-            cursor.is_established = False
+            cursor.is_established = cursor.is_complete = False
             self.interrupted.emit(shard_index)

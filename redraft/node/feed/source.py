@@ -64,6 +64,7 @@ class FeedSource:
         """A local replica finished an entry: the shard index and the log index."""
         self.replaced: Event[[int]] = Event()
         """A local replica installed a snapshot or was dropped."""
+        self.readers_changed: Event[[]] = Event()
         queries.serve(self.protocol.interest, self.set_interest)
         queries.serve(self.protocol.follow, self._on_follow)
         sync.lost.subscribe(lambda peer: self.set_interest(peer, Interest()))
@@ -87,6 +88,11 @@ class FeedSource:
             self._kinds = kinds
             for state in self._node.shards:
                 self.attach(state)
+        self.readers_changed.emit()
+
+    def has_reader(self, node: NodeId) -> bool:
+        """Whether a node, which may be this one, wants changes."""
+        return node in self._readers
 
     def _wanted_kinds(self) -> str:
         kinds: set[str] = set()

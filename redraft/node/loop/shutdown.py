@@ -15,6 +15,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from redraft.ids import NO_NODE
+from redraft.node.base.events import Event
 from redraft.node.base.state import NodeState
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.replica.leadership import Leadership
@@ -40,6 +41,8 @@ class GracefulShutdown:
         self._transactions = transactions
         self.on_last_input: Callable[[], None] = lambda: None
         """Called when the server must stop reading from clients."""
+        self.finished: Event[[]] = Event()
+        """The server is about to send its last replies."""
         self._registry = registry
         self._node = node
         self._clock = node.clock
@@ -51,6 +54,11 @@ class GracefulShutdown:
 
     def may_stop(self) -> bool:
         """Advance the shutdown and return whether the node can stop. Call on every tick once shutdown is requested."""
+        if is_finished := self._advance():
+            self.finished.emit()
+        return is_finished
+
+    def _advance(self) -> bool:
         if all(shard_ctx.shard.raft.is_alone for shard_ctx in self._shards):
             return not self._node.is_repairing_log  # replies are held until the repair ends
         now_ns = self._clock.monotonic_ns()
@@ -74,7 +82,9 @@ class GracefulShutdown:
         pending = [session for session in self._registry.clients.values() if session.has_pending_replies()]
         has_pending_proxies = any(proxy.segments for proxy in self._registry.proxies)
         is_locked = any(shard_ctx.locks.holders for shard_ctx in self._shards)
-        if (pending or has_pending_proxies or is_locked) and now_ns < self._drain_deadline_ns:
+        if (
+            pending or has_pending_proxies or is_locked or self._registry.withheld
+        ) and now_ns < self._drain_deadline_ns:
             return False
         for session in pending:
             session.close_when_answered()  # its later commands are not started

@@ -122,14 +122,14 @@ class Scripts:
         kind = MonitoredWritingCall if self._recorder.monitors else WritingCall
         call: Call = kind(self.policy, speculation, flags or NO_FLAGS, [argv])
         if self._script_reads.is_used:
-            call = self._with_tracking(call, argv)
+            call = self._with_tracking(call)
         return call if flags is None else self._with_slot_check(call, flags, [argv])
 
-    def _with_tracking(self, call: Call, argv: list[bytes]) -> Call:
+    def _with_tracking(self, call: Call) -> Call:
         caller = self.policy.site.caller()
         if caller is None or not caller.reports_reads:
             return call
-        return TrackedCall(self.policy, call, argv, partial(self._script_reads.report, caller))
+        return TrackedCall(self.policy, call, partial(self._script_reads.report, caller))
 
     def _with_slot_check(self, call: Call, flags: frozenset[str] | None, argvs: list[list[bytes]]) -> Call:
         """Wrap a call in the single-slot check if that applies (`slot_check`)."""
@@ -199,7 +199,7 @@ class Scripts:
         try:
             call: Call = (MonitoredReadingCall if self._recorder.monitors else ReadingCall)(self.policy, context)
             if self._script_reads.is_used:
-                call = self._with_tracking(call, argv)
+                call = self._with_tracking(call)
             return run(self._with_slot_check(call, flags, [argv]))
         finally:
             self.busy.end()

@@ -1,13 +1,13 @@
-"""Reports the undeclared keys that a tracking client's script reads. As a wrapper, it costs other scripts nothing."""
+"""Reports the keys that a tracking client's script reads. As a wrapper, it costs other scripts nothing."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
-from redraft.commands.footprint import footprint
-from redraft.commands.scopes import key_names
-from redraft.node.scripts.calls import READ, Call
+from redraft.node.clients.script_reads import tracked_keys
+from redraft.node.scripts.calls import Call
 from redraft.node.scripts.policy import CallPolicy
 
 
@@ -16,20 +16,15 @@ class TrackedCall(Call):
 
     __slots__ = ("_inner", "_known", "_report")
 
-    def __init__(
-        self, policy: CallPolicy, inner: Call, argv: list[bytes], report: Callable[[list[bytes]], None]
-    ) -> None:
+    def __init__(self, policy: CallPolicy, inner: Call, report: Callable[[list[bytes]], None]) -> None:
         super().__init__(policy)
         self._inner = inner
         self._report = report
-        self._known = set(argv[3 : 3 + int(argv[2])])
+        self._known: set[bytes] = set()
 
     def call(self, argv: list[bytes]) -> Any:
         """`redis.call`."""
-        command = self._policy.find(argv)
-        if command.kind is READ:
-            reads = key_names(footprint(command, argv, 0).reads)
-            if keys := [key for key in reads if key not in self._known]:
-                self._known.update(keys)
-                self._report(keys)
+        if keys := [key for key in tracked_keys(self._policy.find(argv), argv) if key not in self._known]:
+            self._known.update(keys)
+            self._policy.site.report(partial(self._report, keys))  # a discarded run may have read other keys
         return self._inner.call(argv)

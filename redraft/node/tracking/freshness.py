@@ -83,6 +83,10 @@ class Freshness:
                     complete_ns = self._complete_ns[shard_index] = asked_ns
         return now_ns - complete_ns > MAX_LAG_NS
 
+    def is_complete_after(self, shard_index: int, time_ns: int) -> bool:
+        """Whether the last `is_lagging` found that the feed has reported all changes up to a later time."""
+        return self._complete_ns[shard_index] > time_ns
+
     def _on_answer(self, poll: _Poll, answers: dict[NodeId, Progress]) -> None:
         for answer in answers.values():
             for shard_index, commit in answer.commits.items():  # a deposed leader may answer too

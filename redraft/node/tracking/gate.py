@@ -21,9 +21,10 @@ from redraft.node.tracking.client import CachingClient
 from redraft.node.tracking.freshness import INTERVAL_NS, Freshness
 from redraft.node.tracking.groups import CommandGroup, next_group
 from redraft.node.tracking.invalidator import Invalidator
-from redraft.node.tracking.messages import AWAITING_FEED
+from redraft.node.tracking.messages import AWAITING_FEED, Invalidation
 from redraft.node.tracking.own_writes import OwnWrites
-from redraft.node.transport.outbox import Outbox
+from redraft.resp.encoder import encode
+from redraft.resp.reply import NIL_ARRAY
 
 MAX_HOLD_NS = INTERVAL_NS
 """After this long, held replies are sent with a null invalidation."""
@@ -40,7 +41,6 @@ class Gate:
         registry: SessionRegistry,
         scheduler: Scheduler,
         slot_map: SlotMap,
-        peers: Outbox,
         clients: dict[Session, CachingClient],
         freshness: Freshness,
         invalidator: Invalidator,
@@ -50,24 +50,25 @@ class Gate:
         self._registry = registry
         self._scheduler = scheduler
         self._slot_map = slot_map
-        self._peers = peers
         self._clients = clients
         self._freshness = freshness
         self._invalidator = invalidator
         self._own_writes = own_writes
-        self._active: dict[CachingClient, CommandGroup] = {}
+        self.active: dict[CachingClient, CommandGroup] = {}
 
-    def add(self, client: CachingClient, *, in_transaction: bool) -> None:
+    def add(self, client: CachingClient, awaits_siblings: Callable[[], bool], *, in_transaction: bool) -> None:
         """Take over a session while it executes CLIENT TRACKING ON. A transaction cannot be suspended, so everything
         that the client has sent by now runs untracked and is then invalidated."""
-        group = CommandGroup(starts_tracking=not in_transaction, invalidates_all=in_transaction)
+        group = CommandGroup(
+            starts_tracking=not in_transaction, invalidates_all=in_transaction, awaits_siblings=awaits_siblings
+        )
         self._begin(client, group)
         if not in_transaction:
             self._hold(client, group)
 
     def remove(self, client: CachingClient) -> None:
         """Forget a client."""
-        self._active.pop(client, None)
+        self.active.pop(client, None)
         client.barrier = None
 
     def receive(self, session: Session, commands: list[list[bytes]], route: Route) -> None:
@@ -103,21 +104,25 @@ class Gate:
                 self._on_left(session, client.waiting)
                 return
 
+    def held_writers(self) -> list[Session]:
+        """The sessions whose replies wait for the invalidations of their own writes."""
+        return [each.session for each, group in self.active.items() if each.barrier and not group.starts_tracking]
+
     def end_tick(self) -> None:
         """Finish the groups that have all their replies. Must run before replies are sent."""
-        for client in list(self._active):
+        for client in list(self.active):
             self._try_finish(client)
 
     def tick(self) -> None:
         """Send the invalidations that slow groups are delaying."""
-        for client, group in self._active.items():
+        for client, group in self.active.items():
             if group.is_overdue and client.barrier is None:
                 self._invalidator.report_early(client, group)
             group.is_overdue = True
 
     def _begin(self, client: CachingClient, group: CommandGroup) -> None:
         client.waiting -= group.length
-        self._active[client] = group
+        self.active[client] = group
         self._invalidator.begin(client, group)
         self._check_stale_reads(client, group)
 
@@ -158,13 +163,17 @@ class Gate:
             client.barrier.batch, client.barrier, client.waiting = None, None, len(session.backlog)
             session.drain()
             self._registry.unblock(session, NO_REPLY)
-        del self._active[client]
+        del self.active[client]
+        if group.is_transaction and _was_aborted(session):
+            group.unread.update(group.reads.keys() - group.changes.keys())
         self._check_stale_reads(client, group)
         self._invalidator.finish(client)
         return True
 
     def _knows_invalidations(self, client: CachingClient, group: CommandGroup) -> bool:
         if group.starts_tracking:
+            if group.awaits_siblings is not None and group.awaits_siblings():
+                return False
             return all(self._freshness.has_delivered(each, 0) for each in self._slot_map.all_shards())
         if self._unreported_shards(client.session, group):
             return False
@@ -186,9 +195,6 @@ class Gate:
         session.segments.append(client.barrier)
         self._registry.hold(session)
         group.deadline_ns = self._node.clock.monotonic_ns() + MAX_HOLD_NS
-        for shard_index in self._unreported_shards(session, group):
-            if shard_index < len(self._node.shards) and (shard := self._node.shards[shard_index].shard).is_held:
-                self._peers.request_read_index(shard.raft.leader_id, shard.group, 0)  # prompts the commit index
 
     def _check_stale_reads(self, client: CachingClient, group: CommandGroup) -> None:
         """A new replica may be behind the feed, so a stale read can miss a change that was already reported."""
@@ -197,6 +203,12 @@ class Gate:
             for each in self._node.shards:
                 if each.shard.is_held and self._freshness.has_delivered(each.shard_index, each.shard.applied.index + 1):
                     self._invalidator.invalidate_all(client)
+
+
+def _was_aborted(session: Session) -> bool:
+    """Whether WATCH has aborted the transaction whose reply was just queued."""
+    replies = (part for part in reversed(session.out) if type(part) is not Invalidation)
+    return next(replies, None) == encode(NIL_ARRAY, session.protocol)
 
 
 def _is_executing(client: CachingClient) -> bool:

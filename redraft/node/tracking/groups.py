@@ -7,13 +7,12 @@ command is alone, so that it does not delay the invalidations of other reads.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from itertools import islice
 from typing import NamedTuple
 
 from redraft.acl.permissions import Permissions
-from redraft.acl.requirements import READ
 from redraft.commands.command import Command, Kind
 from redraft.commands.footprint import footprint
 from redraft.commands.scopes import Footprint, key_names
@@ -29,6 +28,8 @@ from redraft.commands.traits import (
 )
 from redraft.errors import CommandError
 from redraft.ids import GroupId
+from redraft.levels import ALL_SCRIPT_READS
+from redraft.node.clients.script_reads import tracked_keys
 from redraft.node.clients.session import Session
 from redraft.node.clients.tracking_mode import TrackingMode
 
@@ -44,6 +45,10 @@ class Change(NamedTuple):
     log_index: int
 
 
+UNKNOWN_CHANGE = Change(0, 1 << 63)
+"""Stands for a change that may have been missed. It follows every write, so NOLOOP reports it."""
+
+
 @dataclass(eq=False, slots=True)
 class CommandGroup:
     """Consecutive commands of a client that are in flight together."""
@@ -53,8 +58,8 @@ class CommandGroup:
     """The keys that the client may cache, each with the first call that reads it."""
     has_scripts: bool = False
     """Whether the client may cache the reply of a script."""
-    script_reads: dict[bytes, None] = field(default_factory=dict)
-    """The undeclared keys that its scripts have read so far."""
+    unread: set[bytes] = field(default_factory=set)
+    """The keys of `reads` that the client has no value of so far, such as those that a script only declares."""
     writes: dict[bytes, None] = field(default_factory=dict)
     write_calls: list[Call] = field(default_factory=list)
     written_before: dict[GroupId, int] | None = None
@@ -62,7 +67,10 @@ class CommandGroup:
     permissions: Permissions | None = None
     """`Session.permissions` when the group began."""
     may_block: bool = False
+    is_transaction: bool = False
     starts_tracking: bool = False
+    awaits_siblings: Callable[[], bool] | None = None
+    """If it starts tracking: whether a sibling process may not know yet that this one has tracking clients."""
 
     changes: dict[bytes, list[Change]] = field(default_factory=dict)
     """The invalidations that must follow the group's replies."""
@@ -70,6 +78,8 @@ class CommandGroup:
     """Whether a null invalidation must follow them."""
     is_overdue: bool = False
     """Whether the group was already in flight at the last periodic check."""
+    is_slow: bool = False
+    """Whether other clients' replies must not wait for the group to finish."""
     is_reported: bool = False
     """Whether all of `changes` were also sent ahead of the replies."""
     open_queries: int | None = None
@@ -77,15 +87,28 @@ class CommandGroup:
     deadline_ns: int = 0
     """When to stop holding back the replies."""
 
+    def changed_keys(self) -> list[bytes]:
+        """The keys to invalidate after the replies."""
+        return [key for key, changes in self.changes.items() if changes and key not in self.unread]
 
-def may_read(session: Session, key: bytes) -> bool:
-    """Whether a session's user may read a key, and thus learn of its changes."""
-    return session.permissions is None or session.permissions.allows_key(key, READ)
+    def owes_invalidations(self) -> bool:
+        """Whether it delays an invalidation that was not sent ahead of its replies."""
+        return not self.is_reported and (self.invalidates_all or bool(self.changes and self.changed_keys()))
+
+    def add_change(self, key: bytes, change: Change) -> None:
+        """Delay a key's invalidation."""
+        self.changes.setdefault(key, []).append(change)
+        self.is_reported = False
 
 
-def is_trackable(session: Session, mode: TrackingMode, key: bytes) -> bool:
-    """Whether a client can expect an invalidation for a key that it reads."""
-    return may_read(session, key) and (not mode.bcast or key.startswith(mode.prefixes))
+def may_access(session: Session, key: bytes) -> bool:
+    """Whether a session's user may learn of a key's changes. Any access suffices, as it does for EXISTS or LLEN."""
+    return session.permissions is None or session.permissions.allows_key(key)
+
+
+def is_trackable(mode: TrackingMode, key: bytes) -> bool:
+    """Whether a client can expect an invalidation for a key that it has read."""
+    return not mode.bcast or key.startswith(mode.prefixes)
 
 
 def next_group(
@@ -106,11 +129,17 @@ def next_group(
                 _add_transaction(group, session, mode)
             else:
                 _add(group, session, mode, (command, argv), used)
+            was_tracked = mode.tracks_next_read
             _consume_caching(session, mode, command)
             if is_alone:
-                group.length, group.may_block = 1, may_block
+                group.length, group.may_block, group.is_slow = 1, may_block, may_block
+                break
+            if command.runs_script and was_tracked != mode.tracks_next_read:  # a report does not name its script
+                group.length += 1
                 break
         group.length += 1
+    if table.level < ALL_SCRIPT_READS:  # an older node reports only the undeclared keys
+        group.unread.clear()
     if group.write_calls:
         group.written_before = dict(session.written)
     return group
@@ -131,12 +160,20 @@ def _reads_own_write(group: CommandGroup, command: Command, used: Footprint) -> 
     return _is_cacheable(command) and not group.writes.keys().isdisjoint(key_names(used.reads))
 
 
+def _is_allowed(session: Session, call: Call) -> bool:
+    return session.permissions is None or session.permissions.check(*call) is None
+
+
 def _add(group: CommandGroup, session: Session, mode: TrackingMode, call: Call, used: Footprint) -> None:
     command, argv = call
-    if _is_cacheable(command) and mode.tracks_next_read:
+    if _is_cacheable(command) and mode.tracks_next_read and _is_allowed(session, call):
         group.has_scripts |= command.runs_script
-        for _, key in used.reads:  # as in Redis, tracking ignores databases
-            if key is not None and is_trackable(session, mode, key):
+        for key in key_names(used.reads) if command.runs_script else tracked_keys(command, argv):
+            if is_trackable(mode, key):
+                if not command.runs_script:
+                    group.unread.discard(key)
+                elif key not in group.reads:
+                    group.unread.add(key)
                 group.reads.setdefault(key, argv)
     if command.kind is Kind.DATA_WRITE or BY_NODE in command.traits:
         group.writes.update(dict.fromkeys(key_names(used.writes)))
@@ -144,6 +181,7 @@ def _add(group: CommandGroup, session: Session, mode: TrackingMode, call: Call, 
 
 
 def _add_transaction(group: CommandGroup, session: Session, mode: TrackingMode) -> None:
+    group.is_transaction = True
     for command, argv in () if session.multi_failed else session.multi or ():
         if SETS_CACHING in command.traits:  # its handler may run after the transaction's reads
             mode.caching |= argv[2].lower() == (b"yes" if mode.optin else b"no")

@@ -8,19 +8,21 @@ their invalidations wait for that. Only then do the unchanged keys enter the tab
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from collections.abc import Set as AbstractSet
 
 from redraft.config.settings import Settings
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import Session
 from redraft.node.tracking.client import CachingClient
-from redraft.node.tracking.groups import Change, CommandGroup, may_read
+from redraft.node.tracking.groups import UNKNOWN_CHANGE, Change, CommandGroup, is_trackable, may_access
 from redraft.node.tracking.messages import Keys, send_invalidation
 from redraft.node.tracking.recent_changes import RecentChanges
 from redraft.node.tracking.redirects import Redirects
 from redraft.node.tracking.table import Clients, TrackingTable, discard
 from redraft.slots import key_slot
 
+MAX_KEYS_PER_MESSAGE = 1000
 EVICTIONS_PER_TICK = 1000
 """How fast the table shrinks after its limit was lowered."""
 
@@ -65,6 +67,17 @@ class Invalidator:
     def _add_shards(self, client: CachingClient, keys: Iterable[bytes]) -> None:
         client.shards.update([self._slot_map.owners[key_slot(key)] for key in keys])
 
+    def add_script_reads(self, client: CachingClient, group: CommandGroup, keys: list[bytes]) -> None:
+        """Put the keys that a group's script has read in flight."""
+        keys = [key for key in keys if is_trackable(client.mode, key)]
+        for key in keys:
+            if key not in group.reads and self._recent.includes(group, key):
+                group.add_change(key, UNKNOWN_CHANGE)
+            group.reads[key], group.is_reported = [], False  # this read waits for no change
+            group.unread.discard(key)
+            self._in_flight.setdefault(key, {})[client] = None
+        self._add_shards(client, keys)
+
     def finish(self, client: CachingClient) -> None:
         """Send the invalidations that waited for the group's replies, and track its other reads."""
         group = self._end(client)
@@ -75,14 +88,9 @@ class Invalidator:
             client.shards.clear()
         elif not client.mode.bcast:
             for key in group.reads:
-                if not group.changes.get(key):
+                if not group.changes.get(key) and key not in group.unread:
                     self._table.add(client, key)
-            if group.script_reads:
-                self._add_shards(client, group.script_reads)
-                for key in group.script_reads:
-                    if not self._recent.includes(group, key):
-                        self._table.add(client, key)
-            self._evict(len(group.reads) + len(group.script_reads))
+            self._evict(len(group.reads))
         self._recent.end(group)
 
     def report_early(self, client: CachingClient, group: CommandGroup) -> None:
@@ -107,12 +115,8 @@ class Invalidator:
         return group
 
     def _report(self, client: CachingClient, group: CommandGroup) -> None:
-        for key, changes in group.changes.items():
-            if changes:
-                self._invalidate(client, key)
-        for key in group.script_reads:
-            if self._recent.includes(group, key) and not group.changes.get(key):
-                self._invalidate(client, key)
+        for key in group.changed_keys():
+            self._invalidate(client, key)
         if group.invalidates_all:
             self._batches[client] = None
         self._send_batch(client)
@@ -124,18 +128,33 @@ class Invalidator:
         for key in keys:
             clients = self._table.pop(key)
             for client in self._table.matching(key):
-                if may_read(client.session, key):
+                if may_access(client.session, key):
                     clients[client] = None
             for client in self._in_flight.get(key, ()):
                 group = client.group
                 assert group is not None
                 is_racing = key in group.reads and not self._will_see(client.session, group.reads[key], change)
                 if is_racing or (key in group.writes and client in clients):
-                    group.changes.setdefault(key, []).append(change)
-                    group.is_reported = False
-                    clients.pop(client, None)
+                    group.add_change(key, change)
+                    if client in clients:
+                        del clients[client]
+                        group.unread.discard(key)
             for client in clients:
                 self._invalidate(client, key)
+
+    def invalidate_slots(self, clients: Iterable[CachingClient], slots: AbstractSet[int]) -> None:
+        """Invalidate by name the keys of some slots that these clients, which do not use BCAST, may have cached."""
+        self._recent.add(slots)
+        for client in clients:
+            keys = sorted([key for key in client.keys if key_slot(key) in slots])
+            for key in keys:
+                self._table.remove(client, key)
+            for start in range(0, len(keys), MAX_KEYS_PER_MESSAGE):
+                self._send(client, keys[start : start + MAX_KEYS_PER_MESSAGE])
+            if (group := client.group) is not None:
+                for key in group.reads:
+                    if key_slot(key) in slots:
+                        group.add_change(key, UNKNOWN_CHANGE)
 
     def invalidate_all(self, client: CachingClient) -> None:
         """Make a client empty its cache, including the replies that are in flight."""
@@ -149,9 +168,13 @@ class Invalidator:
 
     def end_tick(self) -> None:
         """Send the batched invalidations, and shrink a table that is over its limit."""
+        self.send_batches()
+        self._evict(EVICTIONS_PER_TICK)
+
+    def send_batches(self) -> None:
+        """Send the batched invalidations."""
         for client in list(self._batches):
             self._send_batch(client)
-        self._evict(EVICTIONS_PER_TICK)
 
     def _evict(self, max_count: int) -> None:
         if limit := self._settings.tracking_table_max_keys:

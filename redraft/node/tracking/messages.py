@@ -10,17 +10,24 @@ from redraft.shard.batch import Batch
 
 CHANNEL = b"__redis__:invalidate"
 AWAITING_FEED = Batch()
-"""Marks the segment in which the gate holds back replies. It is never applied."""
+"""Marks a segment of replies that are held back. It is never applied."""
 
 Keys = list[bytes] | None
 """The keys to invalidate; None for all."""
+
+
+class Invalidation(bytes):
+    """An encoded message, as distinct from the replies in a session's output."""
+
+    was_copied = False
+    """Whether it was also sent ahead of held replies."""
 
 
 def push(registry: SessionRegistry, session: Session, message: Push) -> None:
     """Send a message behind the replies of finished commands, but ahead of those that wait for a commit."""
     if session.close_after_reply:
         return
-    data = encode(message, session.protocol)
+    data = Invalidation(encode(message, session.protocol))
     if session.segments and session.segments[0].batch is AWAITING_FEED:
         session.answer_encoded(data)
     else:

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from redraft.node.tracking.groups import CommandGroup
+from redraft.slots import key_slot
 
 MAX_KEYS = 20_000
 
@@ -19,7 +20,7 @@ class RecentChanges:
         self._version = 0
         self._complete_since = 0
         self._began: dict[CommandGroup, int] = {}
-        self._changed: dict[bytes, int] = {}
+        self._changed: dict[bytes | int, int] = {}
 
     def begin(self, group: CommandGroup) -> None:
         """Record changes until the group ends."""
@@ -30,8 +31,8 @@ class RecentChanges:
         if self._began.pop(group, None) is not None and not self._began:
             self._changed.clear()
 
-    def add(self, keys: Iterable[bytes]) -> None:
-        """Record changed keys."""
+    def add(self, keys: Iterable[bytes | int]) -> None:
+        """Record changed keys, or slots in which any key may have changed."""
         if self._began:
             self._version += 1
             self._changed.update(dict.fromkeys(keys, self._version))
@@ -45,4 +46,4 @@ class RecentChanges:
 
     def includes(self, group: CommandGroup, key: bytes) -> bool:
         """Whether a key may have changed since the group began."""
-        return self._changed.get(key, self._complete_since) > self._began[group]
+        return max(self._changed.get(each, self._complete_since) for each in (key, key_slot(key))) > self._began[group]

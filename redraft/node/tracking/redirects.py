@@ -112,6 +112,9 @@ class Redirects:
         self._targets = targets
         self._peer_of = peer_of
         self._leases: dict[CachingClient, _Lease] = {}
+        self._sent = 0
+        self.unconfirmed: dict[NodeId, int] = {}
+        """The nodes that may have unsent invalidations from this one, each with the number of the last."""
 
     def exists(self, target: int) -> bool | None:
         """Whether a client exists and is reachable; None if `look_up` must decide."""
@@ -142,10 +145,15 @@ class Redirects:
         target, lease = client.mode.redirect, self._leases.get(client)
         if lease is not None and lease.has_target:
             self._queries.tell(INVALIDATE, (target, keys), [lease.node])
+            self.unconfirmed[lease.node] = self._sent = self._sent + 1
         elif self._targets.find(target) is not None:
             self._targets.send(target, keys)
         else:
             self._report_broken(client)
+
+    def confirm(self, sent: dict[NodeId, int]) -> None:
+        """Record that an earlier copy of `unconfirmed` needs no more waiting."""
+        self.unconfirmed = {node: last for node, last in self.unconfirmed.items() if last != sent.get(node)}
 
     def tick(self) -> None:
         """Renew the leases, and close the clients whose lease could not be renewed."""

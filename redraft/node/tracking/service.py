@@ -1,18 +1,20 @@
 """Client-side caching: assembles the components, and decides when a whole cache must be invalidated.
 
 All tracking state is at the client's node, whichever node executes the reads. While that node has tracking clients it
-follows the changed keys of every shard (`node.feed`), and otherwise it does no work at all.
+follows the changed keys of every shard (`node.feed`). `ReplyBarrier` then orders the replies to writes behind their
+invalidations, at its sibling processes too. Otherwise it does no work at all.
 
     commands -> Gate -> routing          feed -> Invalidator -> the client, or Redirects
                  `--- keys in flight ------------^
 
 Invariant: after a reply that a client may cache, each change of its key is followed by an invalidation. Where a change
-may have been missed, the client gets a null invalidation or is disconnected.
+may have been missed, the client gets an invalidation for all keys concerned or is disconnected.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection
+from collections.abc import Set as AbstractSet
 
 from redraft.commands.events import Event
 from redraft.ids import NodeId
@@ -26,13 +28,16 @@ from redraft.node.shards.services import NodeServices
 from redraft.node.tracking.client import CachingClient
 from redraft.node.tracking.freshness import INTERVAL_NS, Freshness
 from redraft.node.tracking.gate import Gate
-from redraft.node.tracking.groups import Change, is_trackable
+from redraft.node.tracking.groups import Change
 from redraft.node.tracking.invalidator import Invalidator
 from redraft.node.tracking.own_writes import OwnWrites
 from redraft.node.tracking.recent_changes import RecentChanges
 from redraft.node.tracking.redirects import Redirects, RedirectTargets
+from redraft.node.tracking.reply_barrier import ReplyBarrier
 from redraft.node.tracking.table import TrackingTable
+from redraft.node.tracking.write_waits import WriteWaits
 from redraft.shard.key_recorder import FLUSHED
+from redraft.slots import in_ranges
 
 
 class TrackingService:
@@ -55,14 +60,18 @@ class TrackingService:
             node.registry,
             node.clients.scheduler,
             node.slot_map,
-            node.peers,
             self.clients,
             self._freshness,
             self._invalidator,
             OwnWrites(node, node.network.queries),
         )
         self._owners = node.slot_map.owners
+        self._former_owners: dict[int, int] = {}
+        """When each shard last lost slots, until the feed has reported its changes up to then."""
+        self._waits = WriteWaits(node, self.clients, self._freshness, self.gate, self._invalidator, self.redirects)
+        self.barrier = ReplyBarrier(node, self.gate, self._waits)
         self._timer = Timer(None)
+        self._waits.timed_out.subscribe(self._on_unreported_writes)
         self._feed.changed.subscribe(self._on_changed)
         self._feed.interrupted.subscribe(self._on_gap)
         self._feed.established.subscribe(self._on_gap)  # for what was read during the gap
@@ -71,6 +80,12 @@ class TrackingService:
         node.network.peer_sync.lost.subscribe(self._on_messages_lost)
         node.users.changed.subscribe(self._on_users_changed)
         node.registry.session_closed.subscribe(self.disable)
+        for shard_ctx in node.shards:
+            self.add_shard(shard_ctx)
+
+    def add_shard(self, shard_ctx: ShardContext) -> None:
+        """Follow a shard's forwarded requests."""
+        shard_ctx.forwarder.replies_recovered.subscribe(self._on_report_lost)
 
     def enable(self, session: Session, mode: TrackingMode, *, in_transaction: bool) -> None:
         """Turn tracking on, or change its options. `mode` must include the session's earlier prefixes."""
@@ -79,7 +94,9 @@ class TrackingService:
         client = self.clients.get(session)
         if client is None:
             client = self.clients[session] = CachingClient(session, mode)
-            self.gate.add(client, in_transaction=in_transaction)
+            self.gate.add(
+                client, self._waits.ask(self._node.clients.siblings.nodes(), {}), in_transaction=in_transaction
+            )
         elif in_transaction:  # its reads were classified under the old options
             self._invalidator.invalidate_all(client)
         self.redirects.remove(client)
@@ -102,12 +119,21 @@ class TrackingService:
             self._feed.request("")
 
     def end_tick(self) -> None:
-        """Queue the invalidations that are due. Must run before replies are sent, while there are clients."""
+        """Queue the invalidations that are due. Must run before replies are sent, while the barrier is active."""
+        if self.clients:
+            self._follow_owners()
+            self.gate.end_tick()
+            self._invalidator.end_tick()
+        self.barrier.end_tick()
+
+    def _follow_owners(self) -> None:
+        """Invalidate the keys that have migrated, since `CachingClient.shards` does not cover their new shard."""
         previous, self._owners = self._owners, self._node.slot_map.owners
-        if previous is not self._owners and previous != self._owners:  # `CachingClient.shards` is outdated
-            self._invalidate_shards({old for old, new in zip(previous, self._owners, strict=True) if old != new})
-        self.gate.end_tick()
-        self._invalidator.end_tick()
+        if previous is not self._owners and previous != self._owners:
+            moved = {slot for slot, owner in enumerate(self._owners) if owner != previous[slot]}
+            sources = {previous[slot] for slot in moved}
+            self._former_owners |= dict.fromkeys(sources, self._node.clock.monotonic_ns())
+            self._invalidate_slots(sources, moved)
 
     def _start(self) -> None:
         self._owners = self._node.slot_map.owners
@@ -122,8 +148,12 @@ class TrackingService:
         self._schedule_tick()
         self._freshness.poll()
         destinations = [shard_index_of(move.to) for move in self._node.config.metadata.moves.values()]
-        if lagging := set(filter(self._freshness.is_lagging, [*self._node.slot_map.all_shards(), *destinations])):
+        shards = [*self._node.slot_map.all_shards(), *destinations, *self._former_owners]
+        if lagging := set(filter(self._freshness.is_lagging, shards)):
             self._invalidate_shards(lagging)
+        for shard_index, moved_ns in list(self._former_owners.items()):
+            if shard_index in lagging or self._freshness.is_complete_after(shard_index, moved_ns):
+                del self._former_owners[shard_index]
         self.redirects.tick()
         self.gate.tick()
 
@@ -139,13 +169,17 @@ class TrackingService:
         session = self._node.registry.clients.get(client_id)
         client = None if session is None else self.clients.get(session)
         if client is not None and client.group is not None and client.group.has_scripts:
-            client.group.script_reads |= {key: None for key in keys if is_trackable(client.session, client.mode, key)}
+            self._invalidator.add_script_reads(client, client.group, keys)
 
     def _on_messages_lost(self, _peer: NodeId) -> None:
+        for session in self.clients:
+            self._on_report_lost(session)
+
+    def _on_report_lost(self, session: Session) -> None:
         """A script's reply may still arrive although the report of its reads was lost."""
-        for client in self.clients.values():
-            if client.group is not None and client.group.has_scripts:
-                self._invalidator.invalidate_all(client)
+        client = self.clients.get(session)
+        if client is not None and client.group is not None and client.group.has_scripts:
+            self._invalidator.invalidate_all(client)
 
     def _on_flushed(self, shard_index: int) -> None:
         """Each shard reports its part of a flush. A client whose cache is still empty hears only of the first."""
@@ -156,17 +190,46 @@ class TrackingService:
             client.flushed_shards = {shard_index, *client.flushed_shards} if is_repeat else {shard_index}
 
     def _on_gap(self, shard_index: int) -> None:
-        if self.clients:
+        if self.clients and not self._feed.is_complete(shard_index):
             self._invalidate_shards({shard_index})
 
     def _invalidate_shards(self, shards: set[int]) -> None:
-        """Empty the caches that may have keys of these shards, including keys that are migrating to them."""
+        """Empty the caches that may have keys of these shards."""
         self._recent.add_unknown()
-        moves = self._node.config.metadata.moves.values()
-        shards = shards | {shard_index_of(move.source) for move in moves if shard_index_of(move.to) in shards}
+        self._follow_owners()
+        owning = shards.intersection(self._node.slot_map.all_shards())
+        for client in self._readers_of(owning):
+            self._invalidator.invalidate_all(client)
+        self._invalidate_arriving(shards)
+        self._invalidate_bcast()
+
+    def _on_unreported_writes(self, shards: set[int]) -> None:
+        """Invalidate by name whatever these writes may have changed."""
+        owning = {*self._node.slot_map.all_shards()}
+        if not shards <= owning | {shard_index_of(move.to) for move in self._node.config.metadata.moves.values()}:
+            shards = owning  # the metadata is outdated
+        if any(each.has_scripts for each in self.gate.active.values()) or self._readers_of(shards):
+            self._invalidate_slots(shards, {slot for slot, owner in enumerate(self._owners) if owner in shards})
+        for client in self._readers_of(shards):
+            client.shards -= shards
+        self._invalidate_arriving(shards)
+        self._invalidate_bcast()
+
+    def _invalidate_arriving(self, shards: set[int]) -> None:
+        """Invalidate the keys that are migrating to these shards, which may own them already."""
+        for move in self._node.config.metadata.moves.values():
+            if shard_index_of(move.to) in shards:
+                self._invalidate_slots({shard_index_of(move.source)}, in_ranges(move.slots))
+
+    def _invalidate_slots(self, shards: set[int], slots: AbstractSet[int]) -> None:
+        self._invalidator.invalidate_slots(self._readers_of(shards), slots)
+
+    def _readers_of(self, shards: set[int]) -> list[CachingClient]:
+        return [each for each in self.clients.values() if not (each.mode.bcast or shards.isdisjoint(each.shards))]
+
+    def _invalidate_bcast(self) -> None:
         for client in self.clients.values():
-            is_starting = client.group is not None and client.group.starts_tracking
-            if (client.mode.bcast and not is_starting) or not shards.isdisjoint(client.shards):
+            if client.mode.bcast and not (client.group is not None and client.group.starts_tracking):
                 self._invalidator.invalidate_all(client)
 
     def _on_users_changed(self, names: Collection[bytes]) -> None:
@@ -188,6 +251,7 @@ class TrackingService:
         """Assert the invariants."""
         self.table.check(self.clients.values())
         self._invalidator.check()
+        self.barrier.check()
         for session, client in self.clients.items():
             assert session.tracking is client.mode
             assert session.close_after_reply or 0 <= client.waiting <= len(session.backlog)

@@ -59,6 +59,12 @@ class TrackingTable:
             self.items -= 1
         return clients
 
+    def remove(self, client: CachingClient, key: bytes) -> None:
+        """Remove one key of a client."""
+        client.keys.remove(key)
+        discard(self._keys, key, client)
+        self.items -= 1
+
     def remove_keys(self, client: CachingClient) -> None:
         """Remove all keys of a client."""
         for key in client.keys:

@@ -27,12 +27,12 @@ def may_reply_early(env: Environment, operations: list[Operation], locks: LockSe
     records = [node.config.metadata.shards.get(claim.group) for claim in locks.claims.values()]
     if all(each is None or len(each.replicas) < 2 for each in records):
         return False  # a commit takes no round trip
+    if node.registry.output_filter is not None:
+        return False  # replies follow their invalidations, which need the COMMIT
     if any(node.shards[shard].shard.executor.key_recorder is not None for shard in locks.claims):
         return False
     return all(
-        each.may_complete_early
-        and each.session.tracking is None
-        and not (each.session.is_internal or each.session.accepts_stale(node.settings))
+        each.may_complete_early and not (each.session.is_internal or each.session.accepts_stale(node.settings))
         for each in operations
     )
 

@@ -152,12 +152,15 @@ def test_a_full_table_invalidates_its_least_recently_read_keys(single: Fleet) ->
 
 
 @pytest.mark.parametrize("options", ["", "BCAST"])
-def test_a_user_hears_only_of_keys_that_it_may_read(single: Fleet, options: str) -> None:
+def test_a_user_hears_only_of_keys_that_it_may_access(single: Fleet, options: str) -> None:
     write(single, "ACL SETUSER u on nopass +@all ~a %W~b")
     client = tracking_client(single, options)
     say(single, client, "AUTH u x", "GET a", "GET b", "GET c")
     write(single, "MSET a 1 b 1 c 1")
-    assert client.replies() == [invalidated("a")]
+    assert client.replies() == [invalidated("a", "b") if options else invalidated("a")]
+    say(single, client, "STRLEN b")
+    write(single, "SET b 22")
+    assert client.replies() == [invalidated("b")]
     say(single, client, "GET a")
     write(single, "ACL SETUSER u resetkeys", "SET a 2")
     assert client.replies() == [ALL if options else invalidated("a")]

@@ -6,7 +6,8 @@ import pytest
 
 from redraft.ids import NodeId
 from redraft.levels import SHARD_FEED
-from support.caching import ALL, invalidated, start_fleet, tracking_client, write
+from redraft.slots import key_slot
+from support.caching import ALL, TOPOLOGIES, invalidated, start_fleet, tracking_client, write
 from support.fleet import Fleet, deaf, say
 from support.processes import ReplyError
 from support.shards import OneShardWorld, finish_moves, know_each_other
@@ -103,14 +104,28 @@ def test_a_snapshot_invalidates_everything(fleet: Fleet) -> None:
     assert client.replies() == [ALL]
 
 
-def test_a_migration_invalidates_everything_and_tracking_continues(fleet: Fleet) -> None:
-    client = tracking_client(fleet)
-    say(fleet, client, "MSET a 1 b 1", "MGET a b")
-    write(fleet, "REDRAFT SPLIT 1")
-    finish_moves(fleet)
-    assert say(fleet, client, "MGET a b") == [ALL, [b"1", b"1"]]
-    write(fleet, "DEL a b")
-    assert sorted(client.replies()) == [invalidated("a"), invalidated("b")]
+@pytest.mark.parametrize("topology", TOPOLOGIES)
+def test_a_migration_names_only_the_moved_keys_and_tracking_continues(topology: str) -> None:
+    fleet, keys = start_fleet(topology, OneShardWorld), [b"key%d" % number for number in range(60)]
+    node, names = fleet[len(fleet.worlds)].node, b" ".join(keys).decode()
+    write(fleet, *[f"SET {key} 1" for key in names.split()])
+    client, bcast = tracking_client(fleet), tracking_client(fleet, "BCAST")
+
+    def named(listener: Client) -> list[bytes]:
+        return sorted(key for _, each in listener.replies() for key in each or [b"null"])
+
+    for command in ("REDRAFT SPLIT 1", f"REDRAFT MERGE 1 {len(node.shards) + 1}"):
+        say(fleet, client, f"MGET {names}")
+        before = node.slot_map.owners
+        write(fleet, command)
+        finish_moves(fleet)
+        fleet.pass_time(3000)
+        moved = {key for key in keys if node.slot_map.owners[key_slot(key)] != before[key_slot(key)]}
+        assert 0 < len(moved) < len(keys)
+        assert (named(client), named(bcast)) == (sorted(moved), [])
+        say(fleet, client, f"MGET {b' '.join(moved).decode()}")
+        write(fleet, *[f"INCR {key}" for key in names.split()])
+        assert named(client) == named(bcast) == sorted(keys)
 
 
 @pytest.mark.parametrize("is_silent", [False, True])

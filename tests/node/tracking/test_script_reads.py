@@ -7,8 +7,11 @@ from unittest import mock
 import pytest
 
 from redraft.node.tracking import recent_changes
+from redraft.node.tracking.freshness import Freshness
+from redraft.slots import key_slot
 from support.caching import ALL, TOPOLOGIES, invalidated, replicate, start_fleet, tracking_client, write
 from support.fleet import say
+from support.shards import OneShardWorld, finish_moves
 
 READ = "return(redis.call('MGET',unpack(ARGV)))"
 LIBRARY = """#!lua name=l
@@ -75,3 +78,34 @@ def test_a_report_that_may_be_lost_empties_the_cache() -> None:
     fleet[3].node.network.peer_sync.on_inbound_opened(fleet[1].id)
     fleet.settle()
     assert client.replies() == [[None], ALL]
+
+
+@pytest.mark.parametrize("is_split", [False, True])
+@pytest.mark.parametrize("form", ["{}", "MULTI;{};EXEC"])
+def test_a_recovered_reply_is_invalidated_although_no_link_broke(form: str, is_split: bool) -> None:
+    fleet = start_fleet("follower", OneShardWorld)
+    if is_split:
+        write(fleet, "REDRAFT SPLIT 1")
+        finish_moves(fleet)
+    shard_index = fleet[1].node.slot_map.owners[key_slot(b"a")]
+    assert shard_index == is_split
+    leader = fleet[1].node.shards[shard_index].shard.raft.leader_id
+    own = max(fleet.worlds.keys() - {leader})
+    client = tracking_client(fleet, node=own)
+    fleet.cuts.add((leader, own))
+    with mock.patch.object(Freshness, "is_lagging", return_value=False):
+        say(fleet, client, *form.format("EVAL return{redis.call('INCR','a'),redis.call('GET','{a}b')} 1 a").split(";"))
+        assert say(fleet, fleet[leader].connect(), "GET a") == [b"1"]
+        fleet.down.add(leader)
+        with mock.patch.object(fleet[own].node.network.peer_sync.lost, "emit"):
+            fleet.pass_time(4000)
+    assert client.replies() == [[1, None] if form == "{}" else [[1, None]], ALL]
+
+
+@pytest.mark.parametrize("command", ["EVAL", "EVAL_RO"])
+def test_declared_keys_are_tracked_in_a_relaxed_pipeline(command: str) -> None:
+    fleet, keys = start_fleet("eight shards", pipeline_order="relaxed"), "abcdefgh"
+    client = tracking_client(fleet)
+    say(fleet, client, "GET x", "GET y", *[f"{command} redis.call('GET',KEYS[1]) 1 {key}" for key in keys])
+    write(fleet, *[f"SET {key} 1" for key in keys])
+    assert sorted(client.replies()) == [invalidated(key) for key in keys]

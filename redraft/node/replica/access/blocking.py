@@ -191,6 +191,7 @@ class Blocking:
         elif isinstance(reply, CommandError) and reply.text == NOT_PROPOSED:
             self._retry(token)
         elif not isinstance(reply, Waiter):
+            self._record_pop(token, reply)
             self._calls.pop(token, None)  # it did not block, so SLOWLOG has already seen it
             self._finish(token, reply)
         elif token in self._sessions and token not in self._following:
@@ -219,6 +220,7 @@ class Blocking:
             elif self._was_straddling(token, reply):
                 self._retry(token)
             else:
+                self._record_pop(token, reply)
                 self._finish(token, reply)
         if self._shard.keyspace.waiters.claim_changes:
             self._claim_timers.update()
@@ -360,6 +362,14 @@ class Blocking:
         for token, ended in self._forwarded.items():
             if ended is NO_REPLY and token not in waiting:
                 self._forwarded[token] = CommandError(UNKNOWN_OUTCOME)
+
+    def _record_pop(self, token: int, reply: Any) -> None:
+        """If a command has consumed something, record that as its session's write."""
+        if (call := self._calls.get(token)) is None or reply is NIL_ARRAY or isinstance(reply, CommandError):
+            return
+        if call.command is None or call.command.kind is Kind.DATA_WRITE:
+            written, group = self._sessions[token].written, self._shard.group
+            written[group] = max(self._shard.applied.index, written.get(group, 0))
 
     def _finish(self, token: int, reply: Any) -> None:
         call = self._calls.get(token)
