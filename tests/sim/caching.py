@@ -8,6 +8,8 @@ the next invalidation of a key would hide a missed one. Further rules:
   `shared-port`, all nodes are processes of one server, and this covers all clients.
 * A key that a script declares but does not read is not tracked.
 * With the profile `exact-invalidations`, there is no null, and an unchanged key is invalidated only if it migrates.
+
+The rules of these two profiles are suspended after startup and after a node has stalled.
 """
 
 from __future__ import annotations
@@ -19,7 +21,7 @@ from typing import TYPE_CHECKING, Any
 from redraft.levels import ALL_SCRIPT_READS
 from redraft.shard.entry import pack
 from redraft.slots import key_slot
-from sim.events import MS
+from sim.events import MS, SECOND
 from sim.invariants import require
 from sim.profiles import parameter
 from sim.pubsub import PubSubClient
@@ -34,6 +36,8 @@ KEYS = [b"cached:%d" % number for number in range(32)]
 CONSTANT_KEYS = [b"cached:constant:%d" % number for number in range(8)]
 UNREAD_KEY = b"never-read"
 ROUND_NS = 250 * MS
+POLL_NS = 50 * MS
+RECOVERY_NS = 4 * SECOND
 MAX_STALE_ROUNDS = 24
 MODES = ("", "", "OPTIN", "NOLOOP", "BCAST PREFIX cached:", "BCAST PREFIX cached: NOLOOP")
 READ_SCRIPT = b"return redis.call('GET', KEYS[1])"
@@ -111,11 +115,12 @@ class CachingClient(PubSubClient):
 
     def _check_needed(self, keys: list[bytes] | None) -> None:
         require(UNREAD_KEY not in (keys or ()), f"{self._name} got an invalidation for a key that it never read")
-        if parameter("exact_invalidations", False) and self._cache:
-            require(keys is not None, f"{self._name} ({self._mode or 'default'}) got a null without a failure")
-            for key in self._read_from.keys() & (keys or ()):
-                has_moved = self._read_from.pop(key) != self._node().slot_map.owners[key_slot(key)]
-                require(has_moved, f"{self._name} got an invalidation for {key!r}, which neither changed nor moved")
+        is_exact = self._workload.is_exact and self._workload.is_undisturbed()
+        require(keys is not None or not is_exact, f"{self._name} got a null without a failure")
+        for key in sorted(self._read_from.keys() & (keys or CONSTANT_KEYS)):
+            has_moved = self._read_from.pop(key) != self._node().slot_map.owners[key_slot(key)]
+            text = f"{self._name} got an invalidation for {key!r}, which neither changed nor moved"
+            require(has_moved or key in self._workload.migrated or not is_exact, text)
 
     def heard(self, reply: Any) -> None:
         if self._connection is None:
@@ -174,7 +179,7 @@ class CachingClient(PubSubClient):
         random, missing = self._random, [key for key in KEYS if key not in self._cache]
         keys = random.sample(missing, min(len(missing), random.choice((1, 1, 4))))
         calls = self._reads(keys) if keys and not self._stale_rounds else []
-        if parameter("exact_invalidations", False) and (unread := sorted({*CONSTANT_KEYS} - self._read_from.keys())):
+        if self._workload.is_exact and (unread := sorted({*CONSTANT_KEYS} - self._read_from.keys())):
             self._read_from |= {key: self._node().slot_map.owners[key_slot(key)] for key in unread}
             calls.append(((b"MGET", *unread), []))
         if random.random() < 0.2:
@@ -213,6 +218,10 @@ class CachingWorkload:
         self._clients = [CachingClient(clients, self, number) for number in range(3)]
         self.latest = dict.fromkeys(KEYS, 0)
         self.invalidations = 0
+        self.is_exact = parameter("exact_invalidations", False)
+        self.migrated: set[bytes] = set()
+        """The constant keys that were seen in a migration, and so may be back in their first shard."""
+        self._disturbed_ns = 0
         self._writes = 0
         self._shares_port = parameter("shares_port", False)
         if self._shares_port:
@@ -223,6 +232,26 @@ class CachingWorkload:
         """Start the workload."""
         for client in self._clients:
             client.start()
+        if self.is_exact or self._shares_port:
+            self._cluster.events.after(POLL_NS, self._poll)
+
+    def _poll(self, _: object) -> None:
+        """Turn off the random delays, which are faults too, and note long commands and migrations."""
+        cluster = self._cluster
+        cluster.network.delays.slow_part = 0.0
+        for machine in cluster.machines.values():
+            machine.stall_part = 0.0
+        for machine in cluster.up():
+            if machine.stalled_ns() > POLL_NS or machine.node.peers.busy:
+                self._disturbed_ns = cluster.events.now_ns
+            for first, last in [each for move in machine.node.config.metadata.moves.values() for each in move.slots]:
+                self.migrated.update(key for key in CONSTANT_KEYS if first <= key_slot(key) <= last)
+        cluster.events.after(POLL_NS, self._poll)
+
+    def is_undisturbed(self) -> bool:
+        """Whether all nodes have been responsive for a while."""
+        is_busy = any(each.node.peers.busy for each in self._cluster.up())
+        return not is_busy and self._cluster.events.now_ns - self._disturbed_ns > RECOVERY_NS
 
     def write_elsewhere(self, key: bytes) -> None:
         """Increment a key on a new connection to any node."""
@@ -233,12 +262,15 @@ class CachingWorkload:
                 if self._shares_port or client.machine == machine.number:
                     client.on_write_begun(key, self._writes)
             command = (*self._random.choice(WRITES), key.decode())
-            SingleRequest(self._cluster, machine, command, partial(self._on_answered, key, self._writes))
+            SingleRequest(
+                self._cluster, machine, command, partial(self._on_answered, machine.number, key, self._writes)
+            )
 
-    def _on_answered(self, key: bytes, number: int, reply: Any) -> None:
+    def _on_answered(self, machine: int, key: bytes, number: int, reply: Any) -> None:
         self.on_written(key, reply)
         for client in self._clients if isinstance(reply, int) else ():
-            client.on_write_answered(key, number)
+            if client.machine == machine or self.is_undisturbed():
+                client.on_write_answered(key, number)
 
     def on_written(self, key: bytes, reply: Any) -> None:
         """Record the reply to an INCR."""
