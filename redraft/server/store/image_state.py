@@ -43,7 +43,8 @@ def point_of(path: Path, meta: ImageMeta) -> FlushPoint:
 def digest_of(point: FlushPoint, records: Iterator[tuple[bytes, bytes]]) -> ImageDigest:
     """Hash an image's records in a worker thread."""
     named = point.keyspace.prefixes()
-    fields = [each for each in structs.astuple(point.keyspace) if each != EMPTY_LEDGER]  # as older versions hash it
+    # Older versions have no empty ledger, and recorded replies may differ between replicas.
+    fields = [each for each in structs.astuple(point.keyspace) if each not in (EMPTY_LEDGER, point.keyspace.replies)]
     whole = hashlib.sha256(msgspec.msgpack.encode((point.applied, fields)))
     keys = 0
     for key, stored in records:
