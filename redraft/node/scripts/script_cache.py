@@ -16,6 +16,7 @@ client gets NOSCRIPT instead, as in Redis Cluster.
 from __future__ import annotations
 
 from redraft.commands.command import Command, Kind
+from redraft.commands.table import CanonicalName
 from redraft.commands.traits import CARRIES_SCRIPT, NAMES_SCRIPT
 from redraft.ids import GroupId, Term
 from redraft.keyspace.library import ScriptCache, sha1
@@ -90,7 +91,7 @@ class ReceivedScripts:
         if source is None:
             return argv
         self._sent_in_term[shard.group, sha] = shard.raft.term
-        name = b"EVAL_RO" if command.kind is Kind.DATA_READ else b"EVAL"
+        name = CanonicalName(b"EVAL_RO" if command.kind is Kind.DATA_READ else b"EVAL")
         return RewrittenCall([name, source, *argv[2:]], command, argv)
 
     def _clear_if_flushed(self) -> None:
