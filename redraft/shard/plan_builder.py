@@ -6,7 +6,7 @@ from itertools import accumulate, groupby
 
 from redraft.commands.command import Command, Kind
 from redraft.commands.table import TABLE
-from redraft.keyspace.reply_cache import MAX_RECORD_BYTES, RequestId
+from redraft.keyspace.reply_cache import MAX_BYTES, MAX_RECORD_BYTES, RequestId
 from redraft.resp.encoder import ENCODED_OK
 from redraft.shard.batch import Batch, EffectReplay, KnownAnswer, Transaction, TransactionStep
 from redraft.shard.mixed import READ, WRITE, Mixed
@@ -24,11 +24,23 @@ def _logged_calls(step: TransactionStep) -> int:
 class PlanBuilder:
     """Takes the replies of each part in order. Calls are given by their item, start and end."""
 
-    __slots__ = ("_batch", "_literal_bytes", "_local", "_logged", "_offsets", "_own", "_part", "_writes_before")
+    __slots__ = (
+        "_batch",
+        "_literal_bytes",
+        "_local",
+        "_logged",
+        "_offsets",
+        "_own",
+        "_part",
+        "_room_bytes",
+        "_writes_before",
+    )
 
     def __init__(self, batch: Batch) -> None:
         self._batch = batch
         self._logged, self._local = Plan(), Plan()
+        self._room_bytes = MAX_BYTES
+        """What remains for the literal replies of all parts."""
         self._offsets = [0]
         """The number of logged calls before each item, as far as it was needed."""
         self._writes_before: dict[int, list[int]] = {}
@@ -127,8 +139,10 @@ class PlanBuilder:
             after += _logged_calls(step)
 
     def _add_literal(self, data: bytes | None) -> None:
-        self._literal_bytes += len(data or b"")
-        self._part.steps.append(data if self._literal_bytes <= MAX_RECORD_BYTES else None)
+        self._literal_bytes += (size := len(data or b""))
+        if fits := self._literal_bytes <= MAX_RECORD_BYTES and size <= self._room_bytes:
+            self._room_bytes -= size
+        self._part.steps.append(data if fits else None)
 
     def _add_read(self, read: Read) -> None:
         reads = self._logged.reads

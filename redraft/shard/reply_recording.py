@@ -7,8 +7,9 @@ from collections import deque
 from redraft.commands.command import Reply
 from redraft.commands.errors import UNBLOCKED_BY_CHANGE
 from redraft.errors import CommandError
-from redraft.keyspace.reply_cache import MAX_RECORD_BYTES, Position, Record, RecordedWait, ReplyCache
+from redraft.keyspace.reply_cache import MAX_BYTES, MAX_RECORD_BYTES, Position, Record, RecordedWait, ReplyCache
 from redraft.keyspace.waiters import Waiter
+from redraft.resp.budget import TOO_LARGE, reply_bytes
 from redraft.resp.encoder import ENCODED_OK
 from redraft.shard.entry import LoggedRun
 from redraft.shard.executor import Executor
@@ -17,16 +18,21 @@ from redraft.shard.reply_plans import Plan, Read, maybe_encoded
 
 
 def apply_with_reads(executor: Executor, runs: list[LoggedRun], reads: list[Read]) -> list[list[Reply]]:
-    """Execute an entry's runs, and each read at its position. Returns the sources of its plan."""
+    """Execute an entry's runs, and each read at its position while the replies could be kept. Returns the sources of
+    its plan."""
     if not reads:
         return [[], executor.apply_runs(runs)]
-    found: list[Reply] = [None] * len(reads)
+    found: list[Reply] = [CommandError(TOO_LARGE)] * len(reads)
     written: list[Reply] = []
-    remaining = deque(runs)
+    remaining, kept_bytes = deque(runs), 0
     for after, follows_exec, at in sorted([(each.after, each.follows_exec, at) for at, each in enumerate(reads)]):
         if due := _take(remaining, after - len(written), with_exec=follows_exec):
             written += executor.apply_runs(due)
-        found[at] = executor.repeat_read(reads[at].argv, reads[at].database)
+        reply = executor.repeat_read(reads[at].argv, reads[at].database)
+        if (size := reply_bytes(reply)) <= MAX_RECORD_BYTES:
+            found[at] = reply
+            if (kept_bytes := kept_bytes + size) > MAX_BYTES:
+                break
     return [found, written + executor.apply_runs([*remaining])]
 
 

@@ -48,7 +48,7 @@ from redraft.shard import entry
 from redraft.shard.batch import Batch, Recipients, Transaction
 from redraft.shard.executor import Executor
 from redraft.shard.mixed import Mixed
-from redraft.shard.reply_plans import decode_plan
+from redraft.shard.reply_plans import READS, decode_plan
 from redraft.shard.reply_recording import apply_with_reads, record_plan, record_served
 from redraft.shard.speculation import SpeculationAbortedError, Speculator
 from redraft.shard.transaction_entries import TIMED_COMMIT, execution_header
@@ -536,7 +536,7 @@ class Shard:
         if batch is not None and batch.plan is not None:
             if batch.plan.reads:
                 executor.begin(header)
-            repeated = [executor.repeat_read(each.argv, each.database) for each in batch.plan.reads]
+            repeated = apply_with_reads(executor, [], batch.plan.reads)[READS] if batch.plan.reads else []
             outcomes.append(self._execute(batch, header))
             record_plan(cache, batch.plan, [repeated, *outcomes[-1].replies], position, time_ms)
         elif has_plan:  # also for a COMMIT that an earlier leader has prepared

@@ -79,8 +79,10 @@ def _uncovered(session: Session, recording: Recording, segments: list[Segment]) 
         if segment.batch is None:
             found += replies(b"".join(segment.parts))
             continue
+        is_refused = segment.batch.index is None and bool(segment.batch.data or segment.batch.plan)
         for owner, item, start, end in recorded_calls(segment.batch).get(session, ()):
-            if owner is segment and isinstance(command := segment.batch.items[item].command, EffectReplay):
+            command = segment.batch.items[item].command
+            if owner is segment and isinstance(command, EffectReplay) and not is_refused:
                 found += [maybe_encoded([reply], session.protocol) for reply in command.replies[start:end]]
             elif owner is segment:
                 found += [None] * (end - start)

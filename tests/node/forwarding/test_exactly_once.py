@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import tracemalloc
+from hashlib import sha1, sha256
 from itertools import count
 
+import msgspec
 import pytest
 
 from redraft.keyspace import reply_cache
+from redraft.server.store.image_state import digest_of
 from redraft.shard import reply_plans, shard
 from support.cross_shard import A, B, key_in, run, sharded_fleet, start
 from support.shards import run_with_jobs
@@ -229,3 +233,62 @@ def test_a_session_keeps_one_record():
     fleet = sharded_fleet()
     run(fleet, *[f"INCR {B}", "PING", f"MSET {A} 1 {B} 1", "DBSIZE"] * 10)
     assert all(1 <= len(world.node.shards[1].shard.keyspace.replies) <= 3 for world in fleet.worlds.values())
+
+
+def test_the_image_digest_is_that_of_versions_without_records():
+    fleet = sharded_fleet()
+    run(fleet, f"INCR {B}")
+    replica = fleet[2].node.shards[1].shard
+    point = shard.FlushPoint(replica.applied, replica.keyspace.meta())
+    older = msgspec.msgpack.encode((point.applied, msgspec.structs.astuple(point.keyspace)[:8]))
+    assert point.keyspace.replies.records
+    assert digest_of(point, iter(()))[-1] == sha256(older).hexdigest()
+
+
+def test_a_follower_bounds_the_memory_for_repeated_reads():
+    fleet = sharded_fleet()
+    run(fleet, f"SETRANGE {B} {1 << 20} x")
+    fleet.cut(3)
+    run(fleet, "MULTI", *[f"GETRANGE {B} 1 -1"] * 48, f"INCR {B2}", "EXEC")
+    tracemalloc.start()
+    try:
+        fleet.heal()
+        wait_for(fleet, lambda: B2.encode() in fleet[3].node.shards[1].shard.keyspace.database(0))
+        assert tracemalloc.get_traced_memory()[1] < 2 * reply_cache.MAX_BYTES
+    finally:
+        tracemalloc.stop()
+
+
+def test_an_entry_has_no_more_replies_than_a_shard_keeps():
+    fleet, sizes = sharded_fleet(), []
+    run(fleet, f"SETRANGE {B} {3 << 20} x")
+    fleet[2].node.shards[1].shard.admit_entry = lambda size: not sizes.append(size)
+    script = f"redis.call([[INCR]],KEYS[1]);{GET}"
+    clients = [start(fleet, f"EVAL {script} 1 {B2} {B}") for _ in range(8)]
+    assert [len(collect(fleet, each, 1)[0]) for each in clients] == [(3 << 20) + 1] * 8
+    assert max(sizes) < reply_cache.MAX_BYTES
+
+
+def test_a_script_that_the_disk_has_refused_is_not_recorded_as_executed(monkeypatch):
+    monkeypatch.setattr(shard, "BATCH_BYTES", 1)
+    fleet = sharded_fleet("remote")
+    fleet[2].node.shards[1].shard.admit_entry = lambda size: size < len(LARGE)
+    client = lose_answer(fleet, f"EVAL return(redis.call([[SET]],KEYS[1],ARGV[1])) 1 {B} {LARGE}\r\nINCR {B2}")
+    fleet.heal()
+    assert collect(fleet, client, 2)[0][:7] == "UNKNOWN"
+    assert call(fleet, f"GET {B}", f"GET {B2}") == [None, b"1"]
+
+
+def test_a_record_survives_a_reload():
+    fleet = sharded_fleet("remote")
+    client = lose_answer(fleet, f"INCR {B}")
+    assert fleet[2].node.shards[1].lifecycle.reload_keyspace()
+    fleet.heal()
+    assert collect(fleet, client, 1) + call(fleet, f"GET {B}") == [1, b"1"]
+
+
+@pytest.mark.parametrize("layout", ["replicated", "remote"])
+def test_a_returned_evalsha_does_not_need_eval(layout):
+    fleet = sharded_fleet(layout, rename_command="eval lua")
+    call(fleet, f"LUA {INCR} 1 {A} {A}")
+    assert call(fleet, f"INCR {B}", f"EVALSHA {sha1(INCR.encode()).hexdigest()} 1 {B} {A}") == [1, 2]
