@@ -75,4 +75,5 @@ def test_a_forwarded_renamed_command_is_rerouted_after_a_slot_change() -> None:
     assert say(fleet, client, "SET a 1") == []
     leader.node.slot_map.version += 1
     leader.connect()("CLIENT UNPAUSE")
+    fleet.pass_time(100)  # a returned request is sent again at the next Raft tick
     assert say(fleet, client, "GET a") == [b"OK", b"1"]
