@@ -33,6 +33,11 @@ from redraft.slots import SlotRanges, bits_of, in_ranges, ranges_in, ranges_of
 ALL_SLOTS = frozenset(range(SLOT_COUNT))
 
 
+def first_attempt(term: int) -> int:
+    """The lowest attempt number of the source's leader in a term."""
+    return term << 32
+
+
 class OutgoingMigration(msgspec.Struct, frozen=True, array_like=True):
     """The sealed slots of an outgoing migration."""
 

@@ -32,6 +32,7 @@ from redraft.resp.reply import NIL_ARRAY
 from redraft.shard import entry
 from redraft.shard.mixed import Mixed
 from redraft.shard.reply_plans import Plan
+from redraft.shard.watch_record import WatchRecord
 
 NEVER_MS = 1 << 63
 """A deadline that is never reached."""
@@ -74,6 +75,8 @@ class Transaction(NamedTuple):
     excess."""
     may_leave_shard: bool = False
     """Whether it has a read-only script that may need other shards. It is speculated to find that out."""
+    watch_records: Sequence[WatchRecord] = ()
+    """With these, it can be retried elsewhere although it has watched keys."""
 
     def before_speculation(self) -> Transaction:
         """The transaction with its scripts in place of their effects."""

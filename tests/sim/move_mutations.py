@@ -41,9 +41,8 @@ MIGRATION_MUTATIONS = (
         ("keyspace/undo_log.py", "        keyspace.ownership = self._ownership\n", ""),
     ), shards=3, only="move"),
     Mutation("watched-elsewhere", "a transaction trusts watches on keys that have migrated", (
-        ("node/routing/shard_router.py", "if session.map_version != self._slot_map.version:", "if False:"),
-        ("node/transactions/client_operations.py", "each.map_version == self.map_version and ", ""),
-    ), shards=2, only="move", profiles="light migrations busy registers"),
+        ("node/replica/access/key_history.py", "self._search_since_arrival(own, departures)", "pass"),
+    ), scenario="surviving-watch"),
     Mutation("receipts-left-behind", "idempotency records do not migrate with their keys", (
         ("keyspace/keyspace.py", "IDEMPOTENCY_DB: self.idempotency_records", ""),
     ), shards=3, only="move"),
@@ -53,9 +52,6 @@ MIGRATION_MUTATIONS = (
     ), shards=2, only="flush move", profiles="light migrations idle late-evictions"),
     Mutation("wait-outlives-destination", "BLMOVE stays blocked after its destination key has migrated", (
         ("node/migration/task.py", "        self._shard_ctx.blocking.end_straddling(self._slots)\n", ""),
-    ), shards=2, only="move", profiles="light migrations idle"),
-    Mutation("watch-renews-guests-map", "forwarded writes after a delayed WATCH ignore a migration", (
-        ("node/routing/shard_router.py", "if is_bound or session.", "if session."),
     ), shards=2, only="move", profiles="light migrations idle"),
     Mutation("guests-pop-follows-key", "a forwarded pop blocks in a shard other than the one its origin tracks", (
         ("node/routing/shard_router.py", "if session.forwarding.wait_token and self._node", "if False and self._node"),

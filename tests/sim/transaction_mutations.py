@@ -132,6 +132,10 @@ TRANSACTION_MUTATIONS = (
              "locked-watch",
              (GATE, "keys.update(watched)", "pass")),
     # Early replies.
+    directed("watch-skips-log", "a new leader misses the writes since WATCH", "surviving-watch",
+             ("node/replica/access/watches.py", "self._history.may_have_write(records)", "False")),
+    directed("watch-records-unsent", "a forwarded EXEC leaves out its watch records", "surviving-watch",
+             ("node/forwarding/forwarder.py", "(*session.watch.portable_records(),)", "()")),
     directed("watch-ignores-lock", "WATCH does not wait for an acknowledged transaction", "early-reply",
              (GATE, "queued is None and WATCHES in command.traits", "False")),
     directed("session-overtakes-commit", "a session command precedes its session's COMMIT", "early-reply",

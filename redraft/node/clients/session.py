@@ -463,7 +463,7 @@ class Session:
             "qbuf": self.input_bytes(),
             "multi": -1 if self.multi is None else len(self.multi),
             "multi-mem": self.multi_bytes if self.multi else 0,
-            "watch": len(self.watch.keys.union(*(each.watch.keys for each in self.watch.sub_sessions))),
+            "watch": len({key for each in (self, *self.watch.sub_sessions) for key in each.watch.records}),
             "backlog": len(self.backlog),
             "segments": len(self.segments),
         }

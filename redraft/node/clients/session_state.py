@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Generic, TypeVar
 
 import msgspec
@@ -9,6 +10,7 @@ import msgspec
 from redraft.node.clients.recording import Recording
 from redraft.node.transport.link_state import Hello
 from redraft.shard.batch import Batch
+from redraft.shard.watch_record import WatchRecord
 
 SessionT = TypeVar("SessionT")
 
@@ -33,7 +35,13 @@ class WatchState(msgspec.Struct, Generic[SessionT], eq=False):
     """What a session's next EXEC depends on."""
 
     keys: set[tuple[int, bytes]] = set()
-    """The keys that this node watches, with their databases."""
+    """The keys that this node observes as their leader, with their databases."""
+    records: dict[tuple[int, bytes], WatchRecord] = {}
+    """The first WATCH of each key, whichever node executed it."""
+    unreported: list[WatchRecord] = []
+    """For a proxy session, the records that its next answer carries."""
+    is_pinned: bool = False
+    """Whether the watches end with their leader and slot map, because they began below the feature level of records."""
     is_remote: bool = False
     """Whether WATCH was forwarded, so that the leader watches the keys."""
     is_dirty: bool = False
@@ -45,7 +53,28 @@ class WatchState(msgspec.Struct, Generic[SessionT], eq=False):
 
     def is_active(self) -> bool:
         """Whether EXEC depends on watches in the session's own shard, `Session.shard_index`."""
-        return bool(self.keys) or self.is_remote or self.is_dirty
+        return bool(self.records) or self.is_remote or self.is_dirty
+
+    def needs_leader(self) -> bool:
+        """Whether EXEC depends on keys that this node does not observe."""
+        return self.is_remote or len(self.records) > len(self.keys)
+
+    def observes(self, record: WatchRecord) -> bool:
+        """Whether this node has observed a key ever since the WATCH of a record."""
+        return record.db_key in self.keys and self.records[record.db_key] == record
+
+    def portable_records(self) -> list[WatchRecord]:
+        """The records by which any leader may decide EXEC."""
+        return [] if self.is_pinned else [*self.records.values()]
+
+    def add_records(self, records: Iterable[WatchRecord]) -> None:
+        """Keep the records of keys that have none yet."""
+        for record in records:
+            self.records.setdefault(record.db_key, record)
+
+    def on_observer_lost(self) -> None:
+        """Note that the leader which executed WATCH no longer observes the keys."""
+        self.is_dirty |= self.is_pinned
 
 
 class ForwardingState(msgspec.Struct, eq=False):

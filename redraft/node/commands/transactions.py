@@ -74,7 +74,7 @@ def watch(context: SessionContext, argv: list[bytes]) -> Any:
     session = context.session
     if session.multi is not None:
         raise CommandError(errors.WATCH_INSIDE_MULTI)
-    if not session.watch.is_dirty:
+    if not session.watch.is_dirty or session.is_internal:  # a proxy's client needs a record of every key
         for key in argv[1:]:
             context.shard_ctx.watches.watch(session, session.database, key, context.shard_ctx.state_ms)
     return OK

@@ -38,7 +38,7 @@ class ForwardedRequest(msgspec.Struct, eq=False):
     split: TransactionPlan | None = None
     """The transaction plan, if the commands form a transaction."""
     watches: bool = False
-    """Whether it is a transaction that depends on keys which the session watches at the leader."""
+    """Whether it is a transaction whose watches have no portable records, so that only their leader can execute it."""
     begins_watch: bool = False
     """Whether it contains a WATCH: the keys are then watched at the node that executes it."""
     began_ms: int = 0

@@ -218,9 +218,9 @@ class Resolver:
         if may_serve:
             return Resolved(Destination.HERE)
         leader_commands = [(command, argv) for command, argv in queued if command.needs_leader]
-        if not leader_commands and not session.watch.is_remote:
+        if not leader_commands and not session.watch.needs_leader():
             return Resolved(Destination.HERE)
-        reads_here = not session.watch.is_remote and not self._lacks_writes_of(session)
+        reads_here = not session.watch.needs_leader() and not self._lacks_writes_of(session)
         if reads_here and all(self._may_read_stale(session, command, argv) for command, argv in leader_commands):
             return Resolved(Destination.STALE_READ)
         for command, argv in leader_commands:

@@ -33,6 +33,7 @@ from redraft.node.scripts.runner import Scripts
 from redraft.node.stats.recorder import StatsRecorder
 from redraft.resp.reply import NIL_ARRAY
 from redraft.shard.batch import NEVER_MS, KnownAnswer, Transaction, TransactionStep
+from redraft.shard.watch_record import WatchRecord
 from redraft.slots import key_slot
 
 
@@ -79,9 +80,13 @@ class Transactions:
             return CommandError(errors.EXEC_WITHOUT_MULTI)
         failed = session.multi_failed
         spoiled = self._watches.must_abort(session, self._state.state_ms)
-        if session.watch.keys and self._shard.scripts_wait_ahead():
+        if permit is not None and len(session.watch.records) > len(session.watch.keys) and not (failed or spoiled):
+            unobserved = [each for key, each in session.watch.records.items() if key not in session.watch.keys]
+            spoiled = self._watches.may_have_changed(unobserved, self._state.state_ms)
+        watched = sorted(session.watch.keys if permit is None else session.watch.records)
+        if watched and self._shard.scripts_wait_ahead():
             spoiled = True  # the keys that pending scripts will change are unknown
-        if session.watch.keys and not self._shard.accepts_slots({key_slot(key) for _, key in session.watch.keys}):
+        if watched and not self._shard.accepts_slots({key_slot(key) for _, key in watched}):
             spoiled = True  # the keys may change on another shard
         session.end_multi()
         if failed or spoiled:
@@ -91,7 +96,7 @@ class Transactions:
         if where is Destination.LEADER:
             self._forward(session, queued)
             return NO_REPLY
-        watched, until_ms = sorted(session.watch.keys), self._watches.until_ms(session, self._state.state_ms)
+        records, until_ms = session.watch.portable_records(), self._watches.until_ms(watched, self._state.state_ms)
         self._watches.unwatch(session)
         if error is not None:
             return error
@@ -100,7 +105,7 @@ class Transactions:
                 return self._execute_locally(session, queued)
         if watched and self._shard.batch.speculative and any(_runs_before_data(command) for command, _ in queued):
             return NIL_ARRAY  # session commands would run even if the transaction later aborts
-        return self._execute_locally(session, queued, watched, until_ms)
+        return self._execute_locally(session, queued, watched, until_ms, records)
 
     def _forward(self, session: Session, queued: Queued) -> None:
         """Forward a transaction's data commands to the leader."""
@@ -108,11 +113,12 @@ class Transactions:
         split = TransactionPlan(queued, session.database, self._state.databases(), session.protocol, self._node.users)
         if any(command.is_scripting for command, _ in queued):
             split.commands = [*map(self._scripts.sources.for_forwarding, split.commands)]
-        request = ForwardedRequest(session, split.commands, split=split, watches=session.watch.is_remote)
+        is_pinned = session.watch.is_remote and not session.watch.portable_records()
+        request = ForwardedRequest(session, split.commands, split=split, watches=is_pinned)
         request.writes = any(command.kind is Kind.DATA_WRITE for command, _ in queued)
-        if session.watch.is_remote:
+        if is_pinned:
             self._watches.unwatch(session)
-        # Local watches are rechecked if this node ends up executing the request as leader.
+        # Other watches stay with the session, for whichever node ends up executing the request.
         self._needs_leader.emit(request)
 
     def coordinate(self, session: Session, queued: Queued) -> None:
@@ -123,7 +129,9 @@ class Transactions:
                 database = database_after(argv, self._state.databases(), database)
             answer = partial(self.step_reply, session, command, argv)
             steps.append(TransactionStep(None if command.kind is Kind.SESSION else command, argv, database, answer))
-        self._scripts.handover.coordinate(session, [(Transaction(steps), [b"EXEC"])])
+        transaction = Transaction(steps, sorted(session.watch.records), watch_records=session.watch.portable_records())
+        self._registry.unwatching.emit(session)
+        self._scripts.handover.coordinate(session, [(transaction, [b"EXEC"])])
 
     def run_local_commands(self, session: Session, split: TransactionPlan) -> list[Any]:
         """Execute a transaction's session and node commands after the leader has run the rest. Returns their
@@ -151,6 +159,7 @@ class Transactions:
         queued: Queued,
         watched: Sequence[DbKey] = (),
         until_ms: int = NEVER_MS,
+        records: Sequence[WatchRecord] = (),
     ) -> Any:
         steps: list[TransactionStep] = []
         may_leave_shard = writes = grows = False
@@ -172,7 +181,7 @@ class Transactions:
         if grows:
             calls = [(step.command, step.argv, step.database) for step in steps if step.command is not None]
             is_metered = self._quota.admit(calls, may_wait=False) is Verdict.TRY
-        transaction = Transaction(steps, watched, until_ms, is_metered, may_leave_shard)
+        transaction = Transaction(steps, watched, until_ms, is_metered, may_leave_shard, watch_records=records)
         if writes or (watched and self._shard.batch.speculative):
             self._access.write(session, transaction, [[b"EXEC"]])
             return NO_REPLY

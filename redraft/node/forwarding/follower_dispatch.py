@@ -40,6 +40,13 @@ _MAY_WAIT = (Destination.INDEX, Destination.LEADER)
 _WRITE = Kind.DATA_WRITE
 
 
+def _must_separate(gathered: ForwardedRequest, command: Command | None) -> bool:
+    """Whether a command would put WATCH and a write into one request, whose recorded replies lack the watch records."""
+    return command is not None and (
+        (gathered.begins_watch and command.kind is _WRITE) or (gathered.writes and WATCHES in command.traits)
+    )
+
+
 class FollowerDispatch:
     """Routes the commands of clients at a node that may not serve data."""
 
@@ -132,7 +139,8 @@ class FollowerDispatch:
             may_block = command is not None and found.where in _MAY_WAIT and may_wait(command, argv)
             # Replicas repeat the reads before a write to record their replies, but run no scripts.
             follows_script = has_script_read and command is not None and command.kind is _WRITE
-            if gathered.commands and (may_block or follows_script or found.where not in GROUPABLE_WITH[where]):
+            is_separate = may_block or follows_script or _must_separate(gathered, command)
+            if gathered.commands and (is_separate or found.where not in GROUPABLE_WITH[where]):
                 self._send(where, gathered)
                 gathered = ForwardedRequest(session, [])
                 if session.is_blocked():

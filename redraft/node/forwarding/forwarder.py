@@ -245,8 +245,6 @@ class Forwarder:
         voters = busy.intersection(raft.conf.voters)
         if raft.leader_id in busy or (voters and 2 * len(voters) >= len(raft.conf.voters)):
             error = CommandError(self._peers.busy[raft.leader_id if raft.leader_id in busy else min(voters)])
-            if request.watches:
-                self.close_proxy(request.session)
             self._fail(request, (error if request.split is None else errors.exec_aborted_by(error)).text)
 
     def _refuse(self, request: ForwardedRequest) -> None:
@@ -297,7 +295,7 @@ class Forwarder:
                 self._send(request, *asked)
 
     def _has_lost_watches(self, request: ForwardedRequest, leader: NodeId) -> bool:
-        """Whether a transaction's keys were watched at a node, this or another, that no longer leads."""
+        """Whether a transaction's watches are broken, or pinned to a node that no longer leads."""
         if request.watches:
             return self._proxy_nodes.get(request.session) != leader
         return request.split is not None and request.session.watch.is_dirty
@@ -394,6 +392,7 @@ class Forwarder:
                 session.forwarding.shards += (self._state.shard_index,)
         if request.begins_watch:
             session.watch.is_remote = True
+            session.watch.is_pinned |= self._node.table.log_level < EXACTLY_ONCE
         packed, permissions = request.packed or pack_all(request.commands), b""
         if session.permissions is not None or session.user != DEFAULT_USER:
             packed, permissions = with_rights(self._node.table, request, packed)
@@ -410,6 +409,7 @@ class Forwarder:
                 group, request.began_ms, epoch, request.is_internal, gets_redirects(session, self._node.settings),
                 session.user, permissions, session.reports_reads, self._node.table.log_level,
                 is_no_touch=NO_TOUCH_FLAG in session.flags, is_shared=self._is_shared(request), sender=sender,
+                watch_records=() if request.split is None else (*session.watch.portable_records(),),
             ),
         )  # fmt: skip
 
@@ -427,8 +427,7 @@ class Forwarder:
         self._registry.release(session)
         session.forwarding.wait_began_ms = request.began_ms
         if session.watch.is_remote:
-            # Watches held on another node cannot be checked here.
-            session.watch.is_dirty = True
+            session.watch.on_observer_lost()
         if request.is_internal:
             self.add_internal(session, request.commands, request.packed)
             self._registry.unblock(session, NO_REPLY)
@@ -501,6 +500,8 @@ class Forwarder:
             request.began_ms = answer.began_ms or request.began_ms
             self._on_refused(request)
             return
+        if answer.watch_records:
+            request.session.watch.add_records(answer.watch_records)
         if answer.spanning_scripts:
             for name, shards in answer.spanning_scripts.items():
                 self.script_spans.emit(name, shards)
@@ -657,6 +658,10 @@ class Forwarder:
         self._finish(request, encode(NIL_ARRAY, request.session.protocol))
 
     def _fail(self, request: ForwardedRequest, text: str) -> None:
+        watch = request.session.watch
+        if request.watches or (request.split is not None and watch.is_remote):
+            self.close_proxy(request.session)
+        watch.is_dirty |= request.begins_watch and watch.is_remote  # its keys have no records
         count = 1 if request.split is not None else len(request.called or request.commands)
         self._finish(request, encode(CommandError(text), request.session.protocol) * count)
 
@@ -710,7 +715,7 @@ class Forwarder:
                 self._hold(request)
         for session in [session for session, leader in self._proxy_nodes.items() if leader == peer]:
             if session.watch.is_remote:
-                session.watch.is_dirty = True
+                session.watch.on_observer_lost()
             # Keep tracking a proxy that may still reply: its watches must be dropped with the session's.
             if session.id not in self._requests or self._requests[session.id].to != peer:
                 self.close_proxy(session)

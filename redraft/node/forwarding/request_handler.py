@@ -174,6 +174,8 @@ class RequestHandler:
                 self._watches.unwatch(proxy)
                 proxy.reply(errors.exec_aborted_by(error))
             else:
+                if request.watch_records:
+                    self._watches.adopt(proxy, request.watch_records)
                 proxy.begin_multi(queued)
                 if self._dispatcher.may_defer():
                     self._scheduler.begin()
@@ -207,7 +209,7 @@ class RequestHandler:
                 return False
             if not self._shard.accepts_slots(slots):
                 return False
-        return True
+        return self._shard.accepts_slots({key_slot(each.db_key[1]) for each in request.watch_records})
 
     def _knows_slots(self, request: Request) -> bool:
         """Whether the sender of a request knows which slots this shard has, and none is about to leave."""

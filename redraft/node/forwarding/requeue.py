@@ -80,7 +80,8 @@ def _requeue_session(registry: SessionRegistry, session: Session, pieces: list[_
             return False  # its session commands have already run
         session.begin_multi(queued)
         argvs = [REQUEUED_EXEC]
-        session.watch.is_dirty = bool(transaction.watched)  # the keys have not been watched since EXEC
+        session.watch.add_records(transaction.watch_records)
+        session.watch.is_dirty = bool(transaction.watched) and not transaction.watch_records
     session.segments.clear()
     session.backlog.extendleft(reversed(argvs))
     registry.woken[session] = None

@@ -49,6 +49,7 @@ from redraft.keyspace.cold.marker import Cold
 from redraft.keyspace.cold.store import ColdKey, ColdReadError
 from redraft.keyspace.database import Database
 from redraft.keyspace.key_set import whole_shard
+from redraft.keyspace.ownership import first_attempt
 from redraft.keyspace.usage import KeyspaceUsage
 from redraft.levels import TRANSACTIONS, USAGE_HISTORY
 from redraft.node.base.slot_map import SlotMap, shard_index_of
@@ -182,7 +183,7 @@ class MigrationTask:
         self._begin_attempt()
 
     def _begin_attempt(self) -> None:
-        self._attempt = self.term << 32 | (self.progress.attempts + self.progress.waits)
+        self._attempt = first_attempt(self.term) + (self.progress.attempts + self.progress.waits)
         self.progress.attempts += 1
         self.progress.urgency = MAX_URGENCY
 

@@ -68,7 +68,7 @@ class CrossShardRequests:
 
     def expects_other_shards(self, session: Session, command: Command, argv: list[bytes]) -> bool:
         """Whether a client's script, or EXEC with scripts, should go to the coordinator whatever keys it declares: it
-        has left its shard before, or it depends on watches, which would not survive a handover."""
+        has left its shard before, or it depends on watches, which a handover could check only by the log."""
         if EXECUTES_QUEUE not in command.traits:
             is_expected = bool(self._node.scripting.spanning.expected_shards(command, argv))
         else:
@@ -179,7 +179,7 @@ class CrossShardRequests:
             if SELECTS in command.traits:
                 database = database_after(argv, self._node.shards[0].databases(), database)
             steps.append(self._step(session, command, argv, database))
-        unit = Unit(steps, sum([sum(map(len, argv)) for _, argv in queued]), is_transaction=True)
+        unit = Unit(steps, sum([sum(map(len, argv)) for _, argv in queued]), is_transaction=True, is_watched=True)
         self._submit_units(session, self._respond_to_exec, [unit], watchers_of(session))
 
     def _submit_units(

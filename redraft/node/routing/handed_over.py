@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from redraft.commands.command import Command
 from redraft.commands.table import CommandTable
+from redraft.node.clients.internal_sessions import new_internal_session
+from redraft.node.clients.origin import SessionKind
 from redraft.node.clients.session import Session
 from redraft.node.scripts.handover import Finish
 from redraft.node.shards.context import ShardContext
@@ -34,17 +36,24 @@ def submit_handed_over(
         aborted = encode(NIL_ARRAY, session.protocol)
         finish([aborted if _is_aborted(call) else reply for call, reply in zip(calls, replies, strict=True)])
 
-    operation = Pipeline(session, respond, node.stats.recorder, units)
+    watchers = []
+    for call, unit in zip(calls, units, strict=True):
+        if isinstance(call.command, Transaction) and call.command.watch_records:
+            # The session's own watches ended when EXEC was batched.
+            origin, unit.is_watched = session.origin_at(node.id), True
+            watchers.append(new_internal_session(node.registry, SessionKind.SUB_REQUEST, origin, node.steady_ms))
+            watchers[-1].watch.add_records(call.command.watch_records)
+    operation = Pipeline(session, respond, node.stats.recorder, units, watchers)
     operation.is_speculative = True
     operation.check_script_flags(node.shards[node.default_index].scripts.sources.declares_no_writes)
     service.submit(operation)
 
 
 def _is_aborted(call: WithdrawnCall) -> bool:
-    """Whether a call is an EXEC that was aborted, or whose watches, which ended when it was batched, matter."""
-    return (
-        bool(call.command.watched) if isinstance(call.command, Transaction) else not isinstance(call.command, Command)
-    )
+    """Whether a call is an EXEC that was aborted, or whose watches can no longer be checked."""
+    if isinstance(call.command, Transaction):
+        return bool(call.command.watched) and not call.command.watch_records
+    return not isinstance(call.command, Command)
 
 
 def _unit(table: CommandTable, call: WithdrawnCall) -> Unit:

@@ -10,8 +10,8 @@ replies in order across shards (`session`). Keyless commands that do not span al
   so does anything that `scatter_gather` cannot split.
 * A proxy session's commands go to its own shard, since the client's node has already routed them. If slots move while
   they wait, a request with writes returns to that node. Others, and all below feature level 26, follow their keys, with
-  two exceptions that are refused: an all-shard command, which only the client's node can restart, and a blocking write,
-  whose outcome that node reads from this shard's log (`blocking`).
+  exceptions that are refused: an all-shard command, WATCH and a watched EXEC, which only the client's node can
+  restart, and a blocking write, whose outcome that node reads from this shard's log (`blocking`).
 
 Leadership and read permits are handled by `resolver`.
 """
@@ -81,7 +81,7 @@ FEW_COMMANDS = 16
 MULTI_SHARD = -1
 """Sentinel shard index for a command that spans several shards."""
 OUTDATED = -3
-"""Sentinel shard index for a forwarded whole-shard command whose sender has an outdated slot map."""
+"""Sentinel shard index for a forwarded command that was routed by an outdated slot map and cannot follow its keys."""
 STATE_DEPENDENT = frozenset({EXECUTES_QUEUE, UNWATCHES, WATCHES})
 """Traits of commands whose shard depends on the session's earlier commands."""
 _HOLDS_LEASE = attrgetter("holds_lease")
@@ -366,25 +366,48 @@ class ShardRouter:
         if command.is_unbatched and self._cross_shard.expects_other_shards(session, command, argv):
             shard_indexes |= {0, MULTI_SHARD}
         if EXECUTES_QUEUE in command.traits or WATCHES in command.traits:
-            if session.watch.sub_sessions:
-                return FROZEN if FROZEN in shard_indexes else MULTI_SHARD
-            is_bound = session.is_internal and WATCHES in command.traits  # a proxy watches only in its own shard
-            if is_bound or session.watch.is_active():
-                if session.map_version != self._slot_map.version:
-                    session.watch.is_dirty = True  # its watched keys may have moved to another shard
-                    return self._watching_shard(session)
-                if not self._is_cluster_aware(session) or all(
-                    self._is_led_here(shard_index) for shard_index in shard_indexes
-                ):
-                    shard_indexes.add(session.shard_index)  # else the client is sent to the other shard's leader
-            elif WATCHES in command.traits and len(shard_indexes) == 1 and FROZEN not in shard_indexes:
-                (session.shard_index,) = shard_indexes
-                session.map_version = self._slot_map.version
+            return self._shard_with_watches(session, shard_indexes, is_watch=WATCHES in command.traits)
+        return self._shard_of(shard_indexes)
+
+    def _shard_of(self, shard_indexes: set[int]) -> int:
         if FROZEN in shard_indexes:
             return FROZEN
         if len(shard_indexes) == 1:
             return shard_indexes.pop()
         return MULTI_SHARD if shard_indexes else self._node.default_index
+
+    def _shard_with_watches(self, session: Session, shard_indexes: set[int], *, is_watch: bool) -> int:
+        """Continue `_shard_index` for WATCH and EXEC, given the shards of their own keys."""
+        slot_map = self._slot_map
+        if session.is_internal and (is_watch or session.watch.is_active()):
+            return self._bound_shard(session, shard_indexes, is_watch=is_watch)
+        may_span = self._cross_shard.serves(session)
+        if not spanning_watches.follow_slots(self._registry, slot_map, session, may_span=may_span):
+            return FROZEN
+        if session.watch.sub_sessions:
+            return FROZEN if FROZEN in shard_indexes else MULTI_SHARD
+        if session.watch.is_active():
+            if session.map_version != slot_map.version:
+                session.watch.is_dirty = True  # its watched keys may have moved to another shard
+                return self._watching_shard(session)
+            if not self._is_cluster_aware(session) or all(map(self._is_led_here, shard_indexes)):
+                shard_indexes.add(session.shard_index)  # else the client is sent to the other shard's leader
+                if not is_watch:
+                    shard_indexes |= spanning_watches.watched_shards(slot_map, session)
+        elif is_watch and len(shard_indexes) == 1 and FROZEN not in shard_indexes:
+            (session.shard_index,) = shard_indexes
+            session.map_version = slot_map.version
+        return self._shard_of(shard_indexes)
+
+    def _bound_shard(self, session: Session, shard_indexes: set[int], *, is_watch: bool) -> int:
+        """An internal session watches only in its own shard. If keys have left it, the client's request is repeated."""
+        if not is_watch:
+            shard_indexes |= spanning_watches.watched_shards(self._slot_map, session)
+        if shard_indexes - {session.shard_index}:
+            if not (session.out or session.segments):
+                return OUTDATED
+            session.watch.is_dirty = True
+        return session.shard_index
 
     def _watching_shard(self, session: Session) -> int:
         """Return the shard that keeps a session's watches. Those in a retired shard are ended, and count as broken."""

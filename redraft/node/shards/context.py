@@ -94,7 +94,7 @@ class ShardContext(ShardState):
         self.leadership = Leadership(
             node, self, self.locks, self.clocks, node.registry, node.peers, node.network.clock_offsets
         )
-        self.watches = Watches(shard.keyspace, node.table, shard.unapplied)
+        self.watches = Watches(node, shard)
         self.proxies = ProxySessions(node, self, node.registry, node.peers)
         self.active_expiry = ActiveExpiry(node, self, self.locks, node.clients.pause, node.memory.prefetcher)
         self.prepared_keys = PreparedKeys(shard, self.watches, self.locks)

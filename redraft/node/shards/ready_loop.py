@@ -127,7 +127,7 @@ class ReadyLoop:
             if ready.snapshot is not None:
                 lifecycle.install(ready.snapshot)
             if ready.committed or ready.snapshot is not None:
-                self._applied_ms = node.steady_ms
+                self._applied_ms, applied = node.steady_ms, shard.applied
                 outcomes = shard.apply_committed(ready)
                 self._locks.refresh()
                 if self._repair.is_active:
@@ -135,7 +135,7 @@ class ReadyLoop:
                 while node.loading and shard.keyspace.lazy_free:  # no tick frees deleted data during a replay
                     shard.keyspace.free_some(1_000_000)
                 if shard.keyspace.ownership is not lifecycle.ownership or shard.applied.conf is not lifecycle.conf:
-                    lifecycle.on_reconfigured()
+                    lifecycle.on_reconfigured(applied.index)
                 if outcomes:
                     self._deliver(outcomes)
                 node.entries_applied.emit()

@@ -6,7 +6,7 @@ import logging
 from collections.abc import Callable, Sequence
 
 from redraft.errors import CorruptDataError, DiskFullError
-from redraft.ids import NodeId
+from redraft.ids import Index, NodeId
 from redraft.node.base.slot_map import shard_index_of
 from redraft.node.base.state import ShardState
 from redraft.node.replica.access.blocking import Blocking
@@ -51,8 +51,9 @@ class ReplicaLifecycle:
         self.ignores_raft = False
         """Whether incoming Raft messages are ignored because the replica may be about to be dropped."""
 
-    def on_reconfigured(self) -> None:
-        """Handle applied entries that changed the shard's slots or members."""
+    def on_reconfigured(self, after: Index) -> None:
+        """Handle the applied entries after an index, which changed the shard's slots or members."""
+        self._watches.on_slots_changed(self.ownership, after)
         if self.ownership is not None and not self.ownership.slots:
             self._detect_split()
         self._refresh_routing()

@@ -216,7 +216,7 @@ class Attempt:
         if shard in self.locks.grants:
             return
         for each in self.operations:
-            if any(watcher.shard_index == shard for watcher in each.watchers):
+            if shard in each.watched:
                 obstacles: Hashable = each  # only the leader knows its watched keys
             elif shard in each.shards and each.keys.uses(report.keys):
                 obstacles = shard, frozenset(each.keys.names() & report.keys)

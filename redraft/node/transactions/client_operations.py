@@ -31,6 +31,7 @@ from redraft.node.transactions.splitting import ERRORS, ReplyMerger, SubRequest,
 from redraft.resp import elements
 from redraft.resp.encoder import encode
 from redraft.resp.reply import NIL_ARRAY
+from redraft.shard.watch_record import WatchRecord
 from redraft.slots import key_slot
 
 BYTES_PER_WEIGHT = 1024
@@ -66,6 +67,8 @@ class Unit(UnitState):
     """In a direct operation, where to find each step's reply among those of `Operation.commands`, from `offset`."""
     offset: int = 0
     reply: Reply = None
+    is_watched: bool = False
+    """Whether it depends on its operation's watchers."""
 
     def calls(self) -> list[Call]:
         """The calls that shards execute."""
@@ -87,6 +90,16 @@ class Unit(UnitState):
 def needs_speculation(command: Command) -> bool:
     """Whether a data command cannot be logged unseen: it is a script, or may allocate far more than its size."""
     return command.has_inner_calls or (command.growth is not None and command.growth.basis is not Basis.RELOCATION)
+
+
+def _watches_by_shard(slot_map: SlotMap, watchers: Sequence[Session]) -> dict[int, dict[Session, list[WatchRecord]]]:
+    found: dict[int, dict[Session, list[WatchRecord]]] = {}
+    for watcher in watchers:
+        if not (records := watcher.watch.portable_records()):
+            found.setdefault(watcher.shard_index, {})[watcher] = []
+        for record in records:
+            found.setdefault(slot_map.owners[key_slot(record.db_key[1])], {}).setdefault(watcher, []).append(record)
+    return found
 
 
 class Pipeline(Operation):
@@ -124,6 +137,8 @@ class Pipeline(Operation):
             self._planned_version != slot_map.version,
             slot_map.version,
         )
+        if self.watchers:
+            self.watched = _watches_by_shard(slot_map, self.watchers)
         for unit in self._units:
             if has_moved and unit.discovered is not None:
                 unit.discovered = Discovered(extensions=unit.discovered.extensions)
@@ -143,7 +158,7 @@ class Pipeline(Operation):
 
     def _plan_unit(self, slot_map: SlotMap, unit: Unit) -> None:
         commands, targets, start = self.commands, self.targets, len(self.commands)
-        used = {watcher.shard_index for watcher in self.watchers}
+        used = {*self.watched}
         layout: list[int | tuple[slice, ReplyMerger]] = []
         for command, argv, _, answer in unit.steps:
             if answer is not None:
@@ -204,8 +219,11 @@ class Pipeline(Operation):
         return not (self._postponed or any(step.answer for unit in self._units for step in unit.steps))
 
     def _run_unit(self, execution: Execution, unit: Unit) -> Reply:
-        if not all(each.map_version == self.map_version and execution.is_watch_intact(each) for each in self.watchers):
-            return NIL_ARRAY
+        for shard, watchers in self.watched.items() if unit.is_watched else ():
+            for watcher, records in watchers.items():
+                is_routed = bool(records) or watcher.map_version == self.map_version
+                if not (is_routed and execution.is_watch_intact(watcher, shard)):
+                    return NIL_ARRAY
         replies: list[Reply] = []
         for command, argv, database, answer in unit.steps:
             if answer is None:

@@ -165,9 +165,8 @@ class Execution:
                     sections.append(Section(database, 0, []))
                 sections[-1].commands.append(argv)
 
-    def is_watch_intact(self, watcher: Session) -> bool:
-        """Whether a session's watched keys are unchanged, also by the earlier units of this run."""
-        shard = watcher.shard_index
+    def is_watch_intact(self, watcher: Session, shard: int) -> bool:
+        """Whether a session's watched keys in a shard are unchanged, also by the earlier units of this run."""
         self._use(shard)
         state = self._grants[shard].watches[watcher.id]
         if watcher.watch.is_dirty or state.until_ms <= self.time_ms:

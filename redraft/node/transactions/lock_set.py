@@ -58,7 +58,7 @@ class LockSet:
         self._serves_waiter = operations[0].serves_waiter or not locks_keys
         self._feeds_waiter = any(each.feeds_waiter for each in operations)
         self.is_shared = self._is_read_only and not self._is_speculative
-        self._watchers = [watcher for each in operations for watcher in each.watchers]
+        self._watched = [each.watched for each in operations if each.watched]
         self.keys = KeySet()
         """The keys that it has or waits for. Names that belong to no slot are locked in each of its shards."""
         for operation in operations:
@@ -94,12 +94,17 @@ class LockSet:
             ticket = self._env.tickets.issue(self._transaction_id)
             self.claims[shard] = Claim(leader, GroupId(FIRST_SHARD_GROUP + shard), ticket)
         claim = self.claims[shard]
-        watchers = [each.id for each in self._watchers if each.shard_index == shard and not extends]
+        watchers = {
+            watcher.id: records
+            for each in self._watched
+            if not extends
+            for watcher, records in each.get(shard, {}).items()
+        }
         lock = Lock(
-            claim.group, claim.ticket, self.is_shared, self._is_speculative, watchers, self._is_read_only,
+            claim.group, claim.ticket, self.is_shared, self._is_speculative, [*watchers], self._is_read_only,
             keys if self._locks_keys else None, self._transaction_id, self._serves_waiter,
             may_wait=shard not in self.extending, extends=extends, keeps_time=keeps_time,
-            feeds_waiter=self._feeds_waiter,
+            feeds_waiter=self._feeds_waiter, watch_records=watchers,
         )  # fmt: skip
         self._messenger.send(claim.leader, lock)
 

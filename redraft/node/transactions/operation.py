@@ -12,6 +12,9 @@ from redraft.node.base.slot_map import SlotMap
 from redraft.node.clients.session import Session
 from redraft.node.transactions.execution import Execution
 from redraft.node.transport.transaction_messages import Granted
+from redraft.shard.watch_record import WatchRecord
+
+_NO_WATCHES: Mapping[int, Mapping[Session, list[WatchRecord]]] = {}
 
 
 class Operation(ABC):
@@ -49,6 +52,8 @@ class Operation(ABC):
         """The shard of each of them."""
         self.watchers: Sequence[Session] = ()
         """The sessions whose watches `run` checks."""
+        self.watched: Mapping[int, Mapping[Session, list[WatchRecord]]] = _NO_WATCHES
+        """Those sessions and their portable records, by the shard that has the keys at the last `plan`."""
         self.weight = 1
         """The approximate cost, in small commands."""
         self.map_version = 0

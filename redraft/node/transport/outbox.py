@@ -25,6 +25,7 @@ from redraft.node.transport.slowlog_messages import SlowlogMessage
 from redraft.node.transport.transaction_messages import TransactionMessage
 from redraft.node.transport.watermarks import Watermark
 from redraft.raft.messages import AnyMessage
+from redraft.shard.watch_record import WatchRecord
 
 
 class Request(msgspec.Struct, frozen=True, array_like=True):
@@ -68,6 +69,8 @@ class Request(msgspec.Struct, frozen=True, array_like=True):
     """Whether the calls are those of several clients, and so must not wait for a lock together."""
     sender: int = 0
     """If set, the replies are recorded under this `RequestId.sender`, and the request executes only in `term`."""
+    watch_records: tuple[WatchRecord, ...] = ()
+    """The watches of a transaction, from feature level 26. Without any, those of the proxy session count."""
 
 
 class AnswerKind(enum.IntEnum):
@@ -102,6 +105,8 @@ class Answer(msgspec.Struct, frozen=True, array_like=True):
     began_ms: int = 0
     """When a refused blocking command began to wait, so that its retry keeps the queue position; otherwise 0."""
     kind: AnswerKind = AnswerKind.COMPLETE
+    watch_records: tuple[WatchRecord, ...] = ()
+    """The records of the keys that the request has watched."""
 
 
 def refusal(request: Request, began_ms: int = 0) -> Answer:

@@ -14,6 +14,7 @@ from redraft.keyspace.waiters import DbKey, ListEnd
 from redraft.levels import TRANSACTIONS
 from redraft.node.transport.probe_messages import Probe, Probed
 from redraft.node.transport.shard_message import LockMessage, ShardMessage
+from redraft.shard.watch_record import WatchRecord
 from redraft.slots import SlotRanges
 
 
@@ -71,6 +72,8 @@ class Lock(LockMessage, frozen=True):
     keeps_time: bool = False
     """Whether the grant's time is to be that of the last expiry if none of the keys exists."""
     feeds_waiter: bool = False
+    watch_records: dict[int, list[WatchRecord]] = {}
+    """The records of each watcher's keys in this shard. Without any, only the leader's own count."""
 
 
 class Renew(LockMessage, frozen=True):

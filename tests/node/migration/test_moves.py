@@ -117,15 +117,14 @@ def test_a_blocked_client_follows_its_key(fleet: Fleet) -> None:
     ]
 
 
-def test_a_watched_key_that_moves_makes_the_transaction_fail(fleet: Fleet) -> None:
+def test_only_one_watcher_of_a_moved_key_overwrites_it(fleet: Fleet) -> None:
     key = keys_at(fleet, 1)[0]
     clients = [fleet[node].connect() for node in (1, 2, 3)]
     for client in clients:
         assert say(fleet, client, f"WATCH {key}") == [b"OK"]
     ask_to_move(fleet, [key], 3)
     finish_moves(fleet)
-    for client in clients:
-        assert say(fleet, client, "MULTI", f"SET {key} 1", "EXEC", f"GET {key}") == [b"OK", b"QUEUED", None, None]
+    assert [say(fleet, client, "MULTI", f"SET {key} 1", "EXEC")[-1] for client in clients] == [[b"OK"], None, None]
 
 
 def test_ttls_and_idempotency_records_migrate(fleet: Fleet) -> None:

@@ -166,12 +166,12 @@ def test_proxied_commands_follow_their_keys_even_after_a_watch() -> None:
     assert client.replies() + say(fleet, client, f"GET {KEY}") == [b"OK", 1, 1, 2, b"2"]
 
 
-def test_a_proxy_session_stays_on_its_shard_when_it_watches_a_migrated_key() -> None:
+def test_a_paused_proxied_watch_follows_its_key() -> None:
     fleet = fleet_of_four()
     client = fleet[3].connect()
     move_during_a_pause(fleet, (client, f"WATCH {KEY},INCR {OTHER}"))
     assert client.replies() + say(fleet, client, f"GET {OTHER}") == [b"OK", 1, b"1"]
-    assert say(fleet, client, "MULTI", f"INCR {KEY}", "EXEC") == [b"OK", b"QUEUED", None]
+    assert say(fleet, client, "MULTI", f"INCR {KEY}", "EXEC") == [b"OK", b"QUEUED", [1]]
 
 
 @pytest.mark.parametrize(
@@ -191,12 +191,12 @@ def test_a_paused_proxied_transaction_follows_its_keys(pipeline: str, outcome: s
     assert say(fleet, client, f"GET {KEY}") == [value]
 
 
-def test_a_paused_proxied_transaction_aborts_if_its_watched_key_migrated() -> None:
+def test_a_paused_proxied_transaction_follows_its_watched_key() -> None:
     fleet = fleet_of_four()
     client = fleet[3].connect()
     say(fleet, client, f"WATCH {KEY}", "MULTI", f"INCR {KEY}")
     move_during_a_pause(fleet, (client, "EXEC"))
-    assert client.replies() + say(fleet, client, f"GET {KEY}") == [None, None]
+    assert client.replies() + say(fleet, client, f"GET {KEY}") == [[1], b"1"]
 
 
 def test_proxy_sessions_of_two_shards_get_replies_when_their_keys_move_to_a_third() -> None:
@@ -225,14 +225,13 @@ def test_a_blocking_move_keeps_waiting_when_its_destination_slot_is_sealed(node:
 
 
 def test_a_client_can_watch_a_migrated_key_before_source_cleanup() -> None:
-    """It has watched another key before the move, so its node asks the same shard again."""
     fleet = fleet_of_four()
     client = fleet[3].connect()
     assert say(fleet, client, f"WATCH {OTHER}") == [b"OK"]
     with mock.patch.object(fleet[1].node.migration.manager, "_clear"):
         fleet[1].node.network.proposals.propose(MOVE, lambda _: None)
         finish_moves(fleet)
-        assert say(fleet, client, f"WATCH {KEY}", "MULTI", f"SET {KEY} v", "EXEC") == [b"OK", b"OK", b"QUEUED", None]
+        assert say(fleet, client, f"WATCH {KEY}", "MULTI", f"SET {KEY} v", "EXEC")[-1] == [b"OK"]
 
 
 def test_a_pop_delayed_by_a_migration_loses_no_element_in_a_source_failover() -> None:

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from sim.cluster import Cluster
 from sim.run import Outcome, quiet_process, violation_of
-from sim.scenarios import availability, failover, isolation, recovery, waiters
+from sim.scenarios import availability, failover, isolation, recovery, waiters, watches
 from sim.scenarios.driver import NODES, SHARDS, Driver
 from sim.trace import Trace
 
@@ -59,6 +59,8 @@ SCENARIOS = {
         Scenario(waiters.late_timeout),
         Scenario(waiters.linked_keys),
         Scenario(waiters.promised_waiter, (0,)),
+        Scenario(watches.surviving_watch, (0,)),
+        Scenario(watches.racing_watch, (0,)),
     )
 }
 ANY = "any"

@@ -43,7 +43,7 @@ class Refusal(enum.Enum):
 
 def _watched(session: Session) -> KeySet:
     """What EXEC needs for its watches. Even one that only reads must not be queued behind a lock on the whole shard."""
-    return KeySet(session.watch.keys, {(REQUESTS, b"")}) if session.watch.keys else KeySet()
+    return KeySet({*session.watch.records}, {(REQUESTS, b"")}) if session.watch.records else KeySet()
 
 
 class LockGate:
@@ -96,7 +96,7 @@ class LockGate:
                 return False
             if len(argv) > 1 and (not command.uses_first_key_only or (database, argv[1]) in awaited):
                 return False
-        return session.multi is None and not session.watch.keys
+        return session.multi is None and not session.watch.records
 
     def delays(self, session: Session, argv: list[bytes]) -> bool:
         """Whether a command that cannot wait in the queue would meet a lock."""

@@ -74,10 +74,13 @@ class ProxySessions:
         sender, request = self.unanswered[proxy]
         self._peers.send_answer(sender, refusal(request, began_ms))
         self._registry.release(proxy)
-        has_watches = bool(proxy.watch.keys) or proxy.watch.is_dirty
+        proxy.watch.on_observer_lost()
+        records, is_dirty = proxy.watch.portable_records(), proxy.watch.is_dirty
         self.close(sender, request.session)
-        if has_watches and self._shard.raft.leader is not None:  # the sender still relies on the watches
-            self.open(sender, request.session).watch.is_dirty = True
+        if (records or is_dirty) and self._shard.raft.leader is not None:  # the sender may still rely on the watches
+            watch = self.open(sender, request.session).watch
+            watch.add_records(records)
+            watch.is_dirty = is_dirty
         return True
 
     def close(self, sender: NodeId, number: int) -> None:
@@ -132,7 +135,11 @@ class ProxySessions:
             elsewhere = tuple((other, written.pop(other)) for other in sorted(written) if other != group)
             written[group] = max(written[group], self._shard.applied.index)
         spanning = self._spanning.pop(proxy, None)
-        return Answer(request.session, request.number, data, False, written[group], group, elsewhere, spanning, 0, kind)
+        if records := (*proxy.watch.unreported,):
+            proxy.watch.unreported.clear()
+        return Answer(
+            request.session, request.number, data, False, written[group], group, elsewhere, spanning, 0, kind, records
+        )
 
     def check(self) -> None:
         """Assert the invariants."""

@@ -14,34 +14,47 @@ hash field that expires after WATCH.
 A script's writes are known exactly after speculative execution (`on_speculated`). An EXEC that arrives earlier and
 follows the script in the same batch is decided during that execution (`shard.batch.Transaction.watched`).
 
-Invariants: `watchers` and each session's `watched` mirror each other; the keyspace is observed exactly while any key is
-watched.
+All this needs a leader that has *observed* the key since WATCH. For other cases, WATCH also yields a `WatchRecord`,
+which the client's node keeps and sends with EXEC. A leader that does not observe the key, after an election, a lost
+link or a migration, checks the record against the log instead (`key_history`).
+
+Invariants: `watchers` and each session's `watch.keys` mirror each other; each of those keys has a record; the keyspace
+is observed exactly while any key is.
 """
 
 from __future__ import annotations
 
 import enum
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from itertools import chain
 from typing import TYPE_CHECKING
 
 from redraft.commands import errors
 from redraft.commands.command import Command, Kind
 from redraft.commands.footprint import footprint
 from redraft.commands.scopes import Scope, covers
-from redraft.commands.table import CommandTable
 from redraft.errors import CommandError
 from redraft.keyspace.cold.store import ColdReadError
 from redraft.keyspace.database import Database
+from redraft.levels import EXACTLY_ONCE
 from redraft.node.base.events import Event
+from redraft.node.clients.origin import SessionKind
+from redraft.node.replica.access.key_history import KeyHistory
 from redraft.shard import entry
 from redraft.shard.batch import NEVER_MS, Batch
+from redraft.shard.watch_record import WatchRecord
+from redraft.slots import key_slot
 
 if TYPE_CHECKING:
+    from redraft.ids import Index
     from redraft.keyspace.keyspace import Keyspace
+    from redraft.keyspace.ownership import Ownership
     from redraft.keyspace.waiters import DbKey
+    from redraft.node.base.state import NodeState, ShardState
     from redraft.node.clients.session import Session
+    from redraft.shard.shard import Shard
 
 
 class KeyState(enum.Enum):
@@ -67,10 +80,14 @@ class Watch:
 class Watches:
     """The watched keys of one shard."""
 
-    def __init__(self, keyspace: Keyspace, table: CommandTable, unapplied: Callable[[], Iterable[Batch]]) -> None:
-        self._unapplied = unapplied
-        self._keyspace = keyspace
-        self._table = table
+    def __init__(self, node: NodeState[ShardState], shard: Shard) -> None:
+        self._shard = shard
+        self._unapplied = shard.unapplied
+        self._keyspace = shard.keyspace
+        self._table = node.table
+        self._history = KeyHistory(node, shard)
+        self._waiter_arguments: tuple[object, set[bytes]] = None, set()
+        """A version of the waiters, and all their arguments."""
         self.watchers: dict[tuple[int, bytes], dict[Session, Watch]] = {}
         """(database, key) → its watchers."""
         self.sessions: dict[int, Session] = {}
@@ -86,12 +103,40 @@ class Watches:
 
     def watch(self, session: Session, database: int, key: bytes, now_ms: int) -> None:
         """Start watching a key."""
-        db_key = (database, key)
-        if db_key in session.watch.keys:
-            return
         db = self._keyspace.maybe_database(database)
         if db is None:
             raise CommandError(errors.DB_INDEX_OUT_OF_RANGE)
+        db_key, state = (database, key), session.watch
+        if db_key not in state.records:
+            state.is_pinned |= self._table.log_level < EXACTLY_ONCE
+            state.is_dirty |= not self._owns(key)
+            applied, exists = self._shard.applied, db.exists(key, now_ms)
+            field_ms = _next_field_deadline(db, key, now_ms) if exists and db.field_deadlines.size else NEVER_MS
+            state.records[db_key] = WatchRecord(
+                db_key, self._shard.group, applied.index, applied.term, exists,
+                field_ms if field_ms < NEVER_MS else None, not (state.is_dirty or self._is_waiter_target(db_key)),
+            )  # fmt: skip
+            if not state.is_dirty:
+                self._observe(session, db, db_key, now_ms)
+        if session.kind is SessionKind.PROXY:
+            state.unreported.append(state.records[db_key])
+
+    def _owns(self, key: bytes) -> bool:
+        return self._keyspace.ownership is None or self._keyspace.ownership.owns(key_slot(key))
+
+    def _is_waiter_target(self, db_key: DbKey) -> bool:
+        """Whether a blocked command may change a key, which needs no entry that names it."""
+        waiters = self._keyspace.waiters
+        if self._waiter_arguments[0] is not waiters.version:
+            self._waiter_arguments = waiters.version, {*chain(*(each.argv for each in waiters.by_token.values()))}
+        return db_key[1] in self._waiter_arguments[1] and any(
+            db_key in footprint(self._table.lookup_logged(each.argv), each.argv, each.database).writes
+            for each in waiters.by_token.values()
+            if db_key[1] in each.argv
+        )
+
+    def _observe(self, session: Session, db: Database, db_key: DbKey, now_ms: int) -> None:
+        key = db_key[1]
         state = KeyState.EXPIRED if key in db and not db.exists(key, now_ms) else KeyState.NORMAL
         if not self.watchers:
             self._keyspace.observe(self)
@@ -103,28 +148,51 @@ class Watches:
             if self._may_change(batch, db_key):
                 session.watch.suspect = batch
 
-    def unwatch(self, session: Session) -> None:
-        """Remove all watches of a session and reset its conflict state."""
-        for db_key in session.watch.keys:
+    def _stop_observing(self, session: Session, keys: Iterable[DbKey]) -> None:
+        for db_key in list(keys):
+            session.watch.keys.remove(db_key)
             sessions = self.watchers[db_key]
             del sessions[session]
             if not sessions:
                 del self.watchers[db_key]
-        if session.watch.keys and not self.watchers:
-            self._keyspace.stop_observing(self)
-        session.watch.keys.clear()
-        self.sessions.pop(session.id, None)
-        session.watch.is_remote = False
-        session.watch.is_dirty = False
-        session.watch.suspect = None
-        if session.watch.sub_sessions:
+                if not self.watchers:
+                    self._keyspace.stop_observing(self)
+        if not session.watch.keys:
+            self.sessions.pop(session.id, None)
+            session.watch.suspect = None
+
+    def unwatch(self, session: Session) -> None:
+        """Remove all watches of a session and reset its conflict state."""
+        state = session.watch
+        if state.records:
+            self._stop_observing(session, state.keys)
+            state.records, state.unreported = {}, []
+        state.is_remote = state.is_dirty = state.is_pinned = False
+        if state.sub_sessions:
             self.sub_watches_ended.emit(session)
 
+    def adopt(self, proxy: Session, records: Sequence[WatchRecord]) -> None:
+        """Give a proxy session exactly the watches that its client's node has recorded."""
+        observed = {each.db_key for each in records if proxy.watch.observes(each)}
+        self._stop_observing(proxy, proxy.watch.keys - observed)
+        proxy.watch.records = {each.db_key: each for each in records}
+
     def on_leadership_lost(self) -> None:
-        """Invalidate all watches, because this node no longer sees new writes as they are proposed."""
-        for sessions in self.watchers.values():
-            for session in sessions:
-                session.watch.is_dirty = True
+        """Stop observing all keys, because this node no longer sees new writes as they are proposed."""
+        for session in list(self.sessions.values()):
+            session.watch.on_observer_lost()
+            self._stop_observing(session, session.watch.keys)
+
+    def on_slots_changed(self, before: Ownership | None, index: Index) -> None:
+        """Stop observing the keys that have left the shard. Its ownership was `before` at entry `index`."""
+        self._history.on_slots_changed(before, index)
+        ownership = self._keyspace.ownership
+        if before is not None and ownership is not None and before.slots == ownership.slots:
+            return
+        for session in list(self.sessions.values()):
+            if gone := [db_key for db_key in session.watch.keys if not self._owns(db_key[1])]:
+                session.watch.on_observer_lost()
+                self._stop_observing(session, gone)
 
     def on_batched(self, command: Command, argv: list[bytes], database: int, batch: Batch) -> None:
         """Mark a batch as suspect for the watchers of a write's keys. Called only while there are watchers."""
@@ -149,6 +217,8 @@ class Watches:
 
     def _may_change(self, batch: Batch, db_key: DbKey) -> bool:
         """Whether a batch that is still to be applied may change a key."""
+        if batch.is_abandoned:
+            return True  # its commands are no longer known
         if batch.touched is not None and batch.touched.has_touched(db_key):
             return True  # commands after the last script were not executed speculatively; see below
         for run in batch.items:
@@ -185,7 +255,7 @@ class Watches:
         return list(reached)
 
     def must_abort(self, session: Session, now_ms: int) -> bool:
-        """Whether the session's EXEC must abort."""
+        """Whether the session's EXEC must abort, judging by the keys that this node observes."""
         if session.watch.is_dirty:
             return True
         if session.watch.suspect is not None and (not session.watch.suspect.applied or self._may_unblock(session)):
@@ -204,6 +274,22 @@ class Watches:
                 return True  # otherwise SWAPDB brought in an already expired key
         return False
 
+    def may_have_changed(self, records: Sequence[WatchRecord], now_ms: int) -> bool:
+        """Like `must_abort`, for keys that it does not observe. Only a ready leader can tell."""
+        for record in records:
+            database, key = record.db_key
+            db = self._keyspace.maybe_database(database)
+            if db is None or not self._owns(key) or db.exists(key, now_ms) != record.exists:
+                return True
+            if record.field_deadline_ms is not None and (
+                record.field_deadline_ms <= max(now_ms, self._shard.time_ms)
+                or record.group != self._shard.group  # each shard has its own clock
+            ):
+                return True
+            if any(self._may_change(batch, record.db_key) for batch in self._unapplied()):
+                return True
+        return self._history.may_have_write(records)
+
     def _may_unblock(self, session: Session) -> bool:
         """Check the unapplied writes again: a command of the suspect batch may have blocked since they were batched,
         and change a watched key when they serve it."""
@@ -211,10 +297,10 @@ class Watches:
             self._may_change(batch, db_key) for batch in self._unapplied() for db_key in session.watch.keys
         )
 
-    def until_ms(self, session: Session, now_ms: int) -> int:
-        """The earliest deadline of the session's watched keys and their fields after now; NEVER_MS if none expires."""
+    def until_ms(self, keys: Iterable[DbKey], now_ms: int) -> int:
+        """The earliest deadline of watched keys and their fields after now; NEVER_MS if none expires."""
         found = NEVER_MS
-        for database, key in session.watch.keys:
+        for database, key in keys:
             db = self._keyspace.database(database)
             if (deadline_ms := db.deadline(key)) is not None and deadline_ms > now_ms:
                 found = min(found, deadline_ms)
@@ -247,7 +333,7 @@ class Watches:
         """Assert the invariants."""
         for db_key, sessions in self.watchers.items():
             assert sessions
-            assert all(db_key in session.watch.keys for session in sessions)
+            assert all(db_key in each.watch.keys and db_key in each.watch.records for each in sessions)
         assert (self in self._keyspace.observers) == bool(self.watchers)
 
 

@@ -22,6 +22,7 @@ from redraft.node.transactions.messenger import Messenger
 from redraft.node.transactions.statistics import TransactionStatistics
 from redraft.node.transport.transaction_messages import Contended, Granted, Lock, Revoked, Submit, Waiting, WatchState
 from redraft.shard.batch import Batch
+from redraft.shard.watch_record import WatchRecord
 
 
 @dataclass(slots=True, eq=False)
@@ -110,8 +111,7 @@ class Branches:
             return whole_shard(is_shared=request.is_shared)
         keys = KeySet({*keys.reads}, {*keys.writes})
         for number in request.watchers:
-            if (session := self._watcher(sender, number)) is not None:
-                keys.reads |= session.watch.keys
+            keys.reads.update(each.db_key for each in self._watcher(sender, request, number)[1])
         if not (names := keys.reads if request.is_shared else keys.writes) or not request.may_wait:
             names.add((REQUESTS, b"%d" % request.ticket))
         return keys
@@ -169,7 +169,7 @@ class Branches:
             time_ms,
             logged_slots(self._node.slot_map, shard),
             quota.refusal if quota.is_full() else "",
-            {number: self._watch_state(branch.sender, number, time_ms) for number in request.watchers},
+            {number: self._watch_state(branch.sender, request, number, time_ms) for number in request.watchers},
             self._node.policy.min_replicas.refuses(shard),
             branch.mark,
             granted.denied,
@@ -200,15 +200,23 @@ class Branches:
         marks += [each.header.marks[self._shard.group] for each in self._shard.keyspace.ledger.keyed.values()]
         return Mark(self._shard.applied.index, (*{each.index for each in marks},))
 
-    def _watcher(self, node: NodeId, number: int) -> Session | None:
-        proxy = self._shard_ctx.proxies.sessions.get((node, number))
-        return self._shard_ctx.watches.sessions.get(number if node == self._node.id else proxy.id if proxy else 0)
+    def _watcher(self, node: NodeId, request: Lock, number: int) -> tuple[Session | None, list[WatchRecord]]:
+        """The session that observes keys here for a coordinator's session, if any, and the records to check."""
+        if node == self._node.id:
+            session = self._shard_ctx.watches.sessions.get(number)
+        else:
+            session = self._shard_ctx.proxies.sessions.get((node, number))
+        return session, request.watch_records.get(number) or ([*session.watch.records.values()] if session else [])
 
-    def _watch_state(self, node: NodeId, number: int, now_ms: int) -> WatchState:
-        watches, session = self._shard_ctx.watches, self._watcher(node, number)
-        if session is None or watches.must_abort(session, now_ms):
+    def _watch_state(self, node: NodeId, request: Lock, number: int, now_ms: int) -> WatchState:
+        watches, (session, records) = self._shard_ctx.watches, self._watcher(node, request, number)
+        if not records or (session is not None and watches.must_abort(session, now_ms)):
             return WatchState(0, [])
-        return WatchState(watches.until_ms(session, now_ms), sorted(session.watch.keys))
+        unobserved = [each for each in records if session is None or not session.watch.observes(each)]
+        if watches.may_have_changed(unobserved, now_ms):
+            return WatchState(0, [])
+        keys = sorted(each.db_key for each in records)
+        return WatchState(watches.until_ms(keys, now_ms), keys)
 
     def remove(self, branch: Branch) -> None:
         """Forget a branch, and release its lock."""
