@@ -62,6 +62,8 @@ class SessionRegistry:
         """The sessions whose output must not be sent yet, with the number of reasons (`withhold_output`)."""
         self.output_filter: Callable[[dict[Session, None]], dict[Session, None]] | None = None
         """While there are tracking clients: selects and orders the sessions to send to (`tracking.reply_barrier`)."""
+        self.on_output: Callable[[dict[Session, None]], None] | None = None
+        """Sees the sessions whose output is about to be sent. Set only while requests are being timed."""
         self.timers = Timers()
         self.session_closed: Event[[Session]] = Event()
         """Callbacks for each closed session, including proxy sessions. They must be idempotent (`clean_up`)."""
@@ -202,9 +204,11 @@ class SessionRegistry:
         for sub_session in self.sub_sessions.values():  # their replies are consumed internally
             taken.pop(sub_session, None)
         if self.output_filter is not None:
-            return self.output_filter(taken)
-        if self.withheld:
-            return {session: None for session in taken if session not in self.withheld}
+            taken = self.output_filter(taken)
+        elif self.withheld:
+            taken = {session: None for session in taken if session not in self.withheld}
+        if self.on_output is not None:
+            self.on_output(taken)
         return taken
 
     def withhold_output(self, session: Session) -> None:

@@ -19,6 +19,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from itertools import chain
+from operator import itemgetter
 from typing import Any
 
 from redraft.commands import errors
@@ -128,6 +129,12 @@ class ReadIndexReads:
         else:
             SessionRegistry.hold(session)
         self.queued.append((session, commands, command))
+
+    def has_reader(self, session: Session) -> bool:
+        """Whether a session waits for a read index, or for it to be applied."""
+        if not (self.queued or self._rounds):
+            return False
+        return session in map(itemgetter(0), chain(self.queued, *[found.reads for found in self._rounds.values()]))
 
     def is_waiting(self, session: Session, argv: list[bytes]) -> bool:
         """Whether this very call still waits for its read index to be applied."""

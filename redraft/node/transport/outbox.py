@@ -431,6 +431,10 @@ class Outbox:
         """Piggyback this node's watermark on the next frame to a peer, without causing one."""
         self._piggybacked[peer] = watermark
 
+    def unsent_frames(self) -> dict[NodeId, Frame]:
+        """The frames that are being built, for inspection."""
+        return self._frames
+
     def take_busy_frames(self, report: Callable[[], ClockReport], error: str) -> list[tuple[NodeId, bytes]]:
         """As `take_frames`, from within a long script. Every node is told of the script, and again when it ends."""
         for peer in self._links:
