@@ -64,6 +64,8 @@ class ForwardedRequest(msgspec.Struct, eq=False):
     """Deadline for finding a leader."""
     reply_deadline_ns: int = 0
     """Deadline for a former leader's reply; 0 while the target is still leader."""
+    sent_ms: int = 0
+    """When it was last sent, on the monotonic clock."""
     sent_after: int | None = None
     """If its replies are recorded, a log index that was applied when it was sent."""
     is_in_doubt: bool = False

@@ -383,7 +383,7 @@ class Forwarder:
         session = request.session
         request.to = leader
         request.term, request.epoch, request.map_version = term, epoch, self._slot_map.version
-        request.number = self._next_number
+        request.number, request.sent_ms = self._next_number, self._node.steady_ms
         self._next_number += 1
         self.held.pop(session.id, None)
         if self._proxy_nodes.get(session) != leader:
@@ -498,6 +498,8 @@ class Forwarder:
         if answer.refused or (answer.data == _DEPOSED and self._may_wait_again(request)):
             request.refused_by = (sender, request.term, request.epoch)
             request.began_ms = answer.began_ms or request.began_ms
+            if not request.may_wait:  # it had a leader meanwhile, perhaps a paused one
+                request.deadline_ns += (self._node.steady_ms - request.sent_ms) * 1_000_000
             self._on_refused(request)
             return
         if answer.watch_records:
@@ -515,7 +517,8 @@ class Forwarder:
             if not answer.kind:
                 self._on_executed(request, answer.data)
             elif answer.kind is AnswerKind.BLOCKED:
-                request.commands, request.packed = unpack(answer.data, 1), None
+                name = request.commands[0][0]  # it may be a `CanonicalName`
+                request.commands, request.packed = [[name, *unpack(answer.data, 1)[0][1:]]], None
             elif answer.data:
                 self._on_partly_executed(request, answer.data, len(replies_in(answer.data)))
             else:

@@ -13,6 +13,7 @@ from redraft.keyspace import reply_cache
 from redraft.server.store.image_state import digest_of
 from redraft.shard import reply_plans, shard
 from support.cross_shard import A, B, key_in, run, sharded_fleet, start
+from support.fleet import deaf
 from support.shards import run_with_jobs
 
 B2 = key_in(1, "other")
@@ -292,3 +293,26 @@ def test_a_returned_evalsha_does_not_need_eval(layout):
     fleet = sharded_fleet(layout, rename_command="eval lua")
     call(fleet, f"LUA {INCR} 1 {A} {A}")
     assert call(fleet, f"INCR {B}", f"EVALSHA {sha1(INCR.encode()).hexdigest()} 1 {B} {A}") == [1, 2]
+
+
+def test_time_at_a_paused_leader_is_not_time_without_a_leader():
+    fleet = sharded_fleet()
+    run(fleet, "CLIENT PAUSE 60000 WRITE", node=2)
+    client = start(fleet, f"EVAL {INCR} 1 {B} {B}")
+    fleet.pass_time(5500)
+    assert client.replies() == []
+    with deaf(fleet[2].node.shards[1].shard.raft):
+        fleet[2].node.shards[1].activate()
+        assert collect(fleet, client, 1) == [1]
+
+
+def test_a_renamed_blocking_read_follows_its_slot():
+    fleet = sharded_fleet("remote", rename_command="xread tail")
+    client = start(fleet, f"TAIL BLOCK 0 STREAMS {B} $")
+    fleet.settle()
+    fleet.cut_between(1, 2)
+    fleet[1].node.shards[1].forwarder.reroute()
+    fleet.settle()
+    fleet.heal()
+    call(fleet, f"XADD {B} 1 f v")
+    assert collect(fleet, client, 1) == [[[B.encode(), [[b"1-0", [b"f", b"v"]]]]]]
