@@ -133,8 +133,28 @@ def killed_leader(driver: Driver) -> None:
         driver.cluster.run_until(lambda: not machine.up, RECOVERY_NS, "the node does not stop")
         if driver.cluster.copies == 1 or driver.random.random() < 0.3:
             driver.cluster.clear_faults()
+        else:
+            _delay_first_commit(driver, victim)
 
     _play(driver, fault, spares_victim=False)
+
+
+def _delay_first_commit(driver: Driver, shard: int) -> None:
+    """Keep the next leader from learning for a while that its predecessor's entries are committed."""
+
+    def leaders() -> list[int]:
+        return [each.number for each in driver.cluster.up() if each.node.shards[shard - 1].shard.raft.leader]
+
+    for _ in range(RECOVERY_NS // (step_ns := MS // 10)):
+        if leaders():
+            break
+        driver.cluster.run(step_ns)
+    links = [(node, leader) for leader in leaders() for node in NODES if node != leader]
+    for link in links:
+        driver.cluster.network.block(*link)
+    driver.run(100)
+    for link in links:
+        driver.cluster.network.open(*link)
 
 
 def absent_leader(driver: Driver) -> None:
