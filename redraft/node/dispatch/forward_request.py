@@ -70,3 +70,5 @@ class ForwardedRequest(msgspec.Struct, eq=False):
     """If its replies are recorded, a log index that was applied when it was sent."""
     is_in_doubt: bool = False
     """Whether its answer may be lost, so that the leader is being asked for its outcome."""
+    may_be_endless: bool = False
+    """Whether it has a script and its leader has reported BUSY. A retry could then block the next leader too."""

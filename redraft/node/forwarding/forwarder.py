@@ -37,7 +37,7 @@ from redraft.commands import errors
 from redraft.commands.blocking_pops import with_remaining_timeout
 from redraft.commands.command import Command, Kind
 from redraft.commands.traits import ALONE, MAY_WAIT, URGENT
-from redraft.error_codes import NO_LEADER, UNKNOWN_OUTCOME
+from redraft.error_codes import NO_LEADER, NOT_PROPOSED, UNKNOWN_OUTCOME
 from redraft.errors import CommandError, CorruptDataError
 from redraft.ids import NO_NODE, Index, NodeId, Term
 from redraft.keyspace.reply_cache import Record, RequestId
@@ -203,6 +203,7 @@ class Forwarder:
         """Time out held requests and those awaiting a former leader. Called on each Raft tick."""
         now_ns = self._node.clock.monotonic_ns()
         if self._peers.busy:
+            self._find_endless()
             for request in list(self.held.values()):
                 if not request.is_internal and self.held.get(request.session.id) is request:
                     self.answer_if_blocked(request)
@@ -222,6 +223,12 @@ class Forwarder:
                 request.reply_deadline_ns = 0  # the leader was only briefly unknown, as when dropping the replica
             else:
                 self._fail(request, UNKNOWN_OUTCOME)
+
+    def _find_endless(self) -> None:
+        for request in [each for each in self._requests.values() if each.to in self._peers.busy]:
+            request.may_be_endless = not request.is_internal and any(
+                self._node.table.lookup_forwarded(argv).has_inner_calls for argv in request.commands
+            )
 
     def forward_kill(self, session: Session, argv: list[bytes]) -> bool:
         """Send SCRIPT KILL or FUNCTION KILL to a node that runs a long script. Returns False if there is none."""
@@ -571,10 +578,16 @@ class Forwarder:
                 self._fail(request, UNKNOWN_OUTCOME)
             return
         request.is_in_doubt = False
-        if record.count:
+        if request.may_be_endless and not record.count:
+            if request.watches:
+                self.close_proxy(session)
+            self._fail(request, NOT_PROPOSED)
+        elif record.count:
             session.written[self._shard.group] = max(session.written.get(self._shard.group, 0), index)
             self.replies_recovered.emit(session)
-            self._on_partly_executed(request, record.replies, record.count)
+            refused = len(request.commands) - record.count if request.may_be_endless and request.split is None else 0
+            data = record.replies + encode(CommandError(NOT_PROPOSED), 2) * refused
+            self._on_partly_executed(request, data, record.count + refused)
         else:
             request.began_ms = record.began_ms or request.began_ms
             if not request.may_wait:
@@ -696,6 +709,8 @@ class Forwarder:
         self._abandon(peer, [each for each in requests if not each.reply_deadline_ns])
 
     def _abandon(self, peer: NodeId, lost: list[ForwardedRequest]) -> None:
+        if peer in self._peers.busy:
+            self._find_endless()
         for request in lost:
             if request.is_in_doubt:
                 continue

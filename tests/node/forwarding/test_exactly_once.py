@@ -10,6 +10,7 @@ import msgspec
 import pytest
 
 from redraft.keyspace import reply_cache
+from redraft.node.transport.outbox import Frame
 from redraft.server.store.image_state import digest_of
 from redraft.shard import reply_plans, shard
 from support.cross_shard import A, B, key_in, run, sharded_fleet, start
@@ -220,6 +221,17 @@ def test_replicas_record_replies_from_cold_values():
     for world in fleet.worlds.values():
         records = world.node.shards[1].shard.keyspace.replies.snapshot().records
         assert records[-1].replies == b"*2\r\n:2001\r\n$2\r\nxx\r\n"
+
+
+def test_a_script_that_may_have_blocked_its_leader_is_not_retried():
+    fleet = sharded_fleet()
+    fleet.down.add(2)
+    script, write = start(fleet, f"EVAL {INCR} 1 {B} {B}"), start(fleet, f"INCR {B}")
+    fleet.settle()
+    fleet[1].node.peer_input.receive_frame(2, Frame(busy="BUSY a script is running"))
+    kill(fleet)
+    assert collect(fleet, script, 1)[0].startswith("CLUSTERDOWN ")
+    assert collect(fleet, write, 1) + call(fleet, f"GET {B}") == [1, b"1"]
 
 
 def test_a_long_outage_leaves_the_outcome_unknown():

@@ -23,11 +23,11 @@ _SET = "redis.call('SET', KEYS[1], ARGV[1]) return 7"
 class Client:
     """Sends one pipeline at a time. Its keys are its own, so it can predict every reply."""
 
-    def __init__(self, driver: Driver, node: int, shard: int) -> None:
+    def __init__(self, driver: Driver, node: int, shard: int, other: int = 0) -> None:
         self._driver = driver
         self._random = driver.random
         self._node = node
-        self.keys = driver.keys(shard, self._random.choice((shard, shard, shard, *SHARDS)))
+        self.keys = driver.keys(shard, other or self._random.choice((shard, shard, shard, *SHARDS)))
         self._values: Counter[str] = Counter()
         self._pending: list[tuple[Request, list[Call]]] = []
 
@@ -52,6 +52,11 @@ class Client:
         else:
             self._send([call for _ in range(random.choice((1, 1, 3, 6))) for call in self._unit()])
 
+    def send_script_between_writes(self) -> None:
+        """Start a pipeline whose script turns out to need the second key."""
+        before, (script, reply), after = map(self._call, ("incr", "add", "incr"), [*self.keys, self.keys[0]])
+        self._send([before, (("EVAL", f"{_ADD} -- not seen before", *script[2:]), reply), after])
+
     def verify(self) -> None:
         """Read all its keys."""
         self._send([self._read(key) for key in self.keys] + [(("LLEN", f"{{{self.keys[0]}}}:queue"), 0)])
@@ -65,9 +70,11 @@ class Client:
         commands, replies = zip(*[self._call() for _ in range(3)], strict=True)
         return [*zip(in_multi([*commands]), [b"OK", *[b"QUEUED"] * 3, [*replies]], strict=True)]
 
-    def _call(self) -> Call:
-        key, values = self._random.choice(self.keys), self._values
-        kind = self._random.choice(("get", "get", "incr", "incr", "incr", "set", "set", "add", "assign", "echo"))
+    def _call(self, kind: str = "", key: str = "") -> Call:
+        key, values = key or self._random.choice(self.keys), self._values
+        kind = kind or self._random.choice(
+            ("get", "get", "incr", "incr", "incr", "set", "set", "add", "assign", "echo")
+        )
         if kind in ("get", "echo"):
             return self._read(key) if kind == "get" else (("ECHO", key), key.encode())
         values[key] += 2 if kind == "add" else 1
@@ -106,7 +113,7 @@ def _play(driver: Driver, fault: Callable[[int, list[Client]], object], *, spare
     clients = [Client(driver, node, victim) for node in NODES * 3 if node != victim or spares_victim]
     if driver.random.random() < 0.5:
         driver.machines[victim].node.settings.flush_dirty_keys = 1
-    _keep_busy(driver, clients, driver.random.randint(2, 30))
+    _keep_busy(driver, clients, driver.random.choice((0, 2, 5, 10, 20, 30)))
     fault(victim, clients)
     _keep_busy(driver, clients, 20)
     _finish(driver, clients)
@@ -128,6 +135,10 @@ def killed_leader(driver: Driver) -> None:
             driver.block([victim], [COORDINATOR])
             _keep_busy(driver, clients, 20)
             driver.run(200)
+        else:  # its last entries are replicated, but not committed
+            driver.block([node for node in SHARDS if node != victim], [victim])
+            clients += [Client(driver, COORDINATOR, victim, victim) for _ in range(3)]
+            _keep_busy(driver, clients, 5)
         driver.random.choice((machine.kill, machine.kill, machine.stop))()
         _keep_busy(driver, clients, 10)
         driver.cluster.run_until(lambda: not machine.up, RECOVERY_NS, "the node does not stop")
@@ -149,7 +160,7 @@ def _delay_first_commit(driver: Driver, shard: int) -> None:
         if leaders():
             break
         driver.cluster.run(step_ns)
-    links = [(node, leader) for leader in leaders() for node in NODES if node != leader]
+    links = [(node, leader) for leader in leaders() for node in SHARDS if node != leader]
     for link in links:
         driver.cluster.network.block(*link)
     driver.run(100)
@@ -168,6 +179,8 @@ def absent_leader(driver: Driver) -> None:
             driver.block([victim], others)
         if kind & 2:
             driver.block(others, [victim])
+        clients.append(Client(driver, victim, victim, others[0]))
+        clients[-1].send_script_between_writes()
         _keep_busy(driver, clients, 10)
         driver.run(driver.random.choice((300, 1500, 2500)))
         driver.cluster.clear_faults()
