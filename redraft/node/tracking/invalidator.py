@@ -134,7 +134,8 @@ class Invalidator:
                 group = client.group
                 assert group is not None
                 is_racing = key in group.reads and not self._will_see(client.session, group.reads[key], change)
-                if is_racing or (key in group.writes and client in clients):
+                # NOLOOP needs the later changes too, or it could take an equal write of another client for its own.
+                if is_racing or (key in group.writes and (client in clients or key in group.changes)):
                     group.add_change(key, change)
                     if client in clients:
                         del clients[client]

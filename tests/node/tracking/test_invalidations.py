@@ -123,6 +123,15 @@ def test_noloop_reports_a_concurrent_write_to_the_same_key(fleet: Fleet, own: st
         assert client.replies()[1:] == [invalidated(key)]
 
 
+def test_noloop_reports_an_equal_write_just_before_its_own() -> None:
+    fleet = start_fleet("follower")
+    client = tracking_client(fleet, "NOLOOP")
+    say(fleet, client, "GET a")
+    fleet[1].connect().ask("INCR a")
+    fleet.tick_all()
+    assert say(fleet, client, "INCR a") == [2, invalidated("a")]
+
+
 def test_noloop_reports_the_pop_of_a_client_that_its_push_served(fleet: Fleet) -> None:
     client = tracking_client(fleet, "BCAST NOLOOP")
     say(fleet, fleet[1].connect(), "BLPOP list 0")
