@@ -14,6 +14,8 @@ Term = NewType("Term", int)
 Slot = NewType("Slot", int)
 
 NO_NODE = NodeId(0)
+FIRST_GATEWAY = NodeId(1 << 52)
+"""A gateway draws its id between this number and its double, so that JSON clients can hold it exactly."""
 METADATA_GROUP = GroupId(0)
 """The Raft group that replicates the cluster metadata."""
 FIRST_SHARD_GROUP = GroupId(1)
@@ -21,6 +23,11 @@ FIRST_SHARD_GROUP = GroupId(1)
 
 SLOT_COUNT = 16384
 """Hash slots of a cluster, as in Redis Cluster."""
+
+
+def is_gateway(node: int) -> bool:
+    """Whether an id is that of a gateway, and not of a member."""
+    return FIRST_GATEWAY <= node < 2 * FIRST_GATEWAY
 
 
 def group_name(group: int) -> str:

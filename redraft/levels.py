@@ -48,6 +48,7 @@ with an error if restarted on their data directory. A new cluster starts at the 
 | 26    | Relaying of broken links through a third member            | node.peers.routes                  |
 | 26    | Invalidations precede write replies at sibling processes   | node.tracking.write_waits          |
 | 26    | Scripts report the declared keys that they read            | node.clients.script_reads          |
+| 26    | Gateways                                                   | node.gateway                       |
 """
 
 FIRST = 1

@@ -350,6 +350,9 @@ _EFFECTIVE = (
     _row(RAFT, "rejoin", _TEXT, "",
          "HOST:PORT of a member through which to rejoin after removal from the cluster. The removed node deletes "
          "its data and joins again at its next start. Without this option it refuses to run.", is_fixed=True),
+    _row(RAFT, "gateway", _TEXT, "",
+         "Run as a gateway of the cluster that has members at these comma-separated HOST:PORT addresses. A gateway "
+         "serves clients, holds no data and no vote, and needs no data directory.", is_fixed=True),
     _row(RAFT, "announce-address", _TEXT, "",
          "HOST:PORT that peers use to reach this node. Defaults to the first bind address and port (tls-port with "
          "tls-cluster).",

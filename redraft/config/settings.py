@@ -115,6 +115,7 @@ class Settings:
     zone: str
     join: str
     rejoin: str
+    gateway: str
     disk_reserve: int
     min_replicas_to_write: int
     min_replicas_max_lag: int

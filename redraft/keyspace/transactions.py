@@ -8,11 +8,13 @@ from itertools import chain
 import msgspec
 from msgspec import structs
 
-from redraft.ids import GroupId, NodeId, Term
+from redraft.ids import GroupId, NodeId, Term, is_gateway
 from redraft.keyspace.key_set import KeySet, decode_keys, whole_shard
 
 Commits = tuple[tuple[int, int], ...]
 """The ids of committed transactions, each with its `Mark.index` in one shard."""
+MAX_GATEWAYS = 256
+"""The gateways whose commits a shard remembers. Part of the replicated state machine."""
 
 
 class Mark(msgspec.Struct, frozen=True, array_like=True):
@@ -74,6 +76,8 @@ class Ledger(msgspec.Struct, frozen=True, array_like=True):
     """The commits that each other shard may have yet to log, with their indexes there."""
     for_coordinators: dict[NodeId, Commits] = {}
     """The commits that each coordinator may have yet to learn of, with their indexes here."""
+    forgotten_below: int = 0
+    """Gateways' commits with a lower index here may be missing from `for_coordinators`."""
 
     def all_prepared(self) -> list[Prepared]:
         """The transactions without an outcome, in log order."""
@@ -113,10 +117,25 @@ class Ledger(msgspec.Struct, frozen=True, array_like=True):
                 coordinators[coordinator] = mark.add(coordinators.get(coordinator, ()), header.id)
             else:
                 partners[group] = mark.add(partners.get(group, ()), header.id)
-        return structs.replace(ledger, shared=shared, for_partners=partners, for_coordinators=coordinators)
+        ledger = structs.replace(ledger, shared=shared, for_partners=partners, for_coordinators=coordinators)
+        return ledger if coordinator in self.for_coordinators else ledger._within_gateway_limit()
+
+    def _within_gateway_limit(self) -> Ledger:
+        """The ledger without the gateway that has not committed for the longest time, if there are too many."""
+        gateways = [
+            (max(index for _, index in commits), node)
+            for node, commits in self.for_coordinators.items()
+            if is_gateway(node)
+        ]
+        if len(gateways) <= MAX_GATEWAYS:
+            return self
+        index, oldest = min(gateways)
+        kept = {node: commits for node, commits in self.for_coordinators.items() if node != oldest}
+        return structs.replace(self, for_coordinators=kept, forgotten_below=max(self.forgotten_below, index + 1))
 
     def has_committed(self, transaction_id: int) -> bool:
-        """Whether a transaction committed here. Reliable while its coordinator or a participant is in doubt."""
+        """Whether a transaction committed here. Reliable while its coordinator or a participant is in doubt, except
+        for a gateway (`forgotten_below`)."""
         commits = chain(self.shared.values(), *self.for_partners.values(), *self.for_coordinators.values())
         return transaction_id in self.by_coordinator.values() or any(each == transaction_id for each, _ in commits)
 

@@ -35,6 +35,7 @@ from redraft.node.base.events import Event
 from redraft.node.clients.gather import NodeOperation, P, R
 from redraft.node.clients.incremental import Steps
 from redraft.node.clients.session import Session
+from redraft.node.gateway.components import GatewayComponents
 from redraft.node.loop.busy_input import BusyInput
 from redraft.node.loop.client_input import ClientInput
 from redraft.node.loop.guards import GuardComponents
@@ -112,7 +113,10 @@ class Node(NodeServices[ShardContext]):
             self, self.registry, self.clients.channels, self.network.members, self.network.queries
         )
         self.timing = TimingComponents(self, self.registry, self.network, self.raft_tick)
-        self.peer_input = PeerInput(self, self.migration.payload_elision, self.timing.quiescence, self.transactions)
+        self.gateways = GatewayComponents(self)
+        self.peer_input = PeerInput(
+            self, self.migration.payload_elision, self.timing.quiescence, self.transactions, self.gateways.messages
+        )
         self.guards = GuardComponents(self)
         self.shutdown = GracefulShutdown(self, self.registry, self.transactions)
         self.server = ServerHooks()
@@ -140,6 +144,8 @@ class Node(NodeServices[ShardContext]):
     def _subscribe(self) -> None:
         """Connect the groups' events. Subscribers are called in this order."""
         inbound, proposals, peer_sync = self.network.inbound, self.network.proposals, self.network.peer_sync
+        self.gateways.links.opened.subscribe(self.on_link_opened)
+        self.gateways.links.lost.subscribe(self.on_link_lost)
         self.slots_changed.subscribe(self.routing.refresh)
         self.entries_applied.subscribe(
             self.placement.membership.step, self.guards.out_of_memory.on_entries_applied, self.memory.eviction.step
@@ -464,6 +470,7 @@ class Node(NodeServices[ShardContext]):
             ):
                 follower.tick()
             self.sentinel.tick()
+            self.gateways.tick()
             self.timing.timeouts.tick(self.awake)
             self.memory.value_cache.tick()
             self.memory.prefetcher.tick()

@@ -191,6 +191,11 @@ class RaftNode:
         last = Index(min(first - 1, self._log.committed))
         return Position(self._log.known_term(last), last)
 
+    def committed_after(self, index: Index) -> list[Entry]:
+        """Return the committed entries after an index. Raises CompactedError."""
+        count = self._log.committed - index
+        return self._log.entries(Index(index + 1), 1 << 62)[:count] if count > 0 else []
+
     def watermark(self) -> Position:
         """Return this member's watermark: its durable term and the last index acknowledged in that term."""
         if self._persisted.term != self.term:
@@ -380,6 +385,17 @@ class RaftNode:
                 self._become_follower(term, NO_NODE)
             self._on_leader_contact(leader, aborted_transfers=0)
             self.is_reported_non_member = True
+
+    def learn_committed(self, after: Position, entries: list[Entry]) -> None:
+        """Copy committed entries from any member. Only for a node outside the group, whose whole log came this way and
+        includes `after`. Raises DivergedError."""
+        first_new = self._log.try_append(after.index, after.term, entries)
+        if first_new is None:
+            raise DivergedError(f"committed entry {after.index} conflicts with a member's log")
+        self._follower.apply_conf_changes(entries[first_new - after.index - 1 :])
+        self._log.committed = self._log.last_index
+        if self._log.last_term > self.term:
+            self._become_follower(self._log.last_term, NO_NODE)
 
     def on_keepalive(self, member: NodeId, term: Term, leader: NodeId) -> None:
         """Handle an out-of-band keepalive from `member`, which regards `leader` (possibly itself) as leading `term`."""

@@ -17,15 +17,10 @@ at that point.
 from __future__ import annotations
 
 import logging
-import os
-import random
-import signal
 import threading
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import ExitStack
+from collections.abc import Callable
 from functools import partial
-from types import FrameType
 from typing import TYPE_CHECKING
 
 import trio
@@ -34,13 +29,11 @@ from msgspec import structs
 from redraft.cluster.placement import first_members
 from redraft.common.clock import SystemClock
 from redraft.common.plural import counted
-from redraft.config.scalar_types import OptionError
 from redraft.config.settings import Settings
-from redraft.errors import CORRUPTION_ADVICE, OLD_COPY, CorruptDataError, OldCopyError, RedraftError, UserError
+from redraft.errors import CORRUPTION_ADVICE, OLD_COPY, CorruptDataError, OldCopyError
 from redraft.ids import METADATA_GROUP, GroupId, NodeId
 from redraft.levels import LOG_CHECKSUMS, SIDELOADING
 from redraft.node.base.credentials import Cluster
-from redraft.node.base.jobs import Job
 from redraft.node.base.state import ShutdownRequest
 from redraft.node.commands.all import TABLE
 from redraft.node.lifecycle import begin_to_serve, flush_at_stop
@@ -50,11 +43,11 @@ from redraft.node.shards.context import ShardContext, Stored
 from redraft.node.status.cluster_activity import ClusterActivity
 from redraft.node.status.history import History
 from redraft.raft.messages import ConfState, SnapshotMeta
-from redraft.resp import doubles
+from redraft.server.base_app import COLLECT_EVERY, BaseApp, fit_to_process, open_http
 from redraft.server.loop.peer_dialer import maintain_links
 from redraft.server.loop.reactor import Reactor
 from redraft.server.net.certificates import Certificates
-from redraft.server.net.listeners import announce, bind_listeners, check_sentinel_port, guard_bind, own_address
+from redraft.server.net.listeners import announce, bind_listeners, check_sentinel_port, guard_bind
 from redraft.server.process_info import SystemProcess, resident_bytes
 from redraft.server.processes.control_client import ControlClient
 from redraft.server.recovery.force_new_cluster import complete_recovery
@@ -70,10 +63,9 @@ from redraft.server.store.scrubber import Scrubber
 from redraft.server.store.sentinel_file import read_view, write_view
 from redraft.server.store.shard_storage import DiskShardStorage, new_shard, open_shard, shard_groups
 from redraft.server.store.watermark_file import WatermarkFile
-from redraft.server.system import capacity, gc_control, sd_notify
+from redraft.server.system import gc_control, sd_notify
 from redraft.server.system.allocator import release_free_memory
 from redraft.server.system.fd_limits import apply_fd_limits
-from redraft.server.transfer.migrate import MigrateRunner
 from redraft.server.transfer.rdb_sync import CheckpointExporter
 from redraft.server.transfer.snapshot_queue import SnapshotQueue
 from redraft.server.transfer.snapshots import SnapshotReceiver, SnapshotStaging, send_snapshot
@@ -89,40 +81,22 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("redraft.server")
 
-Handler = Callable[[int, FrameType | None], object]
-"""A signal handler."""
-HOUSEKEEPING_SECONDS = 0.5
-STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
-"""Signals that trigger a graceful shutdown."""
-LISTENER_OPTIONS = {
-    "bind": "Failed to bind to specified addresses.",
-    "port": "Unable to listen on this port. Check server logs.",
-    "tls-port": "Unable to listen on this port. Check server logs.",
-}
-"""Listener options, each with the error that CONFIG SET returns if rebinding fails."""
-COLLECT_EVERY = 2
-"""Housekeeping rounds between young-generation garbage collections."""
 RETENTION_EVERY = 10
 """Housekeeping rounds between two checks of `log-retain-bytes`, which a node without flushes needs."""
 
 
-class App:
-    """One server process."""
+class App(BaseApp):
+    """The process of a member."""
 
     def __init__(self, settings: Settings) -> None:
-        self._settings = settings
-        self._random = random.Random(os.urandom(16))
-        self._failure: RedraftError | None = None
+        super().__init__(settings)
         self._process: SystemProcess
-        self._control: ControlClient | None = None
-        self._migrations: MigrateRunner
         self._watermark_file: WatermarkFile
         self._scrubber: Scrubber
         self._maybe_raise_format: Callable[[], None]
         self._disk: Disk
         self._reclaimer: Reclaimer
         self._storages: dict[GroupId, DiskShardStorage]
-        self._opened = OpenImages(threading.RLock())
 
     def run(self) -> int:
         """Run until shutdown and return the exit status. Raises UserError or StorageError if startup fails."""
@@ -144,8 +118,8 @@ class App:
         if needs_member_probe(settings, members):
             listeners = probe_for_members(listeners, settings.maxclients, members, certificates)
         check_sentinel_port(settings)
-        http = _open_http(settings, certificates)
-        bound = own_address(listeners, tls=settings.tls_cluster)
+        http = open_http(settings, certificates)
+        bound = self._own_address(listeners)
         with open_directory(
             settings, members, settings.announce_address or bound, certificates, listeners
         ) as directory:
@@ -183,12 +157,7 @@ class App:
                 for storage in storages.values():
                     storage.image.close()
                 store.close()
-        if self._failure is not None:
-            advice = f"; {CORRUPTION_ADVICE}" if isinstance(self._failure, CorruptDataError) else ""
-            log.critical("stopped: %s%s", self._failure, advice)
-            return 1
-        log.info("shutdown complete")
-        return 0
+        return self._exit_status()
 
     # Start-up.
 
@@ -229,13 +198,7 @@ class App:
             open_shard=add_shard,
             first_shards=identity.first_shards,
         )
-        _follow_version(node)
-        node.clients.limits.machine_bytes, node.clients.limits.measure_free = (
-            capacity.machine_bytes(),
-            capacity.free_bytes,
-        )
-        node.clients.limits.address_space_bytes = capacity.address_space_bytes()
-        node.memory.guard.reset()
+        fit_to_process(node)
         reclaimer = self._reclaimer = Reclaimer(node, self._disk, store, storages)
         self._process = node.process = SystemProcess(settings, images, store, persistence, empty_bytes, reclaimer.needs)
         node.cluster = Cluster(identity.cluster_id, settings.cluster_secret, settings.requirepass)
@@ -306,19 +269,7 @@ class App:
 
     async def _serve(self, node: Node, reactor: Reactor, persistence: LogWriter, http: HttpPort | None) -> None:
         async with trio.open_nursery() as nursery:
-
-            def start(task: Callable[[], Awaitable[None]], *, stops_server: bool = True) -> None:
-                nursery.start_soon(self._guarded, nursery.cancel_scope, task, stops_server)
-
-            def start_work(task: Callable[[], Awaitable[None]]) -> None:
-                start(reactor.track_busy_task(task), stops_server=False)
-
-            reactor.on_job = lambda job: start_work(lambda: run_job(node, reactor, job))
-            start(reactor.run)
-            # Install the handlers before announcing readiness, since a signal may follow immediately.
-            listening = ExitStack()
-            signals = listening.enter_context(trio.open_signal_receiver(*STOP_SIGNALS))
-            start(lambda: self._watch_signals(node, reactor, signals, listening), stops_server=False)
+            start, start_work = self._start_reactor(nursery, node, reactor)
             history = History(node)
             activity = ClusterActivity(node, history)  # also answers for the pages of other nodes
             start(lambda: self._housekeep(node, reactor, history))
@@ -334,10 +285,7 @@ class App:
                 reactor.wake,
             )
             reactor.on_snapshot_needed = lambda shard_ctx, peer: start_work(partial(snapshots.send, shard_ctx, peer))
-            node.server.migrate_sender = self._migrations = MigrateRunner(reactor, start_work)
             node.server.rdb_sender = CheckpointExporter(node, reactor, self._storages, start_work)
-            for option, refusal in LISTENER_OPTIONS.items():
-                self._settings.on_change(option, partial(self._rebind, node, reactor, refusal))
             if self._control is not None:
                 start(partial(self._control.run, reactor.wake), stops_server=False)
             start(partial(maintain_links, node, reactor))
@@ -349,54 +297,12 @@ class App:
             announce(reactor.acceptor.listeners)
             sd_notify.notify("READY=1")
 
-    def _rebind(self, node: Node, reactor: Reactor, refusal: str) -> None:
-        """Rebind the listeners after CONFIG SET. On failure, keep the old ones and raise OptionError."""
-        tls = self._settings.tls_cluster
-        before = own_address(reactor.acceptor.listeners, tls=tls)
-        try:
-            listeners = bind_listeners(self._settings, reactor.acceptor.listeners, with_sentinel=True)
-        except UserError as error:
-            log.warning("%s", error)
-            raise OptionError(refusal) from error
-        reactor.acceptor.listen(listeners)
-        if node.network.members.own_address == before:
-            node.network.members.own_address = own_address(listeners, tls=tls)
-        announce(listeners)
-
-    async def _guarded(self, scope: trio.CancelScope, task: Callable[[], Awaitable[None]], stops_server: bool) -> None:
-        """Run a task. Stop the server if it raises RedraftError, or if it returns and `stops_server` is set."""
-        try:
-            await task()
-        except RedraftError as error:
-            self._failure = error
-            stops_server = True
-        if stops_server:
-            scope.cancel()
-
-    async def _watch_signals(
-        self, node: Node, reactor: Reactor, signals: AsyncIterator[int], listening: ExitStack
-    ) -> None:
-        with listening:
-            for each in STOP_SIGNALS:
-                notify = signal.getsignal(each)
-                assert callable(notify)
-                signal.signal(each, partial(_abort_scripts, node, notify))
-            async for number in signals:
-                log.info("%s received, shutting down", signal.Signals(number).name)
-                node.shutdown_requested = ShutdownRequest(self._control is None or self._control.flushes_on_signal)
-                reactor.wake()
-                return
-
     async def _housekeep(self, node: Node, reactor: Reactor, history: History) -> None:
         rounds = 0
         await trio.to_thread.run_sync(int)  # Allocate trio's thread state before data fills memory.
         while True:
-            await reactor.pause(HOUSEKEEPING_SECONDS)
             rounds += 1
-            sd_notify.notify("STOPPING=1" if reactor.stopping else "WATCHDOG=1")
-            history.tick()
-            reactor.close_idle()
-            reactor.writer.backpressure.release_stalled()
+            await self._tend_clients(reactor, history, rounds)
             self._maybe_raise_format()
             if rounds % RETENTION_EVERY == 0:
                 node.storage.log_retention.enforce_byte_limit()
@@ -405,10 +311,8 @@ class App:
                 node.shutdown_requested = ShutdownRequest(flush=True)
                 reactor.wake()
             if rounds % COLLECT_EVERY == 0:
-                gc_control.collect_young()
                 if self._process.sample(node):
                     await trio.to_thread.run_sync(self._process.trim_memory)
-                self._migrations.cache.close_idle()
                 if len(node.awake) < len(node.shards):
                     self._opened.close_unused({self._storages[shard_ctx.shard.group].image for shard_ctx in node.awake})
                 if (promises := node.network.state_loss.peer_watermarks.take_unsaved()) is not None:
@@ -422,21 +326,6 @@ class App:
             self._watermark_file.keep(promises)
 
 
-def _open_http(settings: Settings, certificates: Certificates) -> HttpPort | None:
-    """Open the HTTP port if one is configured, importing its dependencies lazily. Raises UserError."""
-    if settings.http_port < 0:
-        return None
-    from redraft.server.web.listener import HttpPort
-
-    return HttpPort(settings, certificates)
-
-
-def _abort_scripts(node: Node, notify: Handler, number: int, frame: FrameType | None) -> None:
-    """Abort a long-running script on a stop signal; otherwise trio would see the signal only after the script ends."""
-    node.scripting.busy.stop()
-    notify(number, frame)
-
-
 def maybe_raise_format(node: Node, directory: DataDirectory, store: LogStore) -> None:
     """Upgrade the disk format once the feature level rules out a downgrade. Raises StorageError."""
     if not directory.has_log_checksums and node.config.metadata.level >= LOG_CHECKSUMS:
@@ -447,17 +336,6 @@ def maybe_raise_format(node: Node, directory: DataDirectory, store: LogStore) ->
         store.may_sideload = True
 
 
-def _follow_version(node: Node) -> None:
-    """Make the process print doubles like the Redis version whose replies the node gives."""
-
-    def refresh() -> None:
-        doubles.is_shortest = node.has_redis_8_formats()
-
-    node.settings.on_change("redis-version", refresh)
-    node.network.proposals.applied.subscribe(refresh)
-    refresh()
-
-
 def _group_log(store: LogStore, group: GroupId, identity: NodeIdentity) -> GroupLog:
     """Return a group's log, seeding a new one with its initial membership."""
     log_of_group = store.group(group)
@@ -466,12 +344,3 @@ def _group_log(store: LogStore, group: GroupId, identity: NodeIdentity) -> Group
     if not log_of_group.last_index() and log_of_group.start.conf == ConfState() != conf:
         store.restore(group, SnapshotMeta(conf=conf))
     return log_of_group
-
-
-async def run_job(node: Node, reactor: Reactor, job: Job) -> None:
-    """Run a job in a worker thread, then call its completion callback."""
-    with trio.CancelScope(shield=True):
-        # A running flush must finish or fail before the stores are closed.
-        await trio.to_thread.run_sync(job.run)
-    job.done()
-    reactor.wake()

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from redraft.config.settings import Settings
 from redraft.errors import StorageError
-from redraft.node.base.process_info import FsyncHistogram, StoreNeeds
+from redraft.node.base.process_info import FsyncHistogram, NoProcess, StoreNeeds
 from redraft.node.base.round_robin import RoundRobin
 from redraft.node.node import Node
 from redraft.server.store.log_writer import LogWriter
@@ -53,8 +53,75 @@ def resident_bytes() -> int:
         return 0
 
 
-class SystemProcess:
-    """Implements `node.base.process_info.ProcessInfo` with /proc and getrusage."""
+class ProcessUsage:
+    """The part of `node.base.process_info.ProcessInfo` that comes from /proc and getrusage."""
+
+    def __init__(self, settings: Settings, startup_rss_bytes: int) -> None:
+        self._settings = settings
+        self.peak_rss_bytes = 0
+        self.startup_rss_bytes = startup_rss_bytes
+        self.system_bytes = os.sysconf("SC_PHYS_PAGES") * _PAGE_BYTES
+        self._rss_bytes = 0
+        self._statm_fd = -1
+        """Kept open so that RSS can be read even when descriptors run out."""
+        self.rss_bytes()
+
+    @property
+    def pid(self) -> int:
+        """The process id."""
+        return os.getpid()
+
+    @property
+    def tcp_port(self) -> int:
+        """The port that clients connect to."""
+        return self._settings.port or self._settings.tls_port
+
+    def rss_bytes(self) -> int:
+        """Return the RSS in bytes, or the last known value if it cannot be read."""
+        try:
+            if self._statm_fd < 0:
+                self._statm_fd = os.open("/proc/self/statm", os.O_RDONLY | os.O_CLOEXEC)
+            self._rss_bytes = _resident_bytes(self._statm_fd)
+        except OSError as error:
+            log.debug("could not read the process's RSS: %s", error)
+        return self._rss_bytes
+
+    def secret_bytes(self, size: int) -> bytes:
+        """Return cryptographically secure random bytes."""
+        return os.urandom(size)
+
+    def release_memory(self) -> None:
+        """Release free memory to the operating system (MEMORY PURGE). Slow; may run in any thread."""
+        collect_young()
+        trim()
+
+    def cpu_seconds(self) -> dict[str, float]:
+        """Return the CPU times for INFO."""
+        parts = {
+            "": resource.RUSAGE_SELF,
+            "_children": resource.RUSAGE_CHILDREN,
+            "_main_thread": resource.RUSAGE_THREAD,
+        }
+        used = {part: resource.getrusage(who) for part, who in parts.items()}
+        return {
+            f"{kind}{part}": usage.ru_stime if kind == "sys" else usage.ru_utime
+            for part, usage in used.items()
+            for kind in ("sys", "user")
+        }
+
+    def sample_usage(self, node: Node) -> None:
+        """Sample the command rate and the RSS, once per second."""
+        recorder = node.stats.recorder
+        node.stats.counters.sample(node.monotonic_ms(), recorder.commands_processed(), recorder.duplicate_commands())
+        self.peak_rss_bytes = max(self.peak_rss_bytes, self.rss_bytes())
+
+
+class GatewayProcess(ProcessUsage, NoProcess):  # type: ignore[override]  # constants become read-only properties
+    """The `ProcessInfo` of a process without a disk."""
+
+
+class SystemProcess(ProcessUsage):
+    """The `ProcessInfo` of a member."""
 
     def __init__(
         self,
@@ -65,15 +132,11 @@ class SystemProcess:
         startup_rss_bytes: int,
         store_needs: Callable[[], StoreNeeds] = StoreNeeds,
     ) -> None:
+        super().__init__(settings, startup_rss_bytes)
         self._store_needs = store_needs
-        self._settings = settings
         self._images = images
         self._store = store
         self._persistence = persistence
-        self.peak_rss_bytes = 0
-        self.startup_rss_bytes = startup_rss_bytes
-        self.system_bytes = os.sysconf("SC_PHYS_PAGES") * _PAGE_BYTES
-        self._rss_bytes = 0
         self._peak_key_bytes = 0
         """Peak key memory since the last trim."""
         self.archive: Archive | None = None
@@ -94,45 +157,13 @@ class SystemProcess:
         self._round_robin = RoundRobin()
         self._shard_bytes: dict[int, int] = {}
         """Last sampled key memory without cold values, by shard index."""
-        self._statm_fd = -1
-        """Kept open so that RSS can be read even when descriptors run out."""
-        self.rss_bytes()
         self._disk = DiskSpaceMonitor(settings.dir)
         self._disk.sample()
-
-    @property
-    def pid(self) -> int:
-        """The process id."""
-        return os.getpid()
-
-    @property
-    def tcp_port(self) -> int:
-        """The port that clients connect to."""
-        return self._settings.port or self._settings.tls_port
 
     @property
     def fsyncs(self) -> FsyncHistogram:
         """The fsync latency histogram."""
         return self._persistence.durations
-
-    def rss_bytes(self) -> int:
-        """Return the RSS in bytes, or the last known value if it cannot be read."""
-        try:
-            if self._statm_fd < 0:
-                self._statm_fd = os.open("/proc/self/statm", os.O_RDONLY | os.O_CLOEXEC)
-            self._rss_bytes = _resident_bytes(self._statm_fd)
-        except OSError as error:
-            log.debug("could not read the process's RSS: %s", error)
-        return self._rss_bytes
-
-    def secret_bytes(self, size: int) -> bytes:
-        """Return cryptographically secure random bytes."""
-        return os.urandom(size)
-
-    def release_memory(self) -> None:
-        """Release free memory to the operating system (MEMORY PURGE). Slow; may run in any thread."""
-        collect_young()
-        trim()
 
     def trim_memory(self) -> None:
         """Flush the log's write buffers and trim, when `sample` asks for it. Slow; may run in any thread.
@@ -178,20 +209,6 @@ class SystemProcess:
         """Return why archiving is failing, or an empty string."""
         return self.archive.trouble if self.archive is not None else ""
 
-    def cpu_seconds(self) -> dict[str, float]:
-        """Return the CPU times for INFO."""
-        parts = {
-            "": resource.RUSAGE_SELF,
-            "_children": resource.RUSAGE_CHILDREN,
-            "_main_thread": resource.RUSAGE_THREAD,
-        }
-        used = {part: resource.getrusage(who) for part, who in parts.items()}
-        return {
-            f"{kind}{part}": usage.ru_stime if kind == "sys" else usage.ru_utime
-            for part, usage in used.items()
-            for kind in ("sys", "user")
-        }
-
     def buffer_bytes(self) -> int:
         """Return the log's memory usage."""
         return self._store.memory_bytes()
@@ -211,10 +228,8 @@ class SystemProcess:
         Python releases the memory of objects up to 512 bytes by itself, but glibc retains the rest. Growth leaves free
         memory too: outgrown dict tables amount to a tenth of the RSS.
         """
-        recorder = node.stats.recorder
-        node.stats.counters.sample(node.monotonic_ms(), recorder.commands_processed(), recorder.duplicate_commands())
+        self.sample_usage(node)
         self._disk.sample()
-        self.peak_rss_bytes = max(self.peak_rss_bytes, self.rss_bytes())
         self._shrink_cursor = (self._shrink_cursor + SHRINK_BATCH_SHARDS) % max(SHRINK_BATCH_SHARDS, len(node.shards))
         for shard_ctx in node.shards[self._shrink_cursor : self._shrink_cursor + SHRINK_BATCH_SHARDS]:
             shard_ctx.shard.keyspace.shrink()

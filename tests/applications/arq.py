@@ -26,7 +26,8 @@ class Worker:
 
     functions = [square]
     redis_settings = RedisSettings.from_dsn(work.URL)
-    redis_settings.retry = Retry(ExponentialBackoff(), 5)  # arq does not read the URL's option
+    if not work.USES_DEFAULTS:
+        redis_settings.retry = Retry(ExponentialBackoff(), 5)  # arq does not read the URL's option
     max_jobs = 2
     poll_delay = 0.1
 

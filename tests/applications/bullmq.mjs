@@ -1,7 +1,8 @@
 // BullMQ: a worker does queued jobs, some later, some at the second attempt, and a parent after its children.
 import { FlowProducer, Queue, QueueEvents, Worker } from "bullmq";
 
-const connection = { url: process.env.REDIS_URL, maxRetriesPerRequest: null };
+const retries = process.env.DEFAULT_SETTINGS ? {} : { maxRetriesPerRequest: null };
+const connection = { url: process.env.REDIS_URL, ...retries };
 const [atOnce, later, retried] = [60 * process.env.SCALE, 10, 5];
 const total = atOnce + later + retried;
 const done = [];

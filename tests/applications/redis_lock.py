@@ -20,7 +20,7 @@ def take_turns() -> None:
     for _ in range(TURNS):
         # redis-py retries after a broken connection. If the first attempt acquired the lock, the lock must expire. If
         # it released the lock, the resulting error is harmless.
-        with client.lock("turn", timeout=5, sleep=0.02, raise_on_release_error=False):
+        with client.lock("turn", timeout=5, sleep=0.02, raise_on_release_error=work.USES_DEFAULTS):
             count = int(COUNT.read_text())
             time.sleep(0.03)
             COUNT.write_text(str(count + 1))

@@ -53,7 +53,7 @@ await pause(3000);
 // node-redis does not repeat the XADD of a server whose connection breaks: of the streams' messages one a server may go.
 for (const { name, servers, got } of trials) {
   const sockets = await servers[0].server.in("room").fetchSockets();
-  const least = name === "streams" ? messages - servers.length : messages;
+  const least = name === "streams" && !process.env.DEFAULT_SETTINGS ? messages - servers.length : messages;
   const complete = got.every((numbers) => numbers.length >= least && new Set(numbers).size === numbers.length);
   if (!complete || sockets.length !== 2) {
     console.error(`${name}: ${sockets.length} sockets in the room, which have got`, JSON.stringify(got));

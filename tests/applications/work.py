@@ -6,7 +6,9 @@ import sys
 import time
 from pathlib import Path
 
-URL = os.environ["REDIS_URL"] + "?retry_on_timeout=yes"
+USES_DEFAULTS = bool(os.environ.get("DEFAULT_SETTINGS"))
+"""Whether the library keeps its default client settings, and the application tolerates no failure."""
+URL = os.environ["REDIS_URL"] + ("" if USES_DEFAULTS else "?retry_on_timeout=yes")
 """Makes redis-py retry after a broken connection, which most libraries would otherwise treat as a failed job or
 lock."""
 SCALE = int(os.environ["SCALE"])

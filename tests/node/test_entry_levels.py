@@ -8,7 +8,7 @@ from redraft.error_codes import LEVEL_TOO_LOW, NO_LEADER
 from redraft.levels import NEWEST, REDIS_8
 from redraft.node.clients.level_wait import TIMEOUT_MS
 from redraft.resp import doubles
-from redraft.server.app import _follow_version
+from redraft.server.base_app import _follow_version
 from support.cross_shard import A, B
 from support.fleet import Fleet, deaf, say
 from support.shards import FourShardWorld

@@ -107,7 +107,7 @@ class CachingClient(PubSubClient):
             require(self._received_bytes < due, text)
 
     def _node(self) -> Node:
-        return self._cluster.machines[self.machine].node
+        return self._cluster.host(self.machine).node
 
     def _drop(self, key: bytes) -> None:
         for by_key in (self._cache, self._open_writes, self._due_bytes):
@@ -259,7 +259,9 @@ class CachingWorkload:
             machine = self._random.choice(machines)
             self._writes += 1
             for client in self._clients:
-                if self._shares_port or client.machine == machine.number:
+                if (
+                    self._shares_port and client.machine not in self._cluster.gateways
+                ) or client.machine == machine.number:
                     client.on_write_begun(key, self._writes)
             command = (*self._random.choice(WRITES), key.decode())
             SingleRequest(

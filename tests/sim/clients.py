@@ -315,13 +315,13 @@ class Client:
         self._ask(*getattr(self, f"_{kind}")(self._key))
 
     def _connect(self) -> bool:
-        up = [machine.number for machine in self._cluster.machines.values() if machine.up]
+        up = [machine.number for machine in self._cluster.serving()]
         if not up:
             return False
         place = self._clients.common_machine
         self._machine = place if place in up else self._random.choice(up)
         self._reader = self._new_reader()
-        self._connection = self._cluster.machines[self._machine].accept(CLIENTS, self)
+        self._connection = self._cluster.host(self._machine).accept(CLIENTS, self)
         return True
 
     def _ask(self, action: tuple[Any, ...] | None, commands: list[tuple[Any, ...]]) -> None:
@@ -436,7 +436,7 @@ class Client:
             named, self._idempotent = self._idempotent, None
             # If there are fewer actions than commands, the actions match the last replies.
             for (key, action), each in zip(reversed(actions), reversed(replies), strict=False):
-                if action[0] in models.READS and self._cluster.machines[self._machine].allows_stale_reads:
+                if action[0] in models.READS and self._cluster.host(self._machine).allows_stale_reads:
                     continue
                 if not (action[0] == "cas" and each is None):
                     result = result_of(action, each)

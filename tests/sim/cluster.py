@@ -124,6 +124,8 @@ class Cluster:
         """The replica whose incoming entries are currently dropped (`sim.lagging`)."""
         self.clock_jumps: list[ClockJump] = []
         self.machines: dict[int, Machine] = {}
+        self.gateways: dict[int, Machine] = {}
+        """The machines of `sim.gateways`."""
         voters = tuple(NodeId(number) for number in range(1, size + 1))
         addresses = {node: address_of(node) for node in voters}
         for node in voters:
@@ -163,6 +165,14 @@ class Cluster:
     def up(self) -> list[Machine]:
         """Return the machines whose process is up."""
         return [machine for machine in self.machines.values() if machine.up]
+
+    def serving(self) -> list[Machine]:
+        """Return the machines that clients can connect to, including gateways."""
+        return self.up() + [machine for machine in self.gateways.values() if machine.up]
+
+    def host(self, number: int) -> Machine:
+        """Return a member's or a gateway's machine."""
+        return self.gateways.get(number) or self.machines[number]
 
     def members(self) -> list[NodeId]:
         """Return the members according to the newest metadata on any node."""
@@ -236,6 +246,8 @@ class Cluster:
 
     def closed(self, machine: Machine) -> None:
         """Called when a process has exited."""
+        if machine.number in self.gateways:
+            return
         self.invariants.closed(machine)
         if self.cache_budgets is not None:
             self.cache_budgets.on_closed(machine)
@@ -252,14 +264,15 @@ class Cluster:
 
     def changed(self, machine: Machine) -> None:
         """Called after an event on a node."""
-        if machine.up:
+        if machine.up and machine.number not in self.gateways:
             self.invariants.after(machine)
         if self.trace is not None:
             self.trace.after(machine)
 
     def watch_message(self, machine: Machine, group: GroupId, message: AnyMessage) -> None:
         """Called for each outgoing Raft message."""
-        self.invariants.message(machine, group, message)
+        if machine.number not in self.gateways:
+            self.invariants.message(machine, group, message)
         if self.trace is not None:
             self.trace.message(machine, group, message)
 

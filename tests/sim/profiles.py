@@ -66,6 +66,7 @@ PROFILES: dict[str, dict[str, Any]] = {
             "move",
         },
     },
+    "gateways": {"gateways": 2, "pubsub": True},
     "caching": {"caching": True},
     # These two check rules that hold only without failures; use them with `--only transfer`.
     "shared-port": {"shares_port": True},

@@ -48,14 +48,14 @@ class PubSubClient:
         self._clients.after(int(self._random.expovariate(1.0) * mean_ns), then)
 
     def _connect(self, _: object) -> None:
-        up = [machine.number for machine in self._cluster.machines.values() if machine.up]
+        up = [machine.number for machine in self._cluster.serving()]
         if not up or self._clients.stopped:
             self.start()
             return
         self.machine = self._random.choice(up)
         self._connections += 1
         self._reader = hiredis.Reader(replyError=ReplyError, notEnoughData=NOTHING)
-        self._connection = connection = self._cluster.machines[self.machine].accept(CLIENTS, self)
+        self._connection = connection = self._cluster.host(self.machine).accept(CLIENTS, self)
         self._after(self.stay_ns, lambda _: self._leave(connection))
         self.connected()
 

@@ -30,6 +30,7 @@ from sim.expiry_events import ExpiryEvents
 from sim.field_workload import FieldWorkload
 from sim.former_replicas import FormerReplicas
 from sim.full_disks import FullDisks
+from sim.gateways import Gateways
 from sim.huge_values import HugeValues
 from sim.idle_periods import IdlePeriods
 from sim.image_chaos import ColdRecordChaos, ImageChaos
@@ -209,7 +210,11 @@ class Run:
             | CutoverRaces
             | FullDisks
             | RollingUpgrade
+            | Gateways
         ] = []
+        self.gateways = Gateways(self.cluster, parameter("gateways", 0))
+        if self.cluster.gateways:
+            self.moves.append(self.gateways)
         if copies:
             self.moves.append(ReplicaChaos(self.cluster))
         if parameter("migrations", Random(f"{seed}/slots").random() < (MIGRATION_SHARE if shards > 1 else SPLIT_SHARE)):
@@ -393,6 +398,8 @@ class Run:
         cluster.settle(SETTLE_NS)
         if self.upgrade is not None:
             cluster.run_until(self.upgrade.is_complete, SETTLE_NS, "the feature level does not rise after an upgrade")
+        if cluster.gateways:
+            cluster.run_until(self.gateways.have_converged, SETTLE_NS, "the gateways and the members do not converge")
         self.user_changes.verify(SETTLE_NS)
         cluster.run_until(cluster.expiry_is_done, SETTLE_NS, "a leader keeps expired keys")
         if self.expiry_events is not None:

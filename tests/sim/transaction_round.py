@@ -86,7 +86,7 @@ class TransactionRound:
         """Keep the connection or pick a node. Returns False if none is suitable."""
         suitable = [
             machine
-            for machine in self._cluster.up()
+            for machine in self._cluster.serving()
             if not machine.relaxes_guarantees and (self.works_before_upgrade or self._has_transactions(machine))
         ]
         if suitable and (client.connection is None or client.machine not in suitable or self._random.random() < 0.3):

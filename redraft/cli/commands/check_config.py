@@ -17,21 +17,24 @@ from redraft.node.commands.all import TABLE
 from redraft.node.users.definitions import is_open
 from redraft.node.users.peer_guard import NEEDS_SECRET
 from redraft.server.net.certificates import Certificates
+from redraft.server.startup.gateway import parse_seeds
 from redraft.server.startup.identity import check_may_bootstrap, initial_member_id, parse_initial_members
 from redraft.storage.directory import read_identity, read_peers
 
 
 def validate(settings: Settings) -> None:
     """The checks that precede every start. Raises UserError, StorageError."""
+    if settings.gateway:
+        parse_seeds(settings)
     _check_users(settings)
     if settings.sentinel_port:  # it is bound late, and with processes a conflict would go unnoticed
         _check_ports(settings)
     if settings.rename_command:
         CommandTable(TABLE).rename(settings.rename_command)
-    if settings.processes == 1:
-        check_directory_mode(Path(settings.dir))
-    else:
+    if settings.processes != 1:
         check_processes(settings)
+    elif not settings.gateway:
+        check_directory_mode(Path(settings.dir))
 
 
 def report(settings: Settings) -> None:
@@ -41,13 +44,13 @@ def report(settings: Settings) -> None:
         raise duplicate_error(line)
     Certificates(settings)
     _check_ports(settings)
-    if os.path.lexists(settings.dir) and not os.path.isdir(settings.dir):
+    if not settings.gateway and os.path.lexists(settings.dir) and not os.path.isdir(settings.dir):
         raise UserError(f"dir {settings.dir} is not a directory")
     if os.path.isdir(settings.logfile):
         raise UserError(f"logfile {settings.logfile} is a directory")
     # The service may run as another user, so missing permissions do not make the configuration invalid.
     unwritable = list(_unwritable(settings))
-    if not unwritable:
+    if not (unwritable or settings.gateway):
         _check_first_start(settings)
     for name, reason in settings.ignored():
         print(f"{name} has no effect: {reason}")
@@ -107,7 +110,8 @@ def _check_first_start(settings: Settings) -> None:
 
 
 def _unwritable(settings: Settings) -> Iterator[str]:
-    for name, value in (("dir", settings.dir), ("logfile", settings.logfile), ("unixsocket", settings.unixsocket)):
+    directory = "" if settings.gateway else settings.dir
+    for name, value in (("dir", directory), ("logfile", settings.logfile), ("unixsocket", settings.unixsocket)):
         path = Path(value).absolute()
         if value and not os.access(next(filter(os.path.exists, (path, *path.parents))), os.W_OK):
             yield f"{name} {value}"

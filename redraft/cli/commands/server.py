@@ -9,6 +9,7 @@ from redraft.config.options import BY_NAME, OPTIONS
 from redraft.config.scalar_types import Bool, Enum, Secret
 from redraft.config.settings import Settings, help_text
 from redraft.server.app import App
+from redraft.server.gateway_app import GatewayApp
 from redraft.server.processes.parent_pipe import stop_with_parent
 from redraft.server.system.allocator import use_one_arena
 from redraft.server.system.logs import start_logging
@@ -25,6 +26,7 @@ precedence over it; conf/redraft.conf explains them all.
 _EXAMPLES = """
 examples:
   redraft server --port 7001 --dir data --requirepass secret
+  redraft server --gateway db1:6379,db2:6379 --cluster-secret secret
   redraft server /etc/redraft.conf --check-config
 """
 CHECK, PRINT = "--check-config", "--print-config"
@@ -62,7 +64,7 @@ def run(words: list[str]) -> int:
         return run_processes(settings)
     use_one_arena()
     with start_logging(settings):
-        return App(settings).run()
+        return (GatewayApp if settings.gateway else App)(settings).run()
 
 
 def _wants_help(words: list[str]) -> bool:

@@ -52,6 +52,8 @@ class HealthReport(NamedTuple):
     def _summary(self) -> str:
         if self.problems:
             return f"{self.state}: {'; '.join(self.problems)}"
+        if not self.nodes:
+            return f"{self.state}: the gateway reaches all leaders"
         if self.view is None:
             return f"{self.state}: node {self.nodes[0]['id']} answers"
         shards = self.view.shards
@@ -121,6 +123,8 @@ def _warnings(statuses: list[Row]) -> list[str]:
 def check_node(node: NodeClient) -> HealthReport:
     """Check a single node, using no command that it would forward. It can be healthy without its peers or a leader."""
     here = pairs(node("REDRAFT", "STATUS"))
+    if (problem := here.get("gateway-problem")) is not None:  # a gateway is of no use without the leaders
+        return HealthReport(here, [], NO_LEADER if problem else HEALTHY, [problem] if problem else [])
     member = next((each for each in read_report(node, here).members if each.id == here["node-id"]), None)
     if member is None:
         problem = f"node {here['node-id']} is not a member: it is still joining, or was removed"

@@ -15,7 +15,7 @@ from redraft.commands.table import CommandTable
 from redraft.common.clock import Clock
 from redraft.common.log_throttle import LogThrottle
 from redraft.config.settings import Settings
-from redraft.ids import FIRST_SHARD_GROUP, Index, NodeId
+from redraft.ids import FIRST_SHARD_GROUP, Index, NodeId, is_gateway
 from redraft.keyspace.idle_budget import IdleBudget
 from redraft.node.base.credentials import Cluster
 from redraft.node.base.disk_state import DiskState
@@ -48,6 +48,8 @@ class NodeState(Generic[S_co]):
         self.config = config
         """This node's replica of the cluster metadata."""
         self.id: NodeId = config.raft.id
+        self.is_gateway = is_gateway(self.id)
+        """Whether this node is no member, and only serves clients (`node.gateway`)."""
         self.run_id = run_id
         """Random identifier of this process, shown by INFO."""
         self.cluster = Cluster("", b"")
@@ -104,6 +106,8 @@ class NodeState(Generic[S_co]):
         """The outbound link to a peer opened."""
         self.link_lost: Event[[NodeId]] = Event()
         """The link to or from a peer closed, so messages may have been lost."""
+        self.gateway_left: Event[[NodeId]] = Event()
+        """A gateway's link closed, after `link_lost`. It may never return, so all state under its id must go."""
 
     @property
     def default_shard(self) -> S_co:

@@ -42,7 +42,7 @@ class PeerBarrier:
     def reply(self, session: Session, reply: Any, is_pending: Callable[[], bool] = lambda: False) -> Any:
         """Return what a handler outside a transaction must return to send `reply` after the round trip. The reply
         also waits while `is_pending`, which must have its own time limit."""
-        awaited = self._responsive(self._peers.linked_to())
+        awaited = self._responsive(self._peers.linked_to() + self._peers.gateways())
         if not (awaited or is_pending()) or session.is_internal:
             return reply
         # The reply, and any messages that arrive meanwhile, queue behind a segment that is not ready.

@@ -26,7 +26,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-from redraft.ids import NodeId
+from redraft.ids import NodeId, is_gateway
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.transport.outbox import Outbox, Published
@@ -112,6 +112,15 @@ class MessageOrder:
         if self._held:
             self._release()
 
+    def forget(self, gateway: NodeId) -> None:
+        """Discard the last message number of a gateway that has gone."""
+        for known in (self._received, self._last, self._dependencies, self._proxied_dependencies):
+            known.pop(gateway, None)
+
+    def _hears(self, node: NodeId) -> bool:
+        """Whether a node's messages arrive here: by a link, or relayed from one gateway to another."""
+        return self._peers.linked(node) or (self._node.is_gateway and is_gateway(node) and node != self._node.id)
+
     def _hold_if_early(self, sender: NodeId, published: Published) -> bool:
         if sender not in self._held and not self._is_early(published):
             return False
@@ -123,7 +132,7 @@ class MessageOrder:
         for node, number in published.follows:
             if node in self._held and self._held[node][0][0].number <= number:
                 return True
-            if self._received.get(node, 0) < number and self._peers.linked(node):
+            if self._received.get(node, 0) < number and self._hears(node):
                 return True
         return False
 

@@ -18,6 +18,7 @@ from redraft.node.commands import (
     debug,
     failover,
     functions,
+    gateway,
     hot_keys,
     info,
     membership,
@@ -44,7 +45,7 @@ COMMAND_MODULES = (
     acl_changes,
     acl, changes, client, membership, cluster, cluster_migration, cluster_slots, config, connection, sync, debug,
     functions, info, command, memory, migrate, moves, slowlog_latency, once, peers, pubsub, replicas, scripting,
-    sentinel, server, transactions, wait, failover, hot_keys, self_test, prepared,
+    sentinel, server, transactions, wait, failover, hot_keys, self_test, prepared, gateway,
 )  # fmt: skip
 
 __all__ = ["COMMAND_MODULES", "TABLE"]

@@ -15,6 +15,7 @@ import hashlib
 from functools import partial
 from typing import Any
 
+from redraft.cluster.records import ALL_SLOTS
 from redraft.commands import errors
 from redraft.commands.table import command, container
 from redraft.errors import CommandError
@@ -28,6 +29,7 @@ from redraft.node.placement.membership import LEADERS_ARE_BALANCED
 from redraft.node.shards.context import ShardContext
 from redraft.node.status.replication import followed_shard
 from redraft.resp.reply import OK, Map, Verbatim
+from redraft.slots import SlotRanges
 
 _NO_TAKEOVER = "ERR TAKEOVER is not supported: an election needs a majority; without one, see redraft recover"
 _EPOCH_HINT = "epochs are managed automatically; see redraft table"
@@ -63,12 +65,25 @@ def _host_and_port(node: Node, member: NodeId) -> tuple[bytes, int]:
     return host.encode(), port
 
 
+def _master(node: Node, shard_ctx: ShardContext) -> NodeId:
+    """Return the node shown as a shard's master. A gateway shows itself, so that cluster clients stay on it."""
+    return node.id if node.is_gateway else shard_ctx.shard.raft.leader_id
+
+
+def _note_cluster_client(context: SessionContext) -> None:
+    """Record a request for the topology, unless the client sees only one node and so adds up no answers."""
+    if not context.node.is_gateway:
+        context.node.clients.cluster_clients.on_topology_request(context.session)
+
+
 def _members(node: Node, shard_ctx: ShardContext) -> list[NodeId]:
     """Return a shard's leader, then its replicas that lead no shard. Nodes with unknown addresses are omitted.
 
     Without a reachable leader, return all its nodes, reachable ones first: cluster clients treat a shard without nodes
     as an error.
     """
+    if node.is_gateway:
+        return [node.id]
     leader = shard_ctx.redirect.reachable_leader()
     masters = {each.shard.raft.leader_id for each in node.listed_shards()} - {leader} if leader != NO_NODE else set()
     members = {*node.network.members.of_shard(shard_ctx.shard), leader} - masters - {NO_NODE}
@@ -83,16 +98,19 @@ def _all_members(node: Node) -> list[NodeId]:
 
 def _led_ranges(node: Node, member: NodeId) -> list[tuple[int, int]]:
     """Return the slot ranges of the shards that `member` leads."""
-    return [each for shard_ctx, each in _ranges(node) if shard_ctx.shard.raft.leader_id == member]
+    return [each for shard_ctx, each in _ranges(node) if _master(node, shard_ctx) == member]
+
+
+def _shown_shards(node: Node) -> list[tuple[ShardContext, SlotRanges]]:
+    """Return each shard with its slots. A gateway shows a single one."""
+    if node.is_gateway:
+        return [(node.default_shard, ALL_SLOTS)]
+    return [*zip(node.shards, node.slot_map.ranges(), strict=True)]
 
 
 def _ranges(node: Node) -> list[tuple[ShardContext, tuple[int, int]]]:
     """Return every slot range with its shard context, in shard order."""
-    return [
-        (shard_ctx, each)
-        for shard_ctx, slots in zip(node.shards, node.slot_map.ranges(), strict=True)
-        for each in slots
-    ]
+    return [(shard_ctx, each) for shard_ctx, slots in _shown_shards(node) for each in slots]
 
 
 def _epoch(node: Node) -> int:
@@ -150,7 +168,10 @@ def info(context: SessionContext, argv: list[bytes]) -> Any:
     node = context.node
     leaders = [shard_ctx.redirect.leader() for shard_ctx in node.listed_shards()]
     served = sum(
-        last + 1 - first for shard_ctx, (first, last) in _ranges(node) if shard_ctx.redirect.leader() != NO_NODE
+        last + 1 - first
+        for shard_ctx, slots in zip(node.shards, node.slot_map.ranges(), strict=True)
+        for first, last in slots
+        if shard_ctx.redirect.leader() != NO_NODE
     )
     wanted = SLOT_COUNT if node.settings.cluster_require_full_coverage else 1
     epoch = _epoch(node)
@@ -161,7 +182,7 @@ def info(context: SessionContext, argv: list[bytes]) -> Any:
         "cluster_slots_pfail": 0,
         "cluster_slots_fail": SLOT_COUNT - served,
         "cluster_known_nodes": len(_all_members(node)),
-        "cluster_size": max(1, len({*leaders} - {NO_NODE})),
+        "cluster_size": 1 if node.is_gateway else max(1, len({*leaders} - {NO_NODE})),
         "cluster_current_epoch": epoch,
         "cluster_my_epoch": epoch,
         "cluster_stats_messages_sent": node.peers.frames_sent,
@@ -179,7 +200,7 @@ def info(context: SessionContext, argv: list[bytes]) -> Any:
 )  # fmt: skip
 def slots(context: SessionContext, argv: list[bytes]) -> Any:
     """Omit unreachable replicas, as Redis does, so that clients stop sending reads to them."""
-    context.node.clients.cluster_clients.on_topology_request(context.session)
+    _note_cluster_client(context)
     node = context.node
 
     def describe_node(member: NodeId) -> list[Any]:
@@ -197,7 +218,7 @@ def slots(context: SessionContext, argv: list[bytes]) -> Any:
     tips=("nondeterministic_output",), traits="awaits_leader",
 )  # fmt: skip
 def shards(context: SessionContext, argv: list[bytes]) -> Any:
-    context.node.clients.cluster_clients.on_topology_request(context.session)
+    _note_cluster_client(context)
     node = context.node
     return [
         Map(
@@ -206,7 +227,7 @@ def shards(context: SessionContext, argv: list[bytes]) -> Any:
                 (b"nodes", [_shard_node(node, shard_ctx, member) for member in _members(node, shard_ctx)]),
             ]
         )
-        for shard_ctx, slots in zip(node.shards, node.slot_map.ranges(), strict=True)
+        for shard_ctx, slots in _shown_shards(node)
         if shard_ctx.shard_index not in node.retired
     ]
 
@@ -223,7 +244,7 @@ def _shard_node(node: Node, shard_ctx: ShardContext, member: NodeId) -> Map:
             (b"port", port),
             (b"ip", host),
             (b"endpoint", host),
-            (b"role", b"master" if member == shard_ctx.shard.raft.leader_id else b"replica"),
+            (b"role", b"master" if member == _master(node, shard_ctx) else b"replica"),
             (b"replication-offset", offset),
             (b"health", b"online" if _is_online(node, member) else b"fail"),
         ]
@@ -258,7 +279,7 @@ def _line(node: Node, member: NodeId) -> str:
 
 @_user_command("CLUSTER NODES", 2, since="3.0.0", summary="List the cluster's nodes", tips=("nondeterministic_output",))
 def nodes(context: SessionContext, argv: list[bytes]) -> Any:
-    context.node.clients.cluster_clients.on_topology_request(context.session)
+    _note_cluster_client(context)
     lines = [_line(context.node, member) + "\n" for member in sorted(_all_members(context.node))]
     return Verbatim("txt", "".join(lines).encode())
 

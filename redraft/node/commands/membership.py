@@ -25,7 +25,7 @@ from redraft.node.replica.flush.storage import ImageDigest
 from redraft.node.status.cluster_view import gather_view, node_report, visible_keys
 from redraft.node.status.members import member_statuses
 from redraft.node.status.raft_summary import raft_summary
-from redraft.node.status.readiness import reaches_leader
+from redraft.node.status.readiness import reaches_leader, why_not_ready
 from redraft.node.status.transactions import oldest_undecided_ms
 from redraft.node.transport.handshake import join_proof
 from redraft.resp.reply import OK, Map
@@ -362,5 +362,6 @@ def status(context: SessionContext, argv: list[bytes]) -> Any:
             (b"access-warning", node.user_service.passwords.warning.encode()),
             (b"disk-full", int(node.disk.is_full)),
             (b"out-of-memory", int(node.is_memory_full)),
+            *([(b"gateway-problem", why_not_ready(node).encode())] if node.is_gateway else []),
         ]
     )

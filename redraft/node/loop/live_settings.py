@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from functools import partial
 
+from redraft.config.scalar_types import OptionError
 from redraft.node.loop.quiescence import Quiescence
 from redraft.node.shards.context import ShardContext
 from redraft.node.shards.services import NodeServices
@@ -28,7 +29,13 @@ def follow_settings(node: NodeServices[ShardContext], quiescence: Quiescence) ->
     settings.on_change("active-expire", quiescence.on_active_expire_changed)
     settings.on_change("requirepass", partial(_apply_password, node))
     settings.on_change("cluster-secret", partial(_apply_secret, node))
+    settings.on_change("redirect", partial(_check_redirect, node))
     recorder.refresh_slow_threshold()
+
+
+def _check_redirect(node: NodeServices[ShardContext]) -> None:
+    if node.is_gateway and node.settings.redirect != "proxy":
+        raise OptionError("a gateway always forwards commands")
 
 
 def _apply_password(node: NodeServices[ShardContext]) -> None:

@@ -12,7 +12,8 @@ from __future__ import annotations
 import logging
 from itertools import repeat
 
-from redraft.ids import FIRST_SHARD_GROUP, NodeId, Term, group_name
+from redraft.ids import FIRST_SHARD_GROUP, NodeId, Term, group_name, is_gateway
+from redraft.node.gateway.message_relay import MessageRelay
 from redraft.node.loop.quiescence import Quiescence
 from redraft.node.migration.payload_elision import PayloadElision
 from redraft.node.shards.context import ShardContext
@@ -38,7 +39,9 @@ class PeerInput:
         payload_elision: PayloadElision,
         quiescence: Quiescence,
         transactions: TransactionService,
+        relay: MessageRelay,
     ) -> None:
+        self._relay = relay
         self._queries = node.network.queries
         self._eviction = node.memory.eviction
         self._transactions = transactions
@@ -129,8 +132,8 @@ class PeerInput:
             for shard_ctx in node.visited:
                 shard_ctx.leadership.refresh()
         # Deliver these before requests and replies, which may publish later messages.
-        for published in frame.published:
-            self._channels.order.on_published(sender, published)
+        if frame.published:
+            self._on_published(sender, frame)
         for word in frame.slow:
             self._recorder.remote_slowlog.on_report(sender, word)
         for query in frame.queries:
@@ -142,6 +145,15 @@ class PeerInput:
             self._transactions.receive(sender, frame.transactions)
         if frame.slow:
             self._recorder.remote_slowlog.finish()
+
+    def _on_published(self, sender: NodeId, frame: Frame) -> None:
+        if is_gateway(sender):
+            self._relay.pass_on(sender, frame.published)
+        for published in frame.published:
+            if published.origin:
+                self._relay.receive(published)
+            else:
+                self._channels.order.on_published(sender, published)
 
     def _on_leader_announced(self, leader: NodeId, group: int, term: Term) -> None:
         """Handle a leader announcement for a shard of which this node is not a member. A repeated one (older versions

@@ -126,6 +126,7 @@ class Quiescence:
         self._silent: set[NodeId] = set()
         self._present: set[NodeId] = set()
         """Peers that have sent a frame since they last fell silent or lost a link."""
+        node.gateway_left.subscribe(self._forget)
 
     def tick(self) -> bool:
         """Quiesce idle groups on a Raft tick. Returns whether a shard must be removed from `awake`."""
@@ -337,6 +338,10 @@ class Quiescence:
         election timeout, since they could not elect a new leader sooner."""
         self._shorten_timeout(peer)
         self._on_absent(peer)
+
+    def _forget(self, gateway: NodeId) -> None:
+        self._heard_at.pop(gateway, None)
+        self._silent.discard(gateway)
 
     def _shorten_timeout(self, peer: NodeId) -> None:
         """Shorten a peer's silence timeout from two ping intervals to one election timeout."""

@@ -41,7 +41,7 @@ import msgspec
 from msgspec import structs
 
 from redraft.errors import CorruptDataError
-from redraft.ids import METADATA_GROUP, GroupId, Index, NodeId, group_name
+from redraft.ids import METADATA_GROUP, GroupId, Index, NodeId, group_name, is_gateway
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.peers.amnesia_quorum import RecoveryQuorum
 from redraft.node.peers.members import Members
@@ -246,11 +246,14 @@ class StateLossDetector:
     # Sending watermarks.
 
     def on_link_opened(self, peer: NodeId) -> None:
-        """Send this node's watermarks as the first message on a new link."""
-        self.peer_watermarks.send_all(peer, self._history)
+        """Send this node's watermarks as the first message on a new link between members."""
+        if not (self._node.is_gateway or is_gateway(peer)):
+            self.peer_watermarks.send_all(peer, self._history)
 
     def tick(self) -> None:
         """Advance recovery and send changed watermarks; called every Raft tick."""
+        if self._node.is_gateway:
+            return
         self._amnesia_ticks += 1
         changing = self.peer_watermarks.find_changes()
         self._advance_recovery()

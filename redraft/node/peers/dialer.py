@@ -78,6 +78,8 @@ class NodeDialer:
         self._fencing = fencing
         self._bootstrap = bootstrap
         self._members = members
+        self.run_ids: dict[NodeId, str] = {}
+        """The process that last answered a handshake as each peer."""
 
     @property
     def id(self) -> NodeId:
@@ -104,6 +106,7 @@ class NodeDialer:
         return self._node.config.metadata.level < INTRODUCTIONS
 
     def refusal(self, peer: NodeId, incarnation: str, run_id: str) -> str:
+        self.run_ids[peer] = run_id
         return self._members.rejection_reason(peer, incarnation) or self._fencing.duplicate_reason(peer, run_id)
 
     def on_accepted(self, peer: NodeId, level: int) -> None:

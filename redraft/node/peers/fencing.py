@@ -18,6 +18,8 @@ A node that simply restarted has closed its old connections, and does not wait.
 Nodes also exchange the run ids of their live peers. This detects copies on different sides of a partition as soon as
 their peers can communicate. The process that more nodes see wins, and the run id breaks ties deterministically.
 
+A gateway has a new id in each process and no state to lose, so it is admitted at once and is never reported.
+
 Limitation: a copy that cannot reach any peer of the original looks like a restarted node. A single-node cluster cannot
 detect copies at all.
 
@@ -32,7 +34,8 @@ from typing import Any, NamedTuple
 
 from redraft.error_codes import FENCED
 from redraft.errors import CommandError
-from redraft.ids import NodeId
+from redraft.ids import NodeId, is_gateway
+from redraft.node.base.events import Event
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.blocked import Blocked
 from redraft.node.clients.registry import SessionRegistry
@@ -112,6 +115,8 @@ class Fencing:
         """The send times of recent pings, by tick."""
         self._pinged_at = self._ping_due = 0
         self._warned_of_foreign = False
+        self.gateway_proven: Event[[Session, NodeId, str]] = Event()
+        """A gateway has completed the handshake for a link: its session, id and run id."""
         self.receive_snapshot: Callable[[Session, NodeId], Link] | None = None
         """Creates the receiver of an incoming snapshot; set by the server."""
         self.open_relay: Callable[[Session, NodeId, bytes], None] | None = None
@@ -138,6 +143,11 @@ class Fencing:
             raise self._fence(session, refusal)
         introduction = decode_introduction(hello.introduction)
         run_id = introduction.run_id
+        if is_gateway(peer) and purpose == b"FRAMES":
+            self.gateway_proven.emit(session, peer, run_id)
+            return OK
+        if is_gateway(peer) and purpose in (b"SNAPSHOT", b"PULSE"):
+            raise CommandError(f"{REFUSED}a gateway sends neither snapshots nor keepalives")
         if purpose != b"FRAMES" and (here := self.duplicate_reason(peer, run_id)):
             raise CommandError(f"{REFUSED}{here}")
         if purpose.startswith(RELAY) and self.open_relay is not None:
@@ -232,7 +242,7 @@ class Fencing:
             link = self._inbound.link_of(peer)
             if link is None:
                 continue
-            if link.run_id and link.is_fresh(now_ns):
+            if link.run_id and link.is_fresh(now_ns) and not is_gateway(peer):
                 run_ids[peer] = link.run_id
             if link.ping:
                 self._peers.pong(peer, link.ping)
@@ -264,7 +274,7 @@ class Fencing:
         inbound = self._inbound
         for peer in inbound.linked_from():
             link = inbound.link_of(peer)
-            if link is None:
+            if link is None or is_gateway(peer):
                 continue
             self._update_silence(peer, link)
             if self._liveness.is_in_grace(peer):
@@ -307,7 +317,7 @@ class Fencing:
         if link.alive_at < at <= self.now:
             link.alive_at, link.alive_ns = at, self._pings_ns.get(at, link.alive_ns)
             link.silent_from = self.now  # even a late pong counts: newer ones may follow
-        if frame.run_ids is not None:
+        if frame.run_ids is not None and not is_gateway(sender):
             # A node's report about itself proves nothing.
             run_ids = {peer: run_id for peer, run_id in frame.run_ids.items() if peer != sender}
             self._reports[sender] = _Report(run_ids, link.alive_at)
@@ -316,6 +326,8 @@ class Fencing:
 
     def on_lost(self, peer: NodeId) -> None:
         """Discard the state of a peer whose link has closed, and notify the other peers."""
+        if is_gateway(peer):
+            return
         self._reports.pop(peer, None)
         self._inbound.silent.discard(peer)
         self._ping()

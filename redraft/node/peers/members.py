@@ -11,7 +11,8 @@ from collections.abc import Callable, Collection
 from redraft.common.addresses import is_wildcard
 from redraft.error_codes import REMOVED
 from redraft.errors import OLD_COPY, OldCopyError
-from redraft.ids import GroupId, NodeId
+from redraft.ids import GroupId, NodeId, is_gateway
+from redraft.levels import GATEWAYS
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.peers.inbound import InboundLinks
 from redraft.node.transport.outbox import Outbox
@@ -74,7 +75,7 @@ class Members:
         node = self._node
         members = self.group_members()
         members.update(node.config.metadata.nodes if node.config.metadata.version else self.initial_addresses)
-        members.update(self._inbound.linked_from())
+        members.update(each for each in self._inbound.linked_from() if not is_gateway(each))
         return {each: address for each in sorted(members) if each != node.id and (address := self.address(each))}
 
     def group_members(self) -> set[NodeId]:
@@ -89,7 +90,7 @@ class Members:
         """The group that determines node status: the default shard if all nodes hold it, else the metadata group."""
         node = self._node
         copies = node.config.metadata.copies if node.config.metadata.nodes else self.initial_replicas
-        source = node.config if copies else node.default_shard.shard
+        source = node.config if copies or node.is_gateway else node.default_shard.shard
         return source.group, source.raft
 
     def is_reachable(self, node: NodeId) -> bool:
@@ -124,6 +125,8 @@ class Members:
         A peer's incarnation is recorded on first contact. If it returns with a different one, it has lost its data,
         including its votes and acknowledgements.
         """
+        if is_gateway(peer):
+            return ""  # it has no data to lose
         if self.is_removed(peer):
             return f"node {peer} {REMOVED}"
         known = self.incarnation_of(peer)
@@ -140,6 +143,8 @@ class Members:
     def is_unknown_peer(self, peer: NodeId) -> bool:
         """Whether a node is known never to have been a member. That requires contact with the metadata leader. Without
         it, this node may be behind and must accept unknown peers, one of which may be the leader."""
+        if is_gateway(peer):
+            return self._node.config.metadata.level < GATEWAYS
         config = self._node.config
         leader = config.raft.leader_id
         known = {*config.metadata.nodes, *self.group_members(), leader}
@@ -157,6 +162,8 @@ class Members:
         learns of it, regardless of `appendfsync`. So if that voter does not know a newer node, its directory was copied
         before the join, and no other node has the writes that it has acknowledged since it started.
         """
+        if is_gateway(newcomer):
+            return
         config = self._node.config
         if config.raft.is_alone and config.raft.leader is not None and 0 < config.metadata.last_node < newcomer:
             log.error("node %d belongs to the cluster but is missing from this node's metadata", newcomer)

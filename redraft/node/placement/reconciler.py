@@ -34,7 +34,7 @@ from redraft.cluster.placement import TransferLeadership, next_step, next_step_o
 from redraft.cluster.plan import next_placement
 from redraft.cluster.records import NodeRecord, ShardRecord
 from redraft.errors import CommandError
-from redraft.ids import NO_NODE, GroupId, Index, NodeId, Term, group_name
+from redraft.ids import NO_NODE, GroupId, Index, NodeId, Term, group_name, is_gateway
 from redraft.levels import FIRST, HANDSHAKE_LEVELS, JOINT_PROMOTION, REPLICAS
 from redraft.node.base.round_robin import RoundRobin
 from redraft.node.base.state import NodeState
@@ -111,6 +111,7 @@ class Reconciler:
         """Cache of the next replica move: its inputs and the result."""
         self._silent_since_ns: dict[NodeId, int] = {}
         """On the metadata leader: since when each node has been unreachable."""
+        node.gateway_left.subscribe(lambda gateway: self._announced_terms.pop(gateway, None))
 
     def reconcile_soon(self) -> None:
         """Schedule a reconciliation pass for the next Raft tick."""
@@ -119,6 +120,8 @@ class Reconciler:
     def on_link_opened(self, peer: NodeId) -> None:
         """Announce leaders to the peer again, since it may have restarted."""
         self._announced_terms.pop(peer, None)
+        if is_gateway(peer):  # its clients are waiting, and an idle node ticks rarely
+            self._announce_leadership()
 
     def tick(self) -> None:
         """Update this node's metadata record and reconcile group membership. Called on each Raft tick."""
@@ -286,7 +289,8 @@ class Reconciler:
         occasionally because older versions discard announcements for unknown shards. A removed member that may not know
         of its removal is told on every tick, to keep it from campaigning."""
         node, table = self._node, self._node.config.metadata
-        if not table.copies:
+        peers = (self._peers.linked_to() if table.copies else []) + self._peers.gateways()
+        if not (peers or table.copies):
             return
         ticked: Sequence[ShardContext] = ()
         if self._fencing.now >= self._reannounce_at:
@@ -298,7 +302,7 @@ class Reconciler:
                 if (record := table.shards.get(shard_ctx.shard.group)) is not None:
                     for peer in (*record.leaving, *record.left):
                         self._leavers.setdefault(peer, []).append(shard_ctx)
-        for peer in self._peers.linked_to():
+        for peer in peers:
             again, announced = [*ticked, *self._leavers.get(peer, ())], self._announced_terms.get(peer)
             shards = node.shards if announced is None else [*node.awake, *again] if again else node.awake
             announced = self._announced_terms.setdefault(peer, {})

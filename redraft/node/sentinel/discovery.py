@@ -15,7 +15,7 @@ from types import NoneType
 
 import msgspec
 
-from redraft.ids import NO_NODE, NodeId
+from redraft.ids import NO_NODE, NodeId, is_gateway
 from redraft.node.base.state import NodeState
 from redraft.node.clients.pubsub import Channels
 from redraft.node.clients.registry import SessionRegistry
@@ -113,7 +113,7 @@ class SentinelDiscovery:
         If it still reaches that master, both are in the minority, and it names none.
         """
         topology = self.discover(session)
-        if self.has_quorum():
+        if self.has_quorum() or self._node.is_gateway:
             is_usable = topology.master.is_up or self._reader.audience_of(session).at_sentinel_port
         else:
             is_usable = not topology.is_master_reachable and self._node.settings.redirect == "proxy"
@@ -151,11 +151,13 @@ class SentinelDiscovery:
 
     def on_link_opened(self, peer: NodeId) -> None:
         """Repeat the announcement for a peer that may have missed it."""
-        if self._announced != Announcement():
+        if self._announced != Announcement() and not is_gateway(peer):
             self._new_links.add(peer)
 
     def tick(self) -> None:
-        """Act on changes since the last Raft tick."""
+        """Act on changes since the last Raft tick. The topology of a gateway has none."""
+        if self._node.is_gateway:
+            return
         if not self._node.settings.sentinel_master_name:
             self._has_clients = self._is_active = False
         elif self._channels.subscribers(NAMED, SWITCH_MASTER):
@@ -192,6 +194,8 @@ class SentinelDiscovery:
             self._save(view)
 
     def _announce(self) -> None:
+        if self._node.is_gateway:
+            return
         current = Announcement(self._has_clients, self._reader.own_ports())
         if (current != self._announced or self._new_links) and self._queries.is_available():
             peers = self._new_links if current == self._announced else self._members.peer_addresses()

@@ -1,7 +1,8 @@
 """The cluster as Sentinel clients see it: one master, its replicas, and a Sentinel at every address.
 
 Any node could serve as the master, but clients that poll several Sentinels reconnect whenever the answers differ. So
-all nodes name the leader of the first available shard, which with one shard also avoids forwarding.
+all nodes name the leader of the first available shard, which with one shard also avoids forwarding. A gateway
+names only itself, so that its clients stay.
 """
 
 from __future__ import annotations
@@ -90,7 +91,8 @@ class TopologyReader:
         if settings.shared_port and settings.redirect == "proxy":
             offset = (settings.port or settings.tls_port) - settings.shared_port
             shared = host_and_port(self._members.own_address)[1] - offset  # the announced ports may be translated
-        return ClientPorts(shared, settings.port if settings.tls_cluster else settings.tls_port, settings.sentinel_port)
+        announces_tls = settings.tls_cluster and not self._node.is_gateway
+        return ClientPorts(shared, settings.port if announces_tls else settings.tls_port, settings.sentinel_port)
 
     def audience_of(self, session: Session) -> Audience:
         """Classify a client by the port that it is connected to."""
@@ -111,6 +113,8 @@ class TopologyReader:
 
     def master(self) -> NodeId:
         """Return the node to advertise; NO_NODE without a quorum or during an election."""
+        if self._node.is_gateway:
+            return self._node.id
         if not self.has_quorum():
             return NO_NODE
         for shard_ctx in self._node.listed_shards():
@@ -125,7 +129,8 @@ class TopologyReader:
         """Return the topology with the addresses that an audience needs."""
         node, master, has_quorum = self._node, self.master(), self.has_quorum()
         self.last_master = master or self.last_master
-        members = sorted({node.id, *filter(self._members.address, [*node.config.metadata.nodes, master])})
+        others = () if node.is_gateway else node.config.metadata.nodes
+        members = sorted({node.id, *filter(self._members.address, [*others, master])})
         addresses = {member: self._address(member, secondary=audience.secondary) for member in members}
         instances: dict[Address, Instance] = {}
         for member, address in addresses.items():

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from redraft.cluster.metadata_group import MetadataGroup
-from redraft.ids import GroupId
+from redraft.ids import GroupId, is_gateway
 from redraft.keyspace.key_cursors import KeyCursors
 from redraft.keyspace.ownership import Ownership
 from redraft.node.admission.session_commands import CallContext
@@ -66,6 +66,8 @@ class ShardBuilder:
 def _first_conf(config: MetadataGroup, group: GroupId) -> ConfState:
     """Return the initial members of a shard added after bootstrap: those that the metadata named at that time, whoever
     has joined or left since. The only remaining node of a cluster starts the shard alone."""
+    if is_gateway(config.raft.id):
+        return NON_MEMBER
     if [*config.metadata.nodes] == [config.raft.id]:
         return ConfState(voters=(config.raft.id,))
     first = next(table for table in config.versions if group in table.shards)

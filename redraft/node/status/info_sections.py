@@ -29,6 +29,8 @@ def raft(node: Node) -> dict[str, Any]:
         "raft_relaying": node.network.routes.relaying,
         "raft_forgetful": int(node.network.state_loss.is_amnesiac(node.id)),
         "cluster_feature_level": node.config.metadata.level,
+        "is_gateway": int(node.is_gateway),
+        "connected_gateways": len(node.peers.gateways()),
         "clock_offset_ms": node.network.clock_offsets.offset_ms,
         "clock_is_wrong": int(node.network.clock_offsets.is_skewed),
         "state_clock_offset_ms": max((each.clocks.state_offset_ms for each in totals.local_replicas(node)), key=abs),

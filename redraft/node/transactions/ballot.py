@@ -23,7 +23,11 @@ class Ballot:
         """How long its owner has been missing a vote, counted in ticks."""
 
     def count(self, vote: Vote) -> None:
-        """Record a participant's vote."""
+        """Record a participant's vote. A gateway ignores the refusal of a shard that may have forgotten the commit."""
+        if not vote.accepts and self._messenger.is_at_gateway:
+            mark = self.header.marks.get(vote.group)
+            if mark is not None and mark.index < vote.forgotten_below:
+                return
         self.missing.pop(vote.group, None)
         self.time_ms = max(self.time_ms, vote.time_ms)
         if self.commits is None and (vote.has_committed or not (vote.accepts and self.missing)):

@@ -20,6 +20,7 @@ class Messenger:
         self._node = node
         self._peers = peers
         self._liveness = liveness
+        self.is_at_gateway = node.is_gateway
         self.inbox: deque[tuple[NodeId, TransactionMessage]] = deque()
         self._unanswered: dict[Inquire, None] = {}
 

@@ -18,6 +18,8 @@ from redraft.node.transport.transaction_messages import Inquire, RelayedInquirie
 
 FLOOD_TICKS = 5
 """The heartbeat intervals between a node's floods."""
+MAX_ORIGINS = 1024
+"""The origins whose last flood is remembered. Every gateway process is a new one."""
 
 
 class Relay:
@@ -47,6 +49,8 @@ class Relay:
             self.on_votes(RelayedVotes(flood.path, votes))
         if len(votes) < len(flood.inquiries) and self._last_seen.get(flood.path[0]) != flood.number:
             self._last_seen[flood.path[0]] = flood.number
+            if len(self._last_seen) > MAX_ORIGINS:
+                del self._last_seen[next(iter(self._last_seen))]
             self._pass_on(flood)
 
     def _pass_on(self, flood: RelayedInquiries) -> None:

@@ -21,7 +21,7 @@ from collections.abc import Mapping
 
 from redraft.common.clock import Clock
 from redraft.config.settings import Settings
-from redraft.ids import NO_NODE, GroupId, NodeId, Term
+from redraft.ids import NO_NODE, GroupId, NodeId, Term, is_gateway
 from redraft.node.transport.keepalive import WORDS, Keepalive, SharedStatus
 from redraft.node.transport.outbox import Outbox
 from redraft.raft.member import RaftNode
@@ -122,6 +122,10 @@ class Liveness:
             state = self._states[peer] = PeerLiveness()
         return state
 
+    def forget(self, peer: NodeId) -> None:
+        """Discard the state of a disconnected peer."""
+        self._states.pop(peer, None)
+
     def on_frame(self, peer: NodeId) -> None:
         """Record that a frame has arrived from a peer."""
         known = self._states.get(peer) or self._state_of(peer)
@@ -130,7 +134,7 @@ class Liveness:
 
     def silence_ms(self, peer: NodeId) -> int | None:
         """The time since a peer's last frame; None if it has sent none."""
-        heard_ns = self._state_of(peer).heard_ns
+        heard_ns = self._states[peer].heard_ns if peer in self._states else None
         return None if heard_ns is None else (self._clock.monotonic_ns() - heard_ns) // 1_000_000
 
     def on_bytes(self, peer: NodeId) -> None:
@@ -140,6 +144,8 @@ class Liveness:
         leads, or whom it follows. So they count as a keepalive only once the link has been mid-frame for a heartbeat
         interval, and never in groups where the sender has lost state.
         """
+        if is_gateway(peer):
+            return  # it is in no group, and gets no keepalives
         known, now_ns = self._state_of(peer), self._clock.monotonic_ns()
         known.rounds, known.frame_began_ns = 0, known.frame_began_ns or now_ns
         self._shared_status.on_partial_frame(peer, now_ns)

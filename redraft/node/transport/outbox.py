@@ -11,12 +11,13 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Callable, Iterable
+from itertools import filterfalse
 
 import msgspec
 from msgspec import structs
 
 from redraft.cluster.metadata_group import Proposal
-from redraft.ids import FIRST_SHARD_GROUP, GroupId, Index, NodeId, Term
+from redraft.ids import FIRST_SHARD_GROUP, NO_NODE, GroupId, Index, NodeId, Term, is_gateway
 from redraft.node.transport.clock_messages import ClockReport
 from redraft.node.transport.eviction_messages import EvictionMessage
 from redraft.node.transport.framing import FrameError
@@ -159,6 +160,8 @@ class Published(msgspec.Struct, frozen=True, array_like=True):
     """Whether the publishing client may be connected to a node other than the sender."""
     follows: tuple[tuple[NodeId, int], ...] = ()
     """The messages that must be delivered first, as (node, sequence number)."""
+    origin: NodeId = NO_NODE
+    """The gateway that published it, if the sender only relays it (`node.gateway.message_relay`)."""
 
 
 class Frame(msgspec.Struct, frozen=True, array_like=True):
@@ -238,6 +241,8 @@ class Outbox:
         """Peers whose inbound link was lost and that have sent no frame since."""
         self.busy: dict[NodeId, str] = {}
         """The BUSY error of each node whose last frame was sent from within a long script."""
+        self.carriers: dict[NodeId, Callable[[bytes], None]] = {}
+        """For the links of gateways, the functions that send a frame. `take_frames` omits those frames."""
         self.frames_sent = 0
         self.unsent_bytes: Callable[[NodeId], int] = lambda _: 0
         """The size of a link's send buffer; set by the server."""
@@ -270,8 +275,12 @@ class Outbox:
         return peer in self._links and peer not in self.inbound_lost
 
     def linked_to(self) -> list[NodeId]:
-        """The peers to which this node has an outbound link."""
-        return list(self._links)
+        """The peers to which this node has an outbound link, except gateways."""
+        return [*filterfalse(is_gateway, self._links)] if self.carriers else list(self._links)
+
+    def gateways(self) -> list[NodeId]:
+        """The connected gateways."""
+        return [*filter(is_gateway, self.carriers)]
 
     def linked_since_ms(self, peer: NodeId) -> int:
         """When the link to a node was opened, by the wall clock."""
@@ -291,6 +300,11 @@ class Outbox:
         self._needs_clock_report.discard(peer)
         self._pongs.pop(peer, None)
         self._drop_full_frames(peer)
+
+    def forget(self, peer: NodeId) -> None:
+        """Discard what is known of a disconnected peer."""
+        self.inbound_lost.discard(peer)
+        self.busy.pop(peer, None)
 
     def _drop_full_frames(self, peer: NodeId) -> None:
         self._sizes.pop(peer, None)
@@ -366,10 +380,10 @@ class Outbox:
         if queue is not None:
             queue.uses.append(uses)
 
-    def publish(self, published: Published) -> None:
-        """Queue a Pub/Sub message for every connected peer."""
+    def publish(self, published: Published, peers: Iterable[NodeId] | None = None) -> None:
+        """Queue a Pub/Sub message for some connected peers, by default all."""
         size = len(published.channel) + len(published.message)
-        for peer in self._links:
+        for peer in self._links if peers is None else peers:
             queue = self._queue(peer, size)
             assert queue is not None
             queue.published.append(published)
@@ -476,4 +490,13 @@ class Outbox:
             frames.append((peer, _encode(frame if self._elide is None else self._elide(peer, frame))))
         self._run_ids, self._ping = None, 0
         self.frames_sent += len(frames)
-        return frames
+        return self._carry(frames) if self.carriers else frames
+
+    def _carry(self, frames: list[tuple[NodeId, bytes]]) -> list[tuple[NodeId, bytes]]:
+        remaining = []
+        for peer, frame in frames:
+            if peer in self.carriers:
+                self.carriers[peer](frame)
+            else:
+                remaining.append((peer, frame))
+        return remaining

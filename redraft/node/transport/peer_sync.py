@@ -26,7 +26,7 @@ class PeerSync:
 
     def peers(self) -> list[NodeId]:
         """Return the peers to which messages can be sent."""
-        return self._peers.linked_to() if self._queries.is_available() else []
+        return self._peers.linked_to() + self._peers.gateways() if self._queries.is_available() else []
 
     def can_send(self, peer: NodeId) -> bool:
         """Whether a message can be sent to a peer."""

@@ -201,6 +201,8 @@ class Vote(ShardMessage, frozen=True):
     """The replies that `Done` will have, if the clients may get them before that."""
     index: Index = Index(0)
     """With a preview, a log index that includes the PREPARE."""
+    forgotten_below: int = 0
+    """`Ledger.forgotten_below`."""
 
 
 class Available(ShardMessage, frozen=True):

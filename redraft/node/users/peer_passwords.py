@@ -2,6 +2,7 @@
 
 A node that admits anonymous clients while a peer does not is reported. A node that joined without a password inherits
 its peers' (`server.startup.join`) and follows their changes. It opens only when they do, not when they fail or leave.
+A gateway without a password of its own always follows the members, even if they had none when it started.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from redraft.acl.rules import parse_user
 from redraft.acl.user import DEFAULT_USER
 from redraft.ids import NodeId
 from redraft.node.base.state import NodeState, ShardState
+from redraft.node.transport.outbox import Outbox
 from redraft.node.transport.queries import PeerQueries, QueryKind
 from redraft.node.users.access_state import AccessStore
 from redraft.node.users.definitions import UserDefinitions
@@ -48,7 +50,9 @@ class PeerPasswords:
         definitions: UserDefinitions,
         replica: UserReplica,
         queries: PeerQueries,
+        outbox: Outbox,
     ) -> None:
+        self._outbox = outbox
         self._node = node
         self._store = store
         self._definitions = definitions
@@ -59,6 +63,7 @@ class PeerPasswords:
         self._told: dict[NodeId, DefaultLogin] = {}
         self._reported: list[NodeId] = []
         queries.serve(DEFAULT_LOGIN, self._receive)
+        node.gateway_left.subscribe(self._forget)
 
     def start(self) -> None:
         """Decide whether the node inherits passwords in this run."""
@@ -89,6 +94,10 @@ class PeerPasswords:
         self._told.pop(peer, None)
         self.step()
 
+    def _forget(self, gateway: NodeId) -> None:
+        self._told.pop(gateway, None)
+        self._heard.pop(gateway, None)
+
     def on_requirepass_cleared(self) -> None:
         """Stop inheriting a password that no member has any more."""
         if self._has_heard_all() and not any(each.passwords for each in self._peers().values()):
@@ -106,10 +115,10 @@ class PeerPasswords:
         """Act on what is known about the current members."""
         if self._own is None:
             return
-        if self._store.state.inherited is not None:
+        if self._store.state.inherited is not None or (self._node.is_gateway and not self._node.settings.requirepass):
             self._follow_peers()
         if self._node.settings.peer_key or self._told or self._heard:  # otherwise all nodes are open
-            for peer in self._others():
+            for peer in self._others() + self._outbox.gateways():
                 if self._told.get(peer) != self._own and self._queries.is_available():
                     self._told[peer] = self._own
                     self._queries.tell(DEFAULT_LOGIN, self._own, [peer])
@@ -135,8 +144,12 @@ class PeerPasswords:
             peer: heard[peer] for peer in self._others() if own and peer in heard and heard[peer].index == own.index
         }
 
+    def _is_current(self) -> bool:
+        """False while a member replays what preceded its join."""
+        return self._node.is_gateway or self._node.id in self._node.config.metadata.nodes
+
     def _has_heard_all(self) -> bool:
-        return self._node.id in self._node.config.metadata.nodes and len(self._peers()) == len(self._others())
+        return self._is_current() and len(self._peers()) == len(self._others())
 
     def _more_open(self) -> list[NodeId]:
         logins = self._peers()
@@ -148,8 +161,7 @@ class PeerPasswords:
     def _follow_peers(self) -> None:
         peers, config = self._peers(), self._node.config
         record = config.users.records.get(DEFAULT_USER)
-        is_current = self._node.id in config.metadata.nodes  # not replaying what preceded its join
-        if is_current and record and record.rules and not parse_user(DEFAULT_USER, record.rules).nopass:
+        if self._is_current() and record and record.rules and not parse_user(DEFAULT_USER, record.rules).nopass:
             self._inherit(None)  # the cluster's definition protects this node from now on
             return
         passwords = {peer: each.passwords for peer, each in peers.items() if each.passwords}

@@ -21,6 +21,7 @@ from redraft.ids import NodeId
 from redraft.node.base.events import Event
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.registry import SessionRegistry
+from redraft.node.transport.outbox import Outbox
 from redraft.node.transport.queries import PeerQueries, QueryKind
 from redraft.node.users.definitions import UserDefinitions, Users
 
@@ -37,8 +38,14 @@ class UserReplica:
     """The only writer of `node.users`."""
 
     def __init__(
-        self, node: NodeState[ShardState], definitions: UserDefinitions, queries: PeerQueries, registry: SessionRegistry
+        self,
+        node: NodeState[ShardState],
+        definitions: UserDefinitions,
+        queries: PeerQueries,
+        registry: SessionRegistry,
+        peers: Outbox,
     ) -> None:
+        self._peers = peers
         self._node = node
         self._config = node.config
         self._definitions = definitions
@@ -88,7 +95,8 @@ class UserReplica:
         """Call `on_done` once the applied records of these users are in effect on all reachable nodes."""
         records = self._config.users.records
         changed = {name: records[name] for name in names if name in records}
-        self._queries.ask(CHANGED_USERS, changed, self._config.metadata.nodes, lambda _: on_done())
+        nodes = [*self._config.metadata.nodes, *self._peers.gateways()]
+        self._queries.ask(CHANGED_USERS, changed, nodes, lambda _: on_done())
 
     def on_applied(self) -> None:
         """Follow the metadata log."""

@@ -33,14 +33,14 @@ class UserService:
         self._definitions = definitions = UserDefinitions(node.settings, TABLE, node.config.users, self.store)
         self.guard = PeerGuard(node)
         self.logins = NodeLogins(node)
-        self.replica = UserReplica(node, definitions, node.network.queries, node.registry)
+        self.replica = UserReplica(node, definitions, node.network.queries, node.registry, node.peers)
         self._editor = UserEditor(
             node, definitions, self.replica, node.network.proposals, node.network.queries, node.registry.timers
         )
         self.requests = UserRequests(node, self.replica, self._editor, self.guard, node.registry)
         self.sync = FileSync(node, self.store, definitions, self.replica, self._editor, self.guard)
         self.writer = FileWriter(node, definitions, self.replica, self.sync)
-        self.passwords = PeerPasswords(node, self.store, definitions, self.replica, node.network.queries)
+        self.passwords = PeerPasswords(node, self.store, definitions, self.replica, node.network.queries, node.peers)
         self.replica.installed.subscribe(self.passwords.on_installed)
         node.settings.on_change("requirepass", self.replica.install)
         node.network.proposals.applied.subscribe(

@@ -23,6 +23,7 @@ import ssl
 import time
 from collections.abc import Awaitable, Callable
 from operator import attrgetter
+from typing import Protocol
 
 import trio
 
@@ -34,14 +35,15 @@ from redraft.node.node import Node
 from redraft.node.peers.inbound import IncomingLink
 from redraft.node.sentinel.link import SentinelLink
 from redraft.node.shards.context import ShardContext
+from redraft.node.shards.ready_loop import Persist
 from redraft.server.loop.read_pool import ReadPool, thread_counters
 from redraft.server.net.acceptor import Acceptor
 from redraft.server.net.certificates import Certificates
 from redraft.server.net.connection import RECEIVE_BYTES, RETRY_ERRNOS, ByteSocket, Connection, Listener
+from redraft.server.net.gateway_sockets import GatewaySockets
 from redraft.server.net.peer_sockets import PeerSockets
 from redraft.server.net.relay_sockets import RelaySockets
 from redraft.server.net.writer import Writer
-from redraft.server.store.log_writer import LogWriter
 from redraft.server.system.gc_control import collect_burst
 
 log = logging.getLogger("redraft.server")
@@ -88,13 +90,28 @@ _LEADER_STATE = attrgetter("raft.leader")
 """Of a `Persist`; None if this node follows the group."""
 
 
+class Persistence(Protocol):
+    """Writes the Raft logs: `LogWriter` at a member, and to memory at a gateway."""
+
+    threaded: bool
+
+    def write(self, persists: list[Persist], wake: Callable[[], None], *, is_follower: bool = False) -> bool:
+        """Persist the Readies. Return False if that continues in a thread, which calls `wake` when it is done."""
+
+    def finished(self) -> bool:
+        """Whether the thread is done."""
+
+    def take(self) -> list[Persist]:
+        """The Readies that the thread has made durable."""
+
+
 class Reactor:
     """The event loop and sockets of one node."""
 
     def __init__(
         self,
         node: Node,
-        persistence: LogWriter,
+        persistence: Persistence,
         listeners: list[Listener],
         certificates: Certificates | None = None,
     ) -> None:
@@ -107,7 +124,11 @@ class Reactor:
         self._epoll = select.epoll()
         self._connections: dict[int, Connection] = {}
         self.acceptor = Acceptor(node, self._epoll, self._connections, listeners, certificates)
-        self.links = PeerSockets(node, self._epoll, self.wake)
+        self.links = (
+            GatewaySockets(node, self._epoll, self.wake, self.acceptor)
+            if node.is_gateway
+            else PeerSockets(node, self._epoll, self.wake)
+        )
         self.relays = RelaySockets(self._epoll, node.network.routes.release)
         self.writer = Writer(node, self._epoll, self.close, self.wake)
         node.scripting.busy.poll_sockets = self._serve_while_busy

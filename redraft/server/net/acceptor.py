@@ -89,8 +89,8 @@ class Acceptor:
             self._epoll.register(fd, select.EPOLLIN)
         self._listeners = wanted
 
-    def adopt(self, sock: socket.socket, name: str) -> Session:
-        """Serve one end of a socket pair as an in-process client, which has all rights and is never redirected."""
+    def adopt(self, sock: ByteSocket, name: str) -> Session:
+        """Serve a socket that this process has opened. Its session has all rights and is never redirected."""
         session = self._node.open_session(name, name, unix=True)
         self._node.policy.access.log_in(session, NODE_USER)
         session.forwarding.redirect = "proxy"

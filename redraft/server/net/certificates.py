@@ -81,9 +81,9 @@ class Certificates:
 
 def _read(settings: Settings) -> Contexts | None:
     """Build the contexts, or return None if TLS is off. Raises UserError."""
-    if settings.tls_cluster and not settings.tls_port:
+    if settings.tls_cluster and not (settings.tls_port or settings.gateway):
         raise UserError("tls-cluster needs a tls-port to accept connections from peers")
-    if not settings.tls_port and not (settings.http_tls and settings.http_port >= 0):
+    if not (settings.tls_port or settings.tls_cluster or (settings.http_tls and settings.http_port >= 0)):
         return None
     has_others = bool(settings.initial_cluster or settings.join or settings.rejoin)
     if settings.tls_port and not settings.port and not settings.tls_cluster and has_others:

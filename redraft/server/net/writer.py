@@ -12,6 +12,7 @@ from collections.abc import Callable
 from itertools import islice
 
 from redraft.node.clients.session import Session
+from redraft.node.gateway.links import DuplexLink
 from redraft.node.node import Node
 from redraft.resp.budget import GUARANTEED_BYTES
 from redraft.server.net.backpressure import Backpressure
@@ -158,6 +159,8 @@ class Writer:
 
     def check_output_limit(self, connection: Connection) -> None:
         """Close a client that exceeds `client-output-buffer-limit`. Unauthenticated clients have a much lower limit."""
+        if isinstance(connection.session.link, DuplexLink):
+            return  # it carries the traffic of many clients, and only the total limit applies
         limits = self._node.settings.client_output_buffer_limit
         hard, soft, soft_seconds = limits.normal if connection.session.subscriptions is None else limits.pubsub
         size = connection.unsent_bytes

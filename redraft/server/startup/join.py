@@ -52,7 +52,8 @@ async def _is_own_address(address: str, listeners: Sequence[Listener]) -> bool:
     return {place[:2] for *_, place in found} <= own
 
 
-def _is_retryable(error: HandshakeError) -> bool:
+def is_retryable(error: HandshakeError) -> bool:
+    """Whether a member's refusal may be temporary."""
     return (
         isinstance(error, PeerClosedError)
         or NOT_BOOTSTRAPPED.matches(error)
@@ -83,7 +84,7 @@ async def join_cluster(
                 text = str(error)
                 if "NOAUTH" in text or "NOPERM" in text:
                     text += " (this node needs the cluster's cluster-secret, or its requirepass if there is no secret)"
-                if not _is_retryable(error):
+                if not is_retryable(error):
                     (directory / JOINING_FILE).unlink(missing_ok=True)
                     if is_new:
                         with suppress(OSError):

@@ -163,7 +163,8 @@ class Outcomes:
             # The requests of older versions do not name their transaction.
             branches += [each for each in self._branches.of_transaction(0) if each.sender == inquiry.coordinator]
             self._branches.revoke(branches)
-        return Vote(shard.group, transaction_id, accepts, shard.applied.time_ms, has_committed)
+        vote = Vote(shard.group, transaction_id, accepts, shard.applied.time_ms, has_committed)
+        return structs.replace(vote, forgotten_below=shard.keyspace.ledger.forgotten_below)
 
     def _has_lost_term(self, inquiry: Inquire) -> bool:
         """Whether a majority has confirmed this leader since an inquiry named a later term. It is then not deposed:

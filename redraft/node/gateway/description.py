@@ -1,0 +1,66 @@
+"""What a starting gateway needs to know of its cluster: the reply to REDRAFT GATEWAY.
+
+The reply has a proof of the peer key over the gateway's nonce and the description, which defines the users.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import hmac
+
+import msgspec
+
+from redraft.ids import Index, NodeId
+from redraft.node.base.credentials import Cluster
+from redraft.node.base.state import NodeState, ShardState
+from redraft.node.transport.handshake import HandshakeError
+from redraft.raft.messages import Entry
+
+WRONG_KEY = "the gateway needs the cluster's cluster-secret, or its requirepass if there is no secret"
+
+
+class ClusterDescription(msgspec.Struct, frozen=True, array_like=True):
+    """A cluster, as one member sees it."""
+
+    cluster_id: str
+    member: NodeId
+    first_voters: tuple[NodeId, ...]
+    first_shards: int
+    shards: int
+    entries: list[Entry]
+    """The committed metadata log."""
+    passwords: tuple[bytes, ...] | None
+    """The hashes of the default user's passwords; None if it needs none."""
+
+
+def describe(node: NodeState[ShardState], nonce: bytes) -> list[bytes]:
+    """Return the encoded description and its proof. Raises CompactedError if the metadata log is corrupt."""
+    raft, table, default = node.config.raft, node.config.metadata, node.users.default
+    description = ClusterDescription(
+        node.cluster.id,
+        node.id,
+        raft.first_conf.voters,
+        table.first_shards or len(table.shards),
+        len(table.shards),
+        raft.committed_after(Index(0)),
+        None if default.nopass else default.passwords,
+    )
+    body = msgspec.msgpack.encode(description)
+    return [body, _proof(node.cluster, nonce, body)]
+
+
+def read_description(reply: object, nonce: bytes, secret: bytes, password: bytes) -> ClusterDescription:
+    """Verify and decode the result of `describe`. Raises HandshakeError."""
+    try:
+        body, proof = msgspec.convert(reply, tuple[bytes, bytes])
+        description = msgspec.msgpack.decode(body, type=ClusterDescription)
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
+        raise HandshakeError("unexpected reply to REDRAFT GATEWAY") from error
+    if not hmac.compare_digest(proof, _proof(Cluster(description.cluster_id, secret, password), nonce, body)):
+        raise HandshakeError(WRONG_KEY)
+    return description
+
+
+def _proof(cluster: Cluster, nonce: bytes, body: bytes) -> bytes:
+    text = b" ".join([b"describes", nonce.hex().encode(), body])
+    return hmac.new(cluster.key(introduced=True), text, hashlib.sha256).hexdigest().encode()

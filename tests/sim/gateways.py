@@ -1,0 +1,164 @@
+"""Gateways that serve the workloads, and are killed, paused and cut off meanwhile (`--profile gateways`).
+
+They are not among `Cluster.machines`, since the faults and invariants of disks and Raft groups do not apply to them.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from copy import copy
+from functools import partial
+from random import Random
+from typing import TYPE_CHECKING
+
+from redraft.config.settings import Settings
+from redraft.ids import METADATA_GROUP, NodeId
+from redraft.levels import GATEWAYS
+from redraft.node.gateway.description import describe, read_description
+from redraft.node.gateway_startup import start_gateway
+from redraft.node.shards.ready_loop import Persist
+from redraft.node.shards.services import Factories
+from sim.clocks import SimClock
+from sim.dials import SECRET, PeerDial, address_of, host_of
+from sim.events import MS, SECOND
+from sim.machine import Machine, ServerEnd
+from sim.watched import WatchedForwarding, WatchedPeers
+from support.newer import NEWER
+
+if TYPE_CHECKING:
+    from sim.cluster import Cluster
+
+FIRST_HOST = 200
+FAULT_INTERVAL_NS = 6 * SECOND
+
+
+class GatewayDial(PeerDial):
+    """Becomes a session of the gateway once the handshake is complete."""
+
+    end: ServerEnd | None = None
+
+    def open(self) -> None:
+        machine = self.machine
+        assert self.connection is not None
+        session = machine.node.open_session(address_of(self.to), machine.address)
+        self.end = machine.ends[session] = ServerEnd(machine, session)
+        self.end.connection = copy(self.connection)
+        self.end.connection.wires = self.connection.wires[::-1]  # a `ServerEnd` is the far end
+        machine.node.gateways.links.on_dialed(session, self.peer)
+
+    def take(self, data: bytes | None) -> None:
+        if self.end is None:
+            super().take(data)
+        else:
+            self.end.take(data)
+
+
+class GatewayDialer:
+    """Maintains the links of one gateway process."""
+
+    def __init__(self, machine: Machine) -> None:
+        self._machine = machine
+        self._dials: dict[NodeId, GatewayDial] = {}
+
+    def poll(self) -> None:
+        """Dial the members without a link."""
+        for peer, address in self._machine.node.network.members.peer_addresses().items():
+            dial = self._dials.get(peer)
+            if dial is None or dial.over or (dial.end is not None and dial.end.closed):
+                self._dials[peer] = GatewayDial(self._machine, peer, host_of(address))
+
+
+class GatewayMachine(Machine):
+    """Each of its processes is a new gateway, which supports every level that the members may reach."""
+
+    @property
+    def id(self) -> NodeId:
+        return self.node.id
+
+    def _open(self, boot: int) -> None:
+        if boot != self.boot:
+            return
+        seeds = [each.node for each in self.cluster.up() if each.node.config.metadata.level >= GATEWAYS]
+        if not seeds:
+            self.events.after(SECOND // 2, self._open, boot)
+            return
+        description = read_description(describe(self.random.choice(seeds), b""), b"", SECRET, b"")
+        self.clock = SimClock(self.events, 0, 0)
+        settings, random = Settings(**self.cluster.settings), Random(self.random.getrandbits(64))
+        factories = Factories(peers=partial(WatchedPeers, self), forwarder=partial(WatchedForwarding, self))
+        self.node, self._storage = start_gateway(
+            settings, self.clock, random, description, self.address, factories, NEWER
+        )
+        self.node.cluster = self.node.cluster._replace(secret=SECRET)
+        self._rafts = ((METADATA_GROUP, self.node.config.raft),)
+        self.up, self.starting, self.inbox, self.ends = True, False, deque(), {}
+        self._tick_waits = self._in_tick = self._background_waits = False
+        self._timer_ns = self._next_raft_ns = 0
+        self._dialer = GatewayDialer(self)
+        self._dialer.poll()
+        self.wake()
+
+    def _write(self, persists: list[Persist]) -> None:
+        self._storage.write(persists)
+        self.node.on_persisted(persists)
+        self._collect()
+
+    def _raft_tick(self) -> None:
+        self._raft_ticks = False
+        self.node.timing.ticker.tick()
+        self._dialer.poll()
+
+
+class Gateways:
+    """Runs the gateways of a cluster, and injects their faults."""
+
+    def __init__(self, cluster: Cluster, count: int) -> None:
+        self._cluster = cluster
+        self._random = cluster.random("gateways")
+        self._is_stopped = False
+        for host in range(FIRST_HOST, FIRST_HOST + count):
+            cluster.gateways[host] = GatewayMachine(cluster, host, address_of(host), cluster.random(f"gateway {host}"))
+
+    def start(self) -> None:
+        """Start the gateways and their faults."""
+        for machine in self._cluster.gateways.values():
+            machine.start()
+        self._schedule()
+
+    def stop(self) -> None:
+        """Inject no more faults."""
+        self._is_stopped = True
+
+    def _schedule(self) -> None:
+        self._cluster.events.after(int(self._random.expovariate(1.0) * FAULT_INTERVAL_NS), self._inject)
+
+    def _inject(self, _: object) -> None:
+        if self._is_stopped:
+            return
+        self._schedule()
+        cluster, random = self._cluster, self._random
+        machine, member = random.choice([*cluster.gateways.values()]), random.choice([*cluster.machines])
+        fault, lasts_ns = random.choice(("kill", "pause", "cut", "break")), random.randint(MS, 3 * SECOND)
+        cluster.note_event(None, f"gateway m{machine.number}: {fault} (m{member})")
+        if fault == "kill":
+            machine.kill(power=random.random() < 0.5)
+            machine.start()
+        elif fault == "pause":
+            machine.pause()
+            cluster.events.after(lasts_ns, lambda _: machine.resume())
+        elif fault == "cut":
+            cluster.cut(machine.number, member)
+            cluster.events.after(lasts_ns, lambda _: cluster.heal(machine.number, member))
+        else:
+            for connection in cluster.network.between(machine.number, member):
+                connection.break_()
+
+    def have_converged(self) -> bool:
+        """Whether each member knows exactly the running gateways, and these know its metadata and leaders."""
+        gateways = [each.node for each in self._cluster.gateways.values() if each.up]
+        members = [each.node for each in self._cluster.up() if each.id in self._cluster.members()]
+        views = [
+            (each.config.metadata, [ctx.shard.raft.leader_id for ctx in each.shards]) for each in members + gateways
+        ]
+        ids = {each.id for each in gateways}
+        return all(view == views[0] for view in views) and all({*each.peers.gateways()} == ids for each in members)
