@@ -6,7 +6,9 @@ import pytest
 
 from redraft.error_codes import EARLIER_WRITE_FAILED, NO_LEADER, NOT_PROPOSED
 from redraft.errors import CommandError
+from redraft.levels import NEWEST
 from redraft.node.clients.blocked import Blocked
+from redraft.node.forwarding import resubmission
 from redraft.slots import key_slot
 from support.cross_shard import A, B, C, sharded_fleet
 from support.fleet import RAFT_TICK_MS, Fleet, say
@@ -108,7 +110,8 @@ def test_a_proxy_refuses_only_the_rest_of_its_request(fleet, closes):
 
 
 @pytest.mark.parametrize("line", ["INCR n", "EVAL return(1) 0"])
-def test_writes_fail_behind_a_refused_batch(line):
+def test_writes_fail_behind_a_refused_batch(line, monkeypatch):
+    monkeypatch.setattr(resubmission, "EXACTLY_ONCE", NEWEST + 1)
     fleet = Fleet()
     fleet.elect()
     fleet.pass_time(1000)

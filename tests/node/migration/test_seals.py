@@ -11,6 +11,8 @@ import pytest
 from redraft.cluster.slot_moves import EndMove, MoveSlots
 from redraft.ids import GroupId, NodeId
 from redraft.keyspace import library
+from redraft.levels import NEWEST
+from redraft.node.forwarding import forwarder
 from redraft.node.shards.context import ShardContext
 from redraft.node.transport.outbox import Answer, Frame, Request
 from redraft.shard.entry import pack
@@ -283,8 +285,11 @@ def test_a_blocked_read_misses_no_entry_when_its_stream_migrates(apart: Fleet, n
 
 @pytest.mark.parametrize("pipeline", [f"SET {KEY} new", f"SET {KEY} new,GET {OTHER}"], ids=["bundle", "request"])
 @pytest.mark.parametrize("knows_of_move", [False, True])
-def test_a_readonly_client_sees_its_write_that_has_followed_its_key(pipeline: str, knows_of_move: bool) -> None:
-    """Its node has not applied the write, and perhaps not even the seal."""
+def test_a_readonly_client_sees_its_write_that_has_followed_its_key(
+    pipeline: str, knows_of_move: bool, monkeypatch
+) -> None:
+    """Its node has not applied the write, and perhaps not even the seal. Only an unrecorded write follows its key."""
+    monkeypatch.setattr(forwarder, "EXACTLY_ONCE", NEWEST + 1)
     fleet = fleet_of_four()
     node, client = fleet[3].node, fleet[3].connect()
     say(fleet, client, "READONLY", f"SET {KEY} old")

@@ -855,9 +855,7 @@ def test_a_leader_with_stale_metadata_lets_scripts_use_slots_that_its_log_owns(f
         assert (fleet[3].node.slot_map.shard_indexes[slot], fleet[1].node.slot_map.shard_indexes[slot]) == (0, 1)
         client = fleet[1].connect()
         assert say(fleet, client, "MULTI", f"INCR {key}", f"{call} 1 {key} INCR {key}", "EXEC")[-1] == [1, 2]
-        assert say(fleet, client, f"{call} 1 {key} INCR {other}") == []  # coordinating needs the current slot map
-    run(fleet, 10 * RAFT_TICK_MS)
-    assert client.replies() == [1]
+        assert say(fleet, client, f"{call} 1 {key} INCR {other}") == [1]  # the client's node coordinates
 
 
 def test_a_new_leader_rechecks_a_write_accepted_before_it_applied_a_seal() -> None:

@@ -140,6 +140,8 @@ def test_a_lost_leader_affects_only_the_clients_of_its_shard() -> None:
     fleet.kill(1)
     fleet.settle()
     assert lucky.replies() == OK * 2
+    fleet.kill(3)
+    fleet.pass_time(5200)
     assert [str(reply)[:7] for reply in notified.replies()] == ["b'OK'", "UNKNOWN", "b'OK'"]
     assert cut_off.replies() == OK
     assert cut_off.session.closed
