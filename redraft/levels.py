@@ -44,6 +44,7 @@ with an error if restarted on their data directory. A new cluster starts at the 
 | 24    | Only the owner of a slot expires its keys; entry format 4  | node.replica.access.expiry         |
 | 24    | Writes validate and unblock as in Redis 8                  | shard.entry                        |
 | 25    | Key locks, and concurrent transactions in a shard          | node.replica.locks                 |
+| 26    | Leaders time the stages of sampled requests                | node.latency.remote_parts          |
 | 26    | Recorded replies of forwarded writes                       | shard.reply_plans                  |
 | 26    | Relaying of broken links through a third member            | node.peers.routes                  |
 | 26    | Invalidations precede write replies at sibling processes   | node.tracking.write_waits          |
@@ -92,6 +93,7 @@ GATEWAYS = 26
 RELAYS = 26
 ORDERED_INVALIDATIONS = 26
 ALL_SCRIPT_READS = 26
+REQUEST_STAGES = 26
 NEWEST = 26
 """The highest level this version supports."""
 

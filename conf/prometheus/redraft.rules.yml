@@ -91,6 +91,19 @@ groups:
         annotations:
           summary: "the event loop on {{ $labels.instance }} is stalling: p99 tick duration is {{ $value | humanizeDuration }}"
 
+      - alert: RedraftRequestsSlow
+        expr: histogram_quantile(0.99, rate(redraft_request_duration_seconds_bucket[5m])) > 0.25
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "p99 latency of {{ $labels.kind }} requests at {{ $labels.instance }} is {{ $value | humanizeDuration }}"
+
+      - alert: RedraftRequestsStalled
+        expr: histogram_quantile(1, rate(redraft_request_duration_seconds_bucket[5m])) > 5
+        labels: {severity: warning}
+        annotations:
+          summary: "a {{ $labels.kind }} request at {{ $labels.instance }} has taken over 4 seconds"
+
       - alert: RedraftClockWrong
         expr: abs(redraft_clock_offset_seconds) > 1
         for: 5m

@@ -9,6 +9,7 @@ from typing import Any
 
 import msgspec
 
+from redraft.common.request_latency import LatencySummary
 from redraft.ids import GroupId, NodeId
 from redraft.raft.messages import ConfState
 from redraft.slots import SlotRanges
@@ -77,6 +78,8 @@ class NodeUsage(msgspec.Struct, frozen=True, rename="kebab"):
     disk_free_percent: int
     shared_port: int = 0
     """The port that it shares with the other processes of `--processes`; 0 if it runs alone."""
+    latency: dict[str, LatencySummary] = {}
+    """Its clients' requests of the last few seconds, by kind."""
 
 
 class NodeReport(msgspec.Struct, frozen=True, rename="kebab"):

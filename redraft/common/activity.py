@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 import msgspec
 
+from redraft.common.request_latency import LatencySummary
 from redraft.ids import GroupId, NodeId
 
 INTERVAL_SECONDS = 10
@@ -28,6 +29,8 @@ class Point(NamedTuple):
     max_rss_bytes: int
     lag_entries: int
     clients: int
+    requests: Mapping[str, LatencySummary] = {}
+    """By kind, for those that had requests."""
 
 
 class Migration(msgspec.Struct, frozen=True):

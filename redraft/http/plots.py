@@ -6,10 +6,13 @@ Positions are percentages of the plot area from its top left corner, so a chart 
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from operator import attrgetter
 from typing import NamedTuple
 
 from redraft.common.activity import INTERVAL_SECONDS, Point
+from redraft.common.request_latency import KINDS
 
 MIN_SPAN_SECONDS = 120
 TIME_STEPS_SECONDS = (30, 60, 120, 300, 600, 900)
@@ -23,13 +26,15 @@ _UNITS = {
 }
 _CHARTS = (
     ("Throughput", "commands per second", "", {"total": "commands_per_second"}),
-    ("Command latency", "execution time, log scale", "s", {"p50": "command_p50_s", "p99": "command_p99_s"}),
+    ("Execution time", "per command, log scale", "s", {"p50": "command_p50_s", "p99": "command_p99_s"}),
     ("Memory", "resident", "B", {"total": "total_rss_bytes", "largest node": "max_rss_bytes"}),
     ("Replication lag", "log entries", "", {"slowest replica": "lag_entries"}),
     ("Disk and event loop", "p99, log scale", "s", {"fsync": "fsync_p99_s", "tick": "tick_p99_s"}),
     ("Clients", "connections", "", {"total": "clients"}),
 )
 """The title, subtitle and unit of each chart, and the `Point` field of each of its lines."""
+_LATENCY_LINES = {"p50": "p50_seconds", "p99": "p99_seconds", "max": "max_seconds"}
+"""The `LatencySummary` field of each line of a request latency chart."""
 
 
 class Tick(NamedTuple):
@@ -69,6 +74,8 @@ class Chart(NamedTuple):
     times: list[Tick]
     axis: Axis
     lines: list[Line]
+    shares: Mapping[str, float]
+    """For request latency, the fraction of each stage in the newest interval."""
 
 
 def _scale(value: float, unit: str) -> tuple[float, str]:
@@ -119,11 +126,11 @@ def charts(points: Sequence[Point], now_ms: int) -> list[Chart]:
         Tick(round(100 * (time_s - start_s) / span_s, 1), _time_of_day(time_s, with_seconds=step_s < 60))
         for time_s in range(start_s + -start_s % step_s, end_s + 1, step_s)
     ]
-    found = []
-    for title, subtitle, unit, fields in _CHARTS:
+
+    def chart(title: str, subtitle: str, unit: str, readers: Mapping[str, Callable[[Point], float | None]]) -> Chart:
         series = {
-            name: {point.time_s: value for point in points if (value := getattr(point, field)) is not None}
-            for name, field in fields.items()
+            name: {point.time_s: value for point in points if (value := read(point)) is not None}
+            for name, read in readers.items()
         }
         plotted = [value for values in series.values() for value in values.values()]
         axis = duration_axis(plotted) if unit == "s" else value_axis(max(plotted, default=0), unit)
@@ -131,8 +138,20 @@ def charts(points: Sequence[Point], now_ms: int) -> list[Chart]:
         for name, values in series.items():
             latest = format_quantity(values[end_s], unit) if end_s in values else "-"
             lines.append(Line(name, latest, _path(values, axis, start_s, span_s)))
-        found.append(Chart(title, subtitle, times, axis, lines))
+        return Chart(title, subtitle, times, axis, lines, {})
+
+    found, newest = [], points[-1].requests if points else {}
+    for kind in KINDS:
+        readers = {name: partial(_latency, kind, field) for name, field in _LATENCY_LINES.items()}
+        latency = chart(f"{kind.capitalize()} latency", "receipt to reply, log scale", "s", readers)
+        found.append(latency._replace(shares=newest[kind].shares) if kind in newest else latency)
+    for title, subtitle, unit, fields in _CHARTS:
+        found.append(chart(title, subtitle, unit, {name: attrgetter(field) for name, field in fields.items()}))
     return found
+
+
+def _latency(kind: str, field: str, point: Point) -> float | None:
+    return getattr(point.requests[kind], field) if kind in point.requests else None
 
 
 def _path(values: dict[int, float], axis: Axis, start_s: int, span_s: int) -> str:

@@ -36,6 +36,7 @@ from redraft.node.clients.gather import NodeOperation, P, R
 from redraft.node.clients.incremental import Steps
 from redraft.node.clients.session import Session
 from redraft.node.gateway.components import GatewayComponents
+from redraft.node.latency.observer import StageObserver
 from redraft.node.loop.busy_input import BusyInput
 from redraft.node.loop.client_input import ClientInput
 from redraft.node.loop.guards import GuardComponents
@@ -98,6 +99,7 @@ class Node(NodeServices[ShardContext]):
         self._fixed_raft_config = fixed_raft_config
         first_shards = first_shards or len(stored)
         self._persists_since_ns = 0
+        self._is_persisting = False
         run_id = f"{random.getrandbits(160):040x}"
         timing = fixed_raft_config or raft_config(settings, node_id, len(stored))
         config = MetadataGroup(RaftNode(timing, logs[METADATA_GROUP], Index(0), random=random), level)
@@ -120,6 +122,8 @@ class Node(NodeServices[ShardContext]):
         self.guards = GuardComponents(self)
         self.shutdown = GracefulShutdown(self, self.registry, self.transactions)
         self.server = ServerHooks()
+        self._tracer = self.stats.requests
+        self._stages = StageObserver(self, self.transactions.coordinator)
 
         self._builder = ShardBuilder(self, open_shard, first_shards, partial(SessionContext, self), factories)
         self.shard_added: Event[[ShardContext]] = Event()
@@ -339,6 +343,7 @@ class Node(NodeServices[ShardContext]):
                 persists.append(kind(shard_ctx.shard.group, shard_ctx.shard.raft, ready))
         if persists:
             self._persists_since_ns = self.clock.monotonic_ns()
+            self._is_persisting = True
         return persists
 
     def _dispatch_queued(self) -> None:
@@ -360,6 +365,9 @@ class Node(NodeServices[ShardContext]):
         if self.is_repairing_log:
             self.guards.log_repair.hold(persists)
             return
+        self._is_persisting = False
+        if self._tracer.is_active:
+            self._stages.on_persisted()
         for group, raft, ready in persists:
             if ready.messages:
                 self.peers.send_raft(group, ready.messages)
@@ -475,6 +483,7 @@ class Node(NodeServices[ShardContext]):
             self.memory.value_cache.tick()
             self.memory.prefetcher.tick()
             self.stats.shard_load.tick()
+            self._stages.tick(is_persisting=self._is_persisting)
             self.feeds.events.tick()
             self.feeds.keys.tick()
             for shard_ctx in self.ticked:
@@ -495,6 +504,8 @@ class Node(NodeServices[ShardContext]):
                 self.registry.answer_proxies()
             if self.tracking.barrier.is_active:
                 self.tracking.end_tick()
+            if self._tracer.is_active:
+                self._stages.before_sending(is_persisting=self._is_persisting)
         return self.peers.take_frames(self.clock_report) if self.peers.has_links() else []
 
     def on_link_opened(self, peer: NodeId) -> None:

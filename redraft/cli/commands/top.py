@@ -1,4 +1,4 @@
-"""`redraft top`: a live view of a cluster's nodes, load and shard leadership.
+"""`redraft top`: a live view of a cluster's nodes, load, request latency and shard leadership.
 
 If the output is not a terminal, one sample is printed. Exit status: as for `redraft health`.
 """
@@ -17,6 +17,8 @@ from redraft.cli.common.health_check import STATUSES, HealthReport, check_cluste
 from redraft.cli.common.parser import Parser
 from redraft.cli.common.survey import MAX_PARALLEL_QUERIES
 from redraft.cli.common.tables import format_table, size
+from redraft.cluster.view import ClusterView
+from redraft.common.request_latency import STAGES
 from redraft.errors import UserError
 
 INTERVAL_SECONDS = 2.0
@@ -28,7 +30,7 @@ def build_parser() -> Parser:
     """The argument parser of `redraft top`."""
     parser = Parser(
         prog="redraft top",
-        description="Show a live view of nodes, shard leadership and throughput. Press Ctrl-C to exit.",
+        description="Show a live view of nodes, shard leadership, throughput and latency. Press Ctrl-C to exit.",
         examples=("redraft top -a localhost:7001",),
     )
     parser.add_argument(
@@ -77,7 +79,31 @@ def _sample(connector: Connector) -> tuple[HealthReport, list[str]]:
 
     with ThreadPoolExecutor(MAX_PARALLEL_QUERIES) as pool:
         rows = list(pool.map(row, found.nodes))
-    return found, [f"{time.strftime('%H:%M:%S')}  {found.status_line()}", "", *format_table(rows)]
+    return found, [
+        f"{time.strftime('%H:%M:%S')}  {found.status_line()}",
+        "",
+        *format_table(rows),
+        *latency_lines(found.view),
+    ]
+
+
+def latency_lines(view: ClusterView) -> list[str]:
+    """A table of the recent requests of each node's clients; empty if there were none."""
+    rows = [
+        {
+            "node": node.member.id,
+            "kind": kind,
+            "requests": each.requests,
+            "p50-ms": f"{each.p50_seconds * 1000:.2f}",
+            "p99-ms": f"{each.p99_seconds * 1000:.2f}",
+            "max-ms": f"{each.max_seconds * 1000:.2f}",
+            **{stage: f"{each.shares[stage]:.0%}" if each.shares else None for stage in STAGES},
+        }
+        for node in view.nodes
+        if node.usage is not None
+        for kind, each in node.usage.latency.items()
+    ]
+    return ["", *format_table(rows)] if rows else []
 
 
 def _info(connector: Connector, address: str) -> dict[str, str]:

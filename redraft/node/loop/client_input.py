@@ -32,6 +32,9 @@ class ClientInput:
         self._statistics = node.stats.counters
         self._first = first = node.shards[0]
         self._gate = gate
+        self._tracer = node.stats.requests
+        self._sampler = node.stats.requests.sampler
+        self._monotonic_ns = node.clock.monotonic_ns
         self.route: Callable[[Session, list[list[bytes]], bytes | None, ReadPermit | None], None] = (
             first.dispatcher.route
         )
@@ -42,7 +45,9 @@ class ClientInput:
         self.route = router.route
 
     def expect(self, connections: int) -> None:
-        """Decide whether to batch reads, given the number of connections about to be read."""
+        """Note the time and decide whether to batch reads, given the number of connections about to be read."""
+        if connections:
+            self._tracer.polled_ns = self._monotonic_ns()
         self._registry.should_batch_reads = connections >= BATCHING_CLIENTS_PER_SHARD * len(self._node.shards)
 
     def receive(self, session: Session, data: bytes) -> None:
@@ -67,6 +72,8 @@ class ClientInput:
             parser = session.parser
             commands = parser.feed(data)
             packed, parser.packed = parser.packed, None
+            if next(self._sampler.choices):
+                self._tracer.begin(session, commands)
             if len(commands) > 1:
                 self._scheduler.begin()
             self.route(session, commands, packed, permit)
@@ -89,6 +96,8 @@ class ClientInput:
     def _submit(
         self, session: Session, commands: list[list[bytes]], packed: bytes | None, permit: ReadPermit | None
     ) -> None:
+        if next(self._sampler.choices):
+            self._tracer.begin(session, commands)
         if session.tracking is None:
             self.route(session, commands, packed, permit)
         else:

@@ -9,6 +9,7 @@ from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.siblings import Siblings
 from redraft.node.stats.counters import NodeStatistics
 from redraft.node.stats.recorder import StatsRecorder
+from redraft.node.stats.request_tracer import RequestTracer
 from redraft.node.stats.shard_load import ShardLoad
 from redraft.node.stats.sibling_monitors import SiblingMonitors
 from redraft.node.transport.outbox import Outbox
@@ -16,7 +17,7 @@ from redraft.node.transport.queries import PeerQueries
 
 
 class StatsComponents:
-    """A node's counters, MONITOR, SLOWLOG and LATENCY, and the load of its shards."""
+    """A node's counters, MONITOR, SLOWLOG and LATENCY, request latency, and the load of its shards."""
 
     def __init__(
         self,
@@ -30,4 +31,6 @@ class StatsComponents:
         self.counters = NodeStatistics()
         self.recorder = StatsRecorder(node, registry, peers, self.counters, siblings, on_monitors_changed)
         self.sibling_monitors = SiblingMonitors(node, registry, self.recorder, siblings, queries)
+        self.requests = RequestTracer(node, registry)
+        self.recorder.was_reset.subscribe(self.requests.reset)
         self.shard_load = ShardLoad(node)

@@ -14,6 +14,7 @@ from redraft.cluster.descriptions import format_slots
 from redraft.cluster.slot_moves import SlotMove
 from redraft.commands.command import LATENCY_BUCKETS
 from redraft.common.activity import INTERVAL_SECONDS, MAX_SAMPLES, Activity, Migration, Point
+from redraft.common.request_latency import summarize
 from redraft.ids import NodeId
 from redraft.node.node import Node
 from redraft.node.stats.command_stats import percentile_ns
@@ -116,6 +117,7 @@ def _point(interval: int, samples: Collection[Sample]) -> Point:
         max_rss_bytes=max(each.rss_bytes for each in samples),
         lag_entries=max(each.lag_entries for each in samples),
         clients=sum(each.clients for each in samples),
+        requests=summarize(each.requests for each in samples),
     )
 
 

@@ -59,6 +59,7 @@ def node_report(node: Node) -> NodeReport:
         rss_bytes=process.rss_bytes(),
         disk_free_percent=int(process.disk_free_percent()),
         shared_port=node.settings.shared_port,
+        latency=node.stats.requests.recent(),
     )
     zones = {member: record.zone for member, record in table.nodes.items() if record.zone}
     members, problems = member_statuses(node), [*_problems(node)]

@@ -14,6 +14,7 @@ from typing import NamedTuple
 import msgspec
 
 from redraft.common.activity import INTERVAL_SECONDS, MAX_SAMPLES
+from redraft.common.request_latency import Latencies, merge_latencies
 from redraft.node.clients.client_info import is_redis_client
 from redraft.node.node import Node
 from redraft.node.stats.command_stats import called
@@ -37,6 +38,7 @@ class Sample(msgspec.Struct, frozen=True, array_like=True):
     rss_bytes: int
     lag_entries: int
     clients: int
+    requests: dict[str, Latencies] = {}
 
 
 class _Counters(NamedTuple):
@@ -45,6 +47,7 @@ class _Counters(NamedTuple):
     command_ns: Counter[int]
     fsync_us: Counter[int]
     tick_us: Counter[int]
+    requests: dict[str, Latencies]
 
 
 _decode = msgspec.json.Decoder(Sample).decode
@@ -99,6 +102,7 @@ class History:
             node.process.rss_bytes(),
             max([replication.lag_entries(node), *lags]),
             sum(map(is_redis_client, node.registry.clients.values())),
+            {kind: each - before.requests[kind] for kind, each in now.requests.items()},
         )
 
     def _read_counters(self) -> _Counters:
@@ -109,11 +113,12 @@ class History:
             _total([command.latency_buckets for command in called(node.table) if "admin" not in command.flags]),
             _total([node.process.fsyncs.log2_buckets]),
             _total([node.stats.counters.tick_histogram]),
+            node.stats.requests.totals(),
         )
 
     def _on_reset(self) -> None:
         """Restart the interval at CONFIG RESETSTAT, which is about to zero the command statistics."""
-        self._counters = self._read_counters()._replace(commands=0, command_ns=Counter())
+        self._counters = self._read_counters()._replace(commands=0, command_ns=Counter(), requests=merge_latencies([]))
 
 
 def _total(histograms: Iterable[Sequence[int]]) -> Counter[int]:

@@ -2,7 +2,7 @@
 
 Each metric is declared once, with its reader; a test checks docs/metrics.md against the declarations. No metric is
 labelled by key or client, which bounds cardinality. Per-shard metrics (`shard_metrics`) are read in chunks, so that
-scraping a thousand shards does not block clients. Histogram bucket bounds grow by a factor of four.
+scraping a thousand shards does not block clients.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from itertools import islice
 
 from redraft import __version__
 from redraft.common.metric import COUNTER, GAUGE, HISTOGRAM, Family, Metric, Samples, histogram
+from redraft.common.request_latency import STAGES
 from redraft.node.clients.subscriptions import NAMED, PATTERN, SHARD
 from redraft.node.node import Node
 from redraft.node.stats.command_stats import called, public
@@ -28,6 +29,8 @@ COMMAND_BITS = range(10, 36, 2)
 """Command latency buckets, as powers of two in nanoseconds: 1 µs to 17 s."""
 TICK_BITS = range(6, 23, 2)
 """Tick and fsync latency buckets, as powers of two in microseconds: 64 µs to 4 s."""
+REQUEST_BITS = range(6, 25)
+"""Request latency buckets, as powers of two in microseconds: 64 µs to 17 s."""
 
 _NO_LABELS = ()
 """The label values of an unlabelled metric."""
@@ -46,6 +49,18 @@ def _command_durations(node: Node) -> Samples:
         ((each.name,), histogram(each.latency_buckets, COMMAND_BITS, 1e-9, each.nanoseconds / 1e9))
         for each in called(node.table)
     ]
+
+
+def _request_durations(node: Node) -> Samples:
+    return [
+        ((kind,), histogram(each.log2_buckets(), REQUEST_BITS, 1e-6, each.total_ns / 1e9))
+        for kind, each in node.stats.requests.totals().items()
+    ]
+
+
+def _request_stages(node: Node) -> Samples:
+    kinds = node.stats.requests.totals().items()
+    return [((kind, stage), each.stage_ns.get(stage, 0) / 1e9) for kind, each in kinds for stage in STAGES]
 
 
 def _fsync_durations(node: Node) -> Samples:
@@ -103,6 +118,12 @@ NODE_METRICS: tuple[tuple[Metric, Callable[[Node], Samples]], ...] = (
      lambda node: [((each.name,), each.rejected_calls) for each in public(node.table) if each.rejected_calls]),
     (Metric("redraft_command_duration_seconds", HISTOGRAM, "Execution time of calls on this node.", ("command",)),
      _command_durations),
+    (Metric("redraft_request_duration_seconds", HISTOGRAM,
+        "Time from receipt to reply for this node's clients; sampled under load.", ("kind",)),
+     _request_durations),
+    (Metric("redraft_request_stage_seconds_total", COUNTER,
+        "Time that requests spent on locks, replication, fsync and other work.", ("kind", "stage")),
+     _request_stages),
     (Metric("redraft_errors_total", COUNTER, "Error replies by error prefix.", ("error",)),
      lambda node: [((code,), count) for code, count in sorted(node.stats.recorder.errors().items())]),
     _scalar("redraft_hits_total", COUNTER, "Key lookups that found a key.",

@@ -69,6 +69,7 @@ class TransactionService:
         self.is_active = False
         """Whether `step` may have work."""
         self._has_timer = False
+        self._traced = node.stats.requests.traces
 
     @property
     def is_enabled(self) -> bool:
@@ -97,6 +98,8 @@ class TransactionService:
     def submit(self, operation: Operation) -> None:
         """Queue an operation. It ends in a later call of `step`."""
         operation.on_write_failed = self._node.registry.refuse_queued_writes
+        if operation.session in self._traced:
+            self._node.stats.requests.mark_cross_shard(operation.session)
         self.coordinator.prefetching[operation] = None
         if not (
             self._node.memory.value_cache.cold_databases

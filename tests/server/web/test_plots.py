@@ -34,7 +34,7 @@ def test_durations_have_a_logarithmic_axis() -> None:
 
 def test_points_are_placed_by_time_and_gaps_stay_open() -> None:
     points = [Point(time_s, rate, *[None] * 4, 0, 0, 0, 0) for time_s, rate in ((3600, 0), (3610, 2000), (3720, 4000))]
-    throughput, latency, *_ = charts(points, 0)
+    throughput, latency, *_ = charts(points, 0)[3:]
     assert throughput.lines == [("total", "4k", "M0.0,100.0h.01L8.3,50.0M100.0,0.0h.01")]
     assert throughput.times[::2] == [(0, "01:00:00"), (50, "01:01:00"), (100, "01:02:00")]
     assert latency.lines == [("p50", "-", ""), ("p99", "-", "")]

@@ -1,0 +1,77 @@
+"""Updates the stages of the timed requests: before frames are sent, which also precedes each fsync, and after it."""
+
+from __future__ import annotations
+
+from redraft.common.request_latency import FSYNC, OTHER
+from redraft.node.clients.session import Session
+from redraft.node.latency.remote_parts import PartRequester, PartResponder
+from redraft.node.latency.waits import Waits
+from redraft.node.shards.context import ShardContext
+from redraft.node.shards.services import NodeServices
+from redraft.node.transactions.coordinator import Coordinator
+
+QUIET_INTERVAL_NS = 1_000_000
+"""The minimum time between updates while nothing is logged or sent, as when ticks only serve other clients' reads."""
+FRESH_NS = 1_000_000_000
+"""An older request is updated only on Raft ticks, so that an outage of one shard does not slow down the others."""
+
+
+class StageObserver:
+    """Connects the timing of stages to a node's ticks."""
+
+    def __init__(self, node: NodeServices[ShardContext], coordinator: Coordinator) -> None:
+        self._node = node
+        self._coordinator = coordinator
+        self._tracer = node.stats.requests
+        self._requester = PartRequester(node, coordinator)
+        self._responder = PartResponder(node)
+        self._was_persisting = False
+        self._due_ns = 0
+
+    def before_sending(self, *, is_persisting: bool) -> None:
+        """Called while `RequestTracer.is_active`, when the tick's frames are complete."""
+        tracer, frames = self._tracer, self._node.peers.unsent_frames()
+        if not (tracer.fresh or self._responder.timed):
+            tracer.is_active = False
+            return
+        now_ns = self._node.clock.monotonic_ns()
+        if not (frames or tracer.has_changed or is_persisting != self._was_persisting or now_ns >= self._due_ns):
+            return
+        tracer.has_changed, self._was_persisting, self._due_ns = False, is_persisting, now_ns + QUIET_INTERVAL_NS
+        waits = Waits(self._node, self._coordinator, is_persisting=is_persisting)
+        for session in [*tracer.fresh]:
+            self._update(session, waits, now_ns)
+        if frames and tracer.fresh:
+            self._requester.ask(frames, waits, now_ns)
+        if self._responder.timed:
+            self._responder.observe(frames, waits, now_ns)
+
+    def on_persisted(self) -> None:
+        """End the waits for an fsync. Called while `RequestTracer.is_active`."""
+        tracer, now_ns = self._tracer, self._node.clock.monotonic_ns()
+        timers = [trace.timer for session in tracer.fresh for trace in tracer.traces[session]]
+        for timer in timers + [each.timer for each in self._responder.timed]:
+            if timer.stage == FSYNC:
+                timer.enter(OTHER, now_ns)
+        tracer.has_changed = True
+
+    def tick(self, *, is_persisting: bool) -> None:
+        """Find and update the slow requests. Called on each Raft tick."""
+        tracer = self._tracer
+        tracer.tick()
+        self._requester.tick()
+        if tracer.traces:
+            waits, now_ns = Waits(self._node, self._coordinator, is_persisting=is_persisting), tracer.input_ns()
+            for session, traces in [*tracer.traces.items()]:
+                if session not in tracer.fresh:
+                    self._update(session, waits, now_ns)
+                elif now_ns - traces[0].received_ns > FRESH_NS:
+                    del tracer.fresh[session]
+
+    def _update(self, session: Session, waits: Waits, now_ns: int) -> None:
+        if (traces := self._tracer.follow(session)) and not session.is_done():
+            stage = waits.stage_of(session)
+            if waits.is_coordinated(session):
+                self._tracer.mark_cross_shard(session)
+            for trace in traces:
+                trace.timer.enter(stage, now_ns)

@@ -1,0 +1,233 @@
+"""Times clients' requests from receipt to reply, at the client's node, whichever way they are executed.
+
+Requests are sampled (`request_sampler`). A sample would miss the few requests that a failover delays, so the clients
+are also searched for slow ones. Each of those counts once, whether or not it was sampled.
+
+A request that has or follows a blocking command is dropped, since its client chose to wait.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Sequence
+from operator import itemgetter
+
+from redraft.commands.command import Command, Kind, Role
+from redraft.commands.traits import EXECUTES_QUEUE
+from redraft.common.request_latency import (
+    CROSS_SHARD,
+    OTHER,
+    READ,
+    WRITE,
+    Latencies,
+    LatencySummary,
+    merge_latencies,
+    summarize,
+)
+from redraft.node.base.state import NodeState, ShardState
+from redraft.node.clients.pause import changes_data
+from redraft.node.clients.registry import SessionRegistry
+from redraft.node.clients.session import Session
+from redraft.node.stats.request_sampler import RequestSampler
+from redraft.node.stats.request_trace import Trace
+
+SLOW_MS = 100
+"""The age from which the search finds a request, and the minimum time between searches."""
+RECENT_SECONDS = 10
+MAX_TRACES_PER_CLIENT = 1000
+
+_NAME = itemgetter(0)
+
+
+def _kind_of(commands: Sequence[Command]) -> str | None:
+    """READ or WRITE; None if the commands use no data."""
+    kind = None
+    for command in commands:
+        if command.kind is not Kind.SESSION and "admin" not in command.flags:
+            if changes_data(command):
+                return WRITE
+            kind = READ
+    return kind
+
+
+def _waits_by_choice(session: Session) -> bool:
+    return session.blocked is not None and session.blocked.on_timeout is not None
+
+
+class RequestTracer:
+    """The requests that a node is timing, and the results."""
+
+    def __init__(self, node: NodeState[ShardState], registry: SessionRegistry) -> None:
+        self._node = node
+        self._clock = node.clock
+        self._registry = registry
+        self.sampler = RequestSampler(node.run_id, node.started_ns)
+        self.traces: dict[Session, list[Trace]] = {}
+        """The unanswered requests of each client, oldest first."""
+        self.fresh: dict[Session, None] = {}
+        """The clients among them whose stage is updated in every tick (`node.latency`)."""
+        self.is_active = False
+        """Whether `node.latency` has work."""
+        self.has_changed = False
+        """Whether a request has probably entered another stage."""
+        self.polled_ns = 0
+        """When the event loop last found its sockets readable."""
+        self._searched_ms = 0
+        """The search for slow requests has covered those received up to this time."""
+        self.reset()
+        registry.session_closed.subscribe(self._on_closed)
+
+    def reset(self) -> None:
+        """Discard the results."""
+        self._seconds: deque[tuple[int, dict[str, Latencies]]] = deque()
+        self._earlier: dict[str, Latencies] = {}
+
+    def totals(self) -> dict[str, Latencies]:
+        """The results since the start or the last CONFIG RESETSTAT, by kind."""
+        return merge_latencies([self._earlier, *(each for _, each in self._seconds)])
+
+    def recent(self) -> dict[str, LatencySummary]:
+        """The results of the last `RECENT_SECONDS`, by kind."""
+        first = self._clock.monotonic_ns() // 1_000_000_000 - RECENT_SECONDS
+        return summarize(each for second, each in self._seconds if second > first)
+
+    def input_ns(self) -> int:
+        """When the input that is being processed arrived."""
+        return max(self.polled_ns, self._node.steady_ms * 1_000_000)
+
+    def begin(self, session: Session, calls: list[list[bytes]]) -> None:
+        """Start timing the request that the sampler has chosen, before it is routed."""
+        received_ns = self.input_ns()
+        weight = self.sampler.take(received_ns)
+        if session.is_internal or not session.authenticated or (kind := self._classify(session, calls)) is None:
+            return
+        if session.last_active_ms < self._node.steady_ms and session.waiting_call is None:
+            received_ns = session.last_active_ms * 1_000_000  # it has waited unparsed, and not behind a pop
+        self._add(session, Trace(kind, received_ns, calls[-1], weight, weight))
+        self.fresh[session] = None
+        self.is_active = self.has_changed = True
+
+    def _classify(self, session: Session, calls: list[list[bytes]]) -> str | None:
+        distinct = dict(zip(map(_NAME, calls), calls, strict=True)).values()
+        commands = [*filter(None, map(self._node.table.maybe_called, distinct))]
+        if session.multi is not None or (commands and commands[0].role is Role.BEGIN):
+            if not any(EXECUTES_QUEUE in each.traits for each in commands):
+                return None
+            commands += {*map(_NAME, session.multi or ())}
+        return _kind_of(commands)
+
+    def _add(self, session: Session, trace: Trace) -> None:
+        if len(traces := self.traces.setdefault(session, [])) < MAX_TRACES_PER_CLIENT:
+            traces.append(trace)
+        self._registry.on_output = self._on_output
+
+    def mark_cross_shard(self, session: Session) -> None:
+        """Record that a traced client's current commands have gone to the coordinator."""
+        queued = {*map(id, session.backlog)}
+        for trace in self.traces[session]:
+            if trace.segment is None and id(trace.last_call) not in queued:
+                trace.kind = CROSS_SHARD
+
+    # Replies. A client may send more before it is answered, so its session need never be idle.
+
+    def follow(self, session: Session) -> list[Trace]:
+        """Note how far a client's requests have got, and return those that are still timed."""
+        if not session.out:
+            if session.is_done():  # CLIENT REPLY is off
+                self._keep(session, [])
+            else:
+                self._note_progress(session, self.traces[session])
+        return self.traces.get(session, [])
+
+    def _note_progress(self, session: Session, traces: list[Trace]) -> None:
+        queued = {*map(id, session.backlog)}
+        for trace in traces:
+            if id(trace.last_call) in queued:
+                trace.is_started, trace.segment = False, None
+            elif not session.segments:
+                trace.is_started, trace.segment = True, None
+            elif trace.segment is None and session.blocked is None:
+                trace.is_started, trace.segment = True, session.segments[-1]
+        self._keep(session, [each for each in traces if each.segment] if _waits_by_choice(session) else traces)
+
+    def _on_output(self, sessions: dict[Session, None]) -> None:
+        for session in sessions.keys() & self.traces.keys():
+            if not session.out:
+                continue
+            if session.is_done():
+                self._finish_all(session)
+                continue
+            has_reply = not all(part.startswith(b">") for part in session.out)  # push messages answer nothing
+            queued, unanswered = {*map(id, session.backlog)}, []
+            for trace in self.traces[session]:
+                is_waiting = id(trace.last_call) in queued or trace.segment in session.segments
+                if has_reply and trace.is_started and not is_waiting:
+                    self._finish(trace)
+                else:
+                    unanswered.append(trace)
+            self._note_progress(session, unanswered)
+
+    def _on_closed(self, session: Session) -> None:
+        """A client that gives up has waited at least until then."""
+        if session in self.traces:
+            self._finish_all(session)
+
+    def _finish_all(self, session: Session) -> None:
+        for trace in self.traces[session]:
+            self._finish(trace)
+        self._keep(session, [])
+
+    def _keep(self, session: Session, traces: list[Trace]) -> None:
+        if traces:
+            self.traces[session] = traces
+            return
+        del self.traces[session]
+        self.fresh.pop(session, None)
+        if not self.traces:
+            self._registry.on_output = None
+
+    def _finish(self, trace: Trace) -> None:
+        now_ns = self._clock.monotonic_ns()
+        results, left_ns = self._results(now_ns, trace.kind), max(0, now_ns - trace.received_ns)
+        results.record(left_ns, trace.count)
+        # The last wait ended with this tick's input; what followed was execution.
+        for stage, reported_ns in [*trace.timer.join(self.input_ns()).items(), (OTHER, left_ns)]:
+            left_ns -= (took_ns := min(reported_ns, left_ns))
+            results.stage_ns[stage] = results.stage_ns.get(stage, 0) + took_ns * trace.stage_weight
+
+    def _results(self, now_ns: int, kind: str) -> Latencies:
+        seconds, second = self._seconds, now_ns // 1_000_000_000
+        if not seconds or seconds[-1][0] != second:
+            seconds.append((second, {}))
+            if len(seconds) > RECENT_SECONDS:
+                self._earlier = merge_latencies([self._earlier, seconds.popleft()[1]])
+        return seconds[-1][1].setdefault(kind, Latencies())
+
+    # Slow requests.
+
+    def tick(self) -> None:
+        """Adapt the sampler, and find the slow requests that it has skipped. Called on each Raft tick."""
+        sampler, after_ms, until_ms = self.sampler, self._searched_ms, self._node.steady_ms - SLOW_MS
+        sampler.tick(self.input_ns())
+        if until_ms - after_ms < SLOW_MS:
+            return
+        self._searched_ms = until_ms
+        if sampler.weight > 1 or sampler.skipped_until_ns >= after_ms * 1_000_000:
+            for session in self._registry.clients.values():
+                if after_ms < session.last_active_ms <= until_ms and not session.is_done():
+                    self._on_slow(session)
+
+    def _on_slow(self, session: Session) -> None:
+        received_ns, traces = session.last_active_ms * 1_000_000, self.traces.get(session)
+        if traces and traces[-1].received_ns >= received_ns:
+            traces[-1].count = 1
+        elif session.authenticated and not _waits_by_choice(session) and (kind := self._pending_kind(session)):
+            self._add(session, Trace(kind, received_ns, session.backlog[-1] if session.backlog else None, 1, 0))
+
+    def _pending_kind(self, session: Session) -> str | None:
+        """The kind of a request that was not seen on receipt."""
+        if session.segments:
+            return WRITE
+        if session.backlog or session.last_command is None:
+            return self._classify(session, [*session.backlog])
+        return WRITE if EXECUTES_QUEUE in session.last_command.traits else _kind_of([session.last_command])
