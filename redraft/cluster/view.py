@@ -13,6 +13,7 @@ import msgspec
 
 from redraft.cluster.descriptions import format_slots
 from redraft.cluster.reports import MemberStatus, NodeUsage
+from redraft.common.request_latency import LatencySummary
 from redraft.ids import GroupId, NodeId
 from redraft.slots import SlotRanges, ranges_of
 
@@ -122,6 +123,8 @@ class ClusterView(msgspec.Struct, frozen=True, rename="kebab"):
     shards: list[ShardSummary]
     warnings: list[str] = []
     """Risks that do not degrade the cluster."""
+    gateway_latency: dict[NodeId, dict[str, LatencySummary]] = {}
+    """Like `NodeUsage.latency`, for the gateways that are connected to `origin`, or for itself if it is one."""
 
 
 decode_view = msgspec.json.Decoder(ClusterView).decode

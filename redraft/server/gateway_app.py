@@ -101,6 +101,7 @@ class GatewayApp(BaseApp):
         async with trio.open_nursery() as nursery:
             start, start_work = self._start_reactor(nursery, node, reactor)
             history = History(node)
+            activity = ClusterActivity(node, history)  # also answers for the members' pages
             start(partial(self._housekeep, node, reactor, history))
             start(partial(maintain_links, node, reactor))
             start(partial(self._follow_seeds, node, reactor))
@@ -109,7 +110,7 @@ class GatewayApp(BaseApp):
                     await reactor.pause(0)
             if node.shutdown_requested is None and self._failure is None:
                 if http is not None:
-                    start_work(partial(http.run, node, reactor, ClusterActivity(node, history)))
+                    start_work(partial(http.run, node, reactor, activity))
                 reactor.acceptor.listen(listeners)
                 announce(listeners)
                 sd_notify.notify("READY=1")

@@ -15,7 +15,7 @@ from redraft.cli.common.argument_types import duration
 from redraft.cli.common.client import Connector, add_node_options, credentials_of, tls_of
 from redraft.cli.common.health_check import STATUSES, HealthReport, check_cluster
 from redraft.cli.common.parser import Parser
-from redraft.cli.common.survey import MAX_PARALLEL_QUERIES
+from redraft.cli.common.survey import MAX_PARALLEL_QUERIES, read_overview
 from redraft.cli.common.tables import format_table, size
 from redraft.cluster.view import ClusterView
 from redraft.common.request_latency import STAGES
@@ -60,6 +60,7 @@ def _sample(connector: Connector) -> tuple[HealthReport, list[str]]:
     """Sample the cluster, and return its health and the lines to display. Raises UserError."""
     with connector() as node:
         found = check_cluster(node, connector)
+        overview = read_overview(node)  # only a node can reach the gateways
     assert found.view is not None
     shards = found.view.shards
     leads = Counter(shard.leader for shard in shards)
@@ -83,15 +84,18 @@ def _sample(connector: Connector) -> tuple[HealthReport, list[str]]:
         f"{time.strftime('%H:%M:%S')}  {found.status_line()}",
         "",
         *format_table(rows),
-        *latency_lines(found.view),
+        *latency_lines(found.view, overview),
     ]
 
 
-def latency_lines(view: ClusterView) -> list[str]:
-    """A table of the recent requests of each node's clients; empty if there were none."""
+def latency_lines(view: ClusterView, overview: ClusterView | None = None) -> list[str]:
+    """A table of the recent requests at each node and at the gateways of `overview`; empty if none."""
+    sources = {str(each.member.id): each.usage.latency for each in view.nodes if each.usage is not None}
+    if overview is not None:
+        sources |= {f"gateway-{number}": latency for number, latency in overview.gateway_latency.items()}
     rows = [
         {
-            "node": node.member.id,
+            "node": name,
             "kind": kind,
             "requests": each.requests,
             "p50-ms": f"{each.p50_seconds * 1000:.2f}",
@@ -99,9 +103,8 @@ def latency_lines(view: ClusterView) -> list[str]:
             "max-ms": f"{each.max_seconds * 1000:.2f}",
             **{stage: f"{each.shares[stage]:.0%}" if each.shares else None for stage in STAGES},
         }
-        for node in view.nodes
-        if node.usage is not None
-        for kind, each in node.usage.latency.items()
+        for name, latency in sources.items()
+        for kind, each in latency.items()
     ]
     return ["", *format_table(rows)] if rows else []
 

@@ -50,11 +50,12 @@ class ClusterActivity:
         node.network.queries.serve(ACTIVITY, self._report)
 
     def gather(self, on_done: Callable[[Activity], object]) -> None:
-        """Query all members, and call `on_done` with the result."""
+        """Query all members and connected gateways, and call `on_done` with the result."""
         node = self._node
         members = sorted({node.id, *node.config.metadata.nodes})
         known = {member: interval for interval in sorted(self._samples) for member in self._samples[interval]}
-        node.network.queries.ask(ACTIVITY, known, members, lambda reports: on_done(self._merge(members, reports)))
+        asked = [*members, *node.peers.gateways()]
+        node.network.queries.ask(ACTIVITY, known, asked, lambda reports: on_done(self._merge(members, reports)))
 
     def _report(self, sender: NodeId, known: dict[NodeId, int]) -> Report:
         node, moves = self._node, self._node.config.metadata.moves

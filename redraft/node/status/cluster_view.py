@@ -9,10 +9,13 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from types import NoneType
 
+from msgspec import structs
+
 from redraft import __version__
 from redraft.cluster.reports import NodeReport, NodeUsage, ReplicaReport, ShardReport
 from redraft.cluster.view import ClusterView
 from redraft.cluster.view_assembly import assemble_view
+from redraft.common.request_latency import LatencySummary
 from redraft.ids import NodeId
 from redraft.keyspace.keyspace import Keyspace
 from redraft.node.node import Node
@@ -23,20 +26,31 @@ from redraft.node.status.transactions import MAX_UNDECIDED_MS, oldest_undecided_
 from redraft.node.transport.queries import QueryKind
 
 REPORT = QueryKind("report", NoneType, NodeReport)
+LATENCY = QueryKind("request-latency", NoneType, dict[str, LatencySummary])
+GATEWAY_TIMEOUT_MS = 200
+"""A vanished gateway must not hold up the view for long."""
 
 
 def serve_reports(node: Node) -> None:
     """Answer requests for this node's report from now on."""
     node.network.queries.serve(REPORT, lambda sender, question: node_report(node))
+    node.network.queries.serve(LATENCY, lambda sender, question: node.stats.requests.recent())
 
 
 def gather_view(node: Node, on_done: Callable[[ClusterView], object]) -> None:
-    """Pass the cluster view to `on_done`: within the query timeout, or at once if there is no peer to wait for."""
+    """Pass the cluster view to `on_done`: within the query timeouts, or at once if there is no peer to wait for."""
 
     def on_reports(reports: dict[NodeId, NodeReport]) -> None:
         reports[node.id] = node_report(node)
         reached = {each for report in reports.values() for each in report.reachable()}
-        on_done(assemble_view(node.id, reports, reached))
+        view = assemble_view(node.id, reports, reached)
+        node.network.queries.ask(
+            LATENCY,
+            None,
+            [node.id] if node.is_gateway else node.peers.gateways(),
+            lambda latency: on_done(structs.replace(view, gateway_latency=latency)),
+            timeout_ms=GATEWAY_TIMEOUT_MS,
+        )
 
     node.network.queries.ask(
         REPORT, None, filter(node.network.members.is_reachable, node.peers.linked_to()), on_reports

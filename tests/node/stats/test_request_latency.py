@@ -15,7 +15,9 @@ from redraft.node.status.history import History
 from redraft.node.status.metrics import scrape
 from support.cross_shard import A, B, C, prepared, run, sharded_fleet, start
 from support.fleet import RAFT_TICK_MS
+from support.gateways import GatewayFleet
 from support.overview import view_at
+from support.shards import ShardedWorld
 
 LINK_MS, FSYNC_MS = 3, 10
 MS = 1_000_000
@@ -232,3 +234,25 @@ def test_metrics_top_and_the_page_show_the_same_request() -> None:
     assert latency_lines(view_at(fleet, 3)) == []
     run(fleet, "CONFIG RESETSTAT", node=2)
     assert measured(fleet, 2) == {}
+
+
+def test_a_member_shows_the_requests_at_its_gateways() -> None:
+    fleet = GatewayFleet(ShardedWorld, cluster_secret="secret")
+    gateway = fleet.add_gateway()
+    ClusterActivity(gateway.node, history := History(gateway.node))
+    fleet[1].hold = True
+    gateway.connect().ask("SET a v")
+    fleet.settle()
+    fleet.pass_time(50)
+    fleet[1].release()
+    fleet.settle()
+    view = view_at(fleet, 2)
+    row = " ".join(latency_lines(view, view)[2].split())
+    assert row == f"gateway-{gateway.id} write 1 48.39 48.39 48.39 0% 0% 100% 0%"
+    gateway.clock.ns += 10_000 * MS
+    history.tick()
+    fleet[2].clock.ns += 12_000 * MS
+    found = []
+    ClusterActivity(fleet[2].node, History(fleet[2].node)).gather(found.append)
+    fleet.settle()
+    assert found[0].points[-1].requests == view.gateway_latency[gateway.id]
