@@ -14,11 +14,11 @@ LATER = 10
 RETRIED = 5
 
 app = Celery("applications.celery", broker=URL, backend=URL)
-app.conf.task_acks_late = not work.USES_DEFAULTS
-app.conf.worker_prefetch_multiplier = 1
-# These options make a worker retry recording a task's receipt and result. Otherwise a broken connection could lose the
-# task or fail a completed chord.
 if not work.USES_DEFAULTS:
+    app.conf.task_acks_late = True
+    app.conf.worker_prefetch_multiplier = 1
+    # These options make a worker retry recording a task's receipt and result. Otherwise a broken connection could lose
+    # the task or fail a completed chord.
     app.conf.broker_transport_options = {"retry_on_timeout": True}
     app.conf.redis_retry_on_timeout = True
 if sentinels := os.environ.get("SENTINELS"):

@@ -18,10 +18,11 @@ from redraft.raft.errors import CompactedError
 
 _MEMBERS_ONLY = frozenset(
     ("save", "bgsave", "bgrewriteaof", "sync", "psync", "failover", "cluster|failover", "cluster|migration",
-     "debug|reload", "debug|loadaof", "debug|digest")
+     "debug|reload", "debug|loadaof", "debug|digest", "cluster|countkeysinslot", "cluster|getkeysinslot",
+     "cluster|slot-stats")
 )  # fmt: skip
 _REDRAFT_AT_GATEWAYS = frozenset(
-    ("help", "login", "status", "report", "overview", "view", "shards", "table", "transactions")
+    ("help", "login", "status", "report", "overview", "view", "members", "shards", "table", "transactions")
 )
 """The node commands under REDRAFT that need neither data nor membership."""
 
