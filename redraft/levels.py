@@ -50,6 +50,7 @@ with an error if restarted on their data directory. A new cluster starts at the 
 | 26    | Invalidations precede write replies at sibling processes   | node.tracking.write_waits          |
 | 26    | Scripts report the declared keys that they read            | node.clients.script_reads          |
 | 26    | Gateways                                                   | node.gateway                       |
+| 26    | Watches that survive leader changes and migrations         | node.replica.access.watches        |
 """
 
 FIRST = 1
@@ -89,6 +90,7 @@ REDIS_8_FORMATS = 24
 OWNER_EXPIRY = 24
 KEY_LOCKS = 25
 EXACTLY_ONCE = 26
+WATCH_RECORDS = 26
 GATEWAYS = 26
 RELAYS = 26
 ORDERED_INVALIDATIONS = 26

@@ -36,7 +36,7 @@ class SelectiveResponder(BusyResponder):
     def answer(self, peer: NodeId, request: Request) -> Request | None:
         for sender in [machine for machine in self._cluster.up() if machine.id == peer]:
             for shard_ctx in sender.node.shards:
-                origin = shard_ctx.forwarder._requests.get(request.session)
+                origin = shard_ctx.forwarder.requests.get(request.session)
                 if origin is not None and expects_busy(sender, origin):
                     return super().answer(peer, request)
         return request

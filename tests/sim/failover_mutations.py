@@ -30,5 +30,5 @@ FAILOVER_MUTATIONS = (
     directed("script-overtakes-write", "a script leaves its shard before its session's earlier write is applied",
              "absent-leader", ("node/scripts/handover.py", "follows_writes=follows_writes", "follows_writes=False")),
     directed("returned-calls-dropped", "the calls that a leader returns are not routed again", "moving-keys",
-             ("node/forwarding/forwarder.py", "reversed(request.commands[count:])", "()")),
+             ("node/forwarding/answer_handler.py", "reversed(request.commands[count:])", "()")),
 )  # fmt: skip

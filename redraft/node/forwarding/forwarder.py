@@ -1,15 +1,9 @@
-"""Forwards commands to a shard's leader, and handles the loss of the leader or the link.
+"""Forwards commands to a shard's leader; `answer_handler` takes over once they are sent.
 
 Any node accepts any command. A non-leader sends a client's consecutive commands as one request and blocks the session
 until the reply arrives. This keeps replies in order, and a pipeline costs one message each way. Session state
 (protocol, MULTI queue, name) stays on the client's node, which also runs session and node commands, even in a
 transaction (`transaction_plan`). The leader keeps a proxy session (`request_handler`).
-
-Writes execute exactly once (docs/exactly-once.md). If the link or the leader is lost before the reply, a read-only
-request is retried. For one with writes, the leader is asked which calls were executed (`outcome_inquiries`), and the
-others are retried; below feature level 26 it fails with an unknown outcome. A former leader refuses a request before
-executing any of it, so that is retried too. A blocking command is sent alone, with a random token that identifies its
-outcome in the log (`blocking`).
 
 Requests are held while the node waits for a leader, its own lease or a leadership transfer. They fail with CLUSTERDOWN
 after `HOLD_MS`, unless this node is the leader or the leader is stalled but sending keepalives (`liveness`). After one
@@ -27,23 +21,20 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable
-from functools import partial
-from itertools import takewhile
 from random import Random
 from typing import Any
 
 from redraft.acl.user import DEFAULT_USER
 from redraft.commands import errors
 from redraft.commands.blocking_pops import with_remaining_timeout
-from redraft.commands.command import Command, Kind
+from redraft.commands.command import Command
 from redraft.commands.traits import ALONE, MAY_WAIT, URGENT
-from redraft.error_codes import NO_LEADER, NOT_PROPOSED, UNKNOWN_OUTCOME
-from redraft.errors import CommandError, CorruptDataError
-from redraft.ids import NO_NODE, Index, NodeId, Term
-from redraft.keyspace.reply_cache import Record, RequestId
-from redraft.levels import EXACTLY_ONCE
+from redraft.error_codes import NO_LEADER, UNKNOWN_OUTCOME
+from redraft.errors import CommandError
+from redraft.ids import NO_NODE, NodeId, Term
+from redraft.keyspace.reply_cache import RequestId
+from redraft.levels import EXACTLY_ONCE, WATCH_RECORDS
 from redraft.node.admission.redirect import gets_redirects
-from redraft.node.base.events import Event
 from redraft.node.base.read_permit import ReadPermit
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.base.state import NodeState, ShardState
@@ -57,37 +48,26 @@ from redraft.node.dispatch.dispatcher import Dispatcher
 from redraft.node.dispatch.forward_request import NO_TARGET, ForwardedRequest
 from redraft.node.dispatch.resolver import Resolver
 from redraft.node.dispatch.transaction import Transactions
-from redraft.node.dispatch.transaction_plan import REQUEUED_EXEC, TransactionPlan
+from redraft.node.dispatch.transaction_plan import REQUEUED_EXEC
 from redraft.node.forwarding.forwarded_rights import with_rights
 from redraft.node.forwarding.outcome_inquiries import Inquiry, OutcomeInquiries
 from redraft.node.forwarding.read_index import ReadIndexReads
 from redraft.node.forwarding.write_batcher import WriteBatcher
-from redraft.node.replica.access.blocking import FOLLOW_MS, TOKEN_BITS, BlockedCall, Blocking
-from redraft.node.replica.access.lock_gate import UNSHARE
+from redraft.node.replica.access.blocking import TOKEN_BITS, Blocking
 from redraft.node.replica.access.watches import Watches
 from redraft.node.replica.leadership import Leadership
 from redraft.node.replica.memory.memory_quota import MemoryQuota
 from redraft.node.scripts.busy_script import is_kill
-from redraft.node.scripts.handover import Handover
-from redraft.node.stats.recorder import StatsRecorder
-from redraft.node.transport.framing import FrameError
 from redraft.node.transport.liveness import Liveness
-from redraft.node.transport.outbox import Answer, AnswerKind, Interrupt, Outbox, Request
+from redraft.node.transport.outbox import Interrupt, Outbox, Request
 from redraft.raft.ready import ReadState
-from redraft.resp.elements import replies as replies_in
-from redraft.resp.elements import split_replies
 from redraft.resp.encoder import encode
 from redraft.resp.parser import pack_large
 from redraft.resp.reply import NIL_ARRAY
-from redraft.shard.entry import pack_all, unpack
+from redraft.shard.entry import pack_all
 
 HOLD_MS = 5000
 """How long a client waits for a leader."""
-FORMER_LEADER_GRACE_MS = 500
-"""How long a former leader may take to report a write's outcome."""
-_NO_ARRAY = (encode(NIL_ARRAY, 2), encode(NIL_ARRAY, 3))
-_DEPOSED = encode(CommandError(errors.UNBLOCKED_BY_CHANGE), 2)
-_IN_DOUBT = AnswerKind.IN_DOUBT
 
 
 class Forwarder:
@@ -103,7 +83,6 @@ class Forwarder:
         exec: Transactions,
         leadership: Leadership,
         liveness: Liveness,
-        recorder: StatsRecorder,
         peers: Outbox,
         reads: ReadIndexReads,
         resolver: Resolver,
@@ -112,10 +91,8 @@ class Forwarder:
         slot_map: SlotMap,
         scheduler: Scheduler,
         watches: Watches,
-        handover: Handover,
         inquiries: OutcomeInquiries,
     ) -> None:
-        self._handover = handover
         self._inquiries = inquiries
         self._node = node
         self._state = state
@@ -126,7 +103,6 @@ class Forwarder:
         self._exec = exec
         self._leadership = leadership
         self._liveness = liveness
-        self._recorder = recorder
         self._peers = peers
         self._reads = reads
         self._resolver = resolver
@@ -135,16 +111,12 @@ class Forwarder:
         self._slot_map = slot_map
         self._scheduler = scheduler
         self._watches = watches
-        self._requests: dict[int, ForwardedRequest] = {}
+        self.requests: dict[int, ForwardedRequest] = {}
         """Unanswered requests, by session id."""
         self.held: dict[int, ForwardedRequest] = {}
         """The unsent requests, waiting for a leader."""
-        self.script_spans: Event[[bytes, list[int]]] = Event()
-        """The leader reported the name of a script that left the shard, and the shards that it used."""
-        self.replies_recovered: Event[[Session]] = Event()
-        """A session is about to get recorded replies, without the messages that accompanied the lost answer."""
         self._sender = Random(f"{node.run_id} {node.started_us}").getrandbits(62) + 1
-        self._answered_index = 0
+        self.answered_index = 0
         """The highest write index in any answer."""
         self._next_number = 1
         self._unapplied_indexes: deque[ReadState] = deque()
@@ -155,11 +127,11 @@ class Forwarder:
     @property
     def is_idle(self) -> bool:
         """Whether no request is outstanding."""
-        return not self._requests
+        return not self.requests
 
     def needs_ticks(self) -> bool:
         """Whether a request has a timeout that `tick` must enforce: it is held, or awaits a former leader's reply."""
-        return bool(self.held) or any(request.reply_deadline_ns for request in self._requests.values())
+        return bool(self.held) or any(request.reply_deadline_ns for request in self.requests.values())
 
     def forward(self, request: ForwardedRequest) -> None:
         """Queue a request and block its session until the reply. It is sent later in the tick, so it cannot complete
@@ -167,32 +139,33 @@ class Forwarder:
         session = request.session
         request.deadline_ns = self._node.clock.monotonic_ns() + HOLD_MS * 1_000_000
         if request.may_wait and request.writes:
-            self._assign_token(request)
+            self.assign_token(request)
             request.began_ms, session.forwarding.wait_began_ms = session.forwarding.wait_began_ms, 0
-        self._requests[session.id] = request
+        self.requests[session.id] = request
         blocked = Blocked("leader", on_cancel=lambda: self._forget(session))
         if request.may_wait:
             blocked.on_timeout = lambda: self._interrupt(request, by_error=False)
             blocked.on_error = lambda: self._interrupt(request, by_error=True)
         self._registry.block(session, blocked)
-        self._hold(request)
+        self.hold(request)
 
     def send_now(self, request: ForwardedRequest) -> bool:
         """Send a request to the leader, if that is another node and there are links both ways. Returns whether it
         was sent."""
         raft = self._shard.raft
-        if not self._is_reachable(raft.leader_id):
+        if not self.is_reachable(raft.leader_id):
             return False
-        self._requests[request.session.id] = request
+        self.requests[request.session.id] = request
         self._send(request, raft.leader_id, raft.term, self._slot_map.epoch_of(self._shard.group))
         return True
 
-    def _assign_token(self, request: ForwardedRequest) -> None:
+    def assign_token(self, request: ForwardedRequest) -> None:
         """Assign the random token that identifies a blocking request in the log."""
         request.token = self._node.random.getrandbits(TOKEN_BITS) | 1
         self._blocking.track_forwarded(request.token)
 
-    def _hold(self, request: ForwardedRequest) -> None:
+    def hold(self, request: ForwardedRequest) -> None:
+        """Keep a request until `step` can send or execute it."""
         request.to = NO_NODE
         request.round = request.reply_deadline_ns = 0
         self.held[request.session.id] = request
@@ -203,11 +176,11 @@ class Forwarder:
         """Time out held requests and those awaiting a former leader. Called on each Raft tick."""
         now_ns = self._node.clock.monotonic_ns()
         if self._peers.busy:
-            self._find_endless()
+            self.find_endless()
             for request in list(self.held.values()):
                 if not request.is_internal and self.held.get(request.session.id) is request:
                     self.answer_if_blocked(request)
-        is_led = self._shard.raft.leader is not None or self._is_reachable(self._shard.raft.leader_id)
+        is_led = self._shard.raft.leader is not None or self.is_reachable(self._shard.raft.leader_id)
         self._state.is_leaderless = self._state.is_leaderless and not is_led
         if self._shard.raft.leader is None and not self._liveness.is_in_grace(self._shard.raft.leader_id):
             for request in [
@@ -218,14 +191,15 @@ class Forwarder:
         for request in self.held.values():
             request.refused_by = NO_TARGET  # the refusal may have been for a migration that was then aborted
         leads = (self._shard.raft.leader_id, self._shard.raft.term)
-        for request in [each for each in self._requests.values() if 0 < each.reply_deadline_ns <= now_ns]:
+        for request in [each for each in self.requests.values() if 0 < each.reply_deadline_ns <= now_ns]:
             if (request.to, request.term) == leads:
                 request.reply_deadline_ns = 0  # the leader was only briefly unknown, as when dropping the replica
             else:
-                self._fail(request, UNKNOWN_OUTCOME)
+                self.fail(request, UNKNOWN_OUTCOME)
 
-    def _find_endless(self) -> None:
-        for request in [each for each in self._requests.values() if each.to in self._peers.busy]:
+    def find_endless(self) -> None:
+        """Mark the scripts that were sent to a busy node."""
+        for request in [each for each in self.requests.values() if each.to in self._peers.busy]:
             request.may_be_endless = not request.is_internal and any(
                 self._node.table.lookup_forwarded(argv).has_inner_calls for argv in request.commands
             )
@@ -240,7 +214,7 @@ class Forwarder:
         return True
 
     def _busy_peer(self) -> NodeId:
-        return min(filter(self._is_reachable, self._peers.busy), default=NO_NODE)
+        return min(filter(self.is_reachable, self._peers.busy), default=NO_NODE)
 
     def answer_if_blocked(self, request: ForwardedRequest) -> None:
         """Keep a held request from waiting for a long script at another node."""
@@ -248,11 +222,11 @@ class Forwarder:
         if request.split is None and all(map(is_kill, request.commands)) and (peer := self._busy_peer()) != NO_NODE:
             self._send(request, peer, raft.term, self._slot_map.epoch_of(self._shard.group))
             return
-        busy = {peer for peer in self._peers.busy if self._is_reachable(peer) or self._liveness.is_in_grace(peer)}
+        busy = {peer for peer in self._peers.busy if self.is_reachable(peer) or self._liveness.is_in_grace(peer)}
         voters = busy.intersection(raft.conf.voters)
         if raft.leader_id in busy or (voters and 2 * len(voters) >= len(raft.conf.voters)):
             error = CommandError(self._peers.busy[raft.leader_id if raft.leader_id in busy else min(voters)])
-            self._fail(request, (error if request.split is None else errors.exec_aborted_by(error)).text)
+            self.fail(request, (error if request.split is None else errors.exec_aborted_by(error)).text)
 
     def _refuse(self, request: ForwardedRequest) -> None:
         """Fail a request for lack of a leader. If it contains an `allow-stale` script, reroute its commands instead;
@@ -262,9 +236,9 @@ class Forwarder:
         if not any(
             self._resolver.runs_without_data(self._node.table.lookup_forwarded(argv), argv) for argv in commands
         ):
-            self._fail(request, NO_LEADER)
+            self.fail(request, NO_LEADER)
             return
-        self._end(request)
+        self.end(request)
         self._registry.reroute(session, commands)
 
     def step(self) -> None:
@@ -290,13 +264,13 @@ class Forwarder:
             ):
                 continue
             if self._has_lost_watches(request, leader):
-                self._abort(request)
+                self.abort(request)
             elif (permit := self._leadership.permit()) is not None:
                 self._execute_locally(request, permit)
-            elif request.refused_by == asked or not self._is_reachable(leader):
+            elif request.refused_by == asked or not self.is_reachable(leader):
                 continue
             elif request.blocks_locally:
-                self._end(request)
+                self.end(request)
                 self._reads.enqueue(request.session, request.commands)
             elif self._may_forward(request):
                 self._send(request, *asked)
@@ -321,18 +295,19 @@ class Forwarder:
             passed_ms = (self._node.clock.monotonic_ns() - request.deadline_ns) // 1_000_000 + HOLD_MS
             commands = request.commands
             if request.watches:
-                self._abort(request)
+                self.abort(request)
                 continue
             if request.split is not None:
                 session.begin_multi(request.split.queued)
                 commands = [REQUEUED_EXEC]
             elif request.may_wait:
                 commands = [with_remaining_timeout(commands[0], passed_ms)]
-            self._end(request)
+            self.end(request)
             session.forwarding.wait_began_ms = request.began_ms
             self._registry.reroute(session, commands)
 
-    def _is_reachable(self, leader: NodeId) -> bool:
+    def is_reachable(self, leader: NodeId) -> bool:
+        """Whether a request can be sent to a node."""
         return leader not in (NO_NODE, self._node.id) and self._peers.can_answer(leader)
 
     def _answer_moved(self, request: ForwardedRequest) -> bool:
@@ -346,9 +321,9 @@ class Forwarder:
         if not moved:
             return False
         if request.split is not None:
-            self._finish(request, encode(moved[0], session.protocol))
+            self.finish(request, encode(moved[0], session.protocol))
             return True
-        self._end(request)
+        self.end(request)
         later = self._registry.detach_backlog(session)
         self._dispatcher.route(session, request.commands, None, self._leadership.permit())
         self._registry.resume_with(session, later)
@@ -376,7 +351,7 @@ class Forwarder:
                     request.round = 0
                     continue
                 if self._has_lost_watches(request, self._node.id):
-                    self._abort(request)
+                    self.abort(request)
                     continue
                 self._execute_locally(request, permit)
 
@@ -399,13 +374,13 @@ class Forwarder:
                 session.forwarding.shards += (self._state.shard_index,)
         if request.begins_watch:
             session.watch.is_remote = True
-            session.watch.is_pinned |= self._node.table.log_level < EXACTLY_ONCE
+            session.watch.is_pinned |= self._node.table.log_level < WATCH_RECORDS
         packed, permissions = request.packed or pack_all(request.commands), b""
         if session.permissions is not None or session.user != DEFAULT_USER:
             packed, permissions = with_rights(self._node.table, request, packed)
         group, sender = self._shard.group, 0
         if request.writes and not request.is_internal and self._node.table.level >= EXACTLY_ONCE:
-            sender, request.sent_after = self._sender, max(self._answered_index, self._shard.applied.index)
+            sender, request.sent_after = self._sender, max(self.answered_index, self._shard.applied.index)
         self._peers.send_request(
             leader,
             Request(
@@ -430,7 +405,7 @@ class Forwarder:
     def _execute_locally(self, request: ForwardedRequest, permit: ReadPermit) -> None:
         """Execute a request locally. The session's backlog arrived later and needs a newer read permit."""
         session = request.session
-        self._end(request)
+        self.end(request)
         self._registry.release(session)
         session.forwarding.wait_began_ms = request.began_ms
         if session.watch.is_remote:
@@ -452,19 +427,19 @@ class Forwarder:
         self._dispatcher.route(session, commands, None, permit)
         self._registry.resume_with(session, later)
 
-    def _end(self, request: ForwardedRequest) -> Any:
+    def end(self, request: ForwardedRequest) -> Any:
         """Stop tracking a request. Returns a blocking command's reply if the log has produced one, else NO_REPLY."""
         if request.is_in_doubt:
-            self._end_doubt(request)
-        self._requests.pop(request.session.id, None)
+            self.end_doubt(request)
+        self.requests.pop(request.session.id, None)
         self.held.pop(request.session.id, None)
         return self._blocking.untrack_forwarded(request.token) if request.token else NO_REPLY
 
     def _forget(self, session: Session) -> None:
         """Drop the request of a disconnected client."""
-        request = self._requests.get(session.id)
+        request = self.requests.get(session.id)
         if request is not None:
-            self._end(request)
+            self.end(request)
 
     def close_proxy(self, session: Session) -> None:
         """Tell the leader to drop the proxy of a session that has closed or no longer watches keys."""
@@ -472,13 +447,22 @@ class Forwarder:
         if leader != NO_NODE:
             self._peers.send_request(leader, Request(session.id, 0, 0, 2, b"", group=self._shard.group))
 
+    def forget_proxies(self, peer: NodeId) -> None:
+        """Give up the proxy sessions at a lost leader."""
+        for session in [session for session, leader in self._proxy_nodes.items() if leader == peer]:
+            if session.watch.is_remote:
+                session.watch.on_observer_lost()
+            # Keep tracking a proxy that may still reply: its watches must be dropped with the session's.
+            if session.id not in self.requests or self.requests[session.id].to != peer:
+                self.close_proxy(session)
+
     def is_held(self, session: Session) -> bool:
         """Whether a session's request is waiting for a leader."""
         return session.id in self.held
 
     def is_blocked_remotely(self, session: Session) -> bool:
         """Whether the session has a blocking command outstanding on the leader."""
-        request = self._requests.get(session.id)
+        request = self.requests.get(session.id)
         return request is not None and request.may_wait and request.to != NO_NODE
 
     def _interrupt(self, request: ForwardedRequest, *, by_error: bool) -> None:
@@ -489,136 +473,20 @@ class Forwarder:
             interrupt = Interrupt(request.session.id, request.number, by_error, self._shard.group)
             self._peers.send_interrupt(request.to, interrupt)
             return
-        self._end(request)
+        self.end(request)
         self._registry.unblock(request.session, request.unblock_reply)
 
-    def on_answer(self, sender: NodeId, answer: Answer) -> None:
-        """Handle the leader's reply. Raises FrameError if it does not fit the request."""
-        request = self._requests.get(answer.session)
-        if request is None or request.to != sender or request.number != answer.number:
-            return
-        if answer.kind is _IN_DOUBT:
-            self._abandon(sender, [request])
-            return
-        if request.is_in_doubt:
-            self._end_doubt(request)
-        if answer.refused or (answer.data == _DEPOSED and self._may_wait_again(request)):
-            request.refused_by = (sender, request.term, request.epoch)
-            request.began_ms = answer.began_ms or request.began_ms
-            if not request.may_wait:  # it had a leader meanwhile, perhaps a paused one
-                request.deadline_ns += (self._node.steady_ms - request.sent_ms) * 1_000_000
-            self._on_refused(request)
-            return
-        if answer.watch_records:
-            request.session.watch.add_records(answer.watch_records)
-        if answer.spanning_scripts:
-            for name, shards in answer.spanning_scripts.items():
-                self.script_spans.emit(name, shards)
-        written = request.session.written
-        written[answer.group] = max(written.get(answer.group, 0), answer.write_index)
-        for group, index in answer.other_write_indexes:
-            for session in [share[0] for share in request.client_writes] or [request.session]:
-                session.written[group] = max(session.written.get(group, 0), index)
-        self._answered_index = max(self._answered_index, answer.write_index)
-        try:
-            if not answer.kind:
-                self._on_executed(request, answer.data)
-            elif answer.kind is AnswerKind.BLOCKED:
-                name = request.commands[0][0]  # it may be a `CanonicalName`
-                request.commands, request.packed = [[name, *unpack(answer.data, 1)[0][1:]]], None
-            elif answer.data:
-                self._on_partly_executed(request, answer.data, len(replies_in(answer.data)))
-            else:
-                self._coordinate(request)
-        except (ValueError, CorruptDataError) as error:
-            raise FrameError(f"malformed reply to a forwarded request: {error}") from error
-
-    def _may_wait_again(self, request: ForwardedRequest) -> bool:
-        """Whether a request is a blocking read or WAIT that the next leader can continue."""
-        return request.may_wait and not request.writes and self._node.table.level >= EXACTLY_ONCE
-
-    def _on_partly_executed(self, request: ForwardedRequest, data: bytes, count: int) -> None:
-        """Complete the first `count` calls of a request, and route the others again. Raises ValueError."""
-        if request.client_writes:
-            data += UNSHARE * (len(request.called) - count)
-        elif request.split is None:
-            request.session.backlog.extendleft(reversed(request.commands[count:]))
-            request.commands, request.called = request.commands[:count], request.called[:count]
-        self._on_executed(request, data)
-
-    def _coordinate(self, request: ForwardedRequest) -> None:
-        """Pass an unexecuted request whose first call cannot run within the shard to this node's coordinator."""
-        if request.watches:
-            self._abort(request)
-            return
-        self._end(request)
-        if request.split is not None:
-            self._exec.coordinate(request.session, request.split.queued)
-            return
-        called = [(self._node.table.lookup_forwarded(argv), argv) for argv in request.commands]
-        calls = [*takewhile(lambda call: call[0].kind is not Kind.SESSION, called)]
-        request.session.backlog.extendleft(reversed(request.commands[len(calls) :]))
-        self._handover.coordinate(request.session, calls)
-
-    def _inquiry(self, request: ForwardedRequest) -> Inquiry:
+    def inquiry(self, request: ForwardedRequest) -> Inquiry:
+        """The question for the outcome of a recorded request."""
         request_id = RequestId(self._sender, request.session.id, request.number)
         return Inquiry(self._shard.group, request_id, request.term, request.sent_after or 0, request.token)
 
-    def _end_doubt(self, request: ForwardedRequest) -> None:
+    def end_doubt(self, request: ForwardedRequest) -> None:
+        """Stop asking for a request's outcome."""
         request.is_in_doubt = False
-        self._inquiries.cancel(self._inquiry(request))
+        self._inquiries.cancel(self.inquiry(request))
 
-    def _on_outcome(self, request: ForwardedRequest, record: Record, index: Index) -> None:
-        """Continue with a request that was in doubt."""
-        session, now_ns = request.session, self._node.clock.monotonic_ns()
-        if record.replies is None:
-            if index and request.term != self._shard.raft.term and self._is_reachable(request.to):
-                request.reply_deadline_ns = now_ns + FORMER_LEADER_GRACE_MS * 1_000_000
-            else:
-                self._fail(request, UNKNOWN_OUTCOME)
-            return
-        request.is_in_doubt = False
-        if request.may_be_endless and not record.count:
-            if request.watches:
-                self.close_proxy(session)
-            self._fail(request, NOT_PROPOSED)
-        elif record.count:
-            session.written[self._shard.group] = max(session.written.get(self._shard.group, 0), index)
-            self.replies_recovered.emit(session)
-            refused = len(request.commands) - record.count if request.may_be_endless and request.split is None else 0
-            data = record.replies + encode(CommandError(NOT_PROPOSED), 2) * refused
-            self._on_partly_executed(request, data, record.count + refused)
-        else:
-            request.began_ms = record.began_ms or request.began_ms
-            if not request.may_wait:
-                request.deadline_ns = now_ns + HOLD_MS * 1_000_000
-            self._on_refused(request)
-        self.step()
-
-    def _on_refused(self, request: ForwardedRequest) -> None:
-        """Handle a request that was refused without being executed."""
-        if request.watches:
-            self._abort(request)
-            return
-        if request.client_writes:
-            self._end(request)
-            self._write_batcher.unbatch(request)
-        elif request.unblock_reply is not NO_REPLY:
-            self._end(request)
-            self._registry.unblock(request.session, request.unblock_reply)
-        else:
-            if request.token:  # the log may still report the old token's wait as ended
-                self._blocking.untrack_forwarded(request.token)
-                self._assign_token(request)
-            if request.may_wait:
-                now_ns = self._node.clock.monotonic_ns()
-                passed_ms = (now_ns - request.deadline_ns) // 1_000_000 + HOLD_MS
-                request.commands, request.packed = [with_remaining_timeout(request.commands[0], passed_ms)], None
-                request.deadline_ns = now_ns + HOLD_MS * 1_000_000
-            self._hold(request)
-        self._reroute_if_moved([request])
-
-    def _reroute_if_moved(self, returned: Iterable[ForwardedRequest]) -> None:
+    def reroute_if_moved(self, returned: Iterable[ForwardedRequest]) -> None:
         """Reroute held requests if the slot map changed while any of `returned` was in flight."""
         if not all(map(self._has_current_route, returned)):
             self.reroute()
@@ -627,126 +495,52 @@ class Forwarder:
         """Whether the slot map is unchanged since the request was sent."""
         return request.map_version in (0, self._slot_map.version)
 
-    def _on_executed(self, request: ForwardedRequest, data: bytes) -> None:
-        """Complete a request that the leader executed. Raises ValueError if the replies do not match it."""
-        if request.split is not None:
-            self._finish_transaction(request, request.split, data)
-            return
-        if not request.is_internal:
-            called, executed = request.called or list(map(self._node.table.lookup_forwarded, request.commands)), data
-            if data.endswith(UNSHARE):
-                replies = [each for each in split_replies(data, len(called)) if each != UNSHARE]
-                called, executed = called[: len(replies)], b"".join(replies)
-            if called:
-                self._recorder.record_forwarded(called, executed, 0, request.to)
-        self._finish(request, data)
-
-    def _finish_transaction(self, request: ForwardedRequest, split: TransactionPlan, data: bytes) -> None:
-        """Complete a forwarded transaction, running its local commands if the leader executed it. Raises ValueError."""
-        session = request.session
-        if not split.is_done(data):
-            self._finish(request, encode(NIL_ARRAY, session.protocol) if data in _NO_ARRAY else data)
-            return
-        replies = self._exec.run_local_commands(session, split) if split.local else []
-        data = split.merge_replies(data, [encode(reply, session.protocol) for reply in replies])
-        sent = [command if command.needs_leader else None for command, _ in split.queued]
-        self._recorder.record_forwarded(sent, data, data.index(b"\r\n") + 2, request.to)
-        self._finish(request, data)
-
-    def _finish(self, request: ForwardedRequest, data: bytes) -> None:
+    def finish(self, request: ForwardedRequest, data: bytes) -> None:
+        """End a request with its encoded replies. Raises ValueError if a batch's do not match it."""
         session = request.session
         for writer in self._resolver.write_order.failed_writers(request, data):
             self._registry.refuse_queued_writes(writer)
         if request.client_writes:
             self._write_batcher.answer(request, data)
-            self._end(request)
+            self.end(request)
             if self.held:
-                self._reroute_if_moved([request])
+                self.reroute_if_moved([request])
             return
-        self._end(request)
+        self.end(request)
         if request.split is not None:
             self._watches.unwatch(session)
         self._registry.finish(session, data)
 
-    def _abort(self, request: ForwardedRequest) -> None:
+    def abort(self, request: ForwardedRequest) -> None:
         """Abort a transaction whose watches can no longer be verified, and drop those watches."""
         self.close_proxy(request.session)
-        self._finish(request, encode(NIL_ARRAY, request.session.protocol))
+        self.finish(request, encode(NIL_ARRAY, request.session.protocol))
 
-    def _fail(self, request: ForwardedRequest, text: str) -> None:
+    def fail(self, request: ForwardedRequest, text: str) -> None:
+        """Answer each call of a request with an error."""
         watch = request.session.watch
         if request.watches or (request.split is not None and watch.is_remote):
             self.close_proxy(request.session)
         watch.is_dirty |= request.begins_watch and watch.is_remote  # its keys have no records
         count = 1 if request.split is not None else len(request.called or request.commands)
-        self._finish(request, encode(CommandError(text), request.session.protocol) * count)
+        self.finish(request, encode(CommandError(text), request.session.protocol) * count)
 
     def fail_all(self) -> None:
         """Fail in-flight writes at shutdown. Sub-requests (`scatter_gather`, `pipeline_batcher`) are failed even if
         they changed nothing, so that the client still gets the other shards' results."""
-        for request in list(self._requests.values()):
+        for request in list(self.requests.values()):
             if request.to != NO_NODE and (request.writes or request.token):
-                self._fail(request, UNKNOWN_OUTCOME)
+                self.fail(request, UNKNOWN_OUTCOME)
             elif request.session.parent is not None and not request.is_internal:
-                self._fail(request, NO_LEADER)
-
-    def on_lost(self, peer: NodeId) -> None:
-        """Handle the loss of a link. Requests sent to that peer may or may not have been executed."""
-        self._abandon(peer, [each for each in self._requests.values() if each.to == peer])
-
-    def on_leader_lost(self, peer: NodeId) -> None:
-        """The leader has changed or is unknown. The former leader gets some time to report the outcome of writes, since
-        it may itself be waiting for its successor."""
-        now_ns = self._node.clock.monotonic_ns()
-        requests = [each for each in self._requests.values() if each.to == peer]
-        for each in requests:
-            if each.sent_after is not None:
-                continue
-            if each.writes and not each.token:
-                each.reply_deadline_ns = now_ns + FORMER_LEADER_GRACE_MS * 1_000_000
-            elif each.token and not self._shard.is_held:
-                each.reply_deadline_ns = now_ns + FOLLOW_MS * 1_000_000
-        self._abandon(peer, [each for each in requests if not each.reply_deadline_ns])
-
-    def _abandon(self, peer: NodeId, lost: list[ForwardedRequest]) -> None:
-        if peer in self._peers.busy:
-            self._find_endless()
-        for request in lost:
-            if request.is_in_doubt:
-                continue
-            if request.sent_after is not None:
-                request.is_in_doubt = True
-                self._inquiries.begin(self._inquiry(request), HOLD_MS, partial(self._on_outcome, request))
-            elif self._may_wait_again(request):
-                self._on_refused(request)
-            elif request.token and self._shard.is_held:
-                asked_ns = request.deadline_ns - HOLD_MS * 1_000_000
-                call = BlockedCall(None, request.commands[0], asked_ns, request.began_ms, request.unblock_reply)
-                self._blocking.follow_log(request.session, request.token, request.term, call, self._end(request))
-            elif request.writes or request.token:
-                self._fail(request, UNKNOWN_OUTCOME)
-            elif request.may_wait:
-                self._fail(request, errors.UNBLOCKED_BY_CHANGE)
-            elif request.watches:
-                self._abort(request)
-            else:
-                self._hold(request)
-        for session in [session for session, leader in self._proxy_nodes.items() if leader == peer]:
-            if session.watch.is_remote:
-                session.watch.on_observer_lost()
-            # Keep tracking a proxy that may still reply: its watches must be dropped with the session's.
-            if session.id not in self._requests or self._requests[session.id].to != peer:
-                self.close_proxy(session)
-        self._reroute_if_moved(lost)
-        self.step()
+                self.fail(request, NO_LEADER)
 
     def check(self) -> None:
         """Assert the invariants."""
-        assert self.held.keys() <= self._requests.keys()
+        assert self.held.keys() <= self.requests.keys()
         assert all(
             not session.closed and self._state.shard_index in session.forwarding.shards for session in self._proxy_nodes
         )
-        for request in self._requests.values():
+        for request in self.requests.values():
             assert request.session.blocked is not None
             assert request.session.id not in self.held or request.to == NO_NODE
             assert request.session.id not in self.held or request.is_internal or self._has_current_route(request)

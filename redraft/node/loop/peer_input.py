@@ -79,7 +79,7 @@ class PeerInput:
         self._recorder.remote_slowlog.on_lost(peer)
         for shard_ctx in self._node.shards:
             shard_ctx.request_handler.on_link_lost(peer)
-            shard_ctx.forwarder.on_lost(peer)
+            shard_ctx.answer_handler.on_lost(peer)
             shard_ctx.reads.on_lost(peer)
         self._node.link_lost.emit(peer)
 
@@ -192,7 +192,7 @@ class PeerInput:
                 shard_ctx.request_handler.on_interrupt(sender, interrupt)
         for answer in frame.answers:
             if (shard_ctx := activate_shard(answer.group)) is not None:
-                shard_ctx.forwarder.on_answer(sender, answer)
+                shard_ctx.answer_handler.on_answer(sender, answer)
         if frame.read_index_requests:
             self._dispatch_read_index_requests(sender, frame)
         for read_index in frame.read_indexes:

@@ -22,6 +22,7 @@ from redraft.node.dispatch.mixed_dispatch import MixedDispatch
 from redraft.node.dispatch.read_batcher import ReadBatcher
 from redraft.node.dispatch.resolver import Resolver
 from redraft.node.dispatch.transaction import Transactions
+from redraft.node.forwarding.answer_handler import AnswerHandler
 from redraft.node.forwarding.follower_dispatch import FollowerDispatch
 from redraft.node.forwarding.request_handler import RequestHandler
 from redraft.node.forwarding.write_batcher import WriteBatcher
@@ -235,7 +236,6 @@ class ShardContext(ShardState):
             self.exec,
             self.leadership,
             node.network.liveness,
-            node.stats.recorder,
             node.peers,
             self.reads,
             self.resolver,
@@ -244,10 +244,13 @@ class ShardContext(ShardState):
             node.slot_map,
             node.clients.scheduler,
             self.watches,
-            self.handover,
             node.inquiries,
         )
-        self.forwarder.script_spans.subscribe(node.scripting.spanning.record_by_name)
+        self.answer_handler = AnswerHandler(
+            node, self, self.forwarder, self.blocking, self.write_batcher, node.registry, self.exec,
+            node.stats.recorder, node.peers, self.handover, node.inquiries,
+        )  # fmt: skip
+        self.answer_handler.script_spans.subscribe(node.scripting.spanning.record_by_name)
         self.follower_dispatch = FollowerDispatch(
             node,
             self,
@@ -331,7 +334,7 @@ class ShardContext(ShardState):
             self.request_handler, self.evictor, self.locks,
         ):  # fmt: skip
             leadership.lost.subscribe(part.on_leadership_lost)
-        leadership.peer_deposed.subscribe(self.forwarder.on_leader_lost, self.reads.on_lost)
+        leadership.peer_deposed.subscribe(self.answer_handler.on_leader_lost, self.reads.on_lost)
         leadership.won.subscribe(self.clocks.lead, self.blocking.clear)
         leadership.became_ready.subscribe(self.memory_quota.refresh)
         leadership.refreshed.subscribe(self.forwarder.step)
@@ -431,7 +434,7 @@ class ShardContext(ShardState):
     def lose_link(self, peer: NodeId) -> None:
         """Handle the loss of a peer link and of this shard's messages in flight on it."""
         self.shard.raft.on_lost(peer)
-        self.forwarder.on_lost(peer)
+        self.answer_handler.on_lost(peer)
         self.reads.on_lost(peer)
 
     def on_snapshot_delivered(self, peer: NodeId, meta: SnapshotMeta) -> None:

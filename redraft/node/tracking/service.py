@@ -85,7 +85,7 @@ class TrackingService:
 
     def add_shard(self, shard_ctx: ShardContext) -> None:
         """Follow a shard's forwarded requests."""
-        shard_ctx.forwarder.replies_recovered.subscribe(self._on_report_lost)
+        shard_ctx.answer_handler.replies_recovered.subscribe(self._on_report_lost)
 
     def enable(self, session: Session, mode: TrackingMode, *, in_transaction: bool) -> None:
         """Turn tracking on, or change its options. `mode` must include the session's earlier prefixes."""

@@ -261,9 +261,11 @@ def test_a_response_with_the_wrong_reply_count_closes_the_link(fleet: Fleet) -> 
     client = fleet[2].connect()
     client.ask("MULTI", "INCR n", "CLIENT SETNAME me", "EXEC")
     fleet[2].tick()
-    passed = next(iter(fleet[2].node.shards[0].forwarder._requests.values()))
+    passed = next(iter(fleet[2].node.shards[0].forwarder.requests.values()))
     with pytest.raises(FrameError):
-        fleet[2].node.shards[0].forwarder.on_answer(NodeId(1), Answer(client.id, passed.number, b"*2\r\n:1\r\n:2\r\n"))
+        fleet[2].node.shards[0].answer_handler.on_answer(
+            NodeId(1), Answer(client.id, passed.number, b"*2\r\n:1\r\n:2\r\n")
+        )
 
 
 def test_session_commands_forwarded_by_an_older_version_do_not_affect_the_leader(fleet: Fleet) -> None:
@@ -496,7 +498,7 @@ def test_a_watch_is_released_on_a_leader_that_was_briefly_unreachable(fleet: Fle
     client = fleet[2].connect()
     client.ask("WATCH k", "SET k 1")
     fleet.tick_all()
-    fleet[2].node.shards[0].forwarder.on_leader_lost(fleet[1].id)
+    fleet[2].node.shards[0].answer_handler.on_leader_lost(fleet[1].id)
     fleet.settle()
     assert client.replies() == [b"OK", b"OK"]
     assert say(fleet, client, "MULTI", "INCR n", "EXEC")[-1] is None

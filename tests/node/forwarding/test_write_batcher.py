@@ -153,9 +153,9 @@ def test_a_malformed_response_closes_the_link_and_fails_its_clients(
     for client in clients:
         client.ask("SET k v")
     fleet[2].tick()
-    [sent] = fleet[2].node.shards[0].forwarder._requests.values()
+    [sent] = fleet[2].node.shards[0].forwarder.requests.values()
     with pytest.raises(FrameError):
-        fleet[2].node.shards[0].forwarder.on_answer(sent.to, Answer(sent.session.id, sent.number, answer))
+        fleet[2].node.shards[0].answer_handler.on_answer(sent.to, Answer(sent.session.id, sent.number, answer))
     fleet[2].node.on_link_lost(sent.to)
     fleet[2].tick()
     assert [str(*client.replies()) for client in clients] == [UNKNOWN_OUTCOME] * MANY

@@ -38,7 +38,7 @@ from redraft.commands.scopes import Scope, covers
 from redraft.errors import CommandError
 from redraft.keyspace.cold.store import ColdReadError
 from redraft.keyspace.database import Database
-from redraft.levels import EXACTLY_ONCE
+from redraft.levels import WATCH_RECORDS
 from redraft.node.base.events import Event
 from redraft.node.clients.origin import SessionKind
 from redraft.node.replica.access.key_history import KeyHistory
@@ -108,7 +108,7 @@ class Watches:
             raise CommandError(errors.DB_INDEX_OUT_OF_RANGE)
         db_key, state = (database, key), session.watch
         if db_key not in state.records:
-            state.is_pinned |= self._table.log_level < EXACTLY_ONCE
+            state.is_pinned |= self._table.log_level < WATCH_RECORDS
             state.is_dirty |= not self._owns(key)
             applied, exists = self._shard.applied, db.exists(key, now_ms)
             field_ms = _next_field_deadline(db, key, now_ms) if exists and db.field_deadlines.size else NEVER_MS

@@ -6,7 +6,7 @@ import pytest
 
 from redraft.cluster.slot_moves import MoveSlots
 from redraft.ids import GroupId
-from redraft.levels import EXACTLY_ONCE
+from redraft.levels import WATCH_RECORDS
 from redraft.node.replica.access import key_history
 from redraft.slots import key_slot, ranges_of
 from support.fleet import RAFT_TICK_MS, Fleet, say
@@ -176,7 +176,7 @@ def test_only_an_unobserved_watch_is_limited_by_the_length_of_the_log(fleet, mon
 
 def test_a_watch_that_began_during_an_upgrade_ends_with_its_leader(fleet):
     for world in fleet.worlds.values():
-        world.node.table.log_level = EXACTLY_ONCE - 1
+        world.node.table.log_level = WATCH_RECORDS - 1
     kept, lost = ([run(fleet, f"WATCH {KEY}", node) for node in (1, 2, 3)] for _ in range(2))
     assert all(commits(fleet, each) for each in kept)
     transfer(fleet)
