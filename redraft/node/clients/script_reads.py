@@ -8,11 +8,12 @@ from redraft.commands.command import Command
 from redraft.errors import CommandError
 from redraft.ids import NodeId
 from redraft.node.base.events import Event
+from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import Session
 from redraft.node.transport.queries import PeerQueries, QueryKind
 
 SCRIPT_READS = QueryKind("tracking.script-reads", tuple[int, list[bytes]], NoneType)
-"""A client id and keys."""
+"""The id of a session at the receiver, and keys."""
 
 
 def tracked_keys(command: Command, argv: list[bytes]) -> list[bytes]:
@@ -28,8 +29,9 @@ def tracked_keys(command: Command, argv: list[bytes]) -> list[bytes]:
 class ScriptReads:
     """Sends and receives the reports."""
 
-    def __init__(self, node_id: NodeId, queries: PeerQueries) -> None:
+    def __init__(self, node_id: NodeId, registry: SessionRegistry, queries: PeerQueries) -> None:
         self._node_id = node_id
+        self._registry = registry
         self._queries = queries
         self.is_used = False
         """Whether any session has asked for reports. Until then, a script need not look up its caller."""
@@ -38,7 +40,11 @@ class ScriptReads:
         queries.serve(SCRIPT_READS, self._on_report)
 
     def _on_report(self, _sender: NodeId, report: tuple[int, list[bytes]]) -> None:
-        self.received.emit(*report)
+        session_id, keys = report
+        if session_id in self._registry.clients:
+            self.received.emit(session_id, keys)
+        elif (proxy := next((each for each in self._registry.proxies if each.id == session_id), None)) is not None:
+            self.report(proxy, keys)  # its script has followed migrated keys, and the reply takes this route too
 
     def set_wanted(self, session: Session, is_wanted: bool) -> None:
         """Start or stop reporting for a client or its proxy session."""

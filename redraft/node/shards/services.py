@@ -73,7 +73,7 @@ class NodeServices(NodeState[S_co]):
         self.stats = StatsComponents(self, registry, peers, queries, self.clients.siblings, on_mode_changed)
         self.inquiries = OutcomeInquiries(self, self.network.queries, self.network.liveness, self.registry.timers)
         self.report_barrier = ReportBarrier(self, registry)
-        self.scripting = ScriptingComponents(self, self.network, factories.busy)
+        self.scripting = ScriptingComponents(self, self.registry, self.network, factories.busy)
         self.policy = PolicyComponents(self, registry, peers, self.network, self.stats.recorder, on_mode_changed)
         self.memory = MemoryComponents(self, self.jobs, peers, self.network.proposals, self.clients)
         self.storage = StorageComponents(self, self.memory.value_cache, self.clients.limits)

@@ -10,6 +10,7 @@ from redraft.node.tracking import recent_changes
 from redraft.node.tracking.freshness import Freshness
 from redraft.slots import key_slot
 from support.caching import ALL, TOPOLOGIES, invalidated, replicate, start_fleet, tracking_client, write
+from support.cross_shard import A, run, sharded_fleet
 from support.fleet import say
 from support.shards import OneShardWorld, finish_moves
 
@@ -109,3 +110,16 @@ def test_declared_keys_are_tracked_in_a_relaxed_pipeline(command: str) -> None:
     say(fleet, client, "GET x", "GET y", *[f"{command} redis.call('GET',KEYS[1]) 1 {key}" for key in keys])
     write(fleet, *[f"SET {key} 1" for key in keys])
     assert sorted(client.replies()) == [invalidated(key) for key in keys]
+
+
+def test_a_script_that_follows_its_key_to_a_third_node_is_tracked() -> None:
+    fleet = sharded_fleet("remote")
+    client = tracking_client(fleet)
+    run(fleet, "CLIENT PAUSE 2000 ALL")
+    assert say(fleet, client, f"EVAL_RO {READ} 1 {A} {A}") == []
+    run(fleet, f"REDRAFT MOVE {key_slot(A.encode())} 2", node=2)
+    finish_moves(fleet)
+    assert client.replies() == []
+    fleet.pass_time(2000)
+    write(fleet, f"SET {A} 1")
+    assert client.replies()[-2:] == [[None], invalidated(A)]
