@@ -69,7 +69,7 @@ class StageObserver:
                     del tracer.fresh[session]
 
     def _update(self, session: Session, waits: Waits, now_ns: int) -> None:
-        if (traces := self._tracer.follow(session)) and not session.is_done():
+        if (traces := self._tracer.follow(session)) and self._tracer.is_unanswered(session):
             stage = waits.stage_of(session)
             if waits.is_coordinated(session):
                 self._tracer.mark_cross_shard(session)

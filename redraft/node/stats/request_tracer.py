@@ -130,6 +130,10 @@ class RequestTracer:
 
     # Replies. A client may send more before it is answered, so its session need never be idle.
 
+    def is_unanswered(self, session: Session) -> bool:
+        """Whether a client's commands are still executing, or their replies are withheld."""
+        return not session.is_done() or session in self._registry.withheld
+
     def follow(self, session: Session) -> list[Trace]:
         """Note how far a client's requests have got, and return those that are still timed."""
         if not session.out:
@@ -214,7 +218,7 @@ class RequestTracer:
         self._searched_ms = until_ms
         if sampler.weight > 1 or sampler.skipped_until_ns >= after_ms * 1_000_000:
             for session in self._registry.clients.values():
-                if after_ms < session.last_active_ms <= until_ms and not session.is_done():
+                if after_ms < session.last_active_ms <= until_ms and self.is_unanswered(session):
                     self._on_slow(session)
 
     def _on_slow(self, session: Session) -> None:

@@ -13,6 +13,7 @@ from redraft.node.stats.request_sampler import SAMPLES_PER_SECOND, RequestSample
 from redraft.node.status.cluster_activity import ClusterActivity
 from redraft.node.status.history import History
 from redraft.node.status.metrics import scrape
+from support.caching import start_fleet, tracking_client
 from support.cross_shard import A, B, C, prepared, run, sharded_fleet, start
 from support.fleet import RAFT_TICK_MS
 from support.gateways import GatewayFleet
@@ -177,6 +178,18 @@ def test_each_request_that_a_failover_delays_counts_once(line: str, kind: str, i
         waited_ms += RAFT_TICK_MS * len(waiting)
     assert waited_ms >= 100 * 300
     assert {name: each[:2] for name, each in measured(fleet, 2).items()} == {kind: (100, waited_ms)}
+
+
+@pytest.mark.parametrize("is_busy", [False, True])
+def test_a_reply_that_waits_for_a_siblings_invalidations_counts_as_other(is_busy: bool) -> None:
+    fleet = start_fleet("follower", shared_port=6380, shared_port_nodes="10.0.0.1:7000 10.0.0.3:7000")
+    tracking_client(fleet)
+    if is_busy:
+        raise_the_load(fleet, 1)
+    fleet.down.add(3)
+    assert run(fleet, "SET a v") == []
+    fleet.pass_time(1000)
+    assert measured(fleet, 1) == {"write": (1, 1000, 0, 0, 0, 0 if is_busy else 1000)}
 
 
 def test_a_client_that_gives_up_counts_until_then() -> None:
