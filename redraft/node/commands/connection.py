@@ -101,9 +101,6 @@ def _hello_passwords(argv: list[bytes]) -> Iterator[int]:
 )  # fmt: skip
 def hello(context: SessionContext, argv: list[bytes]) -> Any:
     session = context.session
-    if not context.in_transaction and context.node.sentinel.refuses_handshake(session):
-        context.node.registry.disconnect(session)
-        return NO_REPLY
     request = parse_hello(argv, session.protocol)
     if request.credentials is not None:
         _authenticate(context, argv, *request.credentials)

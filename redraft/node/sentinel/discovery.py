@@ -50,7 +50,6 @@ class SavedView(msgspec.Struct, frozen=True):
     """What a node needs to direct clients if it restarts without a quorum. Empty unless discovery is in use."""
 
     master: NodeId = NO_NODE
-    is_used_at_data_port: bool = False
     peer_ports: dict[NodeId, ClientPorts] = {}
 
 
@@ -76,8 +75,6 @@ class SentinelDiscovery:
         self._has_clients = False
         self._is_active = False
         """Whether discovery is in use at the data port of any node."""
-        self._is_isolated = False
-        """Whether the quorum has been lost for longer than the grace period."""
         self._saved = SavedView()
         self._save: Callable[[SavedView], None] = lambda view: None
         self._announced = Announcement()
@@ -120,16 +117,10 @@ class SentinelDiscovery:
         return topology.master if is_usable and topology.is_master_known else None
 
     def refuses_handshake(self, session: Session) -> bool:
-        """Whether to close a connection at HELLO, because this node is isolated and can name no master. Some clients
-        ask only the first Sentinel that accepts their handshake."""
-        settings = self._node.settings
-        if not (self._is_isolated and settings.sentinel_master_name) or session.is_internal:
-            return False
-        may_ask = self._reader.audience_of(session).at_sentinel_port or (
-            (self._is_active or self._saved.is_used_at_data_port)
-            and not (_chose_this_node(session) or session.accepts_stale(settings))
-        )
-        return may_ask and not self.has_quorum() and self.look_up(session) is None
+        """Whether the Sentinel port closes a connection at HELLO, because this node is isolated and can name no master.
+        Some clients ask only the first Sentinel that accepts their handshake. A data port must not do this, since
+        monitoring, stale reads and Pub/Sub still work there."""
+        return self._registry.sheds_clients and not self.has_quorum() and self.look_up(session) is None
 
     def own_node(self) -> NodeId:
         """The node that this one's instance is named after."""
@@ -187,7 +178,7 @@ class SentinelDiscovery:
     def _save_view(self) -> None:
         view = SavedView()
         if self._is_in_use():
-            view = SavedView(self._reader.last_master, self._is_active, dict(self._reader.peer_ports))
+            view = SavedView(self._reader.last_master, dict(self._reader.peer_ports))
         if view != self._saved and self._reader.master() != NO_NODE:
             self._saved = view
             self._reader.last_master = view.master
@@ -239,12 +230,10 @@ class SentinelDiscovery:
         reconnect without a lookup are disconnected again when a command fails."""
         now_ms = self._node.monotonic_ms()
         grace_ms = GRACE_ELECTION_TIMEOUTS * self._node.settings.election_timeout
-        if not (self._is_in_use() or self._saved.is_used_at_data_port) or self.has_quorum():
+        if not self._is_in_use() or self.has_quorum():
             self._quorum_seen_ms = now_ms
-        self._is_isolated = now_ms - self._quorum_seen_ms >= grace_ms
-        if not (self._is_isolated and self._is_in_use()):
             self._registry.sheds_clients = False
-        elif not self._registry.sheds_clients:
+        elif now_ms - self._quorum_seen_ms >= grace_ms and not self._registry.sheds_clients:
             self._registry.sheds_clients = True
             self._disconnect_clients("this node cannot reach a majority")
 

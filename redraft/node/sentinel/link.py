@@ -2,7 +2,7 @@
 
 Its session has a `Link`, like a peer's, so its bytes never reach the data commands, and the rules for data clients
 (users, pauses, disconnects without a quorum) skip it. The port may have no password, so a connection gets little memory
-and little time in each tick.
+and little time in each tick. Its output has the limit of an unauthenticated client (`server.net.writer`).
 """
 
 from __future__ import annotations
@@ -21,8 +21,7 @@ from redraft.resp.parser import Limits, RequestParser
 COMMANDS_PER_TURN = 32
 TURN_NS = 1_000_000
 MAX_INPUT_BYTES = 64 << 10
-MAX_OUTPUT_BYTES = 1 << 20
-TOO_MUCH_PENDING = "ERR too many pending requests or replies for a Sentinel connection"
+TOO_MUCH_PENDING = "ERR too many pending requests for a Sentinel connection"
 
 
 class SentinelLink:
@@ -62,8 +61,6 @@ class SentinelLink:
         if session.closed:
             return
         self._registry.outgoing[session] = None
-        if session.transport is not None and session.transport.unsent_bytes > MAX_OUTPUT_BYTES:
-            self._fail(TOO_MUCH_PENDING)
         for _ in range(min(COMMANDS_PER_TURN, len(self._queued))):
             if session.close_after_reply:
                 return

@@ -88,7 +88,7 @@ def test_tls_ports_are_advertised_if_the_port_uses_tls(tls: str, port: int) -> N
 @both_ports
 @pytest.mark.parametrize("restarts", [False, True])
 @pytest.mark.parametrize("isolated", [1, 2])
-def test_an_isolated_node_names_the_master_or_refuses_the_handshake(
+def test_an_isolated_node_names_the_master_or_refuses_a_sentinel_handshake(
     tmp_path: Path, connect: Callable[[World], Client], port: int, restarts: bool, isolated: int
 ) -> None:
     fleet = started(sentinel_port=port)
@@ -104,7 +104,9 @@ def test_an_isolated_node_names_the_master_or_refuses_the_handshake(
     fleet.pass_time(2500)
     client = connect(world)
     replies = client.pipeline("HELLO 3", "SENTINEL GET-MASTER-ADDR-BY-NAME mymaster")
-    assert (client.closed, replies[1:]) == ((True, []) if isolated == 1 else (False, [address(1)]))
+    named = None if isolated == 1 else address(1)
+    assert (client.closed, replies[1:]) == ((True, []) if port and not named else (False, [named]))
+    assert codes(world.connect(), "HELLO 3", "READONLY", "INFO raft") == ["ok"] * 3
     fleet.heal()
     fleet.pass_time(500)
     assert codes(connect(world), "HELLO 3") == ["ok"]
@@ -114,7 +116,7 @@ def test_the_saved_view_is_dropped_if_it_is_corrupt_or_unused(tmp_path: Path) ->
     (tmp_path / FILE).write_bytes(b'{"master":')
     assert read_view(tmp_path) == SavedView()
     fleet = started()
-    fleet[2].node.sentinel.restore(SavedView(is_used_at_data_port=True), partial(write_view, tmp_path))
+    fleet[2].node.sentinel.restore(SavedView(master=fleet[1].id), partial(write_view, tmp_path))
     fleet.pass_time(100)
     assert not (tmp_path / FILE).exists()
 
