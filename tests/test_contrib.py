@@ -44,14 +44,17 @@ def test_prometheus_is_admitted_and_needs_only_the_documented_secret() -> None:
 
 @needs_helm
 def test_the_zone_label_is_used_for_spreading_and_for_the_lookup() -> None:
-    objects = {each["kind"]: each for each in render("--set", "zones.label=rack", "--namespace", "db")}
+    objects = {
+        each["kind"]: each for each in render("--set", "zones.label=rack,zones.lookup=true", "--namespace", "db")
+    }
     pod = objects["StatefulSet"]["spec"]["template"]["spec"]
     assert [each["topologyKey"] for each in pod["topologySpreadConstraints"]] == ["rack"]
     assert '--label "rack"' in pod["containers"][0]["command"][2]
+    assert "MACHINE" in [each["name"] for each in pod["containers"][0]["env"]]
     assert objects["ClusterRoleBinding"]["subjects"][0]["namespace"] == "db"
 
 
 @needs_helm
-@pytest.mark.parametrize("value", ["zones.lookup=false", "zones=null"])
-def test_without_the_lookup_the_chart_needs_no_cluster_wide_rights(value: str) -> None:
-    assert [each for each in render("--set", value) if each["kind"].startswith("Cluster")] == []
+@pytest.mark.parametrize("options", [(), ("--set", "zones=null")])
+def test_by_default_the_chart_needs_no_cluster_wide_rights(options: tuple[str, ...]) -> None:
+    assert [each for each in render(*options) if each["kind"].startswith("Cluster")] == []

@@ -32,22 +32,6 @@ kind: ServiceAccount
 metadata:
   name: redraft
 ---
-# Lets a starting pod read the zone of its machine.
-apiVersion: rbac.authorization.k8s.io/v1
-kind: ClusterRole
-metadata:
-  name: redraft:default:redraft
-rules:
-  - {apiGroups: [""], resources: [nodes], verbs: [get]}
----
-apiVersion: rbac.authorization.k8s.io/v1
-kind: ClusterRoleBinding
-metadata:
-  name: redraft:default:redraft
-roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: "redraft:default:redraft"}
-subjects:
-  - {kind: ServiceAccount, name: redraft, namespace: "default"}
----
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -136,7 +120,7 @@ spec:
               else
                 set -- --join "$CLUSTER:6379" "$@"
               fi
-              if [ -z "$ZONE" ]; then
+              if [ -z "$ZONE" ] && [ -n "$MACHINE" ]; then
                 ZONE=$(redraft zone "$MACHINE" --label "topology.kubernetes.io/zone") || echo "starting without a zone" >&2
               fi
               exec redraft server --dir /data --bind "${BIND:-*}" --http-port 8080 --rejoin "$CLUSTER:6379" \
@@ -150,8 +134,6 @@ spec:
             - {name: MEMBERS, value: "1=redraft-0.redraft-nodes:6379,2=redraft-1.redraft-nodes:6379,3=redraft-2.redraft-nodes:6379"}
             - name: ZONE
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
-            - name: MACHINE
-              valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
             - name: PASSWORD
               valueFrom: {secretKeyRef: {name: redraft, key: password}}
             - name: CLUSTER_SECRET

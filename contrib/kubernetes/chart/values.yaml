@@ -13,9 +13,9 @@ zones:
   label: topology.kubernetes.io/zone
   # DoNotSchedule enforces an even spread, but then no pod runs on a node without the label.
   whenUnsatisfiable: ScheduleAnyway
-  # Read the label from the API, through a ClusterRole that may get nodes. From Kubernetes 1.35 on, pods inherit the
-  # default label and need no lookup.
-  lookup: true
+  # Read the label from the API, through a ClusterRole that may get nodes. Installing that takes cluster-wide rights.
+  # Without it, a node has a zone only from Kubernetes 1.35 on, where pods inherit the default label.
+  lookup: false
 
 # A Secret with the keys `password` (for clients) and `cluster-secret` (for peers).
 secret: redraft

@@ -149,11 +149,9 @@ spec:
               else
                 set -- --join "$CLUSTER:6379" "$@"
               fi
-              {{- if $zones.lookup }}
-              if [ -z "$ZONE" ]; then
+              if [ -z "$ZONE" ] && [ -n "$MACHINE" ]; then
                 ZONE=$(redraft zone "$MACHINE" --label {{ quote $zoneLabel }}) || echo "starting without a zone" >&2
               fi
-              {{- end }}
               exec redraft server --dir /data --bind "${BIND:-*}" --http-port 8080 --rejoin "$CLUSTER:6379" \
                 --announce-address "$HOSTNAME.$CLUSTER-nodes:6379" --require-bootstrap yes --enable-debug-command no \
                 --requirepass "$PASSWORD" --cluster-secret "$CLUSTER_SECRET" --zone "$ZONE" "$@"
@@ -165,8 +163,10 @@ spec:
             - {name: MEMBERS, value: "{{ join "," $members }}"}
             - name: ZONE
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['{{ $zoneLabel }}']"}}
+            {{- if $zones.lookup }}
             - name: MACHINE
               valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
+            {{- end }}
             - name: PASSWORD
               valueFrom: {secretKeyRef: {name: {{ .Values.secret }}, key: password}}
             - name: CLUSTER_SECRET
