@@ -73,7 +73,7 @@ def test_a_gateway_of_one_node_serves_tools_and_stops_if_the_cluster_is_replaced
             with urlopen(f"http://127.0.0.1:{gateway.wait_http_port()}/{path}") as response:
                 assert response.read()
         member.kill()
-        start(stack, tmp_path / "other", "--port", str(member.port), "--bootstrap")
+        start(stack, tmp_path / "other", "--port", str(member.port), "--bootstrap").wait_ready()
         assert gateway.wait() == 1
         assert "belongs to another cluster now" in gateway.output
 

@@ -3,7 +3,7 @@
 A node with an empty directory knows no peers. But if it was a member, its peers keep dialing its address
 (`peer_dialer`), so one of them connects within the longest retry interval, and the node refuses to start.
 
-Clients and initial members that connect meanwhile get no reply. Their connections are passed to the node with the
+Clients, gateways and initial members that connect meanwhile get no reply. Their connections go to the node with the
 listener, input unconsumed; on a TLS port the probe performs the handshake in order to see that input. Connections
 beyond `maxclients` are closed: keeping them would exhaust descriptors, and leaving them queued would hide a member.
 
@@ -23,6 +23,7 @@ from contextlib import closing
 from typing import Any, NamedTuple
 
 from redraft.errors import UserError
+from redraft.ids import is_gateway
 from redraft.node.peers.dial_plan import MAX_BACKOFF_SECONDS
 from redraft.server.net.certificates import Certificates
 from redraft.server.net.connection import RETRY_ERRNOS, Listener
@@ -128,7 +129,7 @@ def _evict(selector: selectors.BaseSelector, caller: _Inbound, initial_members: 
 
 def _peek(caller: _Inbound, initial_members: Collection[int]) -> bytes | None:
     """Peek at a caller's first bytes: None if there are none yet, empty if it has disconnected. Raises UserError if
-    the caller is a node other than the `initial_members`."""
+    the caller is a member other than the `initial_members`."""
     sock = caller.socket
     try:
         first = sock.peek() if isinstance(sock, PeekableTlsSocket) else sock.recv(PEEK_BYTES, socket.MSG_PEEK)
@@ -136,7 +137,8 @@ def _peek(caller: _Inbound, initial_members: Collection[int]) -> bytes | None:
         return None
     except OSError:
         return b""
-    if (handshake := PEER_HANDSHAKE.match(first)) and int(handshake[1]) not in initial_members:
+    handshake = PEER_HANDSHAKE.match(first)
+    if handshake and (sender := int(handshake[1])) not in initial_members and not is_gateway(sender):
         raise UserError(
             f"refusing to bootstrap: the directory has no data, but a node at {caller.peer[0]} considers "
             "this address a member of its cluster. Remove the old member with redraft remove, then start this node "

@@ -9,6 +9,7 @@ from contextlib import ExitStack
 import pytest
 
 from redraft.errors import UserError
+from redraft.ids import FIRST_GATEWAY
 from redraft.node.transport.handshake import VERSION
 from redraft.server.net.connection import Listener
 from redraft.server.startup import member_probe
@@ -70,3 +71,11 @@ def test_a_stream_of_connections_does_not_delay_startup(listener: Listener, monk
     with ExitStack() as stack:
         call(listener, stack)
         assert member_probe.probe_for_members([listener], maxclients=16) == [listener]
+
+
+def test_a_gateway_of_a_former_cluster_does_not_prevent_a_start(listener: Listener) -> None:
+    with ExitStack() as stack:
+        call(listener, stack).sendall(greeting(FIRST_GATEWAY))
+        (heard,) = member_probe.probe_for_members([listener], maxclients=16)
+        ((gateway, _),) = heard.early
+        gateway.close()
