@@ -15,7 +15,7 @@ from itertools import takewhile
 from redraft.commands import errors
 from redraft.commands.blocking_pops import with_remaining_timeout
 from redraft.commands.command import Kind
-from redraft.error_codes import NOT_PROPOSED, UNKNOWN_OUTCOME
+from redraft.error_codes import NO_LEADER, NOT_PROPOSED, UNKNOWN_OUTCOME
 from redraft.errors import CommandError, CorruptDataError
 from redraft.ids import Index, NodeId
 from redraft.keyspace.reply_cache import Record
@@ -240,6 +240,8 @@ class AnswerHandler:
                 self._forwarder.fail(request, errors.UNBLOCKED_BY_CHANGE)
             elif request.watches:
                 self._forwarder.abort(request)
+            elif request.may_be_endless:
+                self._forwarder.fail(request, NO_LEADER)
             else:
                 self._forwarder.hold(request)
         self._forwarder.forget_proxies(peer)
@@ -257,8 +259,6 @@ class AnswerHandler:
             return
         request.is_in_doubt = False
         if request.may_be_endless and not record.count:
-            if request.watches:
-                self._forwarder.close_proxy(session)
             self._forwarder.fail(request, NOT_PROPOSED)
         elif record.count:
             session.written[self._shard.group] = max(session.written.get(self._shard.group, 0), index)

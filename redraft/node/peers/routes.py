@@ -21,6 +21,7 @@ from redraft.node.peers.inbound import InboundLinks
 from redraft.node.peers.members import Members
 from redraft.node.transport.handshake import REFUSED
 from redraft.node.transport.liveness import Liveness
+from redraft.node.transport.outbox import Frame
 
 DIRECT = NO_NODE
 PONG_TIMEOUT_MS = 1500
@@ -58,6 +59,8 @@ class Routes:
         self.relaying = 0
         """The connections that this node relays for others."""
         inbound.bytes_received.subscribe(self._excuse_if_quiet)
+        if node.is_gateway:
+            inbound.frame_received.subscribe(self._on_duplex_frame)
 
     # Dialing.
 
@@ -101,6 +104,12 @@ class Routes:
         silence_ms = self._liveness.silence_ms(peer)
         if peer in self._links and (silence_ms is None or silence_ms > PING_INTERVAL_MS):
             self._links[peer].heard_at = self._fencing.now
+
+    def _on_duplex_frame(self, member: NodeId, _frame: Frame) -> None:
+        """A gateway's link is one connection, so any frame shows that it works. Pongs stop while the gateway sends a
+        large frame, and it gets no keepalives that would explain this."""
+        if member in self._links:
+            self._links[member].heard_at = self._fencing.now
 
     def relays_to(self, peer: NodeId) -> list[NodeId]:
         """The members that may be able to relay to a peer. Their order differs between pairs, to spread the load."""

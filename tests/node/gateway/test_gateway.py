@@ -14,8 +14,9 @@ from redraft.keyspace.transactions import Ledger, Mark, TransactionHeader
 from redraft.levels import GATEWAYS
 from redraft.node.admission.session_commands import CallContext
 from redraft.node.gateway.description import describe, read_description
+from redraft.node.peers.routes import DIRECT, PONG_TIMEOUT_MS
 from redraft.node.transport.handshake import HandshakeError
-from redraft.node.transport.outbox import Published
+from redraft.node.transport.outbox import Frame, Published
 from redraft.raft.errors import DivergedError
 from redraft.raft.messages import Position
 from support.fleet import Fleet, say
@@ -232,3 +233,47 @@ def test_the_cluster_and_the_gateway_must_both_be_new_enough() -> None:
 def test_a_gateway_stops_if_the_metadata_has_another_history(fleet: GatewayFleet) -> None:
     with pytest.raises(DivergedError, match="restart the gateway"):
         fleet.add_gateway().node.gateways.metadata.learn(NodeId(1), Position(Term(9), Index(1)), [])
+
+
+@pytest.mark.parametrize("command", ["EVAL", "EVAL_RO"])
+def test_a_script_that_may_have_blocked_its_leader_is_not_retried(fleet: GatewayFleet, command: str) -> None:
+    gateway = fleet.add_gateway()
+    script, reader = gateway.connect(), gateway.connect()
+    fleet.stalled.add((gateway, 1))
+    assert say(fleet, script, f"{command} return(1) 1 a") == say(fleet, reader, "GET a") == []
+    gateway.node.peer_input.receive_frame(NodeId(1), Frame(busy="BUSY a script is running"))
+    fleet.kill(1)
+    fleet.pass_time(3000)
+    assert str(*script.replies()).startswith("CLUSTERDOWN")
+    assert reader.replies() == [None]
+
+
+def test_a_link_is_replaced_if_it_is_silent_but_not_during_a_slow_write(fleet: GatewayFleet) -> None:
+    gateway, member = fleet.add_gateway(), NodeId(1)
+    routes, (near, far), client = gateway.node.network.routes, fleet.links[gateway, member], gateway.connect()
+    routes.on_opened(member, DIRECT)
+    fleet.stalled.add((gateway, member))
+    client.ask(f"SET a {'v' * 10_000}")
+    for _ in range(2 * PONG_TIMEOUT_MS // 100):
+        fleet.pass_time(100)
+        far.send(near.raw[:100])
+        near.send(far.raw)
+        near.raw, far.raw = near.raw[100:], b""
+        assert routes.is_working(member)
+    assert client.replies() == []
+    fleet.settle()
+    fleet.pass_time(PONG_TIMEOUT_MS)
+    assert not routes.is_working(member)
+
+
+@pytest.mark.parametrize("change", ["PING", "SET a 1", "BLMOVE {a}from a LEFT LEFT 0"])
+@pytest.mark.parametrize("keys", ["a", "a b"])
+def test_a_watch_survives_the_leader(fleet: GatewayFleet, keys: str, change: str) -> None:
+    client = fleet.add_gateway().connect()
+    for each, line in ((fleet[2].connect(), "RPUSH a x"), (client, f"WATCH {keys}"), (fleet[2].connect(), change)):
+        say(fleet, each, line)
+    say(fleet, fleet[2].connect(), "RPUSH {a}from x")
+    fleet.kill(1)
+    client.ask("MULTI", "INCR {a}count", "EXEC")
+    fleet.pass_time(3000)
+    assert client.replies()[-1] == ([1] if change == "PING" else None)

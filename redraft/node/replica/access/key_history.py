@@ -143,7 +143,7 @@ class KeyHistory:
     def _keyless_writes(self) -> set[bytes]:
         """The names of the commands that write keys without naming them."""
         return {
-            _as_argument(each.name.rpartition("|")[2].encode())
+            _as_argument(each.name.encode())
             for each in self._node.table
             if each.kind is Kind.DATA_WRITE and not (each.has_keys or each.internal or each.is_scripting)
         }
