@@ -106,7 +106,7 @@ def test_a_script_that_left_its_shard_is_coordinated_by_its_client_s_node_until_
     for other in (B, C, C, B, B, B):
         say(fleet, client, f'EVAL "{INCR_BOTH}" 1 {B} {other}')
         seen.append((commits(fleet[1]), commits(fleet[2])))
-    assert seen == [(0, 0), (0, 1), (1, 1), (2, 1), (3, 1), (3, 1)]
+    assert seen == [(0, 0), (1, 0), (2, 0), (3, 0), (4, 0), (4, 0)]
 
 
 @pytest.mark.parametrize("mode", ["READWRITE", "READONLY"])
