@@ -11,7 +11,7 @@ import msgspec
 from msgspec import structs
 
 from redraft.errors import CorruptDataError
-from redraft.keyspace.transactions import EMPTY_LEDGER
+from redraft.keyspace.transactions import EMPTY_LEDGER, Ledger
 from redraft.node.replica.flush.storage import ImageDigest
 from redraft.raft.messages import SnapshotMeta
 from redraft.shard.shard import FlushPoint
@@ -45,6 +45,8 @@ def digest_of(point: FlushPoint, records: Iterator[tuple[bytes, bytes]]) -> Imag
     named = point.keyspace.prefixes()
     # Older versions have no empty ledger, and recorded replies may differ between replicas.
     fields = [each for each in structs.astuple(point.keyspace) if each not in (EMPTY_LEDGER, point.keyspace.replies)]
+    if isinstance(ledger := fields[-1], Ledger) and ledger == Ledger(*(older := structs.astuple(ledger)[:3])):
+        fields[-1] = older  # below feature level 25, a ledger has only these fields
     whole = hashlib.sha256(msgspec.msgpack.encode((point.applied, fields)))
     keys = 0
     for key, stored in records:

@@ -10,6 +10,7 @@ import msgspec
 import pytest
 
 from redraft.keyspace import reply_cache
+from redraft.keyspace.transactions import Ledger
 from redraft.node.transport.outbox import Frame
 from redraft.server.store.image_state import digest_of
 from redraft.shard import reply_plans, shard
@@ -255,6 +256,10 @@ def test_the_image_digest_is_that_of_versions_without_records():
     point = shard.FlushPoint(replica.applied, replica.keyspace.meta())
     older = msgspec.msgpack.encode((point.applied, msgspec.structs.astuple(point.keyspace)[:8]))
     assert point.keyspace.replies.records
+    assert digest_of(point, iter(()))[-1] == sha256(older).hexdigest()
+    replica.keyspace.ledger = Ledger(*(ledger := (None, {2: (7, 1)}, {1: 7})))
+    point = shard.FlushPoint(replica.applied, replica.keyspace.meta())
+    older = msgspec.msgpack.encode((point.applied, (*msgspec.structs.astuple(point.keyspace)[:8], ledger)))
     assert digest_of(point, iter(()))[-1] == sha256(older).hexdigest()
 
 
