@@ -8,6 +8,7 @@ that an applied entry has executed is either recorded, waiting, or reported as f
 from __future__ import annotations
 
 from collections import OrderedDict
+from collections.abc import Callable, Iterable
 
 import msgspec
 
@@ -76,12 +77,25 @@ class ReplyCache:
         """By sender, the highest number and the last position among its dropped records."""
         self._horizon = snapshot.horizon
         """The last position of a dropped record whose sender was dropped too."""
+        self.deferred: Callable[[], Iterable[Record]] | None = None
+        """Produces the records of the latest entries. Most are replaced before anyone needs them."""
+        self._time_ms = 0
+
+    def catch_up(self) -> None:
+        """Add the deferred records."""
+        if (deferred := self.deferred) is not None:
+            self.deferred = None
+            for record in deferred():
+                self.add(record)
+            self.trim(self._time_ms)
 
     def __len__(self) -> int:
+        self.catch_up()
         return len(self._records)
 
     def snapshot(self) -> ReplySnapshot:
         """An immutable copy."""
+        self.catch_up()
         return ReplySnapshot([*self._records.values()], dict(self.waits), dict(self._forgotten), self._horizon)
 
     def replies_before(self, request: RequestId, count: int) -> bytes | None:
@@ -101,7 +115,7 @@ class ReplyCache:
 
     def trim(self, time_ms: int) -> None:
         """Enforce the limits."""
-        records = self._records
+        records, self._time_ms = self._records, time_ms
         while records and (
             len(records) > MAX_RECORDS
             or self.size_bytes > MAX_BYTES
@@ -116,6 +130,7 @@ class ReplyCache:
 
     def find(self, request: RequestId, sent_after: Position) -> Record:
         """What the applied entries have done for a request that is not waiting. Its entries follow `sent_after`."""
+        self.catch_up()
         record = self._records.get((request.sender, request.session))
         if record is not None and record.request.number >= request.number:
             return record if record.request == request else Record(request, replies=None)

@@ -515,7 +515,9 @@ class Executor:
         saved = context.tally, context.clock_ms, context.in_transaction
         context.tally, context.clock_ms, context.in_transaction = _UNCOUNTED, context.now_ms, True
         try:
-            return invoke(context, self._logged(argv), argv)
+            reply = invoke(context, self._logged(argv), argv)
+            context.replies.unmetered_bytes -= reply_bytes(reply)
+            return reply
         finally:
             context.tally, context.clock_ms, context.in_transaction = saved
 

@@ -38,7 +38,7 @@ class PlanBuilder:
 
     def __init__(self, batch: Batch) -> None:
         self._batch = batch
-        self._logged, self._local = Plan(), Plan()
+        self._logged, self._local = Plan(is_independent=True), Plan()
         self._room_bytes = MAX_BYTES
         """What remains for the literal replies of all parts."""
         self._offsets = [0]
@@ -51,6 +51,7 @@ class PlanBuilder:
         self._part = Part(request, protocol, start, start, [])
         self._own = Part(request, protocol, start, start, [])
         self._literal_bytes = 0
+        self._logged.is_independent &= not start
         self._logged.parts.append(self._part)
         self._local.parts.append(self._own)
 
@@ -61,6 +62,7 @@ class PlanBuilder:
 
     def finish(self) -> bytes:
         """Give the batch the leader's plan, and return the encoded plan for its entry; empty if it has no part."""
+        self._local.is_independent = self._logged.is_independent
         self._batch.plan = self._local if self._local.parts else None
         return encode_plan(self._logged) if self._local.parts else b""
 
@@ -105,6 +107,7 @@ class PlanBuilder:
             self._add_mixed(command, item, start, end)
         elif command.kind is _DATA_WRITE:
             offset = self._offset(item)
+            self._logged.is_independent &= not command.blocking
             self._part.steps.append((WRITES, offset + start, offset + end))
         else:
             for argv in argvs[start:end]:

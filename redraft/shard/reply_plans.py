@@ -50,6 +50,8 @@ class Plan(msgspec.Struct, array_like=True, gc=False):
 
     parts: list[Part] = []
     reads: list[Read] = []
+    is_independent: bool = False
+    """Whether no part continues another or may block, so that the records can be assembled later."""
 
 
 encode_plan = msgspec.msgpack.Encoder().encode
@@ -66,6 +68,8 @@ def decode_plan(data: bytes) -> Plan:
 
 def maybe_encoded(replies: list[Reply], protocol: int) -> bytes | None:
     """Encode replies; None if they are too large to keep, or this machine has failed to produce one."""
+    if {*map(type, replies)} == {int}:
+        return b":%d\r\n" * len(replies) % tuple(replies)
     if not replies or reply_bytes(replies, is_regular=False) > MAX_RECORD_BYTES:
         return None
     data = encode_all(replies, protocol)

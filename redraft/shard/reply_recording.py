@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Iterator
 
 from redraft.commands.command import Reply
 from redraft.commands.errors import UNBLOCKED_BY_CHANGE
@@ -14,7 +15,9 @@ from redraft.resp.encoder import ENCODED_OK
 from redraft.shard.entry import LoggedRun
 from redraft.shard.executor import Executor
 from redraft.shard.mixed import EXEC, MULTI
-from redraft.shard.reply_plans import Plan, Read, maybe_encoded
+from redraft.shard.reply_plans import Part, Plan, Read, maybe_encoded
+
+MAX_DEFERRED_BYTES = 64 << 10
 
 
 def apply_with_reads(executor: Executor, runs: list[LoggedRun], reads: list[Read]) -> list[list[Reply]]:
@@ -50,27 +53,60 @@ def _take(runs: deque[LoggedRun], count: int, *, with_exec: bool) -> list[Logged
     return taken
 
 
-def record_plan(cache: ReplyCache, plan: Plan, sources: list[list[Reply]], position: Position, time_ms: int) -> None:
-    """Record the parts of an applied entry."""
+class _DeferredPlans:
+    """The plans of consecutive entries, with their sources."""
+
+    def __init__(self) -> None:
+        self.entries: list[tuple[Plan, list[list[Reply]], Position, int]] = []
+        self.size_bytes = 0
+
+    def __call__(self) -> Iterator[Record]:
+        """Assemble the record of each session's last request."""
+        numbers: dict[tuple[int, int], int] = {}
+        records = []
+        for plan, sources, position, time_ms in reversed(self.entries):
+            for part in plan.parts:
+                request = part.request
+                if numbers.setdefault((request.sender, request.session), request.number) <= request.number:
+                    records.append(Record(request, part.end, _assemble(part, sources, b""), position, time_ms))
+        return reversed(records)
+
+
+def record_plan(
+    cache: ReplyCache, plan: Plan, sources: list[list[Reply]], position: Position, time_ms: int, size: int
+) -> None:
+    """Record the parts of an applied entry. `size` is the bytes of the entry and of its replies."""
+    if plan.is_independent:
+        if not isinstance(deferred := cache.deferred, _DeferredPlans):
+            deferred = cache.deferred = _DeferredPlans()
+        deferred.entries.append((plan, sources, position, time_ms))
+        deferred.size_bytes += size
+        if deferred.size_bytes > MAX_DEFERRED_BYTES:
+            cache.catch_up()
+        return
+    cache.catch_up()
     for part in plan.parts:
-        pieces = [cache.replies_before(part.request, part.start)] if part.start else []
-        size = 0
-        for step in part.steps:
-            if isinstance(step, int):
-                piece: bytes | None = ENCODED_OK * step
-            elif not isinstance(step, tuple):
-                piece = step
-            elif type(waiter := (replies := sources[step[0]][step[1] : step[2]])[0]) is Waiter:
-                cache.waits[waiter.token] = RecordedWait(part.request, part.protocol, waiter.began_ms)
-                break
-            else:
-                piece = maybe_encoded(replies, part.protocol) if size <= MAX_RECORD_BYTES else None
-                size += len(piece or b"")
-            pieces.append(piece)
+        if isinstance(step := part.steps[0], tuple) and type(waiter := sources[step[0]][step[1]]) is Waiter:
+            cache.waits[waiter.token] = RecordedWait(part.request, part.protocol, waiter.began_ms)
         else:
-            data = None if None in pieces else b"".join(pieces)  # type: ignore[arg-type]
-            is_kept = data is not None and len(data) <= MAX_RECORD_BYTES
-            cache.add(Record(part.request, part.end, data if is_kept else None, position, time_ms))
+            earlier = cache.replies_before(part.request, part.start) if part.start else b""
+            cache.add(Record(part.request, part.end, _assemble(part, sources, earlier), position, time_ms))
+
+
+def _assemble(part: Part, sources: list[list[Reply]], earlier: bytes | None) -> bytes | None:
+    """Append a part's replies to the earlier ones of its request. None if any is missing, or they are too large."""
+    if earlier is None:
+        return None
+    data = bytearray(earlier)
+    for step in part.steps:
+        if isinstance(step, tuple):
+            piece = maybe_encoded(sources[step[0]][step[1] : step[2]], part.protocol)
+        else:
+            piece = ENCODED_OK * step if isinstance(step, int) else step
+        if piece is None or len(data) + len(piece) > MAX_RECORD_BYTES:
+            return None
+        data += piece
+    return bytes(data)
 
 
 def record_served(cache: ReplyCache, served: list[tuple[int, Reply]], position: Position, time_ms: int) -> None:
@@ -78,6 +114,7 @@ def record_served(cache: ReplyCache, served: list[tuple[int, Reply]], position: 
     for token, reply in served:
         if (wait := cache.waits.pop(token, None)) is None:
             continue
+        cache.catch_up()
         if isinstance(reply, Waiter) or (isinstance(reply, CommandError) and reply.text == UNBLOCKED_BY_CHANGE):
             cache.add(Record(wait.request, 0, b"", position, time_ms, wait.began_ms))
         else:

@@ -531,6 +531,8 @@ class Shard:
         executor, data, position = self.executor, committed.data, (committed.term, committed.index)
         cache, has_plan = executor.keyspace.replies, data[0] & entry.HAS_PLAN
         batch = self._in_flight[0] if self._in_flight and self._in_flight[0].index == committed.index else None
+        budget = executor.read_context.replies
+        size = len(data) + budget.unmetered_bytes  # the replies are subtracted from that budget
         if batch is None:
             self.logged_bytes_since_flush += len(data)
         if batch is not None and batch.plan is not None:
@@ -538,11 +540,14 @@ class Shard:
                 executor.begin(header)
             repeated = apply_with_reads(executor, [], batch.plan.reads)[READS] if batch.plan.reads else []
             outcomes.append(self._execute(batch, header))
-            record_plan(cache, batch.plan, [repeated, *outcomes[-1].replies], position, time_ms)
+            record_plan(
+                cache, batch.plan, [repeated, *outcomes[-1].replies], position, time_ms, size - budget.unmetered_bytes
+            )
         elif has_plan:  # also for a COMMIT that an earlier leader has prepared
             executor.begin(header)
             plan = decode_plan(entry.plan_of(data))
-            record_plan(cache, plan, apply_with_reads(executor, list(entry.runs(data)), plan.reads), position, time_ms)
+            sources = apply_with_reads(executor, list(entry.runs(data)), plan.reads)
+            record_plan(cache, plan, sources, position, time_ms, size - budget.unmetered_bytes)
         elif batch is not None:
             outcomes.append(self._execute(batch, header))
         else:

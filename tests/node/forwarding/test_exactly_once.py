@@ -13,7 +13,7 @@ from redraft.keyspace import reply_cache
 from redraft.keyspace.transactions import Ledger
 from redraft.node.transport.outbox import Frame
 from redraft.server.store.image_state import digest_of
-from redraft.shard import reply_plans, shard
+from redraft.shard import reply_recording, shard
 from support.cross_shard import A, B, key_in, run, sharded_fleet, start
 from support.fleet import deaf
 from support.shards import run_with_jobs
@@ -195,7 +195,7 @@ def test_a_record_survives_a_restart_from_the_image():
         [(reply_cache, "MAX_BYTES")],
         [(reply_cache, "MAX_AGE_MS")],
         [(reply_cache, "MAX_RECORDS"), (reply_cache, "MAX_SENDERS")],
-        [(reply_plans, "MAX_RECORD_BYTES")],
+        [(reply_recording, "MAX_RECORD_BYTES")],
     ],
 )
 def test_past_a_limit_the_outcome_is_unknown_and_nothing_runs_twice(limits, monkeypatch):
