@@ -25,7 +25,7 @@ class PlacementComponents:
         self.reconciler = Reconciler(node, network.proposals, network.fencing, network.inbound, network.members, peers)
         self.membership = Membership(node, network.proposals, registry, network.members, self.reconciler)
         self.leader_balancer = LeaderBalancer(node, network.clock_offsets)
-        self.leader_transfers = LeaderTransfers(node, network.queries, registry.timers, network.clock_offsets)
+        self.leader_transfers = LeaderTransfers(node, peers, network.queries, registry.timers, network.clock_offsets)
         self.failover = Failover(self.leader_transfers, registry.timers)
 
     def tick(self) -> None:

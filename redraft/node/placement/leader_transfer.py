@@ -19,6 +19,7 @@ from redraft.node.base.state import NodeState
 from redraft.node.base.timers import Timers
 from redraft.node.peers.clock_offsets import ClockOffsets
 from redraft.node.shards.context import ShardContext
+from redraft.node.transport.outbox import Outbox
 from redraft.node.transport.queries import TIMEOUT_MS, PeerQueries, QueryKind
 from redraft.raft.errors import RaftError
 
@@ -41,9 +42,15 @@ class LeaderTransfers:
     """Requests, performs and announces leadership transfers."""
 
     def __init__(
-        self, node: NodeState[ShardContext], queries: PeerQueries, timers: Timers, clock_offsets: ClockOffsets
+        self,
+        node: NodeState[ShardContext],
+        peers: Outbox,
+        queries: PeerQueries,
+        timers: Timers,
+        clock_offsets: ClockOffsets,
     ) -> None:
         self._node = node
+        self._peers = peers
         self._queries = queries
         self._timers = timers
         self._clock_offsets = clock_offsets
@@ -130,7 +137,7 @@ class LeaderTransfers:
         """Links are ordered, so this arrives before any news that this node leads."""
         raft = shard_ctx.shard.raft
         others = [each for each in self._node.config.metadata.nodes if not raft.conf.is_voter(each)]
-        self._queries.tell(PLANNED_ELECTION, (shard_ctx.shard.group, raft.term), others)
+        self._queries.tell(PLANNED_ELECTION, (shard_ctx.shard.group, raft.term), others + self._peers.gateways())
 
     # At the other nodes.
 

@@ -277,3 +277,11 @@ def test_a_watch_survives_the_leader(fleet: GatewayFleet, keys: str, change: str
     client.ask("MULTI", "INCR {a}count", "EXEC")
     fleet.pass_time(3000)
     assert client.replies()[-1] == ([1] if change == "PING" else None)
+
+
+def test_a_gateway_does_not_report_a_transfer_as_a_failure(fleet: GatewayFleet) -> None:
+    gateway = fleet.add_gateway()
+    say(fleet, fleet[1].connect(), "REDRAFT TRANSFER-SHARD 1 2")
+    fleet.pass_time(200)
+    change = gateway.node.shards[0].leadership.changes.recent[-1]
+    assert (change.leader, change.reason) == (2, "node 1 transferred leadership")
