@@ -37,6 +37,7 @@ class Claim:
     leader: NodeId
     group: GroupId
     ticket: int
+    ignores_reservations: bool
     is_contended: bool = False
     silent_ticks: int = 0
     waiting: Waiting | None = None
@@ -55,7 +56,8 @@ class LockSet:
         self._locks_keys = locks_keys
         self._is_speculative = any(each.is_speculative for each in operations)
         self._is_read_only = all(each.is_read_only or each.declares_no_writes for each in operations)
-        self._serves_waiter = operations[0].serves_waiter or not locks_keys
+        self._ignores_reservations = operations[0].serves_waiter or operations[0].ignores_reservations or not locks_keys
+        self._ticks = 0
         self._feeds_waiter = any(each.feeds_waiter for each in operations)
         self.is_shared = self._is_read_only and not self._is_speculative
         self._watched = [each.watched for each in operations if each.watched]
@@ -92,7 +94,7 @@ class LockSet:
                 self.lost.add(shard)
                 return
             ticket = self._env.tickets.issue(self._transaction_id)
-            self.claims[shard] = Claim(leader, GroupId(FIRST_SHARD_GROUP + shard), ticket)
+            self.claims[shard] = Claim(leader, GroupId(FIRST_SHARD_GROUP + shard), ticket, self._ignores_reservations)
         claim = self.claims[shard]
         watchers = {
             watcher.id: records
@@ -102,7 +104,7 @@ class LockSet:
         }
         lock = Lock(
             claim.group, claim.ticket, self.is_shared, self._is_speculative, [*watchers], self._is_read_only,
-            keys if self._locks_keys else None, self._transaction_id, self._serves_waiter,
+            keys if self._locks_keys else None, self._transaction_id, claim.ignores_reservations,
             may_wait=shard not in self.extending, extends=extends, keeps_time=keeps_time,
             feeds_waiter=self._feeds_waiter, watch_records=watchers,
         )  # fmt: skip
@@ -112,6 +114,8 @@ class LockSet:
         """Return whether all locks are held. If not, keep the invariant and ask again for locks that were given up."""
         if not (missing := sorted(self._wanted.keys() - self.grants.keys())):
             return True
+        if (self.keys.is_whole or self._is_read_only) and self._messenger.is_late(self._ticks):
+            self._ignore_reservations()
         if blocked := [each for each in self.claims.values() if self._is_blocked(each)]:
             is_long = any(each.blocked_ticks > 1 for each in blocked)
             self.release([shard for shard in self.grants if is_long or self.claims[shard].is_contended])
@@ -122,6 +126,12 @@ class LockSet:
                 if shard not in self.claims:
                     self._request(shard, self._wanted[shard])
         return False
+
+    def _ignore_reservations(self) -> None:
+        """Stop waiting for the keys that are reserved for blocked commands. With busy queues there are always some."""
+        self._ignores_reservations = True
+        blocked = [shard for shard, claim in self.claims.items() if claim.waiting and claim.waiting.is_blocked]
+        self.release([shard for shard in blocked if not self.claims[shard].ignores_reservations])
 
     def _is_blocked(self, claim: Claim) -> bool:
         if shard_index_of(claim.group) in self.grants:
@@ -200,6 +210,7 @@ class LockSet:
 
     def tick(self) -> None:
         """Renew all requests, and give up on leaders that are silent, or too busy to grant a lock."""
+        self._ticks += 1
         for shard, claim in list(self.claims.items()):
             claim.silent_ticks += 1
             claim.blocked_ticks = claim.blocked_ticks + 1 if self._is_blocked(claim) else 0
