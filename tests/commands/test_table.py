@@ -325,7 +325,7 @@ def test_redis_returns_null_for_an_unknown_command(redis_server: RedisServer) ->
     assert info is not None
     assert info.handler is not None
     clients = SimpleNamespace(limits=SimpleNamespace(replies=ReplyBudget()))
-    context = SimpleNamespace(node=SimpleNamespace(clients=clients, table=TABLE))
+    context = SimpleNamespace(node=SimpleNamespace(clients=clients), table=TABLE)
     argv = [b"COMMAND", b"INFO", b"nosuch", b"object|nosuch"]
     assert info.handler(context, argv) == real(*argv) == [None, None]
     real.close()

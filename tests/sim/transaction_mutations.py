@@ -134,6 +134,8 @@ TRANSACTION_MUTATIONS = (
     # Early replies.
     directed("watch-skips-log", "a new leader misses the writes since WATCH", "surviving-watch",
              ("node/replica/access/watches.py", "self._history.may_have_write(records)", "False")),
+    directed("watch-always-aborts", "a new leader aborts every watch that it has not observed", "racing-watch",
+             ("node/replica/access/watches.py", "self._history.may_have_write(records)", "bool(records)")),
     directed("watch-records-unsent", "a forwarded EXEC leaves out its watch records", "surviving-watch",
              ("node/forwarding/forwarder.py", "(*session.watch.portable_records(),)", "()")),
     directed("watch-ignores-lock", "WATCH does not wait for an acknowledged transaction", "early-reply",

@@ -75,7 +75,8 @@ class DurabilityWaits:
 
     def _answer(self, session: Session) -> None:
         if self._raft.leader is None:  # leadership was lost, but the callbacks have not run yet
-            self._retry(session)
+            wanted = self.wanted[session]
+            self.wanted[session] = wanted._replace(argv=[*wanted.argv[:-1], b"1"])  # they retry it
             return
         wanted = self.wanted.pop(session)
         self._registry.unblock(session, wanted.reply(self.durable(wanted.write_index)))

@@ -197,6 +197,9 @@ def test_a_write_with_an_unknown_outcome_can_be_retried(fleet: Fleet) -> None:
     for _ in range(3):
         fleet.tick_all()
     fleet.kill(1)
+    fleet.cut(2)
+    fleet.pass_time(5500)
+    fleet.heal()
     fleet.pass_time(3000)
     (answer,) = client.replies()
     assert str(answer).startswith("UNKNOWN ")

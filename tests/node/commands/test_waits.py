@@ -79,12 +79,13 @@ def test_client_unblock_ends_a_wait(fleet: Fleet, node: int) -> None:
 
 
 @pytest.mark.parametrize("node", [1, 2])
-def test_a_wait_ends_when_its_leader_is_lost(fleet: Fleet, node: int) -> None:
+def test_a_wait_ends_when_no_leader_is_found(fleet: Fleet, node: int) -> None:
+    fleet.pass_time(1000)
     client = fleet[node].connect()
     assert say(fleet, client, "SET k v", "WAIT 5 0") == [b"OK"]
-    fleet.cut(1)
-    fleet.pass_time(2000)
-    assert str(client.replies()[-1]).startswith("UNBLOCKED ")
+    fleet.cut(node)
+    fleet.pass_time(7000)
+    assert str(client.replies()[-1]).startswith("CLUSTERDOWN ")
 
 
 def test_a_new_leader_counts_writes_acknowledged_by_the_old_one(fleet: Fleet) -> None:
@@ -144,4 +145,6 @@ def test_a_wait_that_times_out_as_its_node_is_removed_gets_a_reply(fleet: Fleet)
     assert raft.leader is None
     assert client.replies() == []
     fleet[1].advance(50)
-    assert str(client.replies()[0]).startswith("UNBLOCKED ")
+    fleet[1].release()
+    fleet.pass_time(3000)
+    assert client.replies() in ([1], [2])

@@ -13,7 +13,6 @@ import pytest
 
 import redraft
 from redraft.cluster.slot_moves import SplitShard
-from redraft.error_codes import UNKNOWN_OUTCOME
 from redraft.ids import FIRST_SHARD_GROUP, GroupId, NodeId
 from redraft.node.base.process_info import NoProcess
 from redraft.node.base.round_robin import SHARDS_PER_POLL, RoundRobin
@@ -193,7 +192,7 @@ def test_a_write_sent_to_a_silent_leader_gets_a_reply_despite_early_quiescence(n
     fleet.down.add(fleet[1].id)  # its links stay open
     client.ask("SET a w")
     fleet.pass_time(4000)
-    assert [str(reply) for reply in client.replies()] == [UNKNOWN_OUTCOME]
+    assert client.replies() == [b"OK"]
     assert fleet[node].node.shards[1].is_quiesced
 
 

@@ -274,7 +274,15 @@ def test_help_lists_operator_subcommands_with_their_arguments(fleet: Fleet) -> N
     assert container is not None
     public = {sub.name.partition("|")[2].upper() for sub in container.public_subcommands()}
     of_tools = {"ENTRIES", "EXPORT", "IMAGE", "IMAGE-READ", "RESERVE", "CUT"}  # `redraft backup` and `redraft export`
-    assert public - {name.split()[0] for name in names} == {"JOIN", "LOGIN", "PEER", "PROOF", "REPORT", *of_tools}
+    assert public - {name.split()[0] for name in names} == {
+        "GATEWAY",
+        "JOIN",
+        "LOGIN",
+        "PEER",
+        "PROOF",
+        "REPORT",
+        *of_tools,
+    }
 
 
 def test_a_departing_node_is_not_marked_amnesiac(fleet: Fleet, caplog: pytest.LogCaptureFixture) -> None:
