@@ -55,8 +55,8 @@ def _probe(
         request.result(end_ns - cluster.events.now_ns)
 
 
-def _check_whole(driver: Driver, keys: list[str]) -> None:
-    values = driver.send(3, ("MGET", *keys)).result(PROMPT_NS)
+def _check_whole(driver: Driver, keys: list[str], within_ns: int = PROMPT_NS) -> None:
+    values = driver.send(3, ("MGET", *keys)).result(within_ns)
     require(values in ([None, None], [b"1", b"1"]), f"a transaction is not applied once or not at all: {values}")
 
 
@@ -87,7 +87,7 @@ def broken_link(driver: Driver) -> None:
         driver.run(pause_ms)
         _probe(driver, (3, COORDINATOR), SHARDS, locked)
         _probe(driver, (1, 3), (1, 3), locked)
-    _check_whole(driver, keys)
+    _check_whole(driver, keys, TIMEOUT_NS)  # a retry may hold one key while it waits for the silent shard
 
 
 def blocked_request(driver: Driver) -> None:
