@@ -157,7 +157,8 @@ class Coordinator:
             return any(keys.conflicts(each.locks.keys) for each in rivals)
         if operation.feeds_waiter:  # it goes first at the leader
             return False
-        if self._obstacles and keys.conflicts(self._obstacles.get(operation.kind, KeySet())):
+        is_behind_stuck = self._obstacles and keys.conflicts(self._obstacles.get(operation.kind, KeySet()))
+        if is_behind_stuck and not self._env.messenger.is_late(operation.queued_ticks):  # later ones overtake it
             return True
         if must_wait := keys.conflicts(self._taken):
             self._taken.update(keys)
@@ -167,6 +168,8 @@ class Coordinator:
         """Enforce timeouts. Called once per heartbeat interval."""
         for attempt in self.attempts.values():
             attempt.tick()
+        for operation in self.queue:
+            operation.queued_ticks += 1
         self._runnable = dict.fromkeys(self.attempts)
         self.reconsider()
         if errors := self._env.availability.tick({shard for each in self.queue for shard in each.shards}):

@@ -26,6 +26,7 @@ from redraft.node.transport.transaction_messages import (
     Release,
     Renew,
     Revoked,
+    Starved,
     Waiting,
 )
 
@@ -37,7 +38,6 @@ class Claim:
     leader: NodeId
     group: GroupId
     ticket: int
-    ignores_reservations: bool
     is_contended: bool = False
     silent_ticks: int = 0
     waiting: Waiting | None = None
@@ -56,8 +56,9 @@ class LockSet:
         self._locks_keys = locks_keys
         self._is_speculative = any(each.is_speculative for each in operations)
         self._is_read_only = all(each.is_read_only or each.declares_no_writes for each in operations)
-        self._ignores_reservations = operations[0].serves_waiter or operations[0].ignores_reservations or not locks_keys
+        self._serves_waiter = operations[0].serves_waiter or operations[0].ignores_reservations or not locks_keys
         self._ticks = 0
+        self._has_met_reservation = self._is_starved = False
         self._feeds_waiter = any(each.feeds_waiter for each in operations)
         self.is_shared = self._is_read_only and not self._is_speculative
         self._watched = [each.watched for each in operations if each.watched]
@@ -94,7 +95,7 @@ class LockSet:
                 self.lost.add(shard)
                 return
             ticket = self._env.tickets.issue(self._transaction_id)
-            self.claims[shard] = Claim(leader, GroupId(FIRST_SHARD_GROUP + shard), ticket, self._ignores_reservations)
+            self.claims[shard] = Claim(leader, GroupId(FIRST_SHARD_GROUP + shard), ticket)
         claim = self.claims[shard]
         watchers = {
             watcher.id: records
@@ -104,7 +105,7 @@ class LockSet:
         }
         lock = Lock(
             claim.group, claim.ticket, self.is_shared, self._is_speculative, [*watchers], self._is_read_only,
-            keys if self._locks_keys else None, self._transaction_id, claim.ignores_reservations,
+            keys if self._locks_keys else None, self._transaction_id, self._serves_waiter,
             may_wait=shard not in self.extending, extends=extends, keeps_time=keeps_time,
             feeds_waiter=self._feeds_waiter, watch_records=watchers,
         )  # fmt: skip
@@ -113,9 +114,10 @@ class LockSet:
     def acquire(self) -> bool:
         """Return whether all locks are held. If not, keep the invariant and ask again for locks that were given up."""
         if not (missing := sorted(self._wanted.keys() - self.grants.keys())):
+            self._has_met_reservation = False
+            if self._is_starved:
+                self._announce_starved(is_starved=False)
             return True
-        if (self.keys.is_whole or self._is_read_only) and self._messenger.is_late(self._ticks):
-            self._ignore_reservations()
         if blocked := [each for each in self.claims.values() if self._is_blocked(each)]:
             is_long = any(each.blocked_ticks > 1 for each in blocked)
             self.release([shard for shard in self.grants if is_long or self.claims[shard].is_contended])
@@ -126,12 +128,6 @@ class LockSet:
                 if shard not in self.claims:
                     self._request(shard, self._wanted[shard])
         return False
-
-    def _ignore_reservations(self) -> None:
-        """Stop waiting for the keys that are reserved for blocked commands. With busy queues there are always some."""
-        self._ignores_reservations = True
-        blocked = [shard for shard, claim in self.claims.items() if claim.waiting and claim.waiting.is_blocked]
-        self.release([shard for shard in blocked if not self.claims[shard].ignores_reservations])
 
     def _is_blocked(self, claim: Claim) -> bool:
         if shard_index_of(claim.group) in self.grants:
@@ -186,6 +182,7 @@ class LockSet:
             claim.is_contended = True
         elif isinstance(message, Waiting):
             claim.waiting = message
+            self._has_met_reservation |= message.is_reserved
         elif isinstance(message, Granted | Revoked):
             self.lose([shard])
 
@@ -210,7 +207,6 @@ class LockSet:
 
     def tick(self) -> None:
         """Renew all requests, and give up on leaders that are silent, or too busy to grant a lock."""
-        self._ticks += 1
         for shard, claim in list(self.claims.items()):
             claim.silent_ticks += 1
             claim.blocked_ticks = claim.blocked_ticks + 1 if self._is_blocked(claim) else 0
@@ -219,6 +215,22 @@ class LockSet:
                 self.lose([shard])
             else:
                 self._messenger.send(claim.leader, Renew(claim.group, claim.ticket))
+        self._ticks += 1
+        if self._has_met_reservation and self._messenger.is_late(self._ticks) and self._lacks_only_reserved_keys():
+            self._announce_starved(is_starved=True)
+
+    def _lacks_only_reserved_keys(self) -> bool:
+        """A request that also waits for a fault must not hold back any push."""
+        reports = [each.waiting for each in self.claims.values() if each.waiting and each.waiting.is_blocked]
+        return not self.silent_shards() and all(each.is_reserved for each in reports)
+
+    def _announce_starved(self, *, is_starved: bool) -> None:
+        self._is_starved = is_starved
+        for shard, keys in self._wanted.items():
+            starved = Starved(
+                GroupId(FIRST_SHARD_GROUP + shard), self._transaction_id, keys if is_starved else KeySet()
+            )
+            self._messenger.send_to_leader(shard, starved)
 
     def lose(self, shards: list[int]) -> None:
         """Give up requests because of their leaders."""

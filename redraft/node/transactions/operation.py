@@ -62,6 +62,8 @@ class Operation(ABC):
         """The slot map version at the last `plan`."""
         self.on_write_failed: Callable[[Session], None] | None = None
         """Called before the reply if a write failed with CLUSTERDOWN."""
+        self.queued_ticks = 0
+        """The heartbeat intervals that it has spent in the coordinator's queue."""
         self.retries = 0
         self.refused_attempts = 0
         """How many of its attempts had an entry that a shard refused."""

@@ -84,6 +84,13 @@ class Release(LockMessage, frozen=True):
     """Withdraws a lock request for which nothing was submitted."""
 
 
+class Starved(ShardMessage, frozen=True):
+    """Renews or, without keys, ends a transaction's lease in `replica.locks.starvation`."""
+
+    transaction_id: int
+    keys: KeySet
+
+
 class Submit(LockMessage, frozen=True):
     """The shard's part of a batch."""
 
@@ -160,6 +167,8 @@ class Waiting(LockMessage, frozen=True):
     """Whether that may take long."""
     refusal: str
     """The error for the work that needs these keys, if they are not worth waiting for."""
+    is_reserved: bool = False
+    """Whether it is blocked only by keys that are reserved for waiters or starved requests."""
 
 
 class Contended(LockMessage, frozen=True):
@@ -248,6 +257,6 @@ class Withdraw(ShardMessage, frozen=True):
     token: int
 
 
-ToParticipant = Lock | Renew | Release | Probe | Submit | Decide | Inquire | Capture | Poll
+ToParticipant = Lock | Renew | Release | Starved | Probe | Submit | Decide | Inquire | Capture | Poll
 LockReply = Granted | Waiting | Contended | Renewed | Revoked | Probed | Done
 TransactionMessage = ToParticipant | LockReply | Vote | Available | Wake | Withdraw | RelayedInquiries | RelayedVotes

@@ -55,6 +55,7 @@ SCENARIOS = {
         Scenario(recovery.stored_encoding, (0,)),
         Scenario(waiters.waiter_priority),
         Scenario(waiters.waiter_order),
+        Scenario(waiters.busy_queues),
         Scenario(waiters.departed_waiter),
         Scenario(waiters.late_timeout),
         Scenario(waiters.linked_keys),

@@ -8,6 +8,8 @@ from sim.scenarios.driver import COORDINATOR, GRANTED, NODES, PREPARED, Driver, 
 from sim.scripted_client import Command
 from sim.transaction_round import in_multi
 
+BUSY_QUEUES = 90
+
 
 def _observers(key: str, other: str) -> list[Command]:
     """Commands that return nothing or zero if a list is empty."""
@@ -52,6 +54,26 @@ def waiter_order(driver: Driver) -> None:
         expect([int(each.result()[1]) for each in waiters], [*range(4)], "waiters are served out of order")
         driver.cluster.network.slow.clear()
         driver.run(50)
+
+
+def busy_queues(driver: Driver) -> None:
+    """One of many queues is always reserved. A command on all of them neither starves nor sees an element."""
+    random = driver.random
+    driver.cluster.network.slow = {(shard, COORDINATOR): 40 * MS for shard in (1, 2)}
+    shards, name = random.choice((((1, 2), "DEL"), ((1,), "DEL"), ((1, 2), "EXISTS"), ((1, 2), "DBSIZE")))
+    queues = driver.keys(*shards * (BUSY_QUEUES // len(shards)))
+    waiters = [driver.send(COORDINATOR, ("BLPOP", key, *driver.keys(3), 0)) for key in queues]
+    driver.run(400)
+    is_plain = random.random() < 0.5
+    for position, key in enumerate(queues):
+        push = ("RPUSH", key, "x")
+        driver.send(random.choice((1, 3)), *[push] if is_plain else in_multi([push, ("DEL", *driver.keys(3))]))
+        driver.run(25)
+        if position == 4:
+            request = driver.send(random.choice((1, 3)), (name, *queues * (name != "DBSIZE")))
+    require(request.is_done(), f"{name} starves beside busy queues")
+    expect(request.result(), 0, f"{name} sees a waiter's element")
+    expect({each.result()[1] for each in waiters}, {b"x"}, "a waiter is not served")
 
 
 def departed_waiter(driver: Driver) -> None:

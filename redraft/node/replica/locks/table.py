@@ -10,17 +10,18 @@ granted lock covers the whole shard.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Hashable, Iterable
 from dataclasses import dataclass, field
 from itertools import combinations
 from operator import attrgetter
 
 from redraft.commands.table import CommandTable
-from redraft.keyspace.key_set import WHOLE_SHARD, KeySet
+from redraft.keyspace.key_set import WHOLE_SHARD, KeySet, meet
 from redraft.keyspace.transactions import Ledger
 from redraft.keyspace.waiters import DbKey
 from redraft.node.base.events import Event
 from redraft.node.replica.locks.pending_keys import PendingKeys
+from redraft.node.replica.locks.starvation import StarvedRequests
 from redraft.node.replica.locks.waiter_keys import WaiterKeys
 from redraft.shard.batch import NEVER_MS, Batch
 from redraft.shard.shard import Shard
@@ -45,6 +46,7 @@ class Turn:
     """Whether it pushes to an awaited key. It then goes first: if the served clients blocked again in the meantime,
     each push of a pipeline would cost a transaction."""
     ready_ticks: int | None = None
+    queued_ticks: int = 0
 
 
 @dataclass(slots=True, eq=False)
@@ -79,6 +81,8 @@ class LockTable:
         self._table = table
         self.waiter_keys = WaiterKeys(shard, table)
         self.pending = PendingKeys(shard, table)
+        self._starved = StarvedRequests(self.waiter_keys)
+        self._withheld: set[DbKey] = set()
         self.is_active = True
         """Whether any command may have to wait. This is all that commands check otherwise."""
         self.has_locks = True
@@ -116,14 +120,12 @@ class LockTable:
     @property
     def is_idle(self) -> bool:
         """Whether nothing is granted or waiting."""
-        return not (self.holders or self._queue or self._deferred)
+        return not (self.holders or self._queue or self._deferred or self._starved.leases)
 
     def refresh(self) -> None:
         """Follow the replicated state."""
         keyspace = self._shard.executor.keyspace
-        self.has_locks = bool(
-            self.holders or self._queue or self._deferred or keyspace.ledger.keyed or keyspace.ledger.prepared
-        )
+        self.has_locks = not self.is_idle or bool(keyspace.ledger.keyed or keyspace.ledger.prepared)
         self.is_active = self.has_locks or bool(keyspace.waiters.placeholders)
 
     # Queries.
@@ -177,7 +179,7 @@ class LockTable:
             return keys.names()
         if request.is_blocked:
             found = keys.conflicting(self.overdue) or keys.conflicting(self.stalled)
-            found = found or keys.conflicting(KeySet(writes=self.waiter_keys.reserved()))
+            found = found or keys.conflicting(KeySet(self._withheld, self.waiter_keys.reserved()))
         else:
             found = keys.conflicting(self.held())
             for other in self._queue:
@@ -219,8 +221,8 @@ class LockTable:
         self.logged.emit(batch, argv, database)
 
     def is_wanted(self, keys: KeySet) -> bool:
-        """Whether a new command would overtake a waiting transaction."""
-        return keys.conflicts(self.wanted)
+        """Whether a new command would overtake a waiting transaction or a starved request."""
+        return keys.conflicts(self.wanted) or meet(keys.writes, self._withheld)
 
     def is_deferred(self, keys: KeySet) -> bool:
         """Whether a command would overtake one of the node's own writes that is about to be batched."""
@@ -235,6 +237,12 @@ class LockTable:
         self.is_active = self.has_locks = True
         self.needs_step.emit()
 
+    def set_starved(self, transaction_id: int, keys: KeySet) -> None:
+        """See `StarvedRequests.renew`."""
+        self._starved.renew(transaction_id, keys)
+        self._served_with = None
+        self.refresh()
+
     def is_queued(self, turn: Turn) -> bool:
         """Whether a turn has not ended."""
         return turn in self._queue
@@ -244,6 +252,7 @@ class LockTable:
         self._queue.pop(request, None)
         self._served_with = None
         if isinstance(request, Turn):
+            self._starved.leases.pop(request, None)
             self.needs_step.emit()
         if isinstance(request, KeyLock) and request in self.holders:
             del self.holders[request]
@@ -272,19 +281,24 @@ class LockTable:
         self._queue, self.holders, self._deferred, self._prepared = {}, {}, {}, {}
         self._held, self._ledger, self._stalled_ids = KeySet(), None, (set(), set())
         self.wanted, self.contended, self.stalled, self.overdue = KeySet(), KeySet(), KeySet(), KeySet()
+        self._starved.leases, self._withheld = {}, set()
         self._shard.is_locked = False
         self.refresh()
         for turn in turns:
             turn.on_ready()
 
-    def tick(self) -> None:
-        """End the unused turns. Called once per heartbeat interval."""
+    def tick(self, is_late: Callable[[int], bool]) -> None:
+        """End the unused turns, and find the starved ones. Called once per heartbeat interval."""
         self._served_with = None
-        for turn in list(self._queue):
-            if isinstance(turn, Turn) and turn.ready_ticks is not None:
+        self._starved.tick()
+        for turn in [each for each in self._queue if isinstance(each, Turn)]:
+            turn.queued_ticks += 1
+            if turn.ready_ticks is not None:
                 turn.ready_ticks += 1
                 if turn.ready_ticks > MAX_TURN_TICKS:
                     del self._queue[turn]
+            elif is_late(turn.queued_ticks) and not turn.keys.conflicts(self.stalled):
+                self._starved.renew(turn, turn.keys)
 
     # Granting.
 
@@ -300,6 +314,8 @@ class LockTable:
             self._shard.is_locked = any(each.keys.is_whole for each in self.holders)
         if self.contended:
             self.wanted, self.contended = KeySet(), KeySet()
+        if self._starved.leases or self._withheld:
+            self._withheld = self._starved.withheld()
         if self._deferred:
             self._log_deferred()
         self.must_poll = False
@@ -335,7 +351,7 @@ class LockTable:
     def _serve_turn(self, turn: Turn, reserved: set[DbKey], fed: set[DbKey]) -> None:
         keys = turn.keys
         if turn.ready_ticks is None:
-            if keys.uses(reserved) or keys.conflicts(self.stalled):
+            if keys.uses(reserved) or keys.conflicts(self.stalled) or self._must_yield(turn, keys):
                 if turn.may_fail and keys.conflicts(self.overdue):
                     del self._queue[turn]
                     turn.on_ready()
@@ -345,6 +361,9 @@ class LockTable:
                 turn.on_ready()
         self.contended.update(keys)
 
+    def _must_yield(self, request: Hashable, keys: KeySet) -> bool:
+        return meet(keys.writes, self._withheld) and request not in self._starved.leases
+
     def _may_grant(self, request: KeyLock, reserved: set[DbKey]) -> bool:
         keys = request.keys
         self._complete(request)
@@ -352,6 +371,8 @@ class LockTable:
             self._deny_taken(request, reserved)
         else:
             request.is_blocked = request.is_paused or keys.uses(reserved) or keys.conflicts(self.stalled)
+            if self._withheld and not request.serves_waiter:
+                request.is_blocked |= self._must_yield(request.transaction_id, keys)
             self.must_poll |= request.is_paused
             if request.is_blocked or keys.conflicts(self.held()) or keys.conflicts(self.contended):
                 request.behind = None  # more batches may be accepted meanwhile
@@ -371,7 +392,8 @@ class LockTable:
         """Leave out the keys for which the request would have to wait."""
         keys = request.keys
         self.held()
-        others: Iterable[KeySet] = [*self._locks(but=request.extends), self.contended, KeySet(writes=reserved)]
+        for_waiters = KeySet(set() if request.serves_waiter else self._withheld, reserved)
+        others: Iterable[KeySet] = [*self._locks(but=request.extends), self.contended, for_waiters]
         if request.extends is None and request.is_paused:
             taken = keys.names()
         else:

@@ -142,7 +142,8 @@ class Branches:
         branch.knows_blocked = lock.is_blocked
         if branch.request.keys is not None and branch.request.may_wait and (keys := self._locks.obstacles(lock)):
             refusal = NO_LEADER if not lock.is_paused and lock.keys.conflicts(self._locks.overdue) else ""
-            waiting = Waiting(self._shard.group, branch.request.ticket, keys, lock.is_blocked, refusal)
+            is_reserved = lock.is_blocked and not (lock.is_paused or lock.keys.conflicts(self._locks.stalled))
+            waiting = Waiting(self._shard.group, branch.request.ticket, keys, lock.is_blocked, refusal, is_reserved)
             self._messenger.send(branch.sender, waiting)
 
     def _send_grant(self, branch: Branch, granted: KeyLock) -> None:

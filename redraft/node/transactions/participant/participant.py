@@ -35,6 +35,7 @@ from redraft.node.transport.transaction_messages import (
     Renew,
     Renewed,
     Revoked,
+    Starved,
     Submit,
     ToParticipant,
 )
@@ -99,6 +100,9 @@ class Participant:
                 self._messenger.send(sender, vote)
         elif isinstance(message, Capture):
             self._shard_ctx.flusher.capture(message.token, message.index)
+        elif isinstance(message, Starved):
+            if self._shard.raft.leader is not None:
+                self._locks.set_starved(message.transaction_id, message.keys)
         elif isinstance(message, Poll):
             if self._shard.raft.leader is not None:
                 self._pollers[sender] = None
@@ -170,7 +174,7 @@ class Participant:
         self.outcomes.tick()
         self._find_stalled()
         self.branches.tick()
-        self._locks.tick()
+        self._locks.tick(self._messenger.is_late)
         self._shard_ctx.access.gate.prune()
         if self._locks.overdue.is_whole:
             self._shard_ctx.delivery.deliver(self._shard.reject_held_back(NO_LEADER))
