@@ -48,7 +48,7 @@ with an error if restarted on their data directory. A new cluster starts at the 
 | 26    | Recorded replies of forwarded writes                       | shard.reply_plans                  |
 | 26    | Relaying of broken links through a third member            | node.peers.routes                  |
 | 26    | Invalidations precede write replies at sibling processes   | node.tracking.write_waits          |
-| 26    | Scripts report the declared keys that they read            | node.clients.script_reads          |
+| 26    | Scripts report all keys that they read or write            | node.clients.script_reads          |
 | 26    | Gateways                                                   | node.gateway                       |
 | 26    | Watches that survive leader changes and migrations         | node.replica.access.watches        |
 """

@@ -17,6 +17,7 @@ from redraft.commands.scopes import ALL_DATABASES, Footprint, Scope
 from redraft.errors import CommandError
 
 NOTHING = Footprint()
+_MERGEABLE = ("response_policy:agg_sum", "response_policy:all_succeeded")
 
 
 def footprint(command: Command, argv: list[bytes], database: int) -> Footprint:
@@ -42,6 +43,14 @@ def footprint(command: Command, argv: list[bytes], database: int) -> Footprint:
         return found if command.footprint_rule is None else command.footprint_rule(found, argv, database)
     except CommandError:
         return NOTHING
+
+
+def has_independent_keys(command: Command) -> bool:
+    """Whether a call with several keys is equivalent to one call for each."""
+    # MSETEX has the tips of MSET, but its condition covers all keys.
+    if not command.has_keys or command.find_keys is not None or "request_policy:multi_shard" not in command.tips:
+        return False
+    return all(tip in _MERGEABLE for tip in command.tips if tip.startswith("response_policy"))
 
 
 def _without_keys(command: Command, database: int) -> Footprint:

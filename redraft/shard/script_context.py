@@ -7,6 +7,9 @@ from typing import Any, Protocol
 from redraft.commands.command import Command, Reply
 from redraft.commands.table import CommandTable
 
+LoggedCall = tuple[Command, list[bytes], int]
+"""A command, its arguments and its database."""
+
 
 class LeftShard(BaseException):
     """A script needs another shard, so it must be rolled back and run by a coordinator. Not an `Exception`, so that no
@@ -37,6 +40,9 @@ class ScriptContext(Protocol):
 
     def has_written(self) -> bool:
         """Whether the call has changed a key."""
+
+    def effects_from(self, start: int) -> list[LoggedCall]:
+        """The call's effects as they will be logged, without the first `start`."""
 
     def select(self, number: bytes) -> None:
         """Select the database for the following commands. Raises CommandError."""

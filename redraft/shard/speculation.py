@@ -52,7 +52,7 @@ from redraft.shard.effects import WRITE, Effect, EffectApplier, Part, ScriptRun,
 from redraft.shard.executor import RUN_NS, Executor, recipient_at
 from redraft.shard.invocation import error_reply, invoke
 from redraft.shard.mixed import Mixed
-from redraft.shard.script_context import LeftShard
+from redraft.shard.script_context import LeftShard, LoggedCall
 from redraft.shard.speculation_meter import Quota, SpeculationMeter
 
 BULK = 100
@@ -512,6 +512,10 @@ class Speculator:
     def has_written(self) -> bool:
         """Whether the script has written something."""
         return any(effect.command.kind is WRITE and not effect.command.internal for effect in self._effects)
+
+    def effects_from(self, start: int) -> list[LoggedCall]:
+        """The script's effects, without the first `start`."""
+        return [(each.command, each.argv, each.database) for each in self._effects[start:]]
 
     def select(self, number: bytes) -> None:
         """Select the database for the script's following commands. Raises CommandError."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import closing
+from itertools import product
 from random import Random
 from typing import Any
 
@@ -199,6 +200,36 @@ def test_only_reads_that_execute_are_tracked(reader: Pair, writer: Pair, oracle_
             _compare_tracked(reader, writer, "EVAL redis.call('LLEN','a:1')redis.pcall('GET','a:2') 0")
     finally:
         writer.exchange("ACL DELUSER limited")
+
+
+@pytest.mark.parametrize("mode", ["", "NOLOOP"])
+def test_the_order_of_reads_and_writes_in_a_unit_decides_what_is_tracked(
+    reader: Pair, writer: Pair, oracle_name: str, mode: str
+) -> None:
+    if oracle_name != "redis8":
+        pytest.skip("Redis 7.0 tracks a script's declared keys")
+    reader.exchange(f"HELLO 3;CLIENT TRACKING ON {mode}")
+    for keys, order in product((["c"], ["a:1"], KEYS), ("wr", "rw", "rwr", "wwr", "wrwr", "w")):
+        calls = [({"w": "INCR", "r": "GET"}[step], key) for step in order for key in keys]
+        plain, lua = [" ".join(each) for each in calls], [f"redis.call('{name}','{key}')" for name, key in calls]
+        declared = f"{len(keys)} {' '.join(keys)}"
+        for unit in (
+            ["MULTI", *plain, "EXEC"],
+            [f"EVAL {''.join(lua)} {declared}"],
+            ["MULTI", f"EVAL {lua[0]} {declared}", *plain[1:], "EXEC"],
+        ):
+            _compare_tracked(reader, writer, ";".join(unit))
+            reader.exchange(f"MGET {' '.join(keys)}")
+            _compare_tracked(reader, writer, ";".join(unit))
+    for lines in (
+        "EVAL redis.call('RPUSH','c',1)redis.call('RENAME','c','a:1')redis.call('EXISTS','a:1','c') 0",
+        "EVAL redis.call('DEL','c')redis.call('INCR','c')redis.call('GET','c')redis.call('PERSIST','c') 0",
+        ";".join(f"EVAL redis.call('SET',KEYS[1],1)redis.call('GET',KEYS[1]) 1 {key}" for key in KEYS),
+        "MULTI;MSET a:1 1 b:1 1 c 1;MGET a:1 c;EXEC",
+        "MULTI;SELECT 1;SET c 1;GET c;SELECT 0;EXEC",
+        "GET c;SET c 1",
+    ):
+        _compare_tracked(reader, writer, lines)
 
 
 def test_options_and_their_errors_match(reader: Pair) -> None:

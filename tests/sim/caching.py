@@ -41,6 +41,7 @@ RECOVERY_NS = 4 * SECOND
 MAX_STALE_ROUNDS = 24
 MODES = ("", "", "OPTIN", "NOLOOP", "BCAST PREFIX cached:", "BCAST PREFIX cached: NOLOOP")
 READ_SCRIPT = b"return redis.call('GET', KEYS[1])"
+WRITE_READ_SCRIPT = b"redis.call('INCR', KEYS[1]) return redis.call('GET', KEYS[1])"
 UNDECLARED_SCRIPT = b"redis.call('INCR', KEYS[1]) return redis.call('GET', ARGV[1])"
 WRITES = (
     ("INCR",),
@@ -200,6 +201,8 @@ class CachingClient(PubSubClient):
         if self._node().table.level >= ALL_SCRIPT_READS:
             forms.append([((b"EVAL", UNDECLARED_SCRIPT, b"1", UNREAD_KEY, keys[0]), keys[:1])])
         calls = self._random.choice(forms)
+        if self._random.random() < 0.05:
+            calls = [((b"EVAL", WRITE_READ_SCRIPT, b"1", keys[0]), keys[:1])]
         return [((b"CLIENT", b"CACHING", b"YES"), []), *calls] if self._mode == "OPTIN" else calls
 
     def _send(self, calls: list[tuple[Call, list[bytes]]]) -> None:

@@ -15,7 +15,8 @@ CACHING_MUTATIONS = (
         ("node/tracking/service.py", "self._invalidate_shards(lagging)", "pass"),
     ), only="halves", profiles="light idle caching"),
     Mutation("noloop-hides-others", "NOLOOP hides another client's write to the same key", (
-        ("node/tracking/gate.py", "self._own_writes.discard(client.session, group)", "group.changes.clear()"),
+        ("node/tracking/gate.py", "self._own_writes.discard(client, group)",
+         "client.mode.noloop and group.changes.clear()"),
     ), only="transfer", profiles="light idle caching noloop"),
     Mutation("reply-overtakes-invalidation", "a write is answered before the local feed has reported it", (
         ("node/tracking/write_waits.py", "yield from self._await_feed(wait.writes)", "pass"),
@@ -27,7 +28,7 @@ CACHING_MUTATIONS = (
         ("node/tracking/service.py", "self._invalidate_slots(sources, moved)", "self._invalidate_shards(sources)"),
     ), shards=2, only="transfer", profiles="light idle caching exact-invalidations"),
     Mutation("migration-names-other-keys", "a migration invalidates keys that stay in their shard", (
-        ("node/tracking/invalidator.py", "for key in client.keys if key_slot(key) in slots", "for key in client.keys"),
+        ("node/tracking/slot_sweep.py", "if key_slot(key) in slots and key in", "if key in"),
     ), shards=2, only="transfer", profiles="light idle caching exact-invalidations"),
     Mutation("declared-keys-tracked", "a key that a script declares is tracked although it is not read", (
         ("node/tracking/groups.py", "group.unread.add(key)", "pass"),

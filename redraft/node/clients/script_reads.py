@@ -1,19 +1,29 @@
-"""Tells a tracking client's node which keys its scripts read. The report precedes the script's reply."""
+"""Tells a tracking client's node which keys its scripts use. The report precedes the script's reply."""
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from functools import partial
+from itertools import count
 from types import NoneType
 
 from redraft.commands.command import Command
 from redraft.errors import CommandError
 from redraft.ids import NodeId
+from redraft.levels import ALL_SCRIPT_READS
 from redraft.node.base.events import Event
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import Session
+from redraft.node.clients.write_digests import KeyAccess
 from redraft.node.transport.queries import PeerQueries, QueryKind
 
+RunId = tuple[int, int]
+"""Identifies a run of a script by its node and a number."""
+
 SCRIPT_READS = QueryKind("tracking.script-reads", tuple[int, list[bytes]], NoneType)
-"""The id of a session at the receiver, and keys."""
+"""The id of a session at the receiver, and keys. Used below `ALL_SCRIPT_READS`."""
+SCRIPT_ACCESSES = QueryKind("tracking.script-accesses", tuple[int, RunId, list[KeyAccess]], NoneType)
+"""The id of a session at the receiver, a run, and its next accesses."""
 
 
 def tracked_keys(command: Command, argv: list[bytes]) -> list[bytes]:
@@ -35,23 +45,30 @@ class ScriptReads:
         self._queries = queries
         self.is_used = False
         """Whether any session has asked for reports. Until then, a script need not look up its caller."""
-        self.received: Event[[int, list[bytes]]] = Event()
-        """A script of the local client with this id has read these keys."""
-        queries.serve(SCRIPT_READS, self._on_report)
+        self._runs = count()
+        self.received: Event[[int, RunId | None, list[KeyAccess]]] = Event()
+        """A script of the local client with this id has used these keys. Without a run, its writes are unknown."""
+        queries.serve(SCRIPT_READS, lambda _, report: self._on_report(report[0], None, [*map(KeyAccess, report[1])]))
+        queries.serve(SCRIPT_ACCESSES, lambda _, report: self._on_report(*report))
 
-    def _on_report(self, _sender: NodeId, report: tuple[int, list[bytes]]) -> None:
-        session_id, keys = report
+    def _on_report(self, session_id: int, run: RunId | None, accesses: list[KeyAccess]) -> None:
         if session_id in self._registry.clients:
-            self.received.emit(session_id, keys)
+            self.received.emit(session_id, run, accesses)
         elif (proxy := next((each for each in self._registry.proxies if each.id == session_id), None)) is not None:
-            self.report(proxy, keys)  # its script has followed migrated keys, and the reply takes this route too
+            self._report(proxy, run, accesses)  # its script has followed migrated keys, and so does the reply
 
     def set_wanted(self, session: Session, is_wanted: bool) -> None:
         """Start or stop reporting for a client or its proxy session."""
         session.reports_reads = is_wanted
         self.is_used |= is_wanted
 
-    def report(self, caller: Session, keys: list[bytes]) -> None:
-        """Report keys that a session's running script reads."""
+    def begin_run(self, caller: Session, level: int) -> Callable[[list[KeyAccess]], None]:
+        """Return the function that reports the accesses of a session's script."""
+        return partial(self._report, caller, (self._node_id, next(self._runs)) if level >= ALL_SCRIPT_READS else None)
+
+    def _report(self, caller: Session, run: RunId | None, accesses: list[KeyAccess]) -> None:
         origin = caller.origin_at(self._node_id)
-        self._queries.tell(SCRIPT_READS, (origin.client, keys), [origin.node])
+        if run is not None:
+            self._queries.tell(SCRIPT_ACCESSES, (origin.client, run, accesses), [origin.node])
+        elif keys := [each.key for each in accesses if not each.digest]:
+            self._queries.tell(SCRIPT_READS, (origin.client, keys), [origin.node])

@@ -122,14 +122,14 @@ class Scripts:
         kind = MonitoredWritingCall if self._recorder.monitors else WritingCall
         call: Call = kind(self.policy, speculation, flags or NO_FLAGS, [argv])
         if self._script_reads.is_used:
-            call = self._with_tracking(call)
+            call = self._with_tracking(call, speculation)
         return call if flags is None else self._with_slot_check(call, flags, [argv])
 
-    def _with_tracking(self, call: Call) -> Call:
+    def _with_tracking(self, call: Call, speculation: ScriptContext | None = None) -> Call:
         caller = self.policy.site.caller()
         if caller is None or not caller.reports_reads:
             return call
-        return TrackedCall(self.policy, call, partial(self._script_reads.report, caller))
+        return TrackedCall(self.policy, call, speculation, self._script_reads.begin_run(caller, self._node.table.level))
 
     def _with_slot_check(self, call: Call, flags: frozenset[str] | None, argvs: list[list[bytes]]) -> Call:
         """Wrap a call in the single-slot check if that applies (`slot_check`)."""

@@ -152,6 +152,8 @@ class Gate:
         is_held = client.barrier is not None
         if not is_held and _is_executing(client):
             return False
+        if group.is_transaction and not is_held:
+            group.was_aborted = _was_aborted(session)
         if not (session.close_after_reply or self._knows_invalidations(client, group)):
             if not is_held:
                 self._hold(client, group)
@@ -164,7 +166,7 @@ class Gate:
             session.drain()
             self._registry.unblock(session, NO_REPLY)
         del self.active[client]
-        if group.is_transaction and _was_aborted(session):
+        if group.was_aborted:
             group.unread.update(group.reads.keys() - group.changes.keys())
         self._check_stale_reads(client, group)
         self._invalidator.finish(client)
@@ -177,8 +179,8 @@ class Gate:
             return all(self._freshness.has_delivered(each, 0) for each in self._slot_map.all_shards())
         if self._unreported_shards(client.session, group):
             return False
-        if client.mode.noloop and group.changes and group.open_queries is None:
-            self._own_writes.discard(client.session, group)
+        if group.changes and group.open_queries is None and not group.was_aborted:
+            self._own_writes.discard(client, group)
         return not group.open_queries
 
     def _unreported_shards(self, session: Session, group: CommandGroup) -> list[int]:
@@ -206,9 +208,10 @@ class Gate:
 
 
 def _was_aborted(session: Session) -> bool:
-    """Whether WATCH has aborted the transaction whose reply was just queued."""
+    """Whether the transaction whose reply was just queued was refused, or aborted by WATCH."""
     replies = (part for part in reversed(session.out) if type(part) is not Invalidation)
-    return next(replies, None) == encode(NIL_ARRAY, session.protocol)
+    reply = next(replies, b"")
+    return reply == encode(NIL_ARRAY, session.protocol) or reply.startswith(b"-EXECABORT")
 
 
 def _is_executing(client: CachingClient) -> bool:

@@ -29,9 +29,10 @@ from redraft.commands.traits import (
 from redraft.errors import CommandError
 from redraft.ids import GroupId
 from redraft.levels import ALL_SCRIPT_READS
-from redraft.node.clients.script_reads import tracked_keys
+from redraft.node.clients.script_reads import RunId, tracked_keys
 from redraft.node.clients.session import Session
 from redraft.node.clients.tracking_mode import TrackingMode
+from redraft.node.clients.write_digests import KeyAccess
 
 MAX_COMMANDS = 1000
 
@@ -54,6 +55,9 @@ class CommandGroup:
     """Consecutive commands of a client that are in flight together."""
 
     length: int = 0
+    database: int = 0
+    calls: list[tuple[Call, bool]] = field(default_factory=list)
+    """The calls that it executes, each with whether its reads are tracked."""
     reads: dict[bytes, list[bytes]] = field(default_factory=dict)
     """The keys that the client may cache, each with the first call that reads it."""
     has_scripts: bool = False
@@ -72,6 +76,17 @@ class CommandGroup:
     awaits_siblings: Callable[[], bool] | None = None
     """If it starts tracking: whether a sibling process may not know yet that this one has tracking clients."""
 
+    script_runs: dict[RunId, list[KeyAccess]] = field(default_factory=dict)
+    has_unordered_reads: bool = False
+    """Whether a script has reported its reads without its writes."""
+    was_aborted: bool = False
+    """Whether it is a transaction that did not execute."""
+    cached: set[bytes] = field(default_factory=set)
+    """The changed keys that the client may have cached before the group."""
+    outdated: set[bytes] = field(default_factory=set)
+    """The keys that it has read after its own change, which also invalidates an earlier read."""
+    dropped: set[bytes] = field(default_factory=set)
+    """The keys whose tracking ends without an invalidation (NOLOOP)."""
     changes: dict[bytes, list[Change]] = field(default_factory=dict)
     """The invalidations that must follow the group's replies."""
     invalidates_all: bool = False
@@ -83,13 +98,19 @@ class CommandGroup:
     is_reported: bool = False
     """Whether all of `changes` were also sent ahead of the replies."""
     open_queries: int | None = None
-    """The number of unanswered queries about who made the changes (NOLOOP); None until they are sent."""
+    """The number of unanswered queries about who made the changes; None until they are sent."""
     deadline_ns: int = 0
     """When to stop holding back the replies."""
 
+    def writes_atomically(self) -> bool:
+        """Whether its writes to a shard are all in one entry."""
+        return self.is_transaction or len(self.write_calls) == 1
+
     def changed_keys(self) -> list[bytes]:
         """The keys to invalidate after the replies."""
-        return [key for key, changes in self.changes.items() if changes and key not in self.unread]
+        return [
+            key for key, changes in self.changes.items() if (changes or key in self.outdated) and key not in self.unread
+        ]
 
     def owes_invalidations(self) -> bool:
         """Whether it delays an invalidation that was not sent ahead of its replies."""
@@ -99,6 +120,10 @@ class CommandGroup:
         """Delay a key's invalidation."""
         self.changes.setdefault(key, []).append(change)
         self.is_reported = False
+
+    def remove_change(self, key: bytes, change: Change) -> None:
+        """Forget a change that was the group's own."""
+        self.changes[key] = [each for each in self.changes.get(key, ()) if each != change]
 
 
 def may_access(session: Session, key: bytes) -> bool:
@@ -115,7 +140,7 @@ def next_group(
     table: CommandTable, session: Session, mode: TrackingMode, commands: Iterable[list[bytes]]
 ) -> CommandGroup:
     """Form a group of at least one leading command, and consume CLIENT CACHING. The session must be idle."""
-    group = CommandGroup()
+    group = CommandGroup(database=session.database)
     for argv in islice(commands, MAX_COMMANDS):
         if (command := _maybe_command(table, argv)) is None:
             _consume_caching(session, mode, table.maybe_called(argv))
@@ -166,6 +191,7 @@ def _is_allowed(session: Session, call: Call) -> bool:
 
 def _add(group: CommandGroup, session: Session, mode: TrackingMode, call: Call, used: Footprint) -> None:
     command, argv = call
+    group.calls.append((call, mode.tracks_next_read))
     if _is_cacheable(command) and mode.tracks_next_read and _is_allowed(session, call):
         group.has_scripts |= command.runs_script
         for key in key_names(used.reads) if command.runs_script else tracked_keys(command, argv):

@@ -10,19 +10,26 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from collections.abc import Set as AbstractSet
 
+from redraft.common.clock import Clock
 from redraft.config.settings import Settings
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.clients.registry import SessionRegistry
+from redraft.node.clients.script_reads import RunId
 from redraft.node.clients.session import Session
+from redraft.node.clients.write_digests import KeyAccess
 from redraft.node.tracking.client import CachingClient
 from redraft.node.tracking.groups import UNKNOWN_CHANGE, Change, CommandGroup, is_trackable, may_access
 from redraft.node.tracking.messages import Keys, send_invalidation
 from redraft.node.tracking.recent_changes import RecentChanges
 from redraft.node.tracking.redirects import Redirects
+from redraft.node.tracking.slot_sweep import SlotSweep, keys_in_slots
 from redraft.node.tracking.table import Clients, TrackingTable, discard
 from redraft.slots import key_slot
 
 MAX_KEYS_PER_MESSAGE = 1000
+KEYS_PER_STEP = 5000
+"""The most tracked keys that are scanned, or freed, at once."""
+STEP_INTERVAL_NS = 1_000_000
 EVICTIONS_PER_TICK = 1000
 """How fast the table shrinks after its limit was lowered."""
 
@@ -33,6 +40,7 @@ class Invalidator:
     def __init__(
         self,
         settings: Settings,
+        clock: Clock,
         registry: SessionRegistry,
         slot_map: SlotMap,
         table: TrackingTable,
@@ -42,12 +50,16 @@ class Invalidator:
     ) -> None:
         """`will_see` tells whether a read in flight is certain to execute after a change."""
         self._settings = settings
+        self._clock = clock
         self._registry = registry
         self._slot_map = slot_map
         self._table = table
         self._redirects = redirects
         self._recent = recent
         self._will_see = will_see
+        self._sweep = SlotSweep()
+        self._purge_budget = KEYS_PER_STEP
+        self._is_step_due = False
         self._in_flight: dict[bytes, Clients] = {}
         self._batches: dict[CachingClient, set[bytes] | None] = {}
         """This tick's BCAST keys for each client, or None for a null invalidation."""
@@ -67,12 +79,25 @@ class Invalidator:
     def _add_shards(self, client: CachingClient, keys: Iterable[bytes]) -> None:
         client.shards.update([self._slot_map.owners[key_slot(key)] for key in keys])
 
-    def add_script_reads(self, client: CachingClient, group: CommandGroup, keys: list[bytes]) -> None:
-        """Put the keys that a group's script has read in flight."""
+    def add_script_accesses(
+        self, client: CachingClient, group: CommandGroup, run: RunId | None, accesses: list[KeyAccess]
+    ) -> None:
+        """Record what a group's script has done, and put its keys in flight."""
+        if run is None:
+            group.has_unordered_reads = True
+        else:
+            group.script_runs.setdefault(run, []).extend(each for each in accesses if each.digest or group.has_scripts)
+        if group.has_scripts:
+            self._add_script_reads(client, group, [each.key for each in accesses if not each.digest])
+            for key, digest, _ in accesses if client.mode.noloop else ():
+                if digest and self._recent.maybe_change(group, key) is None:
+                    group.writes[key] = self._in_flight.setdefault(key, {})[client] = None
+
+    def _add_script_reads(self, client: CachingClient, group: CommandGroup, keys: list[bytes]) -> None:
         keys = [key for key in keys if is_trackable(client.mode, key)]
         for key in keys:
-            if key not in group.reads and self._recent.includes(group, key):
-                group.add_change(key, UNKNOWN_CHANGE)
+            if key not in group.reads and (change := self._recent.maybe_change(group, key)) is not None:
+                group.add_change(key, change)
             group.reads[key], group.is_reported = [], False  # this read waits for no change
             group.unread.discard(key)
             self._in_flight.setdefault(key, {})[client] = None
@@ -88,7 +113,7 @@ class Invalidator:
             client.shards.clear()
         elif not client.mode.bcast:
             for key in group.reads:
-                if not group.changes.get(key) and key not in group.unread:
+                if not group.changes.get(key) and key not in group.unread and key not in group.dropped:
                     self._table.add(client, key)
             self._evict(len(group.reads))
         self._recent.end(group)
@@ -104,7 +129,7 @@ class Invalidator:
         if client.group is not None:
             self._recent.end(self._end(client))
         self._batches.pop(client, None)
-        self._table.remove_keys(client)
+        self._remove_keys(client)
         self._table.remove_prefixes(client)
 
     def _end(self, client: CachingClient) -> CommandGroup:
@@ -139,19 +164,26 @@ class Invalidator:
                     group.add_change(key, change)
                     if client in clients:
                         del clients[client]
+                        group.cached.add(key)
                         group.unread.discard(key)
             for client in clients:
                 self._invalidate(client, key)
 
-    def invalidate_slots(self, clients: Iterable[CachingClient], slots: AbstractSet[int]) -> None:
-        """Invalidate by name the keys of some slots that these clients, which do not use BCAST, may have cached."""
+    def invalidate_slots(self, clients: Iterable[CachingClient], slots: AbstractSet[int], *, is_urgent: bool) -> None:
+        """Invalidate by name the keys of some slots that these clients, which do not use BCAST, may have cached.
+        Beyond `KEYS_PER_STEP`, a client's keys are scanned later, or it gets null if this `is_urgent`."""
         self._recent.add(slots)
+        budget, owners = KEYS_PER_STEP, {self._slot_map.owners[slot] for slot in slots}
         for client in clients:
-            keys = sorted([key for key in client.keys if key_slot(key) in slots])
-            for key in keys:
-                self._table.remove(client, key)
-            for start in range(0, len(keys), MAX_KEYS_PER_MESSAGE):
-                self._send(client, keys[start : start + MAX_KEYS_PER_MESSAGE])
+            if len(client.keys) <= budget:
+                budget -= len(client.keys)
+                self._untrack(client, keys_in_slots(client, client.keys, slots))
+            elif is_urgent:
+                self.invalidate_all(client)
+            else:
+                client.shards |= owners  # until the scan reaches them, the keys depend on their new shards' feeds
+                self._sweep.add(client, slots)
+                self._schedule_step()
             if (group := client.group) is not None:
                 for key in group.reads:
                     if key_slot(key) in slots:
@@ -159,7 +191,7 @@ class Invalidator:
 
     def invalidate_all(self, client: CachingClient) -> None:
         """Make a client empty its cache, including the replies that are in flight."""
-        self._table.remove_keys(client)
+        self._remove_keys(client)
         group = client.group
         if group is None or (group.may_block and not group.reads):
             client.shards.clear()
@@ -179,10 +211,38 @@ class Invalidator:
 
     def _evict(self, max_count: int) -> None:
         if limit := self._settings.tracking_table_max_keys:
+            max_count -= self._table.purge(max_count)
             for _ in range(min(max_count, len(self._table) - limit)):
                 key = self._table.oldest()
                 for client in self._table.pop(key):
                     self._invalidate(client, key)
+
+    # Work that grows with the table.
+
+    def _remove_keys(self, client: CachingClient) -> None:
+        self._table.remove_keys(client)
+        if self._table.removed:
+            self._purge_budget -= self._table.purge(self._purge_budget)
+            self._schedule_step()
+
+    def _schedule_step(self) -> None:
+        if not self._is_step_due:
+            self._is_step_due = True
+            self._registry.timers.at(self._clock.monotonic_ns() + STEP_INTERVAL_NS, self._step)
+
+    def _step(self) -> None:
+        self._is_step_due, self._purge_budget = False, KEYS_PER_STEP
+        self._table.purge(KEYS_PER_STEP)
+        for client, keys in self._sweep.step(KEYS_PER_STEP):
+            self._untrack(client, keys)
+        if self._table.removed or self._sweep.has_work():
+            self._schedule_step()
+
+    def _untrack(self, client: CachingClient, keys: list[bytes]) -> None:
+        for key in keys:
+            self._table.remove(client, key)
+        for start in range(0, len(keys), MAX_KEYS_PER_MESSAGE):
+            self._send(client, keys[start : start + MAX_KEYS_PER_MESSAGE])
 
     # Sending.
 

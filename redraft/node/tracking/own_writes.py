@@ -1,27 +1,33 @@
-"""Recognizes a client's own changes, which NOLOOP does not report.
+"""Recognizes a client's own changes, which NOLOOP does not report and which do not invalidate its later reads.
 
 The log does not say who wrote what, and one entry has the writes of many clients. A change counts as the client's own
 only if every call of the entry that writes the key matches a call of the client. In any doubt the key is invalidated.
+
+A read stays valid under a stricter rule: one entry has changed the key, and its writes to the key are exactly those of
+the transaction or script, in order. The same must hold for the keys on which these writes depend. Otherwise a write
+that had no effect, and was not logged, could be mistaken for another client's equal write.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Iterator
-from functools import partial
-from hashlib import blake2b
+from collections.abc import Callable, Iterable
+from functools import lru_cache, partial
 
 from redraft.commands.footprint import footprint
 from redraft.commands.scopes import key_names
-from redraft.ids import Index, NodeId
+from redraft.ids import GroupId, Index, NodeId
+from redraft.levels import ALL_SCRIPT_READS
 from redraft.node.base.state import NodeState
-from redraft.node.clients.session import Session
+from redraft.node.clients.write_digests import digests, write_accesses
 from redraft.node.shards.context import ShardContext
-from redraft.node.tracking.groups import Call, Change, CommandGroup
-from redraft.node.transactions.splitting import is_splittable
+from redraft.node.tracking.access_order import KeyHistory, key_histories
+from redraft.node.tracking.client import CachingClient
+from redraft.node.tracking.groups import Change, CommandGroup
 from redraft.node.transport.queries import PeerQueries, QueryKind
 from redraft.raft.errors import CompactedError
 from redraft.shard import entry
+from redraft.shard.script_context import LoggedCall
 
 Writes = dict[bytes, list[bytes]]
 """The digests of the calls that write each key."""
@@ -29,24 +35,11 @@ Writes = dict[bytes, list[bytes]]
 _NEVER_AWAITED = ("string", "bitmap", "hyperloglog", "hash", "set")
 """The command groups whose values no blocking command waits for."""
 
+Question = tuple[int, int, list[bytes]]
+"""A shard index, a log index and keys."""
 LOGGED_WRITES = QueryKind("tracking.writes", tuple[int, int, list[bytes]], Writes)
-"""Takes a shard index, a log index and keys."""
-
-
-def _digests(calls: Iterable[Call]) -> Iterator[tuple[bytes, bytes]]:
-    """Yield (key, digest) pairs that stay the same when SETs are coalesced or a command is split among shards."""
-    for command, argv in calls:
-        name = b"" if command.joined is not None or command.key_step == 2 else command.name.encode()
-        if command.has_keys and is_splittable(command):
-            for at in command.key_positions(argv):
-                yield argv[at], _digest(name, argv[at : at + command.key_step])
-        elif keys := key_names(footprint(command, argv, 0).writes):
-            digest = _digest(name, argv[1:])
-            yield from ((key, digest) for key in keys)
-
-
-def _digest(name: bytes, arguments: list[bytes]) -> bytes:
-    return blake2b(entry.pack((name, *arguments)), digest_size=16).digest()
+EXACT_WRITES = QueryKind("tracking.exact-writes", tuple[int, int, list[bytes]], Writes)
+"""Answered with `KeyAccess.digest`, and with no digests if the entry may have served a blocked client."""
 
 
 class OwnWrites:
@@ -55,52 +48,95 @@ class OwnWrites:
     def __init__(self, node: NodeState[ShardContext], queries: PeerQueries) -> None:
         self._node = node
         self._queries = queries
-        self._last: tuple[Change, Writes] | None = None
-        """The last entry read, which the other clients of its batch are about to need."""
-        queries.serve(LOGGED_WRITES, self._logged_writes)
+        for kind, digest in ((LOGGED_WRITES, self._digest_entry), (EXACT_WRITES, self._digest_exactly)):
+            # The other clients of an entry's batch are about to need it too.
+            queries.serve(kind, partial(_answer, lru_cache(maxsize=1)(digest)))
 
-    def discard(self, session: Session, group: CommandGroup) -> None:
-        """Remove the session's own changes from an executed group. Done once `group.open_queries` is 0."""
-        candidates: dict[Change, dict[bytes, None]] = {}
+    def discard(self, client: CachingClient, group: CommandGroup) -> None:
+        """Remove the client's own changes from an executed group. Done once `group.open_queries` is 0."""
+        group.open_queries = 0
+        if not group.write_calls or (client.mode.bcast and not client.mode.noloop):
+            return
+        is_unit = bool(group.script_runs or (group.is_transaction and group.reads))
+        is_ordered = is_unit and self._node.table.level >= ALL_SCRIPT_READS
+        histories = key_histories(group, self._node.settings.databases) if is_ordered else {}
+        if not group.writes_atomically():  # an input may have changed between the entries of a pipeline
+            histories = {key: each for key, each in histories.items() if not each.inputs}
+        exact: dict[Change, dict[bytes, None]] = {}
+        unordered: dict[Change, dict[bytes, None]] = {}
         for key, changes in group.changes.items():
-            for change in changes if key in group.writes else ():
-                if change.log_index <= session.written.get(self._node.shards[change.shard_index].shard.group, 0):
-                    candidates.setdefault(change, {})[key] = None
-        group.open_queries = len(candidates)
-        own = Counter(_digests(group.write_calls) if candidates else ())
-        for change, keys in candidates.items():
-            shard = self._node.shards[change.shard_index].shard
-            source = self._node.id if shard.is_held else shard.raft.leader_id
-            self._queries.ask(LOGGED_WRITES, (*change, [*keys]), [source], partial(self._compare, group, own, change))
+            if key in histories and (histories[key].reads or group.script_runs):
+                if self._may_be_own(client, group, histories[key], changes):
+                    exact.setdefault(changes[0], {})[key] = None
+            elif client.mode.noloop and key in group.writes:
+                for change in changes:
+                    if change.log_index <= self._written(client.session.written, change):
+                        unordered.setdefault(change, {})[key] = None
+        group.open_queries = len(exact) + len(unordered)
+        for change, keys in exact.items():
+            inputs = _inputs(histories, keys)
+            compare = partial(_compare_exactly, group, client.mode.noloop, histories, [*keys], inputs, change)
+            self._ask(EXACT_WRITES, group, change, sorted({*keys, *inputs}), compare)
+        own = Counter(pair for call in group.write_calls if unordered for pair in digests(*call))
+        for change, keys in unordered.items():
+            self._ask(LOGGED_WRITES, group, change, [*keys], partial(_compare, group, own, change))
 
-    @staticmethod
-    def _compare(
-        group: CommandGroup, own: Counter[tuple[bytes, bytes]], change: Change, answers: dict[NodeId, Writes]
+    def _written(self, indexes: dict[GroupId, int], change: Change) -> int:
+        return indexes.get(self._node.shards[change.shard_index].shard.group, 0)
+
+    def _may_be_own(
+        self, client: CachingClient, group: CommandGroup, history: KeyHistory, changes: list[Change]
+    ) -> bool:
+        """Whether a key's only change may be that of its history, and it matters whether it is."""
+        if len({*changes}) != 1 or not history.writes or not (client.mode.noloop or history.ends_with_read()):
+            return False
+        change = changes[0]
+        before, last = self._written(group.written_before or {}, change), self._written(client.session.written, change)
+        return before < change.log_index <= last and (change.log_index == last or not group.writes_atomically())
+
+    def _ask(
+        self,
+        kind: QueryKind[Question, Writes],
+        group: CommandGroup,
+        change: Change,
+        keys: list[bytes],
+        compare: Callable[[Writes], None],
     ) -> None:
-        assert group.open_queries
-        group.open_queries -= 1
-        for key, digests in next(iter(answers.values()), {}).items():
-            own.subtract((key, digest) for digest in digests)
-            if digests and all(own[key, digest] >= 0 for digest in digests):
-                group.changes[key] = [each for each in group.changes.get(key, ()) if each != change]
+        def on_answers(answers: dict[NodeId, Writes]) -> None:
+            assert group.open_queries
+            group.open_queries -= 1
+            compare(next(iter(answers.values()), {}))
 
-    def _logged_writes(self, _sender: NodeId, question: tuple[int, int, list[bytes]]) -> Writes:
-        change, keys = Change(*question[:2]), question[2]
-        if self._last is None or self._last[0] != change:
-            self._last = change, self._digest_entry(change)
-        return {key: self._last[1].get(key, []) for key in keys}
+        shard = self._node.shards[change.shard_index].shard
+        self._queries.ask(kind, (*change, keys), [self._node.id if shard.is_held else shard.raft.leader_id], on_answers)
 
     def _digest_entry(self, change: Change) -> Writes:
         calls, writes = self._read(change), Writes()
-        for key, digest in _digests(calls):
-            writes.setdefault(key, []).append(digest)
-        if calls and self._node.shards[change.shard_index].blocking.last_served_index >= change.log_index:
-            for command, argv in calls:  # the pop of a blocked client is not in the entry that serves it
+        for command, argv, _ in calls:
+            for key, digest in digests(command, argv):
+                writes.setdefault(key, []).append(digest)
+        if calls and self._may_have_served(change):
+            for command, argv, _ in calls:
                 if command.group not in _NEVER_AWAITED:
                     writes.update({key: [] for key in key_names(footprint(command, argv, 0).writes)})
         return writes
 
-    def _read(self, change: Change) -> list[Call]:
+    def _digest_exactly(self, change: Change) -> Writes:
+        calls, writes = self._read(change), Writes()
+        if any(call[0].group not in (*_NEVER_AWAITED, "transactions") for call in calls) and self._may_have_served(
+            change
+        ):
+            return writes
+        for call in calls:
+            for key, digest, _ in write_accesses(*call):
+                writes.setdefault(key, []).append(digest)
+        return writes
+
+    def _may_have_served(self, change: Change) -> bool:
+        """The pop of a blocked client is not in the entry that serves it."""
+        return self._node.shards[change.shard_index].blocking.last_served_index >= change.log_index
+
+    def _read(self, change: Change) -> list[LoggedCall]:
         """The writes of an applied entry; none if it is not available."""
         shards = self._node.shards
         if change.shard_index >= len(shards) or change.log_index > shards[change.shard_index].shard.applied.index:
@@ -110,5 +146,48 @@ class OwnWrites:
             entries = shard_ctx.shard.raft.committed(Index(change.log_index), 0)[:1]
         except CompactedError:
             return []
-        argvs = [argv for each in entries for _, argv in entry.commands(each.data)]
-        return [(self._node.table.lookup_logged(argv), argv) for argv in argvs]
+        logged = [call for each in entries for call in entry.commands(each.data)]
+        return [(self._node.table.lookup_logged(argv), argv, database) for database, argv in logged]
+
+
+def _answer(digest_entry: Callable[[Change], Writes], _sender: NodeId, question: Question) -> Writes:
+    writes = digest_entry(Change(*question[:2]))
+    return {key: writes.get(key, []) for key in question[2]}
+
+
+def _inputs(histories: dict[bytes, KeyHistory], keys: Iterable[bytes]) -> set[bytes]:
+    """The keys on which the writes to some keys depend, directly or not."""
+    found: set[bytes] = set()
+    while keys := {each for key in keys if key in histories for each in histories[key].inputs} - found:
+        found.update(keys)
+    return found
+
+
+def _compare(group: CommandGroup, own: Counter[tuple[bytes, bytes]], change: Change, logged: Writes) -> None:
+    for key, found in logged.items():
+        own.subtract((key, digest) for digest in found)
+        if found and all(own[key, digest] >= 0 for digest in found):
+            group.remove_change(key, change)
+            if not (group.is_transaction or group.has_scripts):  # so its reads precede its writes
+                group.dropped.add(key)
+
+
+def _compare_exactly(
+    group: CommandGroup,
+    is_noloop: bool,
+    histories: dict[bytes, KeyHistory],
+    keys: list[bytes],
+    inputs: set[bytes],
+    change: Change,
+    logged: Writes,
+) -> None:
+    has_own_inputs = all(logged.get(key) == histories.get(key, KeyHistory()).writes for key in inputs)
+    for key in keys:
+        history = histories[key]
+        if logged.get(key) != history.writes or (history.inputs and not has_own_inputs):
+            continue
+        group.remove_change(key, change)
+        if not any(history.reads):  # after a later read, the remaining writes may have changed nothing
+            group.dropped.add(key)
+        if not is_noloop and (key in group.cached or history.reads[0] < len(history.writes)):
+            group.outdated.add(key)

@@ -20,8 +20,10 @@ from redraft.commands.events import Event
 from redraft.ids import NodeId
 from redraft.node.base.slot_map import shard_index_of
 from redraft.node.base.timers import Timer
+from redraft.node.clients.script_reads import RunId
 from redraft.node.clients.session import Session
 from redraft.node.clients.tracking_mode import TrackingMode
+from redraft.node.clients.write_digests import KeyAccess
 from redraft.node.feed.capture import KEY_CHANGES
 from redraft.node.shards.context import ShardContext
 from redraft.node.shards.services import NodeServices
@@ -53,7 +55,14 @@ class TrackingService:
         self._freshness = Freshness(node, node.network.queries, self._feed)
         self._recent = RecentChanges()
         self._invalidator = Invalidator(
-            node.settings, node.registry, node.slot_map, self.table, self.redirects, self._recent, self._will_see
+            node.settings,
+            node.clock,
+            node.registry,
+            node.slot_map,
+            self.table,
+            self.redirects,
+            self._recent,
+            self._will_see,
         )
         self.gate = Gate(
             node,
@@ -76,7 +85,7 @@ class TrackingService:
         self._feed.interrupted.subscribe(self._on_gap)
         self._feed.established.subscribe(self._on_gap)  # for what was read during the gap
         node.link_lost.subscribe(self.redirects.on_link_lost, targets.on_link_lost)
-        node.scripting.reads.received.subscribe(self._on_script_reads)
+        node.scripting.reads.received.subscribe(self._on_script_report)
         node.network.peer_sync.lost.subscribe(self._on_messages_lost)
         node.users.changed.subscribe(self._on_users_changed)
         node.registry.session_closed.subscribe(self.disable)
@@ -159,17 +168,18 @@ class TrackingService:
 
     def _on_changed(self, shard_index: int, log_index: int, events: list[Event]) -> None:
         keys = [event.key for event in events if event.kind != FLUSHED]
-        self._recent.add(keys)
-        self._invalidator.on_changed(keys, Change(shard_index, log_index))
+        change = Change(shard_index, log_index)
+        self._recent.add(keys, change)
+        self._invalidator.on_changed(keys, change)
         if len(keys) < len(events):
             self._recent.add_unknown()
             self._on_flushed(shard_index)
 
-    def _on_script_reads(self, client_id: int, keys: list[bytes]) -> None:
+    def _on_script_report(self, client_id: int, run: RunId | None, accesses: list[KeyAccess]) -> None:
         session = self._node.registry.clients.get(client_id)
         client = None if session is None else self.clients.get(session)
-        if client is not None and client.group is not None and client.group.has_scripts:
-            self._invalidator.add_script_reads(client, client.group, keys)
+        if client is not None and client.group is not None:
+            self._invalidator.add_script_accesses(client, client.group, run, accesses)
 
     def _on_messages_lost(self, _peer: NodeId) -> None:
         for session in self.clients:
@@ -209,7 +219,8 @@ class TrackingService:
         if not shards <= owning | {shard_index_of(move.to) for move in self._node.config.metadata.moves.values()}:
             shards = owning  # the metadata is outdated
         if any(each.has_scripts for each in self.gate.active.values()) or self._readers_of(shards):
-            self._invalidate_slots(shards, {slot for slot, owner in enumerate(self._owners) if owner in shards})
+            slots = {slot for slot, owner in enumerate(self._owners) if owner in shards}
+            self._invalidate_slots(shards, slots, is_urgent=True)
         for client in self._readers_of(shards):
             client.shards -= shards
         self._invalidate_arriving(shards)
@@ -219,10 +230,10 @@ class TrackingService:
         """Invalidate the keys that are migrating to these shards, which may own them already."""
         for move in self._node.config.metadata.moves.values():
             if shard_index_of(move.to) in shards:
-                self._invalidate_slots({shard_index_of(move.source)}, in_ranges(move.slots))
+                self._invalidate_slots({shard_index_of(move.source)}, in_ranges(move.slots), is_urgent=True)
 
-    def _invalidate_slots(self, shards: set[int], slots: AbstractSet[int]) -> None:
-        self._invalidator.invalidate_slots(self._readers_of(shards), slots)
+    def _invalidate_slots(self, shards: set[int], slots: AbstractSet[int], *, is_urgent: bool = False) -> None:
+        self._invalidator.invalidate_slots(self._readers_of(shards), slots, is_urgent=is_urgent)
 
     def _readers_of(self, shards: set[int]) -> list[CachingClient]:
         return [each for each in self.clients.values() if not (each.mode.bcast or shards.isdisjoint(each.shards))]

@@ -1,6 +1,7 @@
 """The tracking table: which clients may have cached which keys. As in Redis, it ignores database numbers.
 
-Invariant (`check`): `CachingClient.keys` mirrors the table, and no key or prefix is without a client.
+Invariant (`check`): `CachingClient.keys` mirrors the table, except for the pairs that await `purge`, and no key or
+prefix is without a client.
 """
 
 from __future__ import annotations
@@ -29,6 +30,8 @@ class TrackingTable:
         self._keys: OrderedDict[bytes, Clients] = OrderedDict()
         self._prefixes: dict[int, dict[bytes, Clients]] = {}
         """Prefixes by length, so that matching takes one lookup per distinct length."""
+        self.removed: list[tuple[CachingClient, set[bytes]]] = []
+        """Keys that clients no longer track, but that are still in the table."""
         self.items = 0
         """The number of (key, client) pairs."""
 
@@ -54,6 +57,8 @@ class TrackingTable:
     def pop(self, key: bytes) -> Clients:
         """Remove a key and return the clients that have read it."""
         clients = self._keys.pop(key, {})
+        if self.removed:
+            clients = {client: None for client in clients if key in client.keys}
         for client in clients:
             client.keys.remove(key)
             self.items -= 1
@@ -66,11 +71,23 @@ class TrackingTable:
         self.items -= 1
 
     def remove_keys(self, client: CachingClient) -> None:
-        """Remove all keys of a client."""
-        for key in client.keys:
-            discard(self._keys, key, client)
-        self.items -= len(client.keys)
-        client.keys.clear()
+        """Remove all keys of a client. They take memory until `purge`."""
+        if client.keys:
+            self.items -= len(client.keys)
+            self.removed.append((client, client.keys))
+            client.keys = set()
+
+    def purge(self, max_keys: int) -> int:
+        """Free some of the removed keys, and return their number."""
+        count = 0
+        while self.removed and count < max_keys:
+            client, keys = self.removed[-1]
+            if (key := keys.pop()) not in client.keys:
+                discard(self._keys, key, client)
+            if not keys:
+                self.removed.pop()
+            count += 1
+        return count
 
     def add_prefixes(self, client: CachingClient) -> None:
         """Register the prefixes of a client's mode."""
@@ -91,6 +108,7 @@ class TrackingTable:
     def check(self, clients: Iterable[CachingClient]) -> None:
         """Assert the invariant."""
         pairs = {(key, client) for key, readers in self._keys.items() for client in readers}
+        pairs -= {(key, client) for client, keys in self.removed for key in keys - client.keys}
         assert pairs == {(key, client) for client in clients for key in client.keys}
         assert self.items == len(pairs)
         assert all(self._keys.values())

@@ -14,6 +14,7 @@ from redraft.commands.table import CommandTable
 from redraft.node.clients.session import Session
 from redraft.node.transactions.remote_shard import RemoteShard
 from redraft.node.transactions.script_memo import ScriptMemo
+from redraft.shard.script_context import LoggedCall
 from redraft.shard.trial import Trial
 
 
@@ -82,8 +83,8 @@ class ShardCalls(Protocol):
     def refusal(self) -> str:
         """The OOM or disk error of a locked shard that accepts no more data; empty if all do."""
 
-    def effect_count(self) -> int:
-        """A counter that rises with each call that changes a key."""
+    def key_effects(self) -> list[LoggedCall]:
+        """The calls of this run that have changed a key."""
 
     def defer(self, action: Callable[[], object]) -> None:
         """Run `action` after the commit, if this run is the last."""

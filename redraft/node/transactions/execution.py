@@ -28,6 +28,7 @@ from redraft.node.transactions.sections import EXEC, MULTI
 from redraft.node.transport.probe_messages import Call
 from redraft.node.transport.transaction_messages import Section
 from redraft.shard.invocation import INTERNAL_ERROR, depends_on_machine
+from redraft.shard.script_context import LoggedCall
 from redraft.shard.trial import END_OF_UNIT, WAS_CHANGED, Trial
 from redraft.slots import key_slot
 
@@ -101,7 +102,8 @@ class Execution:
         """The command that is being executed by several calls. Other public commands only stand in for its steps."""
         self._unit_effects: dict[int, list[Call]] = {}
         """The current unit's effects in each shard to which it sent a write."""
-        self._unit_bytes = self._effect_count = 0
+        self._unit_bytes = 0
+        self._key_effects: list[LoggedCall] = []
         self._written: set[int] = set()
 
     def close(self) -> None:
@@ -252,7 +254,8 @@ class Execution:
                 ):
                     raise _Refused(TOO_FEW_REPLICAS)
                 effects.append((database, argv))
-                self._effect_count += command.has_keys or not command.internal
+                if command.has_keys or not command.internal:
+                    self._key_effects.append((command, argv, database))
                 self._unit_bytes += sum(map(len, argv))
                 if self._unit_bytes > MAX_UNIT_BYTES:
                     raise _Refused(TOO_LARGE)
@@ -300,8 +303,8 @@ class Execution:
     def refusal(self) -> str:
         return next((grant.refusal for grant in self._grants.values() if grant.refusal), "")
 
-    def effect_count(self) -> int:
-        return self._effect_count
+    def key_effects(self) -> list[LoggedCall]:
+        return self._key_effects
 
     def defer(self, action: Callable[[], object]) -> None:
         self.deferred.append(action)

@@ -25,6 +25,7 @@ from redraft.node.transactions.footprint import shards_of
 from redraft.node.transactions.script_memo import ScriptMemo
 from redraft.node.transactions.script_scans import ScriptScans
 from redraft.resp.reply import Status
+from redraft.shard.script_context import LoggedCall
 
 
 @dataclass(slots=True)
@@ -65,7 +66,7 @@ class CrossShardContext:
         self._slot_map = slot_map
         self._functions = functions
         self._databases = databases
-        self._effects_before = calls.effect_count()
+        self._effects_before = len(calls.key_effects())
 
     def _internal(self, shard: int, name: bytes, argument: bytes) -> Any:
         return self.calls.call(shard, 0, [b"REDRAFT", name, argument])
@@ -104,7 +105,10 @@ class CrossShardContext:
         return (None, 0) if self.calls.is_predicting else (found[0][0] or found[-1][0], found[0][1])
 
     def has_written(self) -> bool:
-        return self.calls.effect_count() > self._effects_before
+        return len(self.calls.key_effects()) > self._effects_before
+
+    def effects_from(self, start: int) -> list[LoggedCall]:
+        return self.calls.key_effects()[self._effects_before + start :]
 
     def select(self, number: bytes) -> None:
         self.database = parse.database_number(number, self._databases)

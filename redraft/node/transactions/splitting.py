@@ -18,6 +18,7 @@ from typing import NamedTuple
 
 from redraft.commands import errors
 from redraft.commands.command import Command, Kind
+from redraft.commands.footprint import has_independent_keys
 from redraft.commands.traits import FOR_LEADER, IN_ANY_SHARD, IN_ONE_SHARD, MAY_WAIT, SCANS
 from redraft.resp import elements
 
@@ -97,9 +98,7 @@ def is_splittable(command: Command) -> bool:
     """Whether a command's parts for different shards are independent of each other."""
     if not command.has_keys:
         return all_shards_merger(command) is not None
-    is_merged = policy_of(command, "response_policy") in ("", "agg_sum", "all_succeeded")
-    # MSETEX has the tips of MSET, but its condition covers all keys.
-    return is_merged and command.find_keys is None and policy_of(command, "request_policy") == "multi_shard"
+    return has_independent_keys(command)
 
 
 def split_by_keys(
