@@ -6,6 +6,7 @@ their whole lifetime, so both versions are restarted several times.
 
     tools/bench against HEAD~1                                   # one node
     tools/bench against HEAD~1 --nodes 3 --tests set,get         # leader and follower
+    tools/bench against HEAD~1 --shards 8 --tests lock,session   # workloads of `tools/bench mixes`
     tools/bench against HEAD                                     # measure the noise
 
 Each start yields the median ratio of its rounds; the table shows the median over starts and its standard error. Ratios
@@ -19,8 +20,8 @@ import statistics
 import subprocess
 import time
 from collections.abc import Iterator
-from contextlib import ExitStack
-from itertools import product
+from contextlib import ExitStack, closing
+from itertools import cycle, product
 from pathlib import Path
 from typing import NamedTuple
 
@@ -31,10 +32,15 @@ from benchmarks.common import (
     redis_benchmark,
     temporary_directory,
 )
+from benchmarks.load import Pool, bulk_load, closed_loop, encode
+from benchmarks.workloads import MIXES, Traffic
 from support.processes import Server, free_port
 from support.real_cluster import SECRET, eventually, insist
 
 POLL_SECONDS = 0.05
+MIX_SECONDS = 0.4
+MIX_KEYS = 10_000
+DISTINCT_REQUESTS = 2000
 MEDIAN_ERROR = 1.253
 """Ratio of the standard error of the median to that of the mean."""
 
@@ -55,20 +61,24 @@ class Ratio(NamedTuple):
     cpu: float
 
 
-def start(stack: ExitStack, sources: Path, nodes: int) -> list[Server]:
+def start(stack: ExitStack, sources: Path, options: argparse.Namespace) -> list[Server]:
     """Start one version's nodes and return them when ready, leader first. Closing `stack` kills them."""
     directory = Path(stack.enter_context(temporary_directory()))
+    nodes = options.nodes
     ports = {node: free_port() for node in range(1, nodes + 1)}
     members = ",".join(f"{node}=127.0.0.1:{port}" for node, port in ports.items())
     servers = []
     for node, port in ports.items():
         words = ["--node-id", str(node), "--initial-cluster", members, "--cluster-secret", SECRET] if nodes > 1 else []
+        words += ["--initial-shards", str(options.shards)]
         environment = {"PYTHONPATH": str(sources), "PYTHONSAFEPATH": "1"}
         servers.append(Server(directory / str(node), "--port", str(port), *words, env=environment))
         stack.callback(servers[-1].kill)
     for server in servers:
         insist(server.wait_ready().client(), "SET", "key", "value")
     eventually(lambda: any(map(is_leader, servers)))
+    if not MIXES.keys().isdisjoint(options.tests.split(",")):
+        bulk_load(servers[0].port, Traffic(MIX_KEYS).initial_data())
     return sorted(servers, key=is_leader, reverse=True)
 
 
@@ -79,12 +89,19 @@ def is_leader(server: Server) -> bool:
 
 
 def run(servers: list[Server], workload: Workload, options: argparse.Namespace) -> tuple[float, float]:
-    """Benchmark one version once. Returns requests per second and the total CPU seconds of its nodes."""
+    """Benchmark one version once. Returns requests per second and its nodes' CPU seconds per request."""
     port = servers[workload.target == "follower"].port
-    requests = options.requests * (1 if workload.pipeline == 1 else 5)
-    before = total_cpu_seconds(servers)
-    speed = redis_benchmark("127.0.0.1", port, workload.test, workload.pipeline, requests, options.keys)
-    used = total_cpu_seconds(servers) - before
+    if workload.test in MIXES:
+        traffic = Traffic(MIX_KEYS)
+        encoded = [encode(MIXES[workload.test].request(traffic)) for _ in range(DISTINCT_REQUESTS)]
+        with closing(Pool(port)) as pool:
+            before = total_cpu_seconds(servers)
+            requests, speed = closed_loop(pool, cycle(encoded), MIX_SECONDS)
+    else:
+        requests = options.requests * (1 if workload.pipeline == 1 else 5)
+        before = total_cpu_seconds(servers)
+        speed = redis_benchmark("127.0.0.1", port, workload.test, workload.pipeline, requests, options.keys)
+    used = (total_cpu_seconds(servers) - before) / requests
     wait_until_idle(servers)
     return speed, used
 
@@ -107,7 +124,7 @@ def compare_once(number: int, other: Path, workloads: list[Workload], options: a
     """Start both versions and compare them on each workload, alternating which runs first."""
     order = [ROOT, other] if number % 2 else [other, ROOT]
     with ExitStack() as stack:
-        servers = {sources: start(stack, sources, options.nodes) for sources in order}
+        servers = {sources: start(stack, sources, options) for sources in order}
         for workload in workloads:
             rounds = []
             for _ in range(options.rounds):
@@ -130,7 +147,8 @@ def main(argv: list[str]) -> None:
     parser = make_parser("against", __doc__)
     parser.add_argument("commit")
     parser.add_argument("--nodes", type=int, default=1)
-    parser.add_argument("--tests", default="set,get,incr,lpush,hset", help="tests for redis-benchmark -t")
+    parser.add_argument("--shards", type=int, default=1)
+    parser.add_argument("--tests", default="set,get,incr,lpush,hset", help="tests for redis-benchmark -t, or mixes")
     parser.add_argument("--pipelines", default="1,16")
     parser.add_argument(
         "--requests", type=int, default=15_000, help=("requests per run; multiplied by 5 when pipelining")
@@ -139,14 +157,16 @@ def main(argv: list[str]) -> None:
     parser.add_argument("--rounds", type=int, default=4, help="runs per version, workload and start")
     parser.add_argument("--starts", type=int, default=5)
     options = parser.parse_args(argv)
-    if options.starts < 2 or min(options.nodes, options.rounds, options.requests) < 1:
-        parser.error("--starts must be at least 2; --nodes, --rounds and --requests at least 1")
+    if options.starts < 2 or min(options.nodes, options.shards, options.rounds, options.requests) < 1:
+        parser.error("--starts must be at least 2; --nodes, --shards, --rounds and --requests at least 1")
     packed = subprocess.run(["git", "archive", options.commit, "redraft"], cwd=ROOT, capture_output=True, check=False)
     if packed.returncode:
         parser.error(f"git archive failed for {options.commit}: {packed.stderr.decode().strip()}")
     target = ["leader", "follower"] if options.nodes > 1 else ["one node"]
     workloads = [
-        Workload(*each) for each in product(target, options.tests.split(","), map(int, options.pipelines.split(",")))
+        Workload(role, test, depth)
+        for role, test in product(target, options.tests.split(","))
+        for depth in ([1] if test in MIXES else map(int, options.pipelines.split(",")))
     ]
     with temporary_directory() as other:
         subprocess.run(["tar", "-x", "-C", other], input=packed.stdout, check=True)

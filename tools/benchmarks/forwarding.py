@@ -80,7 +80,8 @@ def main(argv: list[str]) -> None:
     with temporary_directory(options.directory) as directory, ExitStack() as stack:
         cluster = RealCluster(Path(directory))
         stack.callback(cluster.stop)
-        arguments = ("--loglevel", "notice", "--initial-shards", "2", "--replicas", options.replicas)
+        shards = "2" if options.replicas == "1" else "1"  # with two replicated shards, balancing may move the leader
+        arguments = ("--loglevel", "notice", "--initial-shards", shards, "--replicas", options.replicas)
         pids = [cluster.start(node, *arguments).process.pid for node in cluster.ports]
         cluster.wait_settled()
         leader = cluster.ports[cluster.leader()]
