@@ -18,7 +18,8 @@ const connect = async () => {
   return client.connect();
 };
 const adapters = {
-  classic: async () => createAdapter(await connect(), await connect()),
+  // With the default key, its pattern would also match the channels of the streams adapter.
+  classic: async () => createAdapter(await connect(), await connect(), { key: "classic" }),
   sharded: async () => createShardedAdapter(await connect(), await connect()),
   streams: async () => createStreamsAdapter(await connect()),
 };
