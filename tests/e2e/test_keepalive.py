@@ -12,9 +12,11 @@ from pathlib import Path
 import pytest
 import redis
 
+from redraft.server.sidecars.keepalive_main import is_stopped
 from support.certificates import Authority
 from support.processes import START_SECONDS
 from support.real_cluster import RealCluster, eventually
+from support.stalls import allow_stalls, stalled
 
 HELD_UP_SECONDS = 1.5
 """Three election timeouts; a follower campaigns within two."""
@@ -54,6 +56,8 @@ def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[RealClus
     """Three nodes with a leader, all receiving each other's keepalives."""
     authority = Authority(tmp_path / "ca") if getattr(request, "param", "") == "tls" else None
     cluster = RealCluster(tmp_path, authority=authority)
+    if getattr(request, "param", "") == "stalls":
+        allow_stalls(cluster)
     for node in cluster.ports:
         cluster.start(node)
     for node in cluster.ports:
@@ -63,6 +67,22 @@ def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[RealClus
     cluster.stop()
 
 
+def test_a_stopped_leader_is_replaced(cluster: RealCluster) -> None:
+    for node in cluster.ports:
+        cluster.client(node).config_set("node-stall-timeout", 600_000)
+    leader = cluster.leader()
+    client, process = cluster.client(cluster.others(leader)[0]), cluster.servers[leader].process
+    assert client.incr("n") == 1
+    process.send_signal(signal.SIGSTOP)
+    try:
+        eventually(lambda: is_stopped(process.pid))
+        assert client.incr("n") == 2
+    finally:
+        process.send_signal(signal.SIGCONT)
+    assert cluster.client(leader).incr("n") == 3
+
+
+@pytest.mark.parametrize("cluster", ["stalls"], indirect=True)
 def test_a_leader_stalled_for_seconds_keeps_leadership_and_answers_every_request(cluster: RealCluster) -> None:
     leader = cluster.leader()
     term = cluster.raft(leader)["raft_term"]
@@ -76,13 +96,11 @@ def test_a_leader_stalled_for_seconds_keeps_leadership_and_answers_every_request
         assert clients[node].set(f"key:{node}", "v")
         took.append(time.monotonic() - began)
 
-    process = cluster.servers[leader].process
-    process.send_signal(signal.SIGSTOP)
     threads = [threading.Thread(target=write, args=(node,)) for node in cluster.ports]
-    for thread in threads:
-        thread.start()
-    time.sleep(HELD_UP_SECONDS)
-    process.send_signal(signal.SIGCONT)
+    with stalled(cluster, leader):
+        for thread in threads:
+            thread.start()
+        time.sleep(HELD_UP_SECONDS)
     for thread in threads:
         thread.join()
     assert len(took) == 3, "each was answered"

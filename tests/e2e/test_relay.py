@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import signal
 import time
 from contextlib import suppress
 
@@ -13,6 +12,7 @@ import redis
 from support.certificates import Authority
 from support.link_proxy import LinkProxy
 from support.real_cluster import RealCluster, digest, eventually, insist
+from support.stalls import allow_stalls, stalled
 
 HOLD_SECONDS = 5
 
@@ -50,6 +50,8 @@ def cluster(request, tmp_path):
     cluster = ProxiedCluster(tmp_path, Authority(tmp_path / "ca") if getattr(request, "param", "") == "tls" else None)
     try:
         cluster.start_empty()
+        if getattr(request, "param", "") == "stalls":
+            allow_stalls(cluster)
         for node in (1, 2):
             cluster.restart_behind_proxy(node)
             cluster.wait_settled()
@@ -97,14 +99,14 @@ def test_snapshots_large_values_and_keepalives_pass_the_relay(cluster):
 
 
 @pytest.mark.parametrize("dialers", [(), (1, 2)])
+@pytest.mark.parametrize("cluster", ["stalls"], indirect=True)
 def test_a_stalled_or_dead_node_causes_no_change_of_route(cluster, dialers):
     cluster.set_mode("close", dialers)
     cluster.wait_relayed(dialers)
     eventually(lambda: all(cluster.raft(node)["raft_pulses"] == 2 for node in cluster.ports))
     seen = {server: len(server.lines) for server in cluster.servers.values()}
-    cluster.servers[1].process.send_signal(signal.SIGSTOP)
-    cluster.servers[2].wait_printed("its process is alive, but stalled")
-    cluster.servers[1].process.send_signal(signal.SIGCONT)
+    with stalled(cluster, 1):
+        cluster.servers[2].wait_printed("its process is alive, but stalled")
     cluster.servers[2].wait_printed("is responding again")
     cluster.servers[1].kill()
     third = cluster.servers[3]

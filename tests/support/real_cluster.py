@@ -30,6 +30,8 @@ class RealCluster:
         self._authority = authority
         self.ports = {node: free_port() for node in range(1, size + 1)}
         self.servers: dict[int, Server] = {}
+        self.env: dict[str, str] | None = None
+        """Additional environment variables for the nodes."""
         self._asking: dict[int, redis.Redis] = {}
         """Persistent clients for polling the nodes."""
 
@@ -39,6 +41,7 @@ class RealCluster:
         server = self.servers[node] = Server(
             self.directory / f"n{node}", *self._ports(node), "--node-id", str(node),
             "--initial-cluster", members, "--cluster-secret", secret, "--loglevel", "verbose", *arguments,
+            env=self.env,
         )  # fmt: skip
         server.wait_ready()
         self._asking[node] = self.client(node)

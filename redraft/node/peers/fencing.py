@@ -296,7 +296,7 @@ class Fencing:
         address = self._members.address(peer)
         if silent:
             self._inbound.silent.add(peer)
-            stalled = "; its process is alive, but stalled or suspended"
+            stalled = "; its process is alive, but stalled"
             detail = stalled if self._liveness.is_in_grace(peer) else ""
             log.warning("node %d at %s has been silent for %d s%s", peer, address, SILENCE_MS // 1000, detail)
         else:

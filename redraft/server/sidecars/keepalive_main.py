@@ -6,7 +6,8 @@ input, which keeps secrets off the command line.
 
 It dials each peer, over TLS if configured, and performs the normal handshake. It then sends keepalives while the node
 is stalled, and otherwise one per second to test the connection. Each peer has a blocking thread; the threads mostly
-sleep and never wait for each other.
+sleep and never wait for each other. They report no stall while the node is stopped by a signal or a debugger: it is not
+working towards a reply, so its peers should replace it.
 
 The process ignores stop signals, which are meant for the parent. It exits when standard input closes, however the
 parent ends. See `node.transport.liveness` for the receiving end.
@@ -113,9 +114,21 @@ class KeepaliveSender:
         last_ns = 0
         while not self._stopped.wait(max(MIN_INTERVAL_SECONDS, shared_status.pause_ms(now_ns()) / 1000)):
             message = shared_status.keepalive_for(self._peer, now_ns())
+            if message.explains_silence and is_stopped(os.getppid()):
+                continue
             if message.explains_silence or now_ns() - last_ns >= IDLE_INTERVAL_NS:
                 last_ns = now_ns()
                 sock.sendall(framed(encode_keepalive(message)))
+
+
+def is_stopped(pid: int) -> bool:
+    """Whether a signal or a tracer has stopped a process's main thread. False if /proc does not show it."""
+    try:
+        with open(f"/proc/{pid}/stat", "rb") as file:
+            # The state follows the name, which may contain parentheses.
+            return file.read().rpartition(b") ")[2].startswith((b"T", b"t"))
+    except OSError:
+        return False
 
 
 def ask(sock: socket.socket, words: list[bytes]) -> object:
