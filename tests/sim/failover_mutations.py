@@ -29,6 +29,8 @@ FAILOVER_MUTATIONS = (
              ("node/shards/delivery.py", "self._resubmission.take(free)", "pass")),
     directed("script-overtakes-write", "a script leaves its shard before its session's earlier write is applied",
              "absent-leader", ("node/scripts/handover.py", "follows_writes=follows_writes", "follows_writes=False")),
+    directed("own-pause-counts", "a node's own pause counts against its wait for a leader", "long-pause",
+             ("node/loop/ticker.py", "self._node.running.run_until(next_ns + self._tick_ns)", "pass")),
     directed("returned-calls-dropped", "the calls that a leader returns are not routed again", "moving-keys",
              ("node/forwarding/answer_handler.py", "reversed(request.commands[count:])", "()")),
 )  # fmt: skip

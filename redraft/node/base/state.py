@@ -21,6 +21,7 @@ from redraft.node.base.credentials import Cluster
 from redraft.node.base.disk_state import DiskState
 from redraft.node.base.events import Event
 from redraft.node.base.process_info import NoProcess, ProcessInfo
+from redraft.node.base.running_clock import RunningClock
 from redraft.node.base.user_directory import UserDirectory
 from redraft.redis_version import AUTO, RedisVersion, reported_version
 from redraft.shard.shard import Shard
@@ -42,6 +43,7 @@ class NodeState(Generic[S_co]):
     ) -> None:
         self.settings = settings
         self.clock = clock
+        self.running = RunningClock(clock)
         self.random = random
         table.has_redis_8_formats = self.has_redis_8_formats
         self.table = table

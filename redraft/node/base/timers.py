@@ -9,6 +9,8 @@ from __future__ import annotations
 import heapq
 from collections.abc import Callable
 
+from redraft.node.base.running_clock import RunningClock
+
 MIN_COMPACTION_SIZE = 64
 """Heaps up to this size are never compacted."""
 
@@ -44,7 +46,25 @@ class Timers:
 
     def at(self, deadline_ns: int, callback: Callable[[], None]) -> Timer:
         """Schedule `callback` to run at or after `deadline_ns`."""
-        timer = Timer(callback, self)
+        return self._push(deadline_ns, Timer(callback, self))
+
+    def after(self, clock: RunningClock, timeout_ms: int, callback: Callable[[], None]) -> Timer:
+        """Schedule `callback` for when the node has run for `timeout_ms`."""
+        timer = Timer(None, self)
+        self._postpone(timer, clock, clock.now_ns() + timeout_ms * 1_000_000, callback)
+        return timer
+
+    def _postpone(self, timer: Timer, clock: RunningClock, due_ns: int, callback: Callable[[], None]) -> None:
+        def on_due() -> None:
+            if clock.now_ns() >= due_ns:
+                callback()
+            else:
+                self._postpone(timer, clock, due_ns, callback)
+
+        timer.callback = on_due
+        self._push(clock.earliest_monotonic_ns(due_ns), timer)
+
+    def _push(self, deadline_ns: int, timer: Timer) -> Timer:
         self._sequence += 1
         heapq.heappush(self._heap, (deadline_ns, self._sequence, timer))
         return timer

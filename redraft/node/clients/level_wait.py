@@ -47,7 +47,7 @@ class LevelWait:
         self._node = node
         self._config = node.config
         self._registry = registry
-        self._clock = node.clock
+        self._running = node.running
         self._handshake_levels = handshake_levels
         self._checks = checks
         self._stale_until_ns = 0
@@ -91,21 +91,20 @@ class LevelWait:
         config = self._config
         known = {**self._handshake_levels, self._node.id: config.supported_level}
         self._note_missing_leader()
-        is_stale = self._clock.monotonic_ns() < self._stale_until_ns
+        is_stale = self._running.now_ns() < self._stale_until_ns
         return config.metadata.level < level and all(
             known.get(node, level if is_stale else each.level) >= level for node, each in config.metadata.nodes.items()
         )
 
     def _note_missing_leader(self) -> None:
         if self._config.raft.leader_id == NO_NODE:
-            self._stale_until_ns = self._clock.monotonic_ns() + CATCH_UP_MS * 1_000_000
+            self._stale_until_ns = self._running.now_ns() + CATCH_UP_MS * 1_000_000
 
     def defer(self, session: Session) -> None:
         """Block a session until the metadata changes or the wait times out; its command stays in its backlog."""
         if not self._sessions:
-            deadline_ns = self._clock.monotonic_ns() + TIMEOUT_MS * 1_000_000
             self._sessions = {}
-            self._registry.timers.at(deadline_ns, partial(self._time_out, self._sessions))
+            self._registry.timers.after(self._running, TIMEOUT_MS, partial(self._time_out, self._sessions))
         self._sessions[session] = None
         self._registry.block(session, Blocked("leader", on_cancel=lambda: self._sessions.pop(session, None)))
 

@@ -56,8 +56,8 @@ class ReportBarrier:
         self.waiting[session] = {*self.previewed}
         blocked = Blocked("lock", on_cancel=partial(self.waiting.__delitem__, session))
         self._registry.block(session, blocked)
-        due_ns = self._node.clock.monotonic_ns() + self._node.settings.election_timeout * 1_000_000
-        blocked.timer = self._registry.timers.at(due_ns, partial(self._release, session))
+        timeout_ms = self._node.settings.election_timeout
+        blocked.timer = self._registry.timers.after(self._node.running, timeout_ms, partial(self._release, session))
 
     def on_ended(self, part: object) -> None:
         """Stop waiting for a part of a transaction."""

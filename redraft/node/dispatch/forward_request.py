@@ -60,12 +60,14 @@ class ForwardedRequest(msgspec.Struct, eq=False):
     """(node, term, shard epoch) of the last refusal. The request is not resent until one of them changes."""
     round: int = 0
     """The read index round that must complete before local execution."""
+    asked_ns: int = 0
+    """The monotonic time from which a blocking command's own timeout counts."""
     deadline_ns: int = 0
-    """Deadline for finding a leader."""
+    """Deadline for finding a leader. This and the following times are on the `RunningClock`."""
     reply_deadline_ns: int = 0
     """Deadline for a former leader's reply; 0 while the target is still leader."""
-    sent_ms: int = 0
-    """When it was last sent, on the monotonic clock."""
+    sent_ns: int = 0
+    """When it was last sent."""
     sent_after: int | None = None
     """If its replies are recorded, a log index that was applied when it was sent."""
     is_in_doubt: bool = False

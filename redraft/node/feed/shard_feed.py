@@ -79,13 +79,13 @@ class ShardFeed:
             self.source.set_interest(self._node.id, Interest(kinds))
         elif kinds != self._interest.kinds:
             if not self._cursors:
-                self._started_ms = self._node.steady_ms
+                self._started_ms = self._node.running.now_ms()
             self._refresh(kinds)
 
     def is_starting(self) -> bool:
         """Whether the feed was started recently and still awaits the first update of some shard."""
         node, table = self._node, self._node.config.metadata
-        if not self._cursors or node.steady_ms - self._started_ms >= START_TIMEOUT_MS:
+        if not self._cursors or node.running.now_ms() - self._started_ms >= START_TIMEOUT_MS:
             return False
         return (table.level >= SHARD_FEED or table.can_raise_level_to(SHARD_FEED)) and any(
             cursor.position is None for shard, cursor in self._cursors.items() if shard not in node.retired

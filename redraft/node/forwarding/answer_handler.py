@@ -95,8 +95,7 @@ class AnswerHandler:
         if answer.refused or (answer.data == _DEPOSED and self._may_wait_again(request)):
             request.refused_by = (sender, request.term, request.epoch)
             request.began_ms = answer.began_ms or request.began_ms
-            if not request.may_wait:  # it had a leader meanwhile, perhaps a paused one
-                request.deadline_ns += (self._node.steady_ms - request.sent_ms) * 1_000_000
+            self._extend_deadline(request)
             self._on_refused(request)
             return
         if answer.watch_records:
@@ -189,11 +188,15 @@ class AnswerHandler:
                 self._forwarder.assign_token(request)
             if request.may_wait:
                 now_ns = self._node.clock.monotonic_ns()
-                passed_ms = (now_ns - request.deadline_ns) // 1_000_000 + HOLD_MS
+                passed_ms = (now_ns - request.asked_ns) // 1_000_000
                 request.commands, request.packed = [with_remaining_timeout(request.commands[0], passed_ms)], None
-                request.deadline_ns = now_ns + HOLD_MS * 1_000_000
+                request.asked_ns, request.deadline_ns = now_ns, self._node.running.now_ns() + HOLD_MS * 1_000_000
             self._forwarder.hold(request)
         self._forwarder.reroute_if_moved([request])
+
+    def _extend_deadline(self, request: ForwardedRequest) -> None:
+        """Exclude a request's time in flight: it had a leader meanwhile, perhaps a stalled one."""
+        request.deadline_ns += self._node.running.now_ns() - request.sent_ns
 
     def _may_wait_again(self, request: ForwardedRequest) -> bool:
         """Whether a request is a blocking read or WAIT that the next leader can continue."""
@@ -206,7 +209,7 @@ class AnswerHandler:
     def on_leader_lost(self, peer: NodeId) -> None:
         """The leader has changed or is unknown. The former leader gets some time to report the outcome of writes, since
         it may itself be waiting for its successor."""
-        now_ns = self._node.clock.monotonic_ns()
+        now_ns = self._node.running.now_ns()
         requests = [each for each in self._forwarder.requests.values() if each.to == peer]
         for each in requests:
             if each.sent_after is not None:
@@ -229,8 +232,7 @@ class AnswerHandler:
             elif self._may_wait_again(request):
                 self._on_refused(request)
             elif request.token and self._shard.is_held:
-                asked_ns = request.deadline_ns - HOLD_MS * 1_000_000
-                call = BlockedCall(None, request.commands[0], asked_ns, request.began_ms, request.unblock_reply)
+                call = BlockedCall(None, request.commands[0], request.asked_ns, request.began_ms, request.unblock_reply)
                 self._blocking.follow_log(
                     request.session, request.token, request.term, call, self._forwarder.end(request)
                 )
@@ -243,6 +245,7 @@ class AnswerHandler:
             elif request.may_be_endless:
                 self._forwarder.fail(request, NO_LEADER)
             else:
+                self._extend_deadline(request)
                 self._forwarder.hold(request)
         self._forwarder.forget_proxies(peer)
         self._forwarder.reroute_if_moved(lost)
@@ -250,7 +253,7 @@ class AnswerHandler:
 
     def _on_outcome(self, request: ForwardedRequest, record: Record, index: Index) -> None:
         """Continue with a request that was in doubt."""
-        session, now_ns = request.session, self._node.clock.monotonic_ns()
+        session, now_ns = request.session, self._node.running.now_ns()
         if record.replies is None:
             if index and request.term != self._shard.raft.term and self._forwarder.is_reachable(request.to):
                 request.reply_deadline_ns = now_ns + FORMER_LEADER_GRACE_MS * 1_000_000
@@ -268,7 +271,6 @@ class AnswerHandler:
             self._on_partly_executed(request, data, record.count + refused)
         else:
             request.began_ms = record.began_ms or request.began_ms
-            if not request.may_wait:
-                request.deadline_ns = now_ns + HOLD_MS * 1_000_000
+            request.deadline_ns = now_ns + HOLD_MS * 1_000_000
             self._on_refused(request)
         self._forwarder.step()

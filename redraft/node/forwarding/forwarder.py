@@ -67,7 +67,7 @@ from redraft.resp.reply import NIL_ARRAY
 from redraft.shard.entry import pack_all
 
 HOLD_MS = 5000
-"""How long a client waits for a leader."""
+"""How long a client waits for a leader, on the `RunningClock`."""
 
 
 class Forwarder:
@@ -137,13 +137,14 @@ class Forwarder:
         """Queue a request and block its session until the reply. It is sent later in the tick, so it cannot complete
         while the caller is still using the session."""
         session = request.session
-        request.deadline_ns = self._node.clock.monotonic_ns() + HOLD_MS * 1_000_000
+        request.deadline_ns = self._node.running.now_ns() + HOLD_MS * 1_000_000
         if request.may_wait and request.writes:
             self.assign_token(request)
             request.began_ms, session.forwarding.wait_began_ms = session.forwarding.wait_began_ms, 0
         self.requests[session.id] = request
         blocked = Blocked("leader", on_cancel=lambda: self._forget(session))
         if request.may_wait:
+            request.asked_ns = self._node.clock.monotonic_ns()
             blocked.on_timeout = lambda: self._interrupt(request, by_error=False)
             blocked.on_error = lambda: self._interrupt(request, by_error=True)
         self._registry.block(session, blocked)
@@ -174,7 +175,7 @@ class Forwarder:
 
     def tick(self) -> None:
         """Time out held requests and those awaiting a former leader. Called on each Raft tick."""
-        now_ns = self._node.clock.monotonic_ns()
+        now_ns = self._node.running.now_ns()
         if self._peers.busy:
             self.find_endless()
             for request in list(self.held.values()):
@@ -292,7 +293,7 @@ class Forwarder:
         self._write_batcher.reroute()
         for request in [each for each in self.held.values() if not each.is_internal]:
             session = request.session
-            passed_ms = (self._node.clock.monotonic_ns() - request.deadline_ns) // 1_000_000 + HOLD_MS
+            passed_ms = (self._node.clock.monotonic_ns() - request.asked_ns) // 1_000_000
             commands = request.commands
             if request.watches:
                 self.abort(request)
@@ -365,7 +366,7 @@ class Forwarder:
         session = request.session
         request.to = leader
         request.term, request.epoch, request.map_version = term, epoch, self._slot_map.version
-        request.number, request.sent_ms = self._next_number, self._node.steady_ms
+        request.number, request.sent_ns = self._next_number, self._node.running.now_ns()
         self._next_number += 1
         self.held.pop(session.id, None)
         if self._proxy_nodes.get(session) != leader:

@@ -82,12 +82,12 @@ class OutcomeInquiries:
     def _schedule(self, delay_ms: int) -> None:
         if self._open and not self._has_timer:
             self._has_timer, now_ns = True, self._node.clock.monotonic_ns()
-            self._timers.at(now_ns + delay_ms * 1_000_000, partial(self._poll, now_ns))
+            self._timers.at(now_ns + delay_ms * 1_000_000, partial(self._poll, self._node.running.now_ms()))
 
-    def _poll(self, since_ns: int) -> None:
+    def _poll(self, since_ms: int) -> None:
         """Neither a stall of this node nor one that the leader reports counts against the timeout."""
         node = self._node
-        passed_ms = min((node.clock.monotonic_ns() - since_ns) // 1_000_000, POLL_MS + node.settings.heartbeat_interval)
+        passed_ms = node.running.now_ms() - since_ms
         for inquiry, state in list(self._open.items()):
             shard_state = node.shards[shard_index_of(inquiry.group)]
             shard_state.activate()

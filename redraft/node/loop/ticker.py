@@ -56,7 +56,12 @@ class RaftTicker:
         self._raft_tick()
         self._ticked_ns = max(began_ns, self._node.clock.monotonic_ns() - self._tick_ns // 2)
         self._ahead = 1
-        self.next_ns = self._ticked_ns + self._tick_ns
+        self._schedule(self._ticked_ns + self._tick_ns)
+
+    def _schedule(self, next_ns: int) -> None:
+        """Set the time of the next tick. The node counts as paused once that tick is an interval late."""
+        self.next_ns = next_ns
+        self._node.running.run_until(next_ns + self._tick_ns)
 
     def sleep(self) -> None:
         """Schedule the next required tick before the node goes idle."""
@@ -70,7 +75,8 @@ class RaftTicker:
             # The keepalive reports a stall if the node has not woken by then. Heartbeats, if any, wake it sooner.
             asleep = min(ahead - 1, ASLEEP_INTERVALS) if self._quiescence.has_heartbeats() else ahead - 1
             self._liveness.expect_progress(self._ticked_ns + asleep * tick_ns)
-        self.next_ns = self._ticked_ns + ahead * tick_ns
+        if (next_ns := self._ticked_ns + ahead * tick_ns) != self.next_ns:
+            self._schedule(next_ns)
 
     def wake(self) -> None:
         """Count the ticks skipped while sleeping. Must be called before any other work."""

@@ -16,10 +16,10 @@ from typing import NamedTuple
 
 from redraft.cluster.changes import Change
 from redraft.cluster.metadata_group import MetadataGroup, Proposal, ProposalResult
-from redraft.common.clock import Clock
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE, NodeId
 from redraft.node.base.events import Event
+from redraft.node.base.running_clock import RunningClock
 from redraft.node.transport.outbox import Outbox
 from redraft.raft.ready import Ready
 
@@ -40,11 +40,11 @@ class _PendingProposal(NamedTuple):
 class MetadataProposals:
     """A node's pending metadata proposals."""
 
-    def __init__(self, config: MetadataGroup, peers: Outbox, clock: Clock, random: Random) -> None:
+    def __init__(self, config: MetadataGroup, peers: Outbox, running: RunningClock, random: Random) -> None:
         """`on_change` is called when the metadata may have changed."""
         self._config = config
         self._peers = peers
-        self._clock = clock
+        self._running = running
         self._random = random
         peers.table_version = config.metadata.version
         self._undecided: dict[int, _PendingProposal] = {}
@@ -56,7 +56,7 @@ class MetadataProposals:
     def propose(self, change: Change, done: Done) -> None:
         """Propose a change. `done` is called with None once it is applied, or with the error."""
         proposal = Proposal(self._config.raft.id, self._random.getrandbits(63), change)
-        deadline_ns = self._clock.monotonic_ns() + PROPOSAL_TIMEOUT_MS * 1_000_000
+        deadline_ns = self._running.now_ns() + PROPOSAL_TIMEOUT_MS * 1_000_000
         self._undecided[proposal.number] = _PendingProposal(proposal, deadline_ns, done)
         self._send(proposal)
 
@@ -101,7 +101,7 @@ class MetadataProposals:
         if not self._undecided or (self._ticks % RETRY_TICKS and leader == self._leader):
             return
         self._leader = leader
-        now_ns = self._clock.monotonic_ns()
+        now_ns = self._running.now_ns()
         for number, undecided in list(self._undecided.items()):
             if now_ns >= undecided.deadline_ns:
                 del self._undecided[number]

@@ -104,7 +104,7 @@ class LeaderTransfers:
             respond(f"ERR there is no shard {group}")
             return
         leader = shard_ctx.redirect.reachable_leader()
-        deadline_ns = node.clock.monotonic_ns() + TRANSFER_TIMEOUT_MS * 1_000_000
+        deadline_ns = node.running.now_ns() + TRANSFER_TIMEOUT_MS * 1_000_000
 
         def on_answer(answers: dict[NodeId, str]) -> None:
             if error := answers.get(leader):
@@ -128,7 +128,7 @@ class LeaderTransfers:
         if shard_ctx.is_ready_leader:
             shard_ctx.leadership.pinned_term = shard_ctx.shard.raft.term
             respond("")
-        elif now_ns >= deadline_ns:
+        elif self._node.running.now_ns() >= deadline_ns:
             respond(_unconfirmed(shard_ctx.shard.group, self._node.id))
         else:
             self._timers.at(now_ns + POLL_NS, partial(self._await_leadership, shard_ctx, deadline_ns, respond))

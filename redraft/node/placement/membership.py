@@ -255,7 +255,7 @@ class Membership:
         description: str,
         blocker: Callable[[], str] = _nothing,
     ) -> Reply:
-        deadline_ns = self._node.clock.monotonic_ns() + CHANGE_TIMEOUT_MS * 1_000_000
+        deadline_ns = self._node.running.now_ns() + CHANGE_TIMEOUT_MS * 1_000_000
         self._pending_changes.append(_PendingChange(session, is_done, reply, deadline_ns, description, blocker))
         self._registry.block(session, Blocked("members", on_cancel=lambda: self._forget(session)))
         return NO_REPLY
@@ -269,7 +269,7 @@ class Membership:
         """Reply to the sessions whose change has completed or timed out."""
         if not self._pending_changes:
             return
-        now_ns = self._node.clock.monotonic_ns()
+        now_ns = self._node.running.now_ns()
         for each in list(self._pending_changes):
             if each.is_done():
                 self._forget(each.session)

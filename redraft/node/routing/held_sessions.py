@@ -53,7 +53,8 @@ class HeldSessions:
     def hold(self, session: Session, argv: list[bytes]) -> None:
         """Block a session until its next command's slot has an owner, or all shards have leaders. CLIENT UNBLOCK still
         applies to a blocking command, because sealing a slot sends its blocked clients here."""
-        self._held_until_ms[session] = self._node.steady_ms + (LEADERS_MS if self._topology_query(argv) else HOLD_MS)
+        timeout_ms = LEADERS_MS if self._topology_query(argv) else HOLD_MS
+        self._held_until_ms[session] = self._node.running.now_ms() + timeout_ms
         blocked = Blocked("leader", on_cancel=lambda: self._forget(session))
         command = maybe_command(self._node.table, session, argv)
         if command is not None and session.multi is None and command.blocks(argv):
@@ -80,7 +81,7 @@ class HeldSessions:
         for session, until_ms in list(self._held_until_ms.items()):
             if session.killed:
                 continue  # it is about to be closed, and its backlog may be gone
-            asks, is_late = self._topology_query(session.backlog[0]), until_ms <= self._node.steady_ms
+            asks, is_late = self._topology_query(session.backlog[0]), until_ms <= self._node.running.now_ms()
             if asks and (session.multi is not None or self.all_have_leaders()):  # MULTI may have come right before it
                 del self._held_until_ms[session]
                 registry.unblock(session, NO_REPLY)

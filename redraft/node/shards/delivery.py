@@ -144,8 +144,7 @@ class ReplyDelivery:
         self.deliver(shard.reject_unproposed())
         if shard.has_in_flight():
             term = max(batch.term for batch in shard.unapplied() if batch.term)  # this node may lead the current term
-            deadline_ns = self._node.clock.monotonic_ns() + FOLLOW_MS * 1_000_000
-            self._registry.timers.at(deadline_ns, lambda: self.deliver(shard.fail_in_flight(term)))
+            self._registry.timers.after(self._node.running, FOLLOW_MS, lambda: self.deliver(shard.fail_in_flight(term)))
 
     def fail_all(self) -> None:
         """Fail all batched and in-flight writes at shutdown."""

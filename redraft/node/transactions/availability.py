@@ -79,7 +79,8 @@ class Availability:
 
     def report_failure(self, shard: int) -> None:
         """Mark a shard as unavailable."""
-        self.outages.setdefault(shard, _Outage(self._node.steady_ms, self._node.steady_ms))
+        now_ms = self._node.running.now_ms()
+        self.outages.setdefault(shard, _Outage(now_ms, now_ms))
 
     def on_available(self, message: Available) -> None:
         """Handle the reply to a poll."""
@@ -101,7 +102,7 @@ class Availability:
 
     def tick(self, needed: set[int]) -> dict[int, str]:
         """Schedule new polls, and return the error for each `needed` shard that is not worth waiting for."""
-        now_ms, errors = self._node.steady_ms, {}
+        now_ms, errors = self._node.running.now_ms(), {}
         for shard, outage in list(self.outages.items()):
             outage.polled = None
             if shard in needed:

@@ -92,8 +92,7 @@ class PeerQueries:
             on_done({})
             return
         number = self._number = self._number + 1
-        deadline_ns = self._node.clock.monotonic_ns() + timeout_ms * 1_000_000
-        timer = self._timers.at(deadline_ns, partial(self._finish, number))
+        timer = self._timers.after(self._node.running, timeout_ms, partial(self._finish, number))
         self._pending[number] = _Pending(kind, set(reachable), on_done, timer)
         self._send(reachable, Query(kind.name, number, _encode(question)))
 

@@ -70,6 +70,7 @@ class UserEditor:
     ) -> None:
         self._config = node.config
         self._clock = node.clock
+        self._running = node.running
         self._definitions = definitions
         self._replica = replica
         self._proposals = proposals
@@ -96,7 +97,7 @@ class UserEditor:
         `reads_all` says that the edit depends on more users than it returns. `declares` is called after each
         evaluation, for `ChangeUsers.declared`. `on_commit` is called before the next edit is evaluated. With
         `goes_first` it overtakes the edits that have neither started nor timed out."""
-        now_ns, position = self._clock.monotonic_ns(), len(self._queue)
+        now_ns, position = self._running.now_ns(), len(self._queue)
         while goes_first and position > self._is_waiting and self._queue[position - 1].deadline_ns > now_ns:
             position -= 1
         deadline_ns = now_ns + PROPOSAL_TIMEOUT_MS * 1_000_000
@@ -119,7 +120,7 @@ class UserEditor:
 
     def _attempt(self, request: _Request) -> bool:
         """Start an attempt. Returns whether the request has finished already."""
-        if self._clock.monotonic_ns() >= request.deadline_ns:
+        if self._running.now_ns() >= request.deadline_ns:
             self._finish(CommandError(NOT_CHANGED))
         elif self._replica.is_behind or self._config.metadata.level < USERS or not self._config.raft.leader_id:
             self._retry_later()

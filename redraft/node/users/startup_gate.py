@@ -81,7 +81,7 @@ class StartupGate:
         """Start holding new clients, unless no other node can have restricted the default user."""
         if self._depends_on_peers():
             self._node.users.is_provisional = self._is_catching_up = True
-            self._deadline_ns = self._node.clock.monotonic_ns() + HOLD_NS
+            self._deadline_ns = self._node.running.now_ns() + HOLD_NS
             self._poll()
 
     def _depends_on_peers(self) -> bool:
@@ -123,7 +123,7 @@ class StartupGate:
             self._reject(session)
 
     def _poll(self) -> None:
-        node, now_ns = self._node, self._node.clock.monotonic_ns()
+        node, now_ns = self._node, self._node.running.now_ns()
         raft, is_late = node.config.raft, now_ns >= self._deadline_ns
         is_joining = node.id not in raft.first_conf.voters and node.id not in node.config.metadata.nodes
         is_current = bool(raft.leader_id) and node.config.applied_term == raft.term
@@ -137,7 +137,7 @@ class StartupGate:
             for session in [session for session, held in self._held.items() if held.data]:
                 self._reject(session)
         if self._is_catching_up:
-            self._registry.timers.at(now_ns + POLL_NS, self._poll)
+            self._registry.timers.at(node.clock.monotonic_ns() + POLL_NS, self._poll)
 
     def _take(self, session: Session) -> bytes:
         session.link = None

@@ -33,6 +33,7 @@ SCENARIOS = {
         Scenario(availability.hot_keys),
         Scenario(failover.killed_leader, (0, 1, 3)),
         Scenario(failover.absent_leader, (0, 1, 3)),
+        Scenario(failover.long_pause, (0, 3)),
         Scenario(failover.reset_links, (0, 1, 3)),
         Scenario(failover.moving_keys, (0, 1, 3)),
         Scenario(isolation.locked_writes),

@@ -10,6 +10,7 @@ from typing import Any
 from redraft.ids import GroupId
 from sim.cluster import Cluster
 from sim.events import MS, SECOND
+from sim.gateways import FIRST_HOST, Gateways
 from sim.invariants import require
 from sim.scripted_client import Command
 from sim.short_connection import ShortConnection
@@ -43,7 +44,7 @@ class Request:
         self._cluster = cluster
         self._text = f"{commands} at m{node}"
         self._count = len(commands)
-        self.connection = ShortConnection(cluster.machines[node], lambda _: None)
+        self.connection = ShortConnection(cluster.host(node), lambda _: None)
         self.replies = self.connection.replies
         cluster.note_event(None, f"a client sends {self._text}")
         self.connection.send_immediately(*commands)
@@ -86,6 +87,17 @@ class Driver:
         self.cluster.settle()
         for node in self.machines:
             self.call(node, "DEL", *self.keys(*SHARDS))
+
+    def start_gateway(self) -> int:
+        """Start the cluster's only gateway, and return its number once it serves all shards."""
+        gateways = Gateways(self.cluster, 1)
+        machine = self.cluster.gateways[FIRST_HOST]
+        machine.start()
+        self.cluster.run_until(
+            lambda: machine.up and gateways.have_converged(), RECOVERY_NS, "the gateway does not connect"
+        )
+        self.call(machine.number, "DEL", *self.keys(*SHARDS))
+        return machine.number
 
     def _is_connected(self) -> bool:
         pairs = permutations(self.machines.values(), 2)

@@ -6,6 +6,8 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Any
 
+from redraft.config.settings import Settings
+from redraft.node.forwarding.forwarder import HOLD_MS
 from redraft.slots import key_slot
 from sim.events import MS
 from sim.invariants import require
@@ -108,9 +110,15 @@ def _compare_records(driver: Driver) -> None:
                 expect(record.replies, first, "replicas record different replies")
 
 
+def _hosts(driver: Driver) -> list[int]:
+    return [*NODES, *driver.cluster.gateways]
+
+
 def _play(driver: Driver, fault: Callable[[int, list[Client]], object], *, spares_victim: bool) -> None:
     victim = driver.random.choice(SHARDS)
-    clients = [Client(driver, node, victim) for node in NODES * 3 if node != victim or spares_victim]
+    if driver.cluster.seed % 5 in (0, 2):
+        driver.start_gateway()
+    clients = [Client(driver, node, victim) for node in _hosts(driver) * 3 if node != victim or spares_victim]
     if driver.random.random() < 0.5:
         driver.machines[victim].node.settings.flush_dirty_keys = 1
     _keep_busy(driver, clients, driver.random.choice((0, 2, 5, 10, 20, 30)))
@@ -132,7 +140,7 @@ def killed_leader(driver: Driver) -> None:
     def fault(victim: int, clients: list[Client]) -> None:
         machine = driver.machines[victim]
         if driver.random.random() < 0.5:  # it executes requests whose answers never arrive
-            driver.block([victim], [COORDINATOR])
+            driver.block([victim], [COORDINATOR, *driver.cluster.gateways])
             _keep_busy(driver, clients, 20)
             driver.run(200)
         else:  # its last entries are replicated, but not committed
@@ -172,7 +180,7 @@ def absent_leader(driver: Driver) -> None:
     """A leader with clients of its own is paused or partitioned, perhaps in one direction only."""
 
     def fault(victim: int, clients: list[Client]) -> None:
-        others, kind = [node for node in NODES if node != victim], driver.random.randrange(4)
+        others, kind = [node for node in _hosts(driver) if node != victim], driver.random.randrange(4)
         if kind == 0:
             driver.machines[victim].pause()
         if kind & 1:
@@ -188,8 +196,34 @@ def absent_leader(driver: Driver) -> None:
     _play(driver, fault, spares_victim=True)
 
 
+def long_pause(driver: Driver) -> None:
+    """A node or gateway with clients is paused beyond the hold time, perhaps while they wait for a leader."""
+
+    def fault(victim: int, clients: list[Client]) -> None:
+        random, cluster = driver.random, driver.cluster
+        for each in cluster.up():  # a deposed leader that needs a snapshot loses its own clients' replies
+            each.node.settings.log_retain_entries = Settings().log_retain_entries
+        machine = random.choice(
+            [driver.machines[victim], *(cluster.gateways.values() or [driver.machines[COORDINATOR]])]
+        )
+        if random.random() < 0.7:
+            for other in _hosts(driver):
+                if other != machine.number:
+                    driver.disconnect(machine.number, other)
+            _keep_busy(driver, clients, 5)
+            driver.run(random.choice((0, 300, 1200)))
+        clients += [Client(driver, machine.number, shard) for shard in SHARDS]
+        _keep_busy(driver, clients, 5)
+        cluster.clear_faults()
+        machine.pause()
+        driver.run(HOLD_MS + 2000)
+        machine.resume()
+
+    _play(driver, fault, spares_victim=True)
+
+
 def _reset_links(driver: Driver, victim: int) -> None:
-    for node in driver.random.sample([node for node in NODES if node != victim], 2):
+    for node in driver.random.sample([node for node in _hosts(driver) if node != victim], 2):
         connections = [*driver.cluster.network.between(victim, node)]
         for connection in driver.random.sample(connections, min(len(connections), driver.random.randint(1, 2))):
             connection.reset()

@@ -338,8 +338,9 @@ class Blocking:
         self._fail_later(token, UNKNOWN_OUTCOME)
 
     def _fail_later(self, token: int, text: str) -> None:
-        deadline_ns = self._node.clock.monotonic_ns() + FOLLOW_MS * 1_000_000
-        self._timers[token] = self._registry.timers.at(deadline_ns, lambda: self._finish(token, CommandError(text)))
+        self._timers[token] = self._registry.timers.after(
+            self._node.running, FOLLOW_MS, lambda: self._finish(token, CommandError(text))
+        )
 
     def _end_later(self, token: int, reply: Any) -> None:
         """Set the reply to use if the log ends the wait without serving it."""
