@@ -17,7 +17,7 @@ FAILOVER_MUTATIONS = (
              "reset-links", (HANDLER, "for batch in shard.unapplied():", "for batch in ():")),
     directed("records-not-loaded", "a restart forgets the recorded replies", "killed-leader",
              ("keyspace/keyspace.py", "ReplyCache(meta.replies)", "ReplyCache()")),
-    directed("served-pop-not-recorded", "a blocked pop that was served is retried", "killed-leader",
+    directed("served-pop-not-recorded", "a blocked pop that was served is retried", "served-pop",
              (RECORDING, "if isinstance(reply, Waiter) or (", "if True or (")),
     directed("recorded-read-too-late", "a replica executes a pipeline's read after its later writes", "reset-links",
              (RECORDING, "after - len(written), with_exec", "1 << 30, with_exec")),

@@ -176,6 +176,18 @@ def _delay_first_commit(driver: Driver, shard: int) -> None:
         driver.cluster.network.open(*link)
 
 
+def served_pop(driver: Driver) -> None:
+    """A leader serves the blocked pops of a member and a gateway, and crashes before its answers arrive."""
+    victim, hosts = driver.random.choice(SHARDS), [COORDINATOR, driver.start_gateway()]
+    (queue,) = driver.keys(victim)
+    pops = [driver.send(host, ("BLPOP", queue, 0)) for host in hosts]
+    driver.run(50)
+    driver.block([victim], hosts)
+    driver.call(victim, "RPUSH", queue, "a", "b", "c", "d")
+    driver.machines[victim].kill()
+    expect(sorted(each.result()[1] for each in pops), [b"a", b"b"], "the popped elements")
+
+
 def absent_leader(driver: Driver) -> None:
     """A leader with clients of its own is paused or partitioned, perhaps in one direction only."""
 
