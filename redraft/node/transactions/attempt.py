@@ -291,6 +291,8 @@ class Attempt:
         env, locks, speculation = self._env, self.locks, self._speculation
         locks.release(locks.claims.keys() - execution.used.keys() - partition.sections.keys())
         self._ticks = 0
+        for operation in self.operations:
+            operation.reserved_ticks = 0
         terms = {grant.group: grant.term for grant in locks.grants.values()}
         header = TransactionHeader(self.id, env.node.id, terms, speculation.time_ms)
         mode, self._publishes = Mode.READ, execution.publishes and self.locks_keys

@@ -48,6 +48,12 @@ class Coverage:
         self.needed_shards: set[int] = set()
         """The part that was found without a prediction."""
         self.keeps_time = False
+        self._first_extended: Discovered | None = None
+
+    def escalate(self, locked: KeySet) -> None:
+        """Have the first unit that found new keys lock whole shards from now on, unless its keys are all `locked`."""
+        if (unit := self._first_extended) is not None and unit.keys.without(locked):
+            unit.keys.writes.add(WHOLE_SHARD)
 
     def require(self, unit: Discovered, shard: int, keys: KeySet, *, is_certain: bool) -> bool:
         """Record that a unit uses keys of a shard. Returns whether what it reads can count. Raises MissingLock."""
@@ -64,6 +70,7 @@ class Coverage:
         if not (missing := keys.without(self._locked)) and shard in self.grants:
             return True
         if is_certain and not self.needed_shards:
+            self._first_extended = unit
             unit.extensions += 1
             self.keeps_time = unit.extensions > MOVING_TIME_EXTENSIONS
             if unit.extensions > MAX_EXTENSIONS:

@@ -57,7 +57,8 @@ class LockSet:
         self._is_speculative = any(each.is_speculative for each in operations)
         self._is_read_only = all(each.is_read_only or each.declares_no_writes for each in operations)
         self._serves_waiter = operations[0].serves_waiter or operations[0].ignores_reservations or not locks_keys
-        self._ticks = 0
+        self._operations = operations
+        self._ticks = self._reserved_ticks()
         self._has_met_reservation = self._is_starved = False
         self._feeds_waiter = any(each.feeds_waiter for each in operations)
         self.is_shared = self._is_read_only and not self._is_speculative
@@ -216,8 +217,18 @@ class LockSet:
             else:
                 self._messenger.send(claim.leader, Renew(claim.group, claim.ticket))
         self._ticks += 1
-        if self._has_met_reservation and self._messenger.is_late(self._ticks) and self._lacks_only_reserved_keys():
-            self._announce_starved(is_starved=True)
+        if self._has_met_reservation and self._lacks_only_reserved_keys():
+            for operation in self._operations:
+                operation.reserved_ticks += 1
+            if self._messenger.is_late(self._ticks):
+                self._announce_starved(is_starved=True)
+
+    def _reserved_ticks(self) -> int:
+        return max([each.reserved_ticks for each in self._operations])
+
+    def has_starved_long(self) -> bool:
+        """Whether reserved keys have cost two election timeouts, which is more than one failed waiter explains."""
+        return self._messenger.is_late(self._reserved_ticks() // 2)
 
     def _lacks_only_reserved_keys(self) -> bool:
         """A request that also waits for a fault must not hold back any push."""

@@ -64,6 +64,8 @@ class Operation(ABC):
         """Called before the reply if a write failed with CLUSTERDOWN."""
         self.queued_ticks = 0
         """The heartbeat intervals that it has spent in the coordinator's queue."""
+        self.reserved_ticks = 0
+        """Those for which its attempts have waited for reserved keys, since it last submitted anything."""
         self.retries = 0
         self.refused_attempts = 0
         """How many of its attempts had an entry that a shard refused."""

@@ -274,6 +274,25 @@ def test_a_cut_does_not_wait_for_a_reserved_key(monkeypatch):
     assert not isinstance(reply, Exception)
 
 
+def test_a_script_does_not_starve_anew_for_each_busy_queue_that_it_finds(monkeypatch):
+    fleet, wakes = sharded_fleet("remote"), []
+    waits, client = fleet[3].node.transactions.waits, connect(fleet)
+    deliver, queues = waits.on_wake, [key_in(1, f"queue{number}") for number in range(12)]
+    monkeypatch.setattr(waits, "on_wake", wakes.append)
+    script = "return(" + "+".join(f"redis.call('LLEN','{key}')" for key in queues) + ")"
+    waiters = [block(fleet, f"BLPOP {key} {key_in(2, key)} 0", 3) for key in queues]
+    run(fleet, f"RPUSH {queues[0]} x")
+    assert say(fleet, client, f"EVAL {script} 1 {A}") == []
+    for key in queues[1:9]:  # the next queue is reserved before the script reaches it
+        fleet.pass_time(fleet[1].node.settings.election_timeout // 2)
+        earlier, wakes[:] = [*wakes], []
+        run(fleet, f"RPUSH {key} x")
+        for wake in earlier:
+            deliver(wake)
+    assert client.replies() == [0]
+    assert elements(waiters[:4]) == [b"x"] * 4
+
+
 def test_watch_waits_for_the_waiter_behind_a_removed_placeholder(monkeypatch):
     fleet = sharded_fleet()
     monkeypatch.setattr(fleet[1].node.transactions.waits, "on_wake", lambda message: None)
