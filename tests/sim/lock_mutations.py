@@ -105,7 +105,7 @@ LOCK_MUTATIONS = (
     directed("transaction-starves", "a starved transaction holds back no push", "busy-queues",
              (LOCK_SET, "self._announce_starved(is_starved=True)", "pass")),
     directed("command-starves", "a starved single-shard command holds back no push", "busy-queues",
-             (TABLE, "self._starved.renew(turn, turn.keys)", "pass")),
+             (TABLE, "self._starved.renew(turn, turn.keys, turn.queued_ticks)", "pass")),
     directed("waiters-out-of-order", "a new waiter goes to the front of the queue", "waiter-order",
              ("node/transactions/blocking/operation.py", 'b"%d" % wait.began_ms,', 'b"%d" % (wait.began_ms or 1),')),
     directed("pop-for-departed-client", "an element is popped for a client that has left", "departed-waiter",

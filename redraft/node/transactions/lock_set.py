@@ -239,7 +239,7 @@ class LockSet:
         self._is_starved = is_starved
         for shard, keys in self._wanted.items():
             starved = Starved(
-                GroupId(FIRST_SHARD_GROUP + shard), self._transaction_id, keys if is_starved else KeySet()
+                GroupId(FIRST_SHARD_GROUP + shard), self._transaction_id, keys if is_starved else KeySet(), self._ticks
             )
             self._messenger.send_to_leader(shard, starved)
 

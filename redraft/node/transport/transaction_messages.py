@@ -89,6 +89,7 @@ class Starved(ShardMessage, frozen=True):
 
     transaction_id: int
     keys: KeySet
+    waited_ticks: int = 0
 
 
 class Submit(LockMessage, frozen=True):

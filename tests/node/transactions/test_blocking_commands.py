@@ -7,6 +7,8 @@ from random import Random
 import pytest
 
 from redraft.ids import NO_NODE
+from redraft.keyspace.key_set import KeySet
+from redraft.node.transactions.blocking.notifier import Notifier
 from redraft.slots import key_slot
 from support.cross_shard import LAYOUTS, A, B, C, D, key_in, sharded_fleet
 from support.fleet import RAFT_TICK_MS, Fleet, say
@@ -291,6 +293,45 @@ def test_a_script_does_not_starve_anew_for_each_busy_queue_that_it_finds(monkeyp
             deliver(wake)
     assert client.replies() == [0]
     assert elements(waiters[:4]) == [b"x"] * 4
+
+
+def test_a_push_stays_behind_a_starved_request_while_slow_waiters_run(monkeypatch):
+    fleet, wakes = sharded_fleet("remote"), []
+    waits, timeout_ms = fleet[3].node.transactions.waits, fleet[1].node.settings.election_timeout
+    deliver = waits.on_wake
+    monkeypatch.setattr(waits, "on_wake", wakes.append)
+    for key in [B] * 6 + [A]:
+        block(fleet, f"BLPOP {key} {key_in(2, key)} 0", 3)
+
+    def serve(count):
+        for _ in range(count):
+            fleet.pass_time(timeout_ms // 2)
+            deliver(wakes.pop(0))
+        fleet.pass_time(100)
+
+    monkeypatch.setattr(Notifier, "_evict", lambda self, node: None)
+    run(fleet, f"RPUSH {B} 1 2 3 4 5 6")
+    reader = block(fleet, f"EXISTS {A} {B}")
+    serve(2)
+    fleet.pass_time(timeout_ms // 2)
+    pusher = block(fleet, f"RPUSH {A} x")
+    serve(3)
+    assert pusher.replies() == []
+    serve(1)
+    assert (reader.replies(), pusher.replies()) == ([0], [1])
+
+
+def test_a_read_holds_back_no_push_while_a_linked_key_is_stalled(monkeypatch):
+    fleet, healthy = sharded_fleet("remote"), key_in(1, "healthy")
+    monkeypatch.setattr(fleet[3].node.transactions.waits, "on_wake", lambda message: None)
+    monkeypatch.setattr(Notifier, "_evict", lambda self, node: None)
+    block(fleet, f"BLPOP {B} {B2} {C} 0", 3)
+    block(fleet, f"BLPOP {healthy} {A} 0")
+    run(fleet, f"RPUSH {B} x")
+    fleet[2].node.shards[1].locks.stalled = KeySet(writes={(0, B.encode())})
+    block(fleet, f"EXISTS {B2} {healthy}", 2)
+    fleet.pass_time(2 * fleet[1].node.settings.election_timeout)
+    assert run(fleet, f"RPUSH {healthy} x") == [1]
 
 
 def test_watch_waits_for_the_waiter_behind_a_removed_placeholder(monkeypatch):

@@ -1,18 +1,31 @@
 """Lets a request through that needs the keys of many busy queues, of which one is always reserved.
 
 After an election timeout it is *starved*. Other requests may then not write those of its keys that are awaited, so the
-reservations end and no new ones begin. Waiters and other starved requests are exempt, which rules out deadlock.
+reservations end and no new ones begin. Waiters are exempt, and so are starved requests that have waited nearly as long.
+Any request becomes one of those in time, which rules out deadlock.
 """
 
 from __future__ import annotations
 
 from collections.abc import Hashable
+from typing import NamedTuple
 
 from redraft.keyspace.key_set import KeySet
 from redraft.keyspace.waiters import DbKey
 from redraft.node.replica.locks.waiter_keys import WaiterKeys
 
 LEASE_TICKS = 3
+EXEMPT_SHARE = 0.8
+"""The share of another's waiting time from which a starved request is exempt. If all were, the pushes that are held
+back would resume after an election timeout, before slow waiters have run."""
+
+
+class Lease(NamedTuple):
+    """A starved request. Times are in heartbeat intervals."""
+
+    keys: KeySet
+    waited_ticks: int
+    remaining_ticks: int = LEASE_TICKS
 
 
 class StarvedRequests:
@@ -20,23 +33,37 @@ class StarvedRequests:
 
     def __init__(self, waiter_keys: WaiterKeys) -> None:
         self._waiter_keys = waiter_keys
-        self.leases: dict[Hashable, tuple[KeySet, int]] = {}
-        """By turn or transaction id, the keys and the remaining heartbeat intervals."""
+        self.leases: dict[Hashable, Lease] = {}
+        """By turn or transaction id."""
+        self._longest_waits: dict[DbKey, int] = {}
 
-    def renew(self, request: Hashable, keys: KeySet) -> None:
+    def renew(self, request: Hashable, keys: KeySet, waited_ticks: int) -> None:
         """Count a request as starved for `LEASE_TICKS`. Without keys, it no longer is."""
         if keys:
-            self.leases[request] = keys, LEASE_TICKS
+            self.leases[request] = Lease(keys, waited_ticks)
         else:
             self.leases.pop(request, None)
 
     def tick(self) -> None:
         """End the leases that were not renewed."""
-        self.leases = {request: (keys, ticks - 1) for request, (keys, ticks) in self.leases.items() if ticks > 1}
+        self.leases = {
+            request: lease._replace(remaining_ticks=lease.remaining_ticks - 1)
+            for request, lease in self.leases.items()
+            if lease.remaining_ticks > 1
+        }
 
-    def withheld(self) -> set[DbKey]:
-        """The keys that others may not write."""
-        awaited, found = self._waiter_keys.awaited(), set[DbKey]()
-        for keys, _ in self.leases.values():
-            found |= awaited if keys.is_whole else awaited & keys.names()
-        return self._waiter_keys.linked(found)
+    def find_withheld(self) -> set[DbKey]:
+        """Return the keys that others may not write."""
+        awaited, self._longest_waits = self._waiter_keys.awaited(), {}
+        for keys, waited_ticks, _ in sorted(self.leases.values(), key=lambda lease: lease.waited_ticks):
+            needed = awaited if keys.is_whole else self._waiter_keys.linked(awaited & keys.names())
+            self._longest_waits |= dict.fromkeys(needed, waited_ticks)
+        return {*self._longest_waits}
+
+    def is_exempt(self, request: Hashable, keys: KeySet) -> bool:
+        """Whether a request may write its keys, although the last `find_withheld` returned some of them."""
+        if (lease := self.leases.get(request)) is None:
+            return False
+        waits = self._longest_waits
+        names = waits.keys() if keys.is_whole else waits.keys() & keys.writes
+        return all(lease.waited_ticks >= EXEMPT_SHARE * waits[name] for name in names)

@@ -237,9 +237,9 @@ class LockTable:
         self.is_active = self.has_locks = True
         self.needs_step.emit()
 
-    def set_starved(self, transaction_id: int, keys: KeySet) -> None:
+    def set_starved(self, transaction_id: int, keys: KeySet, waited_ticks: int) -> None:
         """See `StarvedRequests.renew`."""
-        self._starved.renew(transaction_id, keys)
+        self._starved.renew(transaction_id, keys, waited_ticks)
         self._served_with = None
         self.refresh()
 
@@ -297,8 +297,13 @@ class LockTable:
                 turn.ready_ticks += 1
                 if turn.ready_ticks > MAX_TURN_TICKS:
                     del self._queue[turn]
-            elif is_late(turn.queued_ticks) and not turn.keys.conflicts(self.stalled):
-                self._starved.renew(turn, turn.keys)
+            elif is_late(turn.queued_ticks) and not self._waits_for_fault(turn.keys):
+                self._starved.renew(turn, turn.keys, turn.queued_ticks)
+
+    def _waits_for_fault(self, keys: KeySet) -> bool:
+        """A reservation cannot end while a stalled transaction has another key of its waiter."""
+        linked = self.waiter_keys.linked
+        return bool(self.stalled) and KeySet(linked(keys.reads), linked(keys.writes)).conflicts(self.stalled)
 
     # Granting.
 
@@ -315,7 +320,7 @@ class LockTable:
         if self.contended:
             self.wanted, self.contended = KeySet(), KeySet()
         if self._starved.leases or self._withheld:
-            self._withheld = self._starved.withheld()
+            self._withheld = self._starved.find_withheld()
         if self._deferred:
             self._log_deferred()
         self.must_poll = False
@@ -362,7 +367,7 @@ class LockTable:
         self.contended.update(keys)
 
     def _must_yield(self, request: Hashable, keys: KeySet) -> bool:
-        return meet(keys.writes, self._withheld) and request not in self._starved.leases
+        return meet(keys.writes, self._withheld) and not self._starved.is_exempt(request, keys)
 
     def _may_grant(self, request: KeyLock, reserved: set[DbKey]) -> bool:
         keys = request.keys

@@ -102,7 +102,7 @@ class Participant:
             self._shard_ctx.flusher.capture(message.token, message.index)
         elif isinstance(message, Starved):
             if self._shard.raft.leader is not None:
-                self._locks.set_starved(message.transaction_id, message.keys)
+                self._locks.set_starved(message.transaction_id, message.keys, message.waited_ticks)
         elif isinstance(message, Poll):
             if self._shard.raft.leader is not None:
                 self._pollers[sender] = None
