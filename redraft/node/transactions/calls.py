@@ -40,6 +40,8 @@ class ShardCalls(Protocol):
     """A random number that is the same in every run of the current unit."""
     has_flushed_scripts: bool
     """Set once this run has executed SCRIPT FLUSH, which the node's script cache does not know yet."""
+    stored_scripts: set[tuple[int, str]]
+    """The shards and digests of the scripts that the current unit has found or added in this run."""
     publishes: bool
     """Set once this run has deferred a Pub/Sub message."""
     is_predicting: bool

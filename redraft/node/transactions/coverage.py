@@ -17,6 +17,9 @@ MAX_EXTENSIONS = 16
 """A script that still finds new keys after this many rounds locks its shards as a whole."""
 MOVING_TIME_EXTENSIONS = 2
 """After this many, its keys may be named after the time, so absent keys no longer advance that."""
+RESTARTS_BEFORE_GUESSING = 2
+"""After this many restarts for a taken key, a script also waits for the keys to which a prediction has led. Otherwise
+each of its busy keys would cost a restart."""
 
 
 @dataclass(slots=True)
@@ -28,6 +31,7 @@ class Discovered:
     likely_shards: set[int] = field(default_factory=set)
     """Includes those to which only a prediction has led."""
     extensions: int = 0
+    restarts: int = 0
 
 
 class MissingLock(RunAborted):
@@ -49,11 +53,20 @@ class Coverage:
         """The part that was found without a prediction."""
         self.keeps_time = False
         self._first_extended: Discovered | None = None
+        self._guessed: list[tuple[int, KeySet]] = []
+        """The shards and missing keys to which a prediction has led that unit."""
 
-    def escalate(self, locked: KeySet) -> None:
-        """Have the first unit that found new keys lock whole shards from now on, unless its keys are all `locked`."""
+    def on_denied(self, locked: KeySet, *, escalates: bool) -> None:
+        """Charge a restart to the first unit that found new keys, unless they are all `locked`. If it `escalates`, the
+        unit locks whole shards from now on."""
         if (unit := self._first_extended) is not None and unit.keys.without(locked):
-            unit.keys.writes.add(WHOLE_SHARD)
+            unit.restarts += 1
+            for shard, keys in self._guessed if unit.restarts >= RESTARTS_BEFORE_GUESSING else ():
+                if shard in self.grants:
+                    unit.keys.update(keys)
+                    unit.shards.add(shard)
+            if escalates:
+                unit.keys.writes.add(WHOLE_SHARD)
 
     def require(self, unit: Discovered, shard: int, keys: KeySet, *, is_certain: bool) -> bool:
         """Record that a unit uses keys of a shard. Returns whether what it reads can count. Raises MissingLock."""
@@ -82,4 +95,6 @@ class Coverage:
         if is_certain:
             self.needed_keys.update(missing)
             self.needed_shards.add(shard)
+        elif unit is self._first_extended:
+            self._guessed.append((shard, missing))
         return is_certain and self._is_free(shard, missing)

@@ -38,7 +38,7 @@ MAX_UNIT_BYTES = 128 << 20
 TOO_LARGE = "ERR a cross-shard transaction may write at most 128 MiB: write less at a time, or use one hash tag"
 GUARANTEED_PROBES = 32
 MAX_PROBING_NS = 3_000_000_000
-"""A unit is refused once it has exceeded both limits, since its keys are locked meanwhile."""
+"""A unit is refused once it has exceeded both limits in one attempt, since its keys are locked meanwhile."""
 TOO_MANY_PROBES = "ERR the script needs too many round trips to other nodes: do less per call, or use one hash tag"
 
 ScriptRunner = Callable[[ShardCalls, Command, list[bytes], int], Reply]
@@ -52,6 +52,8 @@ class UnitState:
     discovered: Discovered | None = None
     probes: int = 0
     probing_since_ns: int = 0
+    probing_seed: int | None = None
+    """Identifies the attempt to which those two belong."""
     script_memo: ScriptMemo | None = None
 
 
@@ -88,11 +90,12 @@ class Execution:
         self._is_in_script = False
         self._open_shard = open_shard
         self.time_ms = time_ms
-        self.seed = seed
+        self.seed = self._first_seed = seed
         self.unit: UnitState
         self._seeds_taken = 0
         self.is_predicting = False
         self.has_flushed_scripts = self.publishes = False
+        self.stored_scripts: set[tuple[int, str]] = set()
         self.used: dict[int, Trial | RemoteShard] = {}
         self.effects: dict[int, list[Section]] = {}
         self.deferred: list[Callable[[], object]] = []
@@ -117,7 +120,7 @@ class Execution:
         self.unit = state
         self.seed += 1
         self._seeds_taken = 0
-        self._unit_effects, self._unit_bytes = {}, 0
+        self._unit_effects, self._unit_bytes, self.stored_scripts = {}, 0, set()
         try:
             reply = body()
         except RunAborted as abort:
@@ -151,8 +154,9 @@ class Execution:
     def _count_probe(self, state: UnitState) -> None:
         """Charge the next probe to the unit that needs it first. Raises RunAborted if that refuses the unit."""
         now_ns = self._monotonic_ns()
+        if state.probing_seed != self._first_seed:
+            state.probes, state.probing_since_ns, state.probing_seed = 0, now_ns, self._first_seed
         state.probes += 1
-        state.probing_since_ns = state.probing_since_ns or now_ns
         if state.probes > GUARANTEED_PROBES and now_ns - state.probing_since_ns > MAX_PROBING_NS:
             state.refusal = CommandError(TOO_MANY_PROBES)
             raise RunAborted

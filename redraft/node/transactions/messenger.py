@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 
-from redraft.ids import NO_NODE, NodeId
+from redraft.ids import NO_NODE, NodeId, is_gateway
 from redraft.node.base.slot_map import shard_index_of
 from redraft.node.base.state import NodeState
 from redraft.node.shards.context import ShardContext
@@ -66,7 +66,8 @@ class Messenger:
         return ticks * self._node.settings.heartbeat_interval > self._node.settings.election_timeout
 
     def has_timed_out(self, node: NodeId, silent_ticks: int) -> bool:
-        """Whether a silent node is presumed to have failed. One that reports a stall is not."""
+        """Whether a silent node is presumed to have failed. One that reports a stall is not, nor is a gateway, which
+        cannot report one: its link is closed instead."""
         settings = self._node.settings
         is_late = silent_ticks * settings.heartbeat_interval > 2 * settings.election_timeout
-        return is_late and not self._liveness.is_in_grace(node)
+        return is_late and not (is_gateway(node) or self._liveness.is_in_grace(node))

@@ -28,6 +28,7 @@ from redraft.resp.budget import SMALL_REPLY_BYTES, reply_bytes
 from redraft.resp.portable import from_portable, to_portable
 from redraft.shard.trial import END_OF_UNIT
 
+HAS_SCRIPT = b"HAS-SCRIPT"
 MAX_REMEMBERED = 4096
 MAX_GUESS_BYTES = 32 << 10
 PROBES_WITHOUT_RECORDS = 3
@@ -55,6 +56,8 @@ class ReplyHistory:
 
     def predict(self, argv: list[bytes], recent: dict[bytes, Any]) -> Any:
         """A plausible reply. `recent` has the attempt's own replies by command."""
+        if argv[:2] == [b"REDRAFT", HAS_SCRIPT]:  # an earlier reply was about another script, which is stored by now
+            return 1
         return self._replies.get(tuple(argv[:2]), recent.get(argv[0], self._replies.get((argv[0],))))
 
 

@@ -22,6 +22,7 @@ from redraft.node.base.slot_map import SlotMap
 from redraft.node.transactions.calls import ShardCalls
 from redraft.node.transactions.expected_keys import ExpectedKeys
 from redraft.node.transactions.footprint import shards_of
+from redraft.node.transactions.remote_shard import HAS_SCRIPT
 from redraft.node.transactions.script_memo import ScriptMemo
 from redraft.node.transactions.script_scans import ScriptScans
 from redraft.resp.reply import Status
@@ -73,11 +74,15 @@ class CrossShardContext:
 
     def has_script(self, sha: bytes) -> bool:
         """Whether the home shard has a script."""
-        return self._internal(self.home, b"HAS-SCRIPT", sha) == 1 or self.calls.is_predicting
+        place = self.home, sha.decode("latin-1")
+        if place not in self.calls.stored_scripts and self._internal(self.home, HAS_SCRIPT, sha) == 1:
+            self.calls.stored_scripts.add(place)
+        return place in self.calls.stored_scripts
 
     def add_script(self, source: bytes) -> None:
         """Log a script in the home shard."""
         self._internal(self.home, b"SCRIPT", source)
+        self.calls.stored_scripts.add((self.home, sha1(source)))
 
     def find_script(self, sha: bytes, shards: Iterable[int]) -> bytes | None:
         """The source of a script, from the first of these shards that has it."""
@@ -143,7 +148,8 @@ class CrossShardContext:
             return error.with_traceback(None)
 
     def record(self, argv: list[bytes], key: bytes | None = None) -> None:
-        self.calls.has_flushed_scripts |= argv[1] == b"FORGET"
+        if argv[1] == b"FORGET":
+            self.calls.has_flushed_scripts, self.calls.stored_scripts = True, set()
         for shard in self.calls.all_shards() if key is None else [self.calls.shard_of(key)]:
             self.calls.call(shard, 0, argv)
 

@@ -135,8 +135,7 @@ class Speculation:
         locks.extend(coverage.keys, shards, keeps_time=coverage.keeps_time)
         yield from self._wait(lambda: not locks.extending)
         if coverage.needed_keys.without(locks.keys) or not coverage.needed_shards <= locks.grants.keys():
-            if locks.has_starved_long():  # each further key may be another busy queue
-                coverage.escalate(locks.keys)
+            coverage.on_denied(locks.keys, escalates=locks.has_starved_long())
             raise RestartError
         # A guessed key that stays denied must void no probe, or the two would alternate forever.
         granted = keys_by_shard(self._env.slot_map, lacking.without(lacking.without(locks.keys)), shards)

@@ -285,3 +285,19 @@ def test_a_gateway_does_not_report_a_transfer_as_a_failure(fleet: GatewayFleet) 
     fleet.pass_time(200)
     change = gateway.node.shards[0].leadership.changes.recent[-1]
     assert (change.leader, change.reason) == (2, "node 1 transferred leadership")
+
+
+@pytest.mark.parametrize("is_contended", [False, True])
+def test_a_stalled_gateway_keeps_the_locks_that_delay_nobody(fleet: GatewayFleet, is_contended: bool) -> None:
+    gateway = fleet.add_gateway()
+    client, other = gateway.connect(), fleet[1].connect()
+    client.ask("MSET a 1 b 2")
+    fleet.tick_all()
+    fleet.stalled.add((gateway, 1))
+    fleet.settle()
+    other.ask("SET a 0" if is_contended else "SET {a}other 0")
+    Fleet.pass_time(fleet, 3000)
+    assert other.replies() == [b"OK"]
+    fleet.stalled.clear()
+    fleet.pass_time(300)
+    assert (client.replies(), gateway.node.transactions.statistics.retries) == ([b"OK"], is_contended)

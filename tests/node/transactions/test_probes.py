@@ -6,8 +6,9 @@ import hiredis
 import pytest
 
 from redraft.keyspace.library import sha1
+from redraft.node.replica.locks.table import LockTable
 from redraft.node.transactions import execution
-from support.cross_shard import A, B, C, sharded_fleet
+from support.cross_shard import A, B, C, run, sharded_fleet, start
 from support.fleet import say
 
 
@@ -30,6 +31,44 @@ def test_a_read_modify_write_loop_needs_no_probe_per_iteration(step):
     fleet = sharded_fleet("remote")
     assert evaluate(fleet, f"local n for i = 1, 300 do {step} end return n") == 300
     assert fleet[1].node.transactions.statistics.probes <= 3
+
+
+def test_new_scripts_in_a_transaction_share_their_probes():
+    fleet = sharded_fleet("remote")
+    sources = [f"return(redis.call([[incr]],KEYS[1])+0*{number})" for number in range(40)] * 2
+    assert run(fleet, "MULTI", *[f"EVAL {each} 2 {B} {C}" for each in sources], "EXEC")[-1] == [*range(1, 81)]
+    assert fleet[1].node.transactions.statistics.probes <= 3
+    assert all(fleet[2].node.shards[1].shard.keyspace.library.has_script(sha1(each.encode())) for each in sources)
+
+
+def test_the_probes_of_an_aborted_attempt_do_not_count(monkeypatch):
+    monkeypatch.setattr(execution, "MAX_PROBING_NS", -1)
+    monkeypatch.setattr(execution, "GUARANTEED_PROBES", 2)
+    fleet = sharded_fleet("remote")
+    client = start(fleet, f"EVAL return(redis.call([[incr]],KEYS[2])) 2 {A} {B}")
+    for probes in range(1, 4):
+        for _ in range(50):
+            if fleet[1].node.transactions.statistics.probes < probes:
+                fleet.tick_all()
+        fleet[1].node.transactions.coordinator.on_link_lost(2)
+        fleet[1].clock.ns += 100_000_000
+    fleet.pass_time(300)
+    assert (client.replies(), fleet[1].node.transactions.statistics.retries) == ([1], 3)
+
+
+def test_a_script_does_not_restart_for_each_busy_key(monkeypatch):
+    fleet, extensions = sharded_fleet("remote"), []
+
+    def deny_all(self, request, reserved):
+        extensions.append(request)
+        request.denied |= {name for name in request.keys.writes if name[0] >= 0}
+        request.keys.writes -= request.denied
+
+    monkeypatch.setattr(LockTable, "_deny_taken", deny_all)
+    assert (
+        evaluate(fleet, f"local n = 0 for i = 1, 12 do n = n + redis.call('incr', '{{{B}}}' .. i) end return n") == 12
+    )
+    assert len(extensions) == 2
 
 
 def test_a_script_that_probes_for_too_long_writes_nothing(monkeypatch):
