@@ -7,6 +7,8 @@ from __future__ import annotations
 
 import re
 
+import hiredis
+
 _LINES = frozenset(b"+-:#,(_")
 _STRINGS = frozenset(b"$=!")
 _AGGREGATES = {ord("*"): 1, ord("~"): 1, ord(">"): 1, ord("%"): 2}
@@ -42,6 +44,16 @@ def replies(data: bytes, at: int = 0) -> list[bytes]:
         found.append(data[at:end])
         at = end
     return found
+
+
+def count_replies(data: bytes) -> int:
+    """The number of concatenated replies."""
+    reader = hiredis.Reader(notEnoughData=...)
+    reader.feed(data)
+    try:
+        return len([*iter(reader.gets, ...)])
+    except (hiredis.ProtocolError, TypeError):  # a script's reply, such as a map whose keys are arrays
+        return len(replies(data))
 
 
 def split_replies(data: bytes, count: int) -> list[bytes]:

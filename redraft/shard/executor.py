@@ -508,16 +508,14 @@ class Executor:
 
     def repeat_read(self, argv: list[bytes], database: int) -> Reply:
         """Execute a read of a reply plan at the entry's time. It is not counted, and never blocks."""
-        context = self.read_context
+        context, command = self.read_context, self._table.calls.get((argv[0], len(argv))) or self._logged(argv)
         if database >= self.keyspace.limit:
             return CommandError(errors.DB_INDEX_OUT_OF_RANGE)
         context.select(database)
         saved = context.tally, context.clock_ms, context.in_transaction
         context.tally, context.clock_ms, context.in_transaction = _UNCOUNTED, context.now_ms, True
         try:
-            reply = invoke(context, self._logged(argv), argv)
-            context.replies.unmetered_bytes -= reply_bytes(reply)
-            return reply
+            return invoke(context, command, argv)
         finally:
             context.tally, context.clock_ms, context.in_transaction = saved
 

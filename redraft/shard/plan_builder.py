@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from itertools import accumulate, groupby
+from operator import attrgetter
 
 from redraft.commands.command import Command, Kind
 from redraft.commands.table import TABLE
@@ -13,6 +14,7 @@ from redraft.shard.mixed import READ, WRITE, Mixed
 from redraft.shard.reply_plans import FIRST_ITEM, READS, WRITES, Part, Plan, Read, encode_plan, maybe_encoded
 
 _DATA_WRITE = Kind.DATA_WRITE
+_ROLE = attrgetter("role")
 
 
 def _logged_calls(step: TransactionStep) -> int:
@@ -66,15 +68,15 @@ class PlanBuilder:
         self._batch.plan = self._local if self._local.parts else None
         return encode_plan(self._logged) if self._local.parts else b""
 
-    def add_known(self, reply: bytes | None) -> None:
-        """Add a reply that does not come from this batch."""
-        self._add_literal(reply)
-        self._own.steps.append(reply)
-        self._part.end += 1
+    def add_known(self, data: bytes | None, count: int = 1) -> None:
+        """Add replies that do not come from this batch."""
+        self._add_literal(data)
+        self._own.steps.append(data)
+        self._part.end += count
 
     def add_repeated_read(self, argv: list[bytes], database: int) -> None:
         """Add an earlier read, which is executed again at the start of the entry."""
-        self._add_read(read := Read(0, True, database, argv))
+        self._add_reads([read := Read(0, True, database, argv)])
         self._local.reads.append(read)
         self._own.steps.append((READS, len(self._local.reads) - 1, len(self._local.reads)))
         self._part.end += 1
@@ -110,21 +112,19 @@ class PlanBuilder:
             self._logged.is_independent &= not command.blocking
             self._part.steps.append((WRITES, offset + start, offset + end))
         else:
-            for argv in argvs[start:end]:
-                self._add_read(Read(self._offset(item), True, database, argv))
+            self._add_reads([Read(self._offset(item), True, database, argv) for argv in argvs[start:end]])
 
     def _add_mixed(self, mixed: Mixed, item: int, start: int, end: int) -> None:
         _, argvs, database, _ = self._batch.items[item]
         after = self._offset(item) + (start and self._writes_in(mixed, item)[start])
-        for role, calls in groupby([each.role for each in mixed.commands[start:end]]):
+        for role, calls in groupby(map(_ROLE, mixed.commands[start:end])):
             count = len([*calls])
             if role is WRITE:
                 self._part.steps.append((WRITES, after, after + count))
                 after += count
             else:
                 assert role is READ, "another node's transaction is an item of its own"
-                for argv in argvs[start : start + count]:
-                    self._add_read(Read(after, True, database, argv))
+                self._add_reads([Read(after, True, database, argv) for argv in argvs[start : start + count]])
             start += count
 
     def _add_transaction(self, transaction: Transaction, offset: int) -> None:
@@ -138,7 +138,7 @@ class PlanBuilder:
             elif step.command.kind is _DATA_WRITE:
                 self._part.steps.append((WRITES, after, after + 1))
             else:
-                self._add_read(Read(after, after == offset, step.database, step.argv))
+                self._add_reads([Read(after, after == offset, step.database, step.argv)])
             after += _logged_calls(step)
 
     def _add_literal(self, data: bytes | None) -> None:
@@ -147,10 +147,10 @@ class PlanBuilder:
             self._room_bytes -= size
         self._part.steps.append(data if fits else None)
 
-    def _add_read(self, read: Read) -> None:
+    def _add_reads(self, added: list[Read]) -> None:
         reads = self._logged.reads
-        self._part.steps.append((READS, len(reads), len(reads) + 1))
-        reads.append(read)
+        self._part.steps.append((READS, len(reads), len(reads) + len(added)))
+        reads += added
 
     def _offset(self, item: int) -> int:
         offsets = self._offsets

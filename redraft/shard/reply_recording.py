@@ -27,15 +27,17 @@ def apply_with_reads(executor: Executor, runs: list[LoggedRun], reads: list[Read
         return [[], executor.apply_runs(runs)]
     found: list[Reply] = [CommandError(TOO_LARGE)] * len(reads)
     written: list[Reply] = []
-    remaining, kept_bytes = deque(runs), 0
+    remaining, kept_bytes, reached = deque(runs), 0, (0, False)
     for after, follows_exec, at in sorted([(each.after, each.follows_exec, at) for at, each in enumerate(reads)]):
-        if due := _take(remaining, after - len(written), with_exec=follows_exec):
-            written += executor.apply_runs(due)
+        if reached != (after, follows_exec):
+            reached = after, follows_exec
+            written += executor.apply_runs(_take(remaining, after - len(written), with_exec=follows_exec))
         reply = executor.repeat_read(reads[at].argv, reads[at].database)
         if (size := reply_bytes(reply)) <= MAX_RECORD_BYTES:
             found[at] = reply
             if (kept_bytes := kept_bytes + size) > MAX_BYTES:
                 break
+    executor.read_context.replies.unmetered_bytes -= kept_bytes
     return [found, written + executor.apply_runs([*remaining])]
 
 

@@ -7,7 +7,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from redraft.errors import CommandError
-from redraft.resp.elements import array, elements, is_array, split_replies, split_string_replies
+from redraft.resp.elements import array, count_replies, elements, is_array, split_replies, split_string_replies
 from redraft.resp.encoder import encode
 from redraft.resp.reply import NIL_ARRAY, OK, BigNumber, Map, SetReply, Status, Verbatim
 
@@ -60,3 +60,20 @@ def test_non_arrays_are_recognized(data: bytes) -> None:
 def test_an_incomplete_array_is_rejected(data: bytes) -> None:
     with pytest.raises(ValueError):
         elements(data)
+
+
+@pytest.mark.parametrize(
+    "reply",
+    [
+        b":0\r\n",
+        b"#f\r\n",
+        b"_\r\n",
+        b"-ERR x\r\n",
+        b"%1\r\n*1\r\n:1\r\n:2\r\n",
+        b"(x\r\n",
+        b",nan\r\n",
+        b"~1\r\n*0\r\n",
+    ],
+)
+def test_replies_of_any_type_are_counted(reply):
+    assert count_replies(b"+OK\r\n" + reply * 2) == 3

@@ -10,7 +10,7 @@ from redraft.commands.table import CommandTable
 from redraft.node.clients.recording import Recording
 from redraft.node.clients.session import Segment, Session
 from redraft.node.replica.access.shard_access import WaitReceiver
-from redraft.resp.elements import replies
+from redraft.resp.elements import count_replies, replies
 from redraft.shard.batch import Batch, EffectReplay
 from redraft.shard.cold_keys import command_of
 from redraft.shard.plan_builder import PlanBuilder
@@ -58,7 +58,9 @@ def _add_request(table: CommandTable, builder: PlanBuilder, batch: Batch, sessio
     builder.begin(recording.request, session.protocol, recording.logged)
     segments, previous = [*recording.segments], calls[0][0]
     at = segments.index(previous) if segments else 0
-    if at or session.out:
+    if session.out and not (at or recording.logged) and sum(map(len, session.out)) <= MAX_LOGGED_READ_BYTES:
+        builder.add_known(earlier := b"".join(session.out), count_replies(earlier))
+    elif at or session.out:
         _add_earlier(table, builder, session, recording, _uncovered(session, recording, segments[:at]))
     for owner, item, start, end in calls:
         while owner is not previous:  # the replies in between were immediate
