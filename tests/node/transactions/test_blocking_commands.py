@@ -10,7 +10,7 @@ from redraft.ids import NO_NODE
 from redraft.keyspace.key_set import KeySet
 from redraft.node.transactions.blocking.notifier import Notifier
 from redraft.slots import key_slot
-from support.cross_shard import LAYOUTS, A, B, C, D, key_in, sharded_fleet
+from support.cross_shard import LAYOUTS, A, B, C, D, key_in, prepared, sharded_fleet
 from support.fleet import RAFT_TICK_MS, Fleet, say
 from support.shards import finish_moves
 
@@ -265,6 +265,18 @@ def test_a_node_that_ignores_a_wake_up_is_evicted(monkeypatch):
     assert second.replies() == []
     fleet.pass_time(2 * fleet[1].node.settings.election_timeout)
     assert elements([second]) == [b"1"]
+
+
+def test_a_placeholder_that_a_later_leader_commits_does_not_outlive_its_client(monkeypatch):
+    fleet = sharded_fleet()
+    monkeypatch.setattr(Notifier, "on_link_lost", lambda self, node: None)  # the outage precedes its leadership
+    with prepared(fleet, f"BLPOP {A} {B} 0"):
+        fleet.kill(1)
+        fleet.pass_time(3000)
+    waiters = fleet[2].node.shards[0].shard.keyspace.waiters
+    assert waiters.placeholders
+    fleet.pass_time(3000)
+    assert not waiters.placeholders
 
 
 def test_a_cut_does_not_wait_for_a_reserved_key(monkeypatch):

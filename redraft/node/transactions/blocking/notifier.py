@@ -4,7 +4,7 @@ All placeholders of a node are evicted if its link is lost, or if it leaves a wa
 timeout. That also happens when another shard of the command is unavailable. A live node registers them again.
 
 Removals are checked again later: a stalled transaction makes the shard reject them, and an undecided write may yet add
-a placeholder. A new leader removes all placeholders.
+a placeholder. A new leader removes all placeholders, and later wakes any that an inherited transaction may have added.
 """
 
 from __future__ import annotations
@@ -44,6 +44,7 @@ class Notifier:
         shard_ctx.blocking.placeholder_registered.subscribe(self._on_registered)
         shard_ctx.blocking.sealing.subscribe(self._on_sealing)
         shard_ctx.leadership.lost.subscribe(self._unanswered_ms.clear)
+        shard_ctx.leadership.became_ready.subscribe(self._on_ready)
 
     def withdraw(self, token: int) -> None:
         """Remove the placeholder of a wait that has ended."""
@@ -58,6 +59,10 @@ class Notifier:
         self._evict(node)
         if self._placeholders_of(node) or self._has_undecided_writes():
             self._recheck(partial(self._wake_remaining, node), self._shard.raft.last_index)
+
+    def _on_ready(self) -> None:
+        for node in sorted({each.header.coordinator for each in self._shard.keyspace.ledger.all_prepared()}):
+            self._recheck(partial(self._wake_remaining, node), self._shard.applied.index, self._prepared_ids())
 
     def _placeholders_of(self, node: int) -> list[Waiter]:
         return [waiter for waiter in self._shard.keyspace.waiters.placeholders.values() if waiter.node == node]
