@@ -139,8 +139,13 @@ class AddOptions(msgspec.Struct, frozen=True):
     """Empty without IDMP."""
 
 
+_NO_OPTIONS = AddOptions(None, _AUTOMATIC_ID, False, 2, b"", b"")
+
+
 def parse_add_options(context: Context, argv: list[bytes], *, adds: bool) -> AddOptions:
     """Parse XADD up to its id, or all of XTRIM (t_stream.c, streamParseAddOrTrimArgsOrReply)."""
+    if adds and argv[2] == b"*":
+        return _NO_OPTIONS
     max_length = min_id = limit = policy = None
     producer = idempotent_id = b""
     whole_nodes = only_if_exists = False

@@ -201,10 +201,10 @@ class List:
             found = block.count(element)
             if not found:
                 continue
-            if removed + found <= max_count:
+            if 1 < found <= max_count - removed:
                 self.blocks[number] = [each for each in block if each != element]
             else:
-                found = max_count - removed
+                found = min(found, max_count - removed)
                 self.blocks[number] = _without(block, element, found, left=left)
             removed += found
         if removed:
@@ -319,11 +319,9 @@ def _cut(elements: list[bytes]) -> list[list[bytes]]:
 
 
 def _without(block: list[bytes], element: bytes, count: int, *, left: bool) -> list[bytes]:
-    """A copy of a block without its first (or last) `count` matching elements."""
-    kept = []
-    for each in block if left else reversed(block):
-        if count and each == element:
-            count -= 1
-        else:
-            kept.append(each)
+    """A copy of a block without its first (or last) `count` matching elements, which must exist."""
+    kept, at = block[:] if left else block[::-1], 0
+    for _ in range(count):
+        at = kept.index(element, at)
+        del kept[at]
     return kept if left else kept[::-1]
