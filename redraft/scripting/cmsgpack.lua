@@ -93,9 +93,9 @@ local function short()
   raise('Missing bytes in input.')
 end
 
--- Reads an unsigned integer of `size` bytes. Bounds-checking the last byte covers the others.
+-- Reads an unsigned integer of `size` bytes.
 local function unsigned(text, at, size)
-  if not byte(text, at + size - 1) then short() end
+  if at + size - 1 > #text then short() end
   local a, b, c, d = byte(text, at, at + size - 1)
   if size == 1 then return a end
   if size == 2 then return a * 256 + b end
@@ -108,7 +108,6 @@ end
 
 -- Reads a 64-bit integer, always as signed regardless of the format, rounding to a double only once.
 local function long(text, at)
-  if not byte(text, at + 7) then short() end
   local high, low = unsigned(text, at, 4), unsigned(text, at + 4, 4)
   return signed(high, 32) * 2 ^ 32 + low
 end
@@ -116,7 +115,7 @@ end
 local read
 
 local function read_string(text, at, size)
-  if size > 0 and not byte(text, at + size - 1) then short() end
+  if at + size - 1 > #text then short() end
   return sub(text, at, at + size - 1), at + size
 end
 
@@ -141,15 +140,12 @@ end
 
 -- Decoders by first byte. Each returns the value and the next position.
 local formats = {
-  [192] = function(_, at) return nil, at end,
-  [194] = function(_, at) return false, at end,
-  [195] = function(_, at) return true, at end,
   [202] = function(text, at)
-    if not byte(text, at + 3) then short() end
+    if at + 3 > #text then short() end
     return read_float(byte(text, at, at + 3)), at + 4
   end,
   [203] = function(text, at)
-    if not byte(text, at + 7) then short() end
+    if at + 7 > #text then short() end
     return read_double(byte(text, at, at + 7)), at + 8
   end,
   [204] = function(text, at) return unsigned(text, at, 1), at + 1 end,
@@ -176,7 +172,13 @@ function read(text, at, depth)
   if code < 128 then return code, at end
   if code >= 224 then return code - 256, at end
   if depth == MAX_DEPTH then raise('stack overflow (in function mp_decode_to_lua_array)') end
-  if code >= 160 and code < 192 then return read_string(text, at, code - 160) end
+  if code >= 160 and code < 192 then -- most values are short strings, so this inlines `read_string`
+    local last = at + code - 161
+    if last > #text then short() end
+    return sub(text, at, last), last + 1
+  end
+  if code == 192 then return nil, at end
+  if code == 194 or code == 195 then return code == 195, at end
   if code < 144 then return read_map(text, at, code - 128, depth) end
   if code < 160 then return read_array(text, at, code - 144, depth) end
   local format = formats[code]

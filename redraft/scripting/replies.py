@@ -17,7 +17,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from itertools import islice
+from itertools import chain, islice
 from typing import Any
 
 from redraft.errors import CommandError
@@ -38,6 +38,8 @@ from redraft.resp.reply import (
 
 MakeTable = Callable[[Any], Any]
 """Converts a list or dict to a Lua table."""
+MAX_FLAT_LENGTH = 200
+"""Up to this length, the memory of an array's table is negligible."""
 
 
 def to_lua(value: Any, protocol: int, table: MakeTable) -> Any:
@@ -56,6 +58,25 @@ def to_lua(value: Any, protocol: int, table: MakeTable) -> Any:
     if kind is Preceded:
         return to_lua(value.reply, protocol, table)
     return (_typed if protocol == 3 else _plain)(value, table)
+
+
+def maybe_flat(reply: Any) -> tuple[list[bytes | bool], int] | None:
+    """Convert and measure the most common arrays in one pass: short ones of strings and nulls, in RESP2.
+
+    Returns the table's elements and their total length, or None for any other reply.
+    """
+    kind = type(reply)
+    if (kind is not list and kind is not Map) or len(reply) > MAX_FLAT_LENGTH:
+        return None
+    items, size = [*(chain.from_iterable(reply) if kind is Map else reply)], 0
+    for position, item in enumerate(items):
+        if type(item) is bytes:
+            size += len(item)
+        elif item is None:
+            items[position] = False
+        else:
+            return None
+    return items, size
 
 
 def error_text(error: CommandError) -> bytes:

@@ -83,7 +83,14 @@ function put(value, depth)
       if is_plain then item = value[size + 1] else item = rawget(value, size + 1) end
       if item == nil then break end
       size = size + 1
-      put(item, depth + 1)
+      kind = type(item)
+      if kind == 'string' then -- scalars are inlined, since a call costs more than they do
+        count, text_bytes, parts[count + 1] = count + 1, text_bytes + #item, item
+      elseif kind == 'number' then
+        count, parts[count + 1] = count + 1, item
+      else
+        put(item, depth + 1)
+      end
     end
     parts[at + 3] = size
   elseif kind == 'boolean' and private.protocol == 3 then
@@ -160,10 +167,7 @@ local function split(key_count, ...)
   if key_count == 1 then return split_first(...) end
   local words = {...}
   if key_count == 0 then return {}, words end
-  local keys, argv = {}, {}
-  for i = 1, key_count do keys[i] = words[i] end
-  for i = key_count + 1, select('#', ...) do argv[i - key_count] = words[i] end
-  return keys, argv
+  return {unpack(words, 1, key_count)}, {unpack(words, key_count + 1)}
 end
 
 local scripts = {} -- functions by SHA-1

@@ -31,7 +31,7 @@ from redraft.resp.reply import OK, Status
 from redraft.scripting.bytecode import TooComplex, patch_bytecode
 from redraft.scripting.host import Host
 from redraft.scripting.replay import Replay
-from redraft.scripting.replies import error_text, from_lua, from_series, integer, status, to_lua
+from redraft.scripting.replies import error_text, from_lua, from_series, integer, maybe_flat, status, to_lua
 
 FILES = (
     "errors", "sandbox", "replay", "patterns", "random", "bit", "floats", "cjson", "cmsgpack", "struct",
@@ -301,9 +301,6 @@ class State:
         self._collect_at = (used + self._memory_limit) // 2
         return used
 
-    def _table(self, contents: Any) -> Any:
-        return self._runtime.table_from(contents)
-
     # Callbacks from Lua. Each returns a value or (text, type tag). Every string must go through `_text`.
 
     def _text(self, text: bytes, kind: int | None = None) -> Any:
@@ -350,11 +347,13 @@ class State:
             return self._text(reply.text, _STATUS)
         if isinstance(reply, CommandError):
             return self._error_for_lua(reply)
-        if not self._has_memory(reply_bytes(reply)):
+        flat = maybe_flat(reply) if self._protocol == 2 else None
+        if not self._has_memory(flat[1] if flat else reply_bytes(reply)):
             return OUT_OF_MEMORY, _STOP
         self._runtime.set_max_memory(0)
         try:
-            value = to_lua(reply, self._protocol, self._table)
+            table = self._runtime.table_from
+            value = table(flat[0]) if flat else to_lua(reply, self._protocol, table)
         finally:
             self._runtime.set_max_memory(self._memory_limit)
         return value if self._has_memory(0) else (OUT_OF_MEMORY, _STOP)

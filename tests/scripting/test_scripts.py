@@ -11,6 +11,7 @@ from redraft.redis_version import NEWEST_REDIS
 from redraft.resp.encoder import encode
 from redraft.resp.reply import Map, SetReply, Status
 from redraft.scripting.interpreter import Interpreter
+from redraft.scripting.replies import MAX_FLAT_LENGTH
 from redraft.scripting.script import sha1
 from support.doubles import print_like_redis_7_0
 from support.script_host import DictHost, evaluate
@@ -266,3 +267,21 @@ def test_cjson_escapes_exactly_the_special_bytes(lua: Interpreter) -> None:
 def test_cjson_decodes_plain_strings_between_escaped_ones(lua: Interpreter) -> None:
     text = rb'["a","\"","b",{"\\":"c"},"\n",0,-0.5,10,{}]'
     assert evaluate(lua, "return cjson.encode(cjson.decode(ARGV[1]))", text) == text
+
+
+@pytest.mark.parametrize("nulls", [1, MAX_FLAT_LENGTH])
+def test_a_null_element_is_false_in_resp2_and_nil_in_resp3(lua: Interpreter, nulls: int) -> None:
+    reply = [b"", *[None] * nulls]
+    source = "redis.setresp(ARGV[1]) local r = redis.call('R') return {r[1], tostring(r[2])}"
+    assert evaluate(lua, source, b"2", host=replies(reply)) == [b"", b"false"]
+    assert evaluate(lua, source, b"3", host=replies(reply)) == [b"", b"nil"]
+    assert reply[1] is None
+
+
+@pytest.mark.parametrize("value", ["'abc'", "('x'):rep(40)", "200", "70000", "2^40", "0.5", "0.1", "{true, false}"])
+def test_cmsgpack_needs_every_byte_of_a_value(lua: Interpreter, value: str) -> None:
+    packed = evaluate(lua, f"return cmsgpack.pack({value})")
+    source = "return cmsgpack.pack(cmsgpack.unpack(ARGV[1]))"
+    assert evaluate(lua, source, packed) == packed
+    for size in range(1, len(packed)):
+        assert "Missing bytes in input." in evaluate(lua, source, packed[:size]).text
