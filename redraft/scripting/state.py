@@ -2,6 +2,7 @@
 
 lupa passes values through unprotected Lua API calls. If one hits the memory limit, Lua panics and ends the process, or
 longjmps across Python frames. Every transfer therefore checks for free memory first (`_has_memory`) or lifts the limit.
+A new string can also double Lua's string table, so from half of the limit on, replies go through `_intern`.
 Only strings, numbers and booleans leave Lua, which requires no Lua allocation.
 
 Python exceptions must never enter Lua: a script could catch one and escape the sandbox through its attributes. A host
@@ -102,6 +103,8 @@ class State:
         """Whether memory ran out. Such a state must not be used again."""
         self._memory_limit = memory_limit
         self._half = memory_limit // 2
+        self._ample_until = self._half - HEADROOM_BYTES
+        """Memory usage up to which the string table, which is under a quarter of it, can always double."""
         self._collect_at = self._half
         """Memory usage above which a step collects garbage. Lua itself collects only when usage has doubled."""
         self._host: Host | None = None
@@ -125,6 +128,7 @@ class State:
                 b"HERE": CHUNK_NAME,
                 b"INTERVAL": INTERVAL,
                 b"MAX_EXPORT_BYTES": memory_limit // 2,
+                b"OUT_OF_MEMORY": OUT_OF_MEMORY,  # kept in Lua, so that passing it allocates nothing
                 b"REDIS_VERSION": str(version).encode(),
                 b"REDIS_VERSION_NUM": version.number,
                 b"STEPS": PATTERN_STEPS,
@@ -301,10 +305,21 @@ class State:
         self._collect_at = (used + self._memory_limit) // 2
         return used
 
+    def _intern(self, text: bytes) -> bool:
+        """Make room for a string in Lua's string table, without the memory limit. Returns whether the string fits."""
+        if not self._has_memory(len(text)):
+            return False
+        self._runtime.set_max_memory(0)
+        holder = self._runtime.table_from([text])
+        self._runtime.set_max_memory(self._memory_limit)
+        fits = self._has_memory(0)
+        del holder  # only now, so that a collection counts the string
+        return fits
+
     # Callbacks from Lua. Each returns a value or (text, type tag). Every string must go through `_text`.
 
     def _text(self, text: bytes, kind: int | None = None) -> Any:
-        if not self._has_memory(len(text)):
+        if self._used_bytes() + len(text) > self._ample_until and not self._intern(text):
             return OUT_OF_MEMORY, _STOP
         return text if kind is None else (text, kind)
 

@@ -23,6 +23,13 @@ GREEDY = {
     "coroutines": "local t = {} while true do t[#t + 1] = coroutine.create(function() end) end",
     "replacements": "return (('x'):rep(1e6):gsub('.', '%0%0%0%0%0%0%0%0%0%0%0%0%0%0%0%0%0%0%0%0'))",
     "JSON": "return cjson.decode('[' .. ('1,'):rep(1e6) .. '1]')",
+    "replies that double the string table": """
+        local t, padding = {}, {}
+        for i = 1, 2 ^ 16 do t[i] = i < 62000 and ('%d'):format(i) end
+        collectgarbage()
+        while gcinfo() < 7400 do padding = {padding, unpack(t, 1, 100)} end
+        for i = 62000, 2 ^ 16 do t[i] = redis.sha1hex(t[i - 1]) end
+        while true do padding = {padding} end""",
     "a long error": "error(('x'):rep(3e6))",
 }
 """Scripts that exceed the memory limit."""
