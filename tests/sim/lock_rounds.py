@@ -35,7 +35,8 @@ class WideRound(AppendRound):
         return self._random.sample(self._keys, 2)
 
     def _operation(self, client: ScriptedClient) -> Script:
-        if self._random.random() < 0.1 and self._has_transactions(client.machine):
+        is_member = client.machine.number not in self._cluster.gateways
+        if self._random.random() < 0.1 and is_member and self._has_transactions(client.machine):
             return self._cut(client)
         return super()._operation(client)
 
