@@ -173,7 +173,8 @@ class CommandTable:
     def lookup_logged(self, argv: list[bytes]) -> Command:
         """Like `lookup_forwarded`, but includes internal commands and counts arity errors. A client's arity errors are
         counted at reply time instead, because its call may be looked up more than once."""
-        return self._look_up(argv, internal=True)
+        call = argv[0], len(argv)
+        return self.calls.get(call) or self._find_call(call) or self._look_up(argv, internal=True)
 
     def _look_up(self, argv: list[bytes], *, internal: bool) -> Command:
         name = argv[0].lower()

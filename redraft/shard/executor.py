@@ -508,7 +508,7 @@ class Executor:
 
     def repeat_read(self, argv: list[bytes], database: int) -> Reply:
         """Execute a read of a reply plan at the entry's time. It is not counted, and never blocks."""
-        context, command = self.read_context, self._table.calls.get((argv[0], len(argv))) or self._logged(argv)
+        context, command = self.read_context, self._logged(argv)
         if database >= self.keyspace.limit:
             return CommandError(errors.DB_INDEX_OUT_OF_RANGE)
         context.select(database)

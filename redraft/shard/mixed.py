@@ -39,8 +39,18 @@ class Mixed(msgspec.Struct, eq=False, gc=False):
 
     def without_reads(self, argvs: list[list[bytes]]) -> tuple[list[Command], list[list[bytes]]]:
         """The commands and arguments of all calls but the reads."""
+        if len(self.logged) == len(argvs):
+            return self.commands, argvs
         kept = [position for position, command in enumerate(self.commands) if command.role is not READ]
         return [self.commands[position] for position in kept], [argvs[position] for position in kept]
+
+    def results(self, replies: list[Reply]) -> list[Reply]:
+        """The replies with each queued command's own result in place of QUEUED."""
+        results = replies.copy()
+        for end, command in enumerate(self.commands) if MULTI in self.logged else ():
+            if command.role is END:
+                results[end - len(replies[end]) : end] = replies[end]
+        return results
 
     def refusals(self, error: CommandError) -> list[Reply]:
         """The replies if the calls fail with their batch. A transaction fails at its EXEC."""

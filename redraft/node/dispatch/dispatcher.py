@@ -293,6 +293,15 @@ class Dispatcher:
                         session.backlog.extend(commands[position:])
                         return
                     continue
+            elif (
+                command is not None
+                and command.is_speculative
+                and self._may_batch_script(session)
+                and not (self._watches.watchers or self._memory_quota.may_be_full())
+            ):
+                access.write(session, command, [argv])
+                scheduler.charge(command)
+                continue
             if session.multi is None or not self.transaction_step(session, None, argv, permit):
                 found = self._resolver.resolve(session, argv, may_serve=True)
                 if not self.dispatch_resolved(session, found, argv, permit):
@@ -340,10 +349,14 @@ class Dispatcher:
         calls = [(command, argv, session.database) for argv in commands[: self._scheduler.max_calls(command)]]
         return self._quota.admit(calls, may_wait=True) is Verdict.LOG
 
+    def _may_batch_script(self, session: Session) -> bool:
+        """Calls in a later batch would prevent deferring the session's earlier scripts (`scheduler`)."""
+        return not (session.segments and self._shard.scripts_wait_ahead())
+
     def _route_scripts(self, session: Session, command: Command, commands: list[list[bytes]]) -> None:
         """Add a run of scripts to the open batch."""
-        if session.segments and self._shard.scripts_wait_ahead():
-            session.backlog.extend(commands)  # batching these would prevent deferring earlier scripts (`scheduler`)
+        if not self._may_batch_script(session):
+            session.backlog.extend(commands)
             return
         if len(commands) > 1 and len(commands) > (limit := self._scheduler.max_calls(command)):
             self._scheduler.preempt(session, commands[limit:])

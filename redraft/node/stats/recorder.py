@@ -235,7 +235,7 @@ class StatsRecorder:
             if isinstance(run.command, Command):
                 commands = [run.command] * len(answers)
             elif isinstance(run.command, Mixed):
-                commands = run.command.commands
+                commands, answers = run.command.commands, run.command.results(answers)
             else:
                 commands, answers = [call[0] for call in run.calls()], answers[0]
             if duplicates is not None:

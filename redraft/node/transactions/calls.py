@@ -41,7 +41,7 @@ class ShardCalls(Protocol):
     has_flushed_scripts: bool
     """Set once this run has executed SCRIPT FLUSH, which the node's script cache does not know yet."""
     stored_scripts: set[tuple[int, str]]
-    """The shards and digests of the scripts that the current unit has found or added in this run."""
+    """The shards and digests of the scripts that this run has found or added."""
     publishes: bool
     """Set once this run has deferred a Pub/Sub message."""
     is_predicting: bool

@@ -78,7 +78,7 @@ class Coverage:
             if shard not in self.grants:
                 raise MissingLock(shard)
             return True
-        if shard in self.grants and (keys.writes <= self._locked.writes and not keys.reads):
+        if shard in self.grants and keys.writes <= self._locked.writes >= keys.reads:
             return True
         if not (missing := keys.without(self._locked)) and shard in self.grants:
             return True

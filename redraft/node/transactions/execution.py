@@ -120,7 +120,7 @@ class Execution:
         self.unit = state
         self.seed += 1
         self._seeds_taken = 0
-        self._unit_effects, self._unit_bytes, self.stored_scripts = {}, 0, set()
+        self._unit_effects, self._unit_bytes = {}, 0
         try:
             reply = body()
         except RunAborted as abort:
@@ -200,13 +200,15 @@ class Execution:
         return self.used[shard]
 
     def _call(self, shard: int, database: int, argv: list[bytes]) -> tuple[Reply, bool]:
-        target = self._use(shard)
+        target = self.used.get(shard) or self._use(shard)
         result = target.call(database, argv)
-        if isinstance(target, RemoteShard) and target.predictions:
+        if isinstance(target, Trial):
+            pass
+        elif target.predictions:
             self.is_predicting = True
             if not target.may_predict:
                 raise RunAborted
-        elif isinstance(target, RemoteShard):
+        else:
             took_ns, is_omitted = target.last_call()
             self._remote_ns += took_ns
             if is_omitted and not self._passes_reply:

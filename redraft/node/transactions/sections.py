@@ -63,7 +63,7 @@ def _add_mixed(batch: Batch, table: CommandTable, section: Section, owners: Iter
     argvs = section.commands
     if not any(islice(groupby(argvs, _NAME), 1 + len(argvs) // LONG_RUN, None)):
         return 0
-    mixed = classify(table, argvs, transactions=False)
+    mixed = classify(table, argvs, transactions=not section.protocol)
     if count := len(mixed.commands):
         batch.add_mixed(None, mixed, argvs[:count], section.database, entry.pack_all(mixed.logged))
         batch.items[-1].recipients[-1:] = islice(owners, count)

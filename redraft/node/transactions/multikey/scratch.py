@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import cache
+
 from redraft.commands import errors
 from redraft.commands.command import Command, Reply
 from redraft.commands.context import Context
@@ -15,10 +17,12 @@ from redraft.shard.event_emitter import EventEmitter
 from redraft.shard.invocation import invoke
 from redraft.values.value import AnyValue
 
+_empty_keyspace = cache(Keyspace)
+
 
 def reply_without_keys(calls: ShardCalls, command: Command, argv: list[bytes]) -> Reply:
-    """A call's reply if none of its keys exist. Raises CommandError for invalid arguments."""
-    context = Context(Keyspace())
+    """The reply of a call that changes nothing if none of its keys exist. Raises CommandError for invalid arguments."""
+    context = Context(_empty_keyspace())
     context.begin(calls.time_ms, 0, calls.table.entry_level)
     if isinstance(reply := invoke(context, command, argv), CommandError):
         raise reply
