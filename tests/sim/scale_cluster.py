@@ -58,7 +58,7 @@ class ScaleCluster(Cluster):
 
     def opened(self, machine: Machine) -> None:
         """Restore the server's values of what the simulator varies to find bugs, and install `scale_components`."""
-        machine.node.network.state_loss.peer_watermarks.__class__ = BriefWatermarks
+        machine.node.network.state_loss.sender.__class__ = BriefWatermarks
         machine.node.placement.leader_balancer.__class__ = ManualBalancer
         machine.inline = True
         idle = machine.node.timing.quiescence

@@ -5,34 +5,30 @@ Frames become smaller, not fewer, and no operation waits for the work that they 
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection
 
 from redraft.ids import NodeId
 from redraft.node.peers.clock_offsets import ClockOffsets, Span
-from redraft.node.peers.peer_watermarks import BootHistoryView, Group, PeerWatermarks, polled_groups
+from redraft.node.peers.peer_watermarks import Group
+from redraft.node.peers.watermark_sender import BootHistoryView, WatermarkSender
 from redraft.node.placement.leader_balancer import LeaderBalancer
 from redraft.node.transport.outbox import Outbox
 from redraft.node.transport.watermarks import GroupWatermark
 from sim.events import MS, SECOND, Events
 
 
-class BriefWatermarks(PeerWatermarks):
-    """Reports shared groups when a link opens. Later reports list no groups."""
+class BriefWatermarks(WatermarkSender):
+    """Reports only the groups that the sender and the receiver both hold."""
 
-    def find_changes(self) -> list[Group]:
-        held = [(group, raft) for group, raft in polled_groups(self._node) if not raft.conf.is_unknown]
-        return [(group, raft) for group, raft in held if self._has_changed(group, raft)]
+    def _poll(self, peers: list[NodeId]) -> dict[Group, Collection[NodeId]]:
+        due = super()._poll(peers)
+        held = {(group, raft): receivers for (group, raft), receivers in due.items() if not raft.conf.is_unknown}
+        for peer in set[NodeId]().union(*held.values()):
+            self._peers._frame(peer)  # the frame of an omitted report still counts
+        return {(group, raft): [*filter(raft.conf.has, receivers)] for (group, raft), receivers in held.items()}
 
-    def send_changes(self, changing: list[Group], history_view: BootHistoryView) -> None:
-        for peer in self._peers.linked_to():
-            report, head = self._last_sent.get(peer), self._head(peer, history_view)
-            if report is None or report.head != head:
-                self.send_all(peer, history_view)
-            elif changing:
-                self._peers.send_watermark(peer, head)
-
-    def _of_groups(self, peer: NodeId, rafts: Iterable[Group], history_view: BootHistoryView) -> list[GroupWatermark]:
-        return super()._of_groups(peer, [(group, raft) for group, raft in rafts if raft.conf.has(peer)], history_view)
+    def _of_groups(self, peer: NodeId, groups: list[Group], history: BootHistoryView) -> list[GroupWatermark]:
+        return super()._of_groups(peer, [(group, raft) for group, raft in groups if raft.conf.has(peer)], history)
 
 
 class RareClockReports(Outbox):

@@ -282,10 +282,10 @@ def test_idle_nodes_synchronize_their_pings(is_quiesced: bool) -> None:
     fences = [machine.node.network.fencing for machine in group.cluster.machines.values()]
     beats_ns: list[list[int]] = [[] for _ in fences]
     for _ in range(400):
-        before = [fencing._pinged_at for fencing in fences]
+        before = [fencing.pinged_at for fencing in fences]
         group.cluster.run(5 * MS)
         for fencing, at, found in zip(fences, before, beats_ns, strict=True):
-            found += [group.cluster.events.now_ns] * (fencing._pinged_at != at)
+            found += [group.cluster.events.now_ns] * (fencing.pinged_at != at)
     assert all(4 <= len(found) <= 5 for found in beats_ns)
     assert all(
         min(abs(beats_ns[0][1] - each) for each in found) <= (60 if is_quiesced else 160) * MS for found in beats_ns

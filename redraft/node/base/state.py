@@ -97,6 +97,8 @@ class NodeState(Generic[S_co]):
         """The shards that get Raft ticks: those not quiesced, and the first, whose clock every frame carries."""
         self.ticked: Sequence[S_co] = self.awake
         """The awake shards whose periodic work ran in the last Raft tick."""
+        self.client_idle_ticks = 0
+        """Raft ticks since the last input from a client."""
 
         self.slots_changed: Event[[]] = Event()
         """The cluster metadata or a local shard's slot ownership changed."""

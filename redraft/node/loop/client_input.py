@@ -57,7 +57,7 @@ class ClientInput:
             self._statistics.peer_input_bytes += len(data)
             self._inbound.receive(session, session.link, data)
             return
-        self._first.idle_ticks = 0
+        self._node.client_idle_ticks = 0
         if session.blocked is None:
             session.arrival = next(self._registry.sequence)
         else:

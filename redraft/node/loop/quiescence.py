@@ -11,9 +11,10 @@ member returns and may need entries.
 
 Quiescence has a cost: there is no lease, so the first read waits for a heartbeat round, and leader failure is detected
 half a second later. Most clusters have one shard, so the first shard quiesces much later than the others, and any
-client input counts as its activity. The metadata group quiesces only after it. Both keep counting the node's ticks, and
-only the pings remain. When the first shard is idle and no other is awake, the node sleeps through Raft ticks with no
-work (`ticker`).
+client input counts as its activity. The metadata group quiesces only after it. With partial replication, those two
+rules would make a client cause heartbeats on unrelated nodes, so each of the two groups counts only its own work. Both
+keep counting the node's ticks, and only the pings remain. When clients and the first shard are idle and no other shard
+is awake, the node sleeps through Raft ticks with no work (`ticker`).
 
 Invariants: the first shard is always in `awake`, and any other shard is unless quiesced; no follower stays quiesced
 once its leader's node is found silent; a quiesced shard has nothing waiting for a tick (`_needs_ticks`) and no
@@ -192,12 +193,14 @@ class Quiescence:
     def _try_quiesce_metadata(self) -> None:
         node = self._node
         raft = node.config.raft
+        awake_ticks = self._fencing.now - self.config.woke_at
+        is_overdue = node.config.metadata.copies > 0 and awake_ticks > self.first_idle_threshold_ticks
         if raft.must_wake():
             self.config.activate()
         elif (
-            node.shards[0].is_quiesced
+            (node.shards[0].is_quiesced or is_overdue)
             and not raft.is_quiesced
-            and self._fencing.now - self.config.woke_at > self.idle_threshold_ticks
+            and awake_ticks > self.idle_threshold_ticks
             and raft.can_quiesce(self._absent_from(raft))
         ):
             raft.quiesce()
@@ -241,8 +244,12 @@ class Quiescence:
 
     def skip_ticks(self, ticks: int) -> None:
         """Count Raft ticks that were skipped because nothing was due."""
+        node, first = self._node, self._node.shards[0]
+        if not node.config.metadata.copies:
+            first.idle_ticks = min(first.idle_ticks, node.client_idle_ticks)
         self._ticks += ticks
-        for shard_ctx in self._node.awake:
+        node.client_idle_ticks += ticks
+        for shard_ctx in node.awake:
             shard_ctx.idle_ticks += ticks
 
     def ticks_to_deadline(self) -> int:
@@ -250,10 +257,11 @@ class Quiescence:
         idle after one tick without work."""
         node = self._node
         shard_ctx = node.shards[0]
-        if not shard_ctx.idle_ticks or len(node.awake) > 1:
+        if not shard_ctx.idle_ticks or not node.client_idle_ticks or len(node.awake) > 1:
             return 1
+        idle_ticks = min(shard_ctx.idle_ticks, node.client_idle_ticks)
         raft, table = shard_ctx.shard.raft, node.config.metadata
-        if (shard_ctx.idle_ticks <= self.idle_threshold_ticks and not raft.is_alone) or (
+        if (idle_ticks <= self.idle_threshold_ticks and not raft.is_alone) or (
             raft.is_quiesced and not shard_ctx.is_quiesced
         ):
             return 1
@@ -266,7 +274,7 @@ class Quiescence:
         if any(self._liveness.is_in_grace(each.leader_id) for each in (raft, node.config.raft)):
             return 1  # a stalled leader's grace period is counted in ticks (`liveness`)
         expiry_index = min(part.ticks_to_deadline() for part in (raft, node.config.raft, self._fencing))
-        is_standalone = raft.is_alone and len(table.nodes) == 1 and shard_ctx.idle_ticks > self.idle_threshold_ticks
+        is_standalone = raft.is_alone and len(table.nodes) == 1 and idle_ticks > self.idle_threshold_ticks
         if is_standalone and expiry_index > 1 and not self._has_work(shard_ctx, STANDALONE_SLEEP_MS):
             return max(expiry_index, STANDALONE_SLEEP_MS // node.settings.heartbeat_interval)
         if heard := [heard for peer, heard in self._heard_at.items() if peer not in self._silent]:

@@ -2,10 +2,10 @@
 
 See `raft.amnesia` for the safety argument. A disk can be rolled back, or lose writes that `appendfsync everysec` had
 not synced, and the node cannot always detect that alone. So every node reports its watermarks and boot history to all
-peers, in the first frame of each link and on every change. Peers record the highest watermark, including
-acknowledgements and votes they received, and report it back (`peer_watermarks`). A node that returns with less learns
-so from the first peer that knows, and that peer distrusts it until it has caught up. `amnesia_quorum` decides which
-peers it must hear from, and which log it must match.
+peers (`watermark_sender`). Peers record the highest watermark, including acknowledgements and votes they received, and
+report it back (`peer_watermarks`). A node that returns with less learns so from the first peer that knows, and that
+peer distrusts it until it has caught up. `amnesia_quorum` decides which peers it must hear from, and which log it must
+match.
 
 Invariant: the boot history and any detected loss are durable before they are reported.
 
@@ -44,15 +44,10 @@ from redraft.errors import CorruptDataError
 from redraft.ids import METADATA_GROUP, GroupId, Index, NodeId, group_name, is_gateway
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.peers.amnesia_quorum import RecoveryQuorum
+from redraft.node.peers.fencing import Fencing
 from redraft.node.peers.members import Members
-from redraft.node.peers.peer_watermarks import (
-    MAX_REMOVED_NODES,
-    Group,
-    PeerWatermarks,
-    active_groups,
-    all_groups,
-    voters_of,
-)
+from redraft.node.peers.peer_watermarks import Group, PeerWatermarks, active_groups, all_groups, voters_of
+from redraft.node.peers.watermark_sender import MAX_REMOVED_NODES, WatermarkSender
 from redraft.node.transport.outbox import Outbox
 from redraft.node.transport.watermarks import (
     NEW_LOG,
@@ -118,7 +113,7 @@ def _lists_voter(report: GroupWatermark, node: NodeId) -> bool:
 class StateLossDetector:
     """Tracks a node's boot history, and detects and recovers from lost Raft state."""
 
-    def __init__(self, node: NodeState[ShardState], members: Members, peers: Outbox) -> None:
+    def __init__(self, node: NodeState[ShardState], members: Members, peers: Outbox, fencing: Fencing) -> None:
         self._node = node
         self._members = members
         self._peers = peers
@@ -130,8 +125,9 @@ class StateLossDetector:
         """Persists the boot history durably; set by the server."""
         self.lost: dict[GroupId, str] = {}
         """A description of the possible data loss that this process has detected in each group."""
-        self.peer_watermarks = PeerWatermarks(node, members, peers)
-        """The watermarks received from and sent to peers."""
+        self.peer_watermarks = PeerWatermarks(node, members)
+        """The watermarks received from peers."""
+        self.sender = WatermarkSender(node, members, peers, fencing, self.peer_watermarks)
         self._history = BootHistory()
         self._amnesia_ticks = 0
         """Raft ticks since this node last learned of a state loss."""
@@ -248,20 +244,19 @@ class StateLossDetector:
     def on_link_opened(self, peer: NodeId) -> None:
         """Send this node's watermarks as the first message on a new link between members."""
         if not (self._node.is_gateway or is_gateway(peer)):
-            self.peer_watermarks.send_all(peer, self._history)
+            self.sender.send_all(peer, self._history)
 
     def tick(self) -> None:
         """Advance recovery and send changed watermarks; called every Raft tick."""
         if self._node.is_gateway:
             return
         self._amnesia_ticks += 1
-        changing = self.peer_watermarks.find_changes()
         self._advance_recovery()
-        self.peer_watermarks.send_changes(changing, self._history)
+        self.sender.tick(self._history)
 
     def _broadcast(self) -> None:
         for peer in self._peers.linked_to():
-            self.peer_watermarks.send_all(peer, self._history)
+            self.sender.send_all(peer, self._history)
 
     # Receiving watermarks.
 
@@ -275,7 +270,8 @@ class StateLossDetector:
             if raft is not None:
                 self._check_own_state(sender, report, raft)
         self.peer_watermarks.save_new_boot()
-        self._advance_recovery()
+        if self._history.forgotten:
+            self._advance_recovery()
         if self.held_back and self.peer_watermarks.watermarks.keys() >= voters_of(self._node.config.raft) - {
             self._node.id
         }:

@@ -113,7 +113,9 @@ class Fencing:
         """The ping value of tick 0. It is random, so that pongs meant for an earlier process are ignored."""
         self._pings_ns: dict[int, int] = {}
         """The send times of recent pings, by tick."""
-        self._pinged_at = self._ping_due = 0
+        self.pinged_at = 0
+        """The tick of the last ping."""
+        self._ping_due = 0
         self._warned_of_foreign = False
         self.gateway_proven: Event[[Session, NodeId, str]] = Event()
         """A gateway has completed the handshake for a link: its session, id and run id."""
@@ -249,7 +251,7 @@ class Fencing:
         self._pings_ns.setdefault(self.now, now_ns)
         if len(self._pings_ns) > MAX_TRACKED_PINGS:
             del self._pings_ns[min(self._pings_ns)]
-        self._pinged_at, self._ping_due = (
+        self.pinged_at, self._ping_due = (
             self.now,
             self.now + max(1, PING_INTERVAL_MS // self._node.settings.heartbeat_interval),
         )
@@ -271,7 +273,7 @@ class Fencing:
         self.now += 1
         if self.now >= self._ping_due:
             self._ping()
-        inbound = self._inbound
+        inbound, disputed = self._inbound, self._disputed()
         for peer in inbound.linked_from():
             link = inbound.link_of(peer)
             if link is None or is_gateway(peer):
@@ -279,6 +281,8 @@ class Fencing:
             self._update_silence(peer, link)
             if self._liveness.is_in_grace(peer):
                 link.silent_from = self.now
+            if peer not in disputed:
+                continue
             run_ids = [report.run_ids[peer] for report in self._proven(peer, link.run_id, link.since)]
             if self._is_outranked(peer, link.run_id, run_ids):
                 self._node.log_throttle.warning(
@@ -286,6 +290,12 @@ class Fencing:
                 )
                 inbound.cut([peer])
         self.step()
+
+    def _disputed(self) -> set[NodeId]:
+        """The connected peers for which some node reports a different process."""
+        reported = set[tuple[NodeId, str]]().union(*[report.run_ids.items() for report in self._reports.values()])
+        link_of = self._inbound.link_of
+        return {peer for peer, run_id in reported if (link := link_of(peer)) is not None and link.run_id != run_id}
 
     def _update_silence(self, peer: NodeId, link: IncomingLink) -> None:
         """Update whether a peer is silent. Operators see this status, so keepalives do not mask it. Older versions send
@@ -311,7 +321,7 @@ class Fencing:
         if frame.ping:
             link.ping = frame.ping
             self._peers.pong(sender, frame.ping)
-            if sender < self._node.id and self.now - self._pinged_at > PING_ALIGN_TICKS:
+            if sender < self._node.id and self.now - self.pinged_at > PING_ALIGN_TICKS:
                 self._ping_due = self.now
         at = frame.pong - self._first_ping
         if link.alive_at < at <= self.now:

@@ -1,8 +1,7 @@
-"""Records the durability watermarks of peers, and sends them this node's own.
+"""Records the durability watermarks of peers.
 
-Each node sends its watermarks in the first frame of a link and on every change. This node records each peer's highest
-watermark and reports it back. A peer that returns with less is distrusted until it has caught up. See `amnesia` for the
-full protocol and for this node's own recovery.
+This node records each peer's highest watermark, and `watermark_sender` reports it back. A peer that returns with less
+is distrusted until it has caught up. See `amnesia` for the full protocol and for this node's own recovery.
 
 The records are saved without fsync, periodically and whenever a peer reports a new boot. Losing them only forfeits a
 chance to detect state loss.
@@ -14,71 +13,33 @@ has recovered.
 from __future__ import annotations
 
 import logging
+from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
-from typing import Protocol
 
 import msgspec
 from msgspec import structs
 
 from redraft.ids import FIRST_SHARD_GROUP, METADATA_GROUP, GroupId, NodeId, group_name
-from redraft.levels import QUIESCENCE
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.peers.members import Members
-from redraft.node.transport.outbox import Outbox
-from redraft.node.transport.watermarks import (
-    NEW_LOG,
-    Boot,
-    FormerReplica,
-    GroupWatermark,
-    RecordedWatermark,
-    Watermark,
-    has_lost_state,
-)
+from redraft.node.transport.watermarks import GroupWatermark, RecordedWatermark, Watermark, has_lost_state
 from redraft.raft.member import RaftNode
 from redraft.raft.messages import Position
 
 log = logging.getLogger("redraft.cluster")
 
-RESEND_TICKS = 10
-"""The interval in Raft ticks at which unchanged watermarks are piggybacked on other messages."""
-MAX_REMOVED_NODES = 64
-"""The maximum number of removed nodes listed in a watermark."""
-
 Group = tuple[GroupId, RaftNode]
 """A group id and its local Raft member."""
 
-
-class BootHistoryView(Protocol):
-    """The parts of the boot history (`amnesia.BootHistory`) that are reported to peers."""
-
-    starts: list[Boot]
-    forgotten: dict[int, RecordedWatermark]
-    left: dict[int, FormerReplica]
-
-
 _Records = dict[NodeId, dict[int, RecordedWatermark]]
-
-
-class _SentWatermark:
-    """The watermark last sent to a peer."""
-
-    __slots__ = ("groups", "head", "ticks")
-
-    def __init__(self, head: Watermark, groups: list[GroupWatermark]) -> None:
-        self.head = head
-        """The watermark without its groups."""
-        self.groups = {each.group: each for each in groups}
-        self.ticks = 0
-        """Raft ticks since the watermark was sent."""
 
 
 class PeerWatermarks:
     """The watermarks that one node has recorded for its peers."""
 
-    def __init__(self, node: NodeState[ShardState], members: Members, peers: Outbox) -> None:
+    def __init__(self, node: NodeState[ShardState], members: Members) -> None:
         self._node = node
         self._members = members
-        self._peers = peers
         self.save: Callable[[bytes], None] = lambda data: None
         """Saves the peer watermarks, not necessarily durably; set by the server."""
         self._records: _Records = {}
@@ -86,9 +47,8 @@ class PeerWatermarks:
         """The latest watermark from each peer since this node started."""
         self.group_watermarks: dict[NodeId, dict[int, GroupWatermark]] = {}
         """The latest per-group watermarks from each peer."""
-        self._last_sent: dict[NodeId, _SentWatermark] = {}
-        self._inputs: dict[GroupId, tuple[object, ...]] = {}
-        """The inputs of each group's watermarks at the last tick."""
+        self.boots_recorded: Counter[GroupId] = Counter()
+        """How often a peer's recorded boot epoch has changed, by group."""
         self._unsaved = False
         self._has_new_boot = False
         """Whether the watermark being processed reports a boot that is not saved yet."""
@@ -104,56 +64,21 @@ class PeerWatermarks:
 
     def take_unsaved(self) -> bytes | None:
         """The encoded peer watermarks to save; None if unchanged since the last call."""
+        self._record_acknowledgements()
         if not self._unsaved:
             return None
         self._unsaved = False
         return msgspec.json.encode(self._records)
 
-    # Sending watermarks.
+    def _record_acknowledgements(self) -> None:
+        """Record what followers have acknowledged to this node, since they defer reporting it."""
+        for group, raft in active_groups(self._node):
+            for peer in sorted(raft.peer_watermarks().keys() & self._records.keys()):
+                before, known = self._records[peer].get(group), self._known(peer, group, raft)
+                if before is not None and known.position > before.position:
+                    self._record(peer, group, known)
 
-    def find_changes(self) -> list[Group]:
-        """Return the polled groups whose watermarks have changed. If there are any, also prune removed nodes."""
-        changing = [each for each in polled_groups(self._node) if self._has_changed(*each)]
-        if changing:
-            self._prune_removed()
-        return changing
-
-    def send_changes(self, changing: list[Group], history_view: BootHistoryView) -> None:
-        """Send each peer the watermarks that are new to it; called every Raft tick."""
-        changed = [(self._of_group(group, raft, history_view), raft) for group, raft in changing]
-        for peer in self._peers.linked_to():
-            report = self._last_sent.get(peer)
-            head = self._head(peer, history_view)
-            if report is None or report.head != head:
-                self.send_all(peer, history_view)
-                continue
-            updates = [self._for_peer(peer, each, raft) for each, raft in changed]
-            updates = [each for each in updates if report.groups.get(each.group) != each]
-            report.ticks += 1
-            if updates:
-                report.ticks = 0
-                report.groups.update((each.group, each) for each in updates)
-                if self._node.config.metadata.level < QUIESCENCE:
-                    updates = self._of_groups(peer, active_groups(self._node), history_view)
-                self._peers.send_watermark(peer, structs.replace(head, groups=tuple(updates)))
-            elif report.ticks > RESEND_TICKS:
-                report.ticks = 0
-                groups = tuple(self._of_groups(peer, active_groups(self._node), history_view))
-                self._peers.piggyback_watermark(peer, structs.replace(head, groups=groups))
-
-    def _has_changed(self, group: GroupId, raft: RaftNode) -> bool:
-        """Whether any input of a group's watermarks has changed since the last tick."""
-        known = [self._records.get(peer, {}).get(group) for peer in self._peers.linked_to()]
-        inputs = (
-            raft.term, raft.watermark(), raft.log_end(), raft.conf, raft.applied_conf, raft.amnesiac,
-            {**raft.peer_watermarks()}, frozenset(raft.amnesiac_peers), known, self._node.config.metadata.version,
-        )  # fmt: skip
-        if self._inputs.get(group) == inputs:
-            return False
-        self._inputs[group] = inputs
-        return True
-
-    def _prune_removed(self) -> None:
+    def prune_removed(self) -> None:
         """Drop the watermarks of removed nodes, whose acknowledgements no longer matter."""
         for node in [node for node in self._records if self._members.is_removed(node)]:
             del self._records[node]
@@ -170,38 +95,29 @@ class PeerWatermarks:
                     self._records[node][group] = structs.replace(known, position=Position())
                     self._unsaved = True
 
-    def send_all(self, peer: NodeId, history_view: BootHistoryView) -> None:
-        """Send a peer this node's watermarks for all groups."""
-        head, groups = self._head(peer, history_view), self._of_groups(peer, all_groups(self._node), history_view)
-        self._last_sent[peer] = _SentWatermark(head, groups)
-        self._peers.send_watermark(peer, structs.replace(head, groups=tuple(groups)))
+    # Lookups for sending.
 
-    def _head(self, peer: NodeId, history_view: BootHistoryView) -> Watermark:
+    def token_of(self, peer: NodeId) -> str:
+        """The token of a peer's current boot epoch; empty if it has not reported."""
         heard = self.watermarks.get(peer)
-        token = heard.starts[-1].token if heard is not None else ""
-        gone = self._members.removed(MAX_REMOVED_NODES) + self._node.config.being_dropped()
-        limits = self._node.disk.is_full, self._node.is_memory_full, self._node.reports_flush_lag
-        return Watermark(tuple(history_view.starts), token, (), gone, *limits)
+        return heard.starts[-1].token if heard is not None else ""
 
-    def _of_groups(self, peer: NodeId, rafts: Iterable[Group], history_view: BootHistoryView) -> list[GroupWatermark]:
-        return [self._for_peer(peer, self._of_group(group, raft, history_view), raft) for group, raft in rafts]
+    def to_report(self, peer: NodeId, group: GroupId, raft: RaftNode) -> RecordedWatermark:
+        """A peer's recorded watermark, as it is reported back to that peer."""
+        known, heard = self._known(peer, group, raft), self.watermarks.get(peer)
+        if known.later_token and heard is not None and has_lost_state(heard.starts, group, known.newest()):
+            return known.as_of_newest()  # older versions ignore the later boot epoch
+        return known
 
-    def _of_group(self, group: GroupId, raft: RaftNode, history_view: BootHistoryView) -> GroupWatermark:
-        """Build the part of a group's watermark that is the same for all peers."""
-        voters, log_end = tuple(sorted(voters_of(raft))), raft.log_end()
-        if has_left := log_end < raft.position_at_removal:
-            log_end, voters = raft.position_at_removal, history_view.left[group].voters
-        is_new = history_view.forgotten.get(group) == NEW_LOG
-        return GroupWatermark(
-            group, raft.term, raft.watermark(), log_end, voters, raft.amnesiac, has_left=has_left, is_new=is_new
-        )
-
-    def _for_peer(self, peer: NodeId, report: GroupWatermark, raft: RaftNode) -> GroupWatermark:
-        """Add the receiver's recorded watermark to a group's watermark."""
-        known, heard = self._known(peer, GroupId(report.group), raft), self.watermarks.get(peer)
-        if known.later_token and heard is not None and has_lost_state(heard.starts, report.group, known.newest()):
-            known = known.as_of_newest()  # older versions ignore the later boot epoch
-        return structs.replace(report, of_receiver=known)
+    def have_reached(self, peers: Iterable[NodeId], group: GroupId, raft: RaftNode, position: Position) -> bool:
+        """Whether all these peers have reported or acknowledged a position."""
+        for peer in peers:
+            report = self.group_watermarks.get(peer, {}).get(group)
+            if report is None or (
+                report.promised < position and raft.peer_watermarks().get(peer, Position()) < position
+            ):
+                return False
+        return True
 
     def _known(self, peer: NodeId, group: GroupId, raft: RaftNode) -> RecordedWatermark:
         """A peer's recorded watermark in a group; empty for removed nodes."""
@@ -281,6 +197,7 @@ class PeerWatermarks:
         self._unsaved = True
         if before is None or before.newest() != known.newest():
             self._has_new_boot = True
+            self.boots_recorded[group] += 1
 
     def save_new_boot(self) -> None:
         """Save immediately if the last watermark reported a new boot, which is needed to detect copied directories. One
@@ -326,4 +243,4 @@ def _groups_of(node: NodeState[ShardState], shards: Sequence[ShardState]) -> lis
 
 def voters_of(raft: RaftNode) -> set[NodeId]:
     """A group's voters, including those whose removal is not known to be committed."""
-    return {node for conf in (raft.conf, raft.applied_conf) for half in (conf.voters, conf.outgoing) for node in half}
+    return {*raft.conf.voters, *raft.conf.outgoing, *raft.applied_conf.voters, *raft.applied_conf.outgoing}

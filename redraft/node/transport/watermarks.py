@@ -115,6 +115,8 @@ def has_lost_state(starts: Sequence[Boot], group: int, known: RecordedWatermark)
     """Whether a node with this boot history has lost state that it is known to have had in a group."""
     if known.later_token and has_lost_state(starts, group, known.newest()):
         return True
+    if starts and known.token == starts[-1].token:
+        return False
     tokens = [start.token for start in starts]
     later = starts
     if known.token in tokens:

@@ -54,6 +54,7 @@ SCENARIOS = {
         Scenario(recovery.early_inquiry, (0,)),
         Scenario(recovery.prepared_failover, (0,)),
         Scenario(recovery.lost_new_log, (0,), nodes=3),
+        Scenario(recovery.outside_witness, (3,)),
         Scenario(recovery.stored_encoding, (0,)),
         Scenario(waiters.waiter_priority),
         Scenario(waiters.waiter_order),

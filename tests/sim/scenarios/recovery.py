@@ -122,6 +122,32 @@ def lost_new_log(driver: Driver) -> None:
     driver.run(5000)
 
 
+def outside_witness(driver: Driver) -> None:
+    """A voter loses a write between two pings. Of the running nodes, only one without a replica can know of it."""
+    cluster, leader = driver.cluster, driver.machines[1]
+    followers = [each for each in cluster.up() if each is not leader and each.shard_ctx(GroupId(1)).shard.is_held]
+    behind, rolled_back = driver.random.sample(followers, 2)
+    for machine in (leader, rolled_back):
+        driver.disconnect(behind.number, machine.number)
+    driver.run(3000)
+    (key,), fencing = driver.keys(1), rolled_back.node.network.fencing
+    driver.call(1, "SET", key, "old")
+    driver.run(100)
+    cluster.run_until(lambda: fencing.pinged_at == fencing.now, RECOVERY_NS, "a node does not ping")
+    copy = rolled_back.disk.copy()
+    driver.call(1, "SET", key, "new")
+    driver.run(100)
+    leader.kill()
+    rolled_back.kill()
+    rolled_back.roll_back(copy)
+    rolled_back.start(at_once=True)
+    driver.run(1500)
+    cluster.heal(behind.number, rolled_back.number)
+    driver.run(5000)
+    driver.place_leaders()
+    expect(driver.call(1, "GET", key), b"new", "an acknowledged write is lost")
+
+
 def stored_encoding(driver: Driver) -> None:
     """A collection that has shrunk keeps its larger encoding on a replica that starts from its image."""
     (key,), machine = driver.keys(1), driver.machines[COORDINATOR]

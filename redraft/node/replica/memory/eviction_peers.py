@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from msgspec import structs
+
 from redraft.ids import NodeId
 from redraft.levels import EVICTION_REQUESTS
+from redraft.node.base.slot_map import shard_index_of
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.transport.eviction_messages import EvictionStatus
 from redraft.node.transport.outbox import Outbox
@@ -20,6 +23,8 @@ class EvictionPeers:
         self._node = node
         self._outbox = outbox
         self._own = NO_EVICTION
+        self._sent: dict[NodeId, EvictionStatus] = {}
+        """The status last sent to each peer."""
         self._resend_at_ms = 0
         self._statuses: dict[NodeId, EvictionStatus] = {}
         self._received_ms: dict[NodeId, int] = {}
@@ -32,12 +37,22 @@ class EvictionPeers:
     def publish(self, status: EvictionStatus) -> None:
         """Send this node's status if it has changed or is due, and drop the expired statuses of peers."""
         now_ms = self._node.steady_ms
-        if self.is_supported and (status != self._own or (status != NO_EVICTION and now_ms >= self._resend_at_ms)):
-            self._own, self._resend_at_ms = status, now_ms + RESEND_MS
-            for peer in self._outbox.linked_to():
+        if self.is_supported and (status != NO_EVICTION or self._own != NO_EVICTION):
+            if now_ms >= self._resend_at_ms or _without_progress(status) != _without_progress(self._own):
+                self._sent, self._resend_at_ms = {}, now_ms + RESEND_MS
+            self._own = status
+            for peer in filter(self._needs_status, self._outbox.linked_to()):
+                self._sent[peer] = status
                 self._outbox.send_eviction(peer, status)
         for peer in [peer for peer, at_ms in self._received_ms.items() if now_ms - at_ms > STATUS_TTL_MS]:
             self.forget(peer)
+
+    def _needs_status(self, peer: NodeId) -> bool:
+        """Whether the status has news for a peer. A shard's index and size matter only to its members."""
+        sent, led, shards = self._sent.get(peer), self._own.led, self._node.shards
+        return sent is None or any(
+            shards[shard_index_of(group)].shard.raft.conf.has(peer) for group, _ in led.items() - sent.led.items()
+        )
 
     def on_link_opened(self, peer: NodeId) -> None:
         """Send the status ahead of any log entries, so that a returning peer knows how far behind it is."""
@@ -82,6 +97,10 @@ class EvictionPeers:
             and set(status.held).issuperset(own.held)
             for peer, status in self._statuses.items()
         )
+
+
+def _without_progress(status: EvictionStatus) -> EvictionStatus:
+    return structs.replace(status, led=dict.fromkeys(status.led, (0, 0)))
 
 
 def _precedence(node: NodeId, status: EvictionStatus) -> tuple[int, ...]:
