@@ -105,8 +105,8 @@ MUTATIONS = (
         ("node/peers/amnesia.py", "and has_lost_state(self._history.starts, report.group, report.of_receiver):",
          "and False:"),
     ), only="betray"),
-    Mutation("progress-is-always-deferred", "nodes outside a shard learn late of a write that a voter lacks", (
-        ("node/peers/watermark_sender.py", "others = {*conf.voters} - {raft.id}", "others = set()"),
+    Mutation("outsiders-get-no-progress", "nodes outside a shard learn late of a write that a voter lacks", (
+        ("node/peers/watermark_sender.py", "= peers, (progress, state)", "= raft.conf.members(), (progress, state)"),
     ), scenario="outside-witness"),
     Mutation("copies-are-let-in", "a copy of a data directory is admitted alongside the original", (
         ("node/peers/fencing.py",

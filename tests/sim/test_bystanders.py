@@ -1,4 +1,4 @@
-"""A write causes no work on nodes that neither hold its shard nor serve its client."""
+"""A write causes no work on nodes that neither hold its shard nor serve its client, except periodic reports."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def count_work(machine: Machine, counts: Counter[str]) -> None:
 
 
 @pytest.mark.parametrize(("shard_index", "policy"), [(0, "allkeys-lru"), (1, "noeviction")])
-def test_the_work_of_bystanders_is_bounded_by_the_pings(shard_index: int, policy: str) -> None:
+def test_the_work_of_bystanders_does_not_grow_with_the_write_rate(shard_index: int, policy: str) -> None:
     """The clients' node leads the first shard. That and the metadata group are awake when the writes begin."""
     cluster = ReportingCluster(NODES, shards=2, seed=1)
     cluster.settings["maxmemory_policy"] = policy
@@ -64,13 +64,11 @@ def test_the_work_of_bystanders_is_bounded_by_the_pings(shard_index: int, policy
     counts: Counter[str] = Counter()
     for machine in bystanders:
         count_work(machine, counts)
-    pause_ns = 100 * MS
 
     def write() -> Script:
         while True:
             assert (yield [("SET", key, 1)]) == [b"OK"]
             counts["writes"] += 1
-            yield pause_ns
 
     def add_client() -> None:
         client = ScriptedClient(cluster, 0, lambda _: None)
@@ -85,18 +83,21 @@ def test_the_work_of_bystanders_is_bounded_by_the_pings(shard_index: int, policy
         return counts.copy()
 
     add_client()
+    add_client()
     slow = measure(3 * SECOND)
-    pause_ns = 0
-    for _ in range(7):
+    for _ in range(16):
         add_client()
     fast = measure(0)
 
-    print(f"{slow=}\n{fast=}")
-    assert fast["writes"] > 8 * slow["writes"] > 0
+    assert fast["writes"] > 4 * slow["writes"] > 0
     # In each round, every peer sends a ping and a pong. One more round allows for the eviction statuses.
     rounds = len(bystanders) * (PINGS + 1)
+    reports = len(bystanders) * REPLICAS * (WINDOW_NS // (host.node.settings.heartbeat_interval * MS) + 1)
     for loaded in (slow, fast):
         assert loaded["disk writes"] == 0
-        for name, most in {"frames": 2 * (NODES - 1), "ticks": NODES, "Raft ticks": 2, "reports": REPLICAS + 1}.items():
-            assert 0 < loaded[name] <= most * rounds, name
+        assert 0 < loaded["reports"] <= reports + rounds
+        assert 0 < loaded["frames"] <= reports + 2 * (NODES - 1) * rounds
+        assert 0 < loaded["ticks"] <= reports + NODES * rounds
+    for name in "reports", "frames", "ticks", "Raft ticks":
+        assert fast[name] <= 1.25 * slow[name], (slow, fast)
     assert not any(each.node.timing.quiescence.has_heartbeats() for each in bystanders)

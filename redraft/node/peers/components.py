@@ -40,6 +40,6 @@ class NetworkComponents:
         self.fencing = Fencing(node, registry, self.bootstrap, self.inbound, self.liveness, self.members, peers)
         self.dialer = NodeDialer(node, self.fencing, self.bootstrap, self.members)
         self.routes = Routes(node, self.fencing, self.inbound, self.liveness, self.members)
-        self.state_loss = StateLossDetector(node, self.members, peers, self.fencing)
+        self.state_loss = StateLossDetector(node, self.members, peers)
         self.clock_offsets = new_clock_offsets(node, self.members)
         self.proposals = MetadataProposals(node.config, peers, node.running, node.random)

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import logging
 from collections import Counter
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 
 import msgspec
 from msgspec import structs
@@ -64,19 +64,10 @@ class PeerWatermarks:
 
     def take_unsaved(self) -> bytes | None:
         """The encoded peer watermarks to save; None if unchanged since the last call."""
-        self._record_acknowledgements()
         if not self._unsaved:
             return None
         self._unsaved = False
         return msgspec.json.encode(self._records)
-
-    def _record_acknowledgements(self) -> None:
-        """Record what followers have acknowledged to this node, since they defer reporting it."""
-        for group, raft in active_groups(self._node):
-            for peer in sorted(raft.peer_watermarks().keys() & self._records.keys()):
-                before, known = self._records[peer].get(group), self._known(peer, group, raft)
-                if before is not None and known.position > before.position:
-                    self._record(peer, group, known)
 
     def prune_removed(self) -> None:
         """Drop the watermarks of removed nodes, whose acknowledgements no longer matter."""
@@ -108,16 +99,6 @@ class PeerWatermarks:
         if known.later_token and heard is not None and has_lost_state(heard.starts, group, known.newest()):
             return known.as_of_newest()  # older versions ignore the later boot epoch
         return known
-
-    def have_reached(self, peers: Iterable[NodeId], group: GroupId, raft: RaftNode, position: Position) -> bool:
-        """Whether all these peers have reported or acknowledged a position."""
-        for peer in peers:
-            report = self.group_watermarks.get(peer, {}).get(group)
-            if report is None or (
-                report.promised < position and raft.peer_watermarks().get(peer, Position()) < position
-            ):
-                return False
-        return True
 
     def _known(self, peer: NodeId, group: GroupId, raft: RaftNode) -> RecordedWatermark:
         """A peer's recorded watermark in a group; empty for removed nodes."""

@@ -1,20 +1,8 @@
 """Decides when each peer gets this node's watermarks. `peer_watermarks` is the receiving side.
 
-A link's first frame has all of them. Later, every peer gets a change in the next Raft tick, with one exception: mere
-*progress*, a higher log index in a shard, is *deferred* to the next ping for two kinds of peers. The shard's leader
-already has the acknowledgement. A node outside the shard should have no work from its writes.
-
-The record of such a node matters when no running voter has the lost entries or knows of them. So progress is deferred
-only while the other voters have it too (`_may_defer`), and never in these cases:
-
-* The shard has one voter, so that only outsiders can report its loss.
-* This node does not sync each write. One power failure can then take the last second from all voters, together with
-  their records of each other.
-* A voter is disconnected, lagging or amnesiac. It could form a quorum with this node after a rollback.
-* The membership is changing. Recovery finds the current voters by comparing the reported logs.
-* The group is the metadata group, whose rollback reveals that of the whole disk.
-
-Boots, terms and voters are never deferred. They reveal copied directories, forgotten votes and moved replicas.
+A link's first frame has all of them. Later, every peer gets a change in the next Raft tick. That includes the nodes
+outside a shard: their records reveal a loss when no running voter has the lost entries or knows of them, and a slower
+rate would leave more of the last writes uncovered.
 
 A peer's own progress is not reported back to it as a change. It needs that record only in a new boot epoch, which
 causes a full report.
@@ -22,16 +10,15 @@ causes a full report.
 
 from __future__ import annotations
 
-from collections import defaultdict, deque
+from collections import defaultdict
 from collections.abc import Collection
 from typing import Protocol
 
 from msgspec import structs
 
-from redraft.ids import METADATA_GROUP, GroupId, NodeId
+from redraft.ids import GroupId, NodeId
 from redraft.levels import QUIESCENCE
 from redraft.node.base.state import NodeState, ShardState
-from redraft.node.peers.fencing import Fencing
 from redraft.node.peers.members import Members
 from redraft.node.peers.peer_watermarks import (
     Group,
@@ -44,14 +31,11 @@ from redraft.node.peers.peer_watermarks import (
 from redraft.node.transport.outbox import Outbox
 from redraft.node.transport.watermarks import NEW_LOG, Boot, FormerReplica, GroupWatermark, RecordedWatermark, Watermark
 from redraft.raft.member import RaftNode
-from redraft.raft.messages import Position
 
 RESEND_TICKS = 10
 """The interval in Raft ticks at which unchanged watermarks are piggybacked on other messages."""
 MAX_REMOVED_NODES = 64
 """The maximum number of removed nodes listed in a watermark."""
-LAG_POLLS = 2
-"""A voter lags if it has not confirmed the position that this node had this many polls ago."""
 
 
 class BootHistoryView(Protocol):
@@ -75,35 +59,17 @@ class _SentWatermark:
         """Raft ticks since the watermark was sent."""
 
 
-class _PolledGroup:
-    """The inputs of a group's watermarks at the last poll."""
-
-    __slots__ = ("progress", "promised", "state")
-
-    def __init__(self) -> None:
-        self.progress: tuple[int, ...] = ()
-        self.state: tuple[object, ...] = ()
-        """All inputs other than progress."""
-        self.promised: deque[Position] = deque(maxlen=LAG_POLLS + 1)
-        """This node's positions at the latest polls, oldest first."""
-
-
 class WatermarkSender:
     """Sends one node's watermarks to its peers."""
 
-    def __init__(
-        self, node: NodeState[ShardState], members: Members, peers: Outbox, fencing: Fencing, records: PeerWatermarks
-    ) -> None:
+    def __init__(self, node: NodeState[ShardState], members: Members, peers: Outbox, records: PeerWatermarks) -> None:
         self._node = node
         self._members = members
         self._peers = peers
-        self._fencing = fencing
         self._records = records
         self._last_sent: dict[NodeId, _SentWatermark] = {}
-        self._polled: defaultdict[GroupId, _PolledGroup] = defaultdict(_PolledGroup)
-        self._deferred: dict[GroupId, RaftNode] = {}
-        """The groups whose progress some peers get with the next ping."""
-        self._pinged_at = 0
+        self._polled: dict[GroupId, tuple[object, object]] = {}
+        """Each group's log indexes at the last poll, and the other inputs of its watermarks."""
 
     def send_all(self, peer: NodeId, history: BootHistoryView) -> None:
         """Send a peer this node's watermarks for all groups."""
@@ -113,7 +79,7 @@ class WatermarkSender:
         self._peers.send_watermark(peer, structs.replace(head, groups=tuple(groups)))
 
     def tick(self, history: BootHistoryView) -> None:
-        """Send each peer the watermarks that are due; called every Raft tick, after the pings."""
+        """Send each peer the watermarks that are due; called every Raft tick."""
         peers, head = self._peers.linked_to(), self._head(history)
         due: defaultdict[NodeId, list[GroupWatermark]] = defaultdict(list)
         for (group, raft), receivers in self._poll(peers).items():
@@ -143,41 +109,18 @@ class WatermarkSender:
         due: dict[Group, Collection[NodeId]] = {}
         version, has_new_state = self._node.config.metadata.version, False
         for group, raft in polled_groups(self._node):
-            last, promised, log_end = self._polled[group], raft.watermark(), raft.log_end()
+            last, promised, log_end = self._polled.get(group, (None, None)), raft.watermark(), raft.log_end()
             progress = promised.index, log_end.index
             state = (
                 raft.term, promised.term, log_end.term, raft.conf, raft.applied_conf, raft.amnesiac, version,
                 {*raft.amnesiac_peers}, {*raft.peer_watermarks()}, self._records.boots_recorded.get(group),
             )  # fmt: skip
-            last.promised.append(promised)
-            if state == last.state and progress == last.progress and group not in self._deferred:
-                continue
-            if state != last.state or not self._may_defer(group, raft, last.promised[0]):
-                has_new_state |= state != last.state
-                due[group, raft] = peers
-                self._deferred.pop(group, None)
-            elif progress != last.progress:
-                due[group, raft] = {*raft.conf.members()} - {raft.id, raft.leader_id}
-                self._deferred[group] = raft
-            last.state, last.progress = state, progress
-        if self._pinged_at != self._fencing.pinged_at:
-            self._pinged_at = self._fencing.pinged_at
-            due.update(dict.fromkeys(self._deferred.items(), peers))
-            self._deferred.clear()
+            if (progress, state) != last:
+                has_new_state |= state != last[1]
+                due[group, raft], self._polled[group] = peers, (progress, state)
         if has_new_state:
             self._records.prune_removed()
         return due
-
-    def _may_defer(self, group: GroupId, raft: RaftNode, earlier: Position) -> bool:
-        """Whether a group's other voters make up for a loss of this node's progress. They must have confirmed the
-        `earlier` position."""
-        conf = raft.conf
-        if group == METADATA_GROUP or len(conf.voters) <= 1 or self._node.settings.appendfsync != "always":
-            return False
-        if conf.outgoing or conf != raft.applied_conf or raft.amnesiac or raft.has_amnesiac_peer():
-            return False
-        others = {*conf.voters} - {raft.id}
-        return all(map(self._peers.can_answer, others)) and self._records.have_reached(others, group, raft, earlier)
 
     def _head(self, history: BootHistoryView) -> Watermark:
         """Build the part of a watermark that is the same for all peers and groups."""

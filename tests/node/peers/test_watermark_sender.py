@@ -1,4 +1,4 @@
-"""Nodes outside a shard learn of its progress with the pings, unless only their record could reveal a loss."""
+"""All nodes learn of a shard's progress in the next Raft tick, between pings too."""
 
 from __future__ import annotations
 
@@ -6,8 +6,7 @@ import pytest
 
 from redraft.ids import FIRST_SHARD_GROUP, NodeId
 from redraft.node.peers.fencing import PING_INTERVAL_MS
-from redraft.node.peers.watermark_sender import LAG_POLLS
-from support.fleet import RAFT_TICK_MS, Fleet, deaf, say
+from support.fleet import RAFT_TICK_MS, Fleet, say
 from support.shards import OneShardWorld, know_each_other
 
 OUTSIDER = 4
@@ -44,39 +43,15 @@ def informed_of(fleet: Fleet, node: int) -> list[int]:
     ]
 
 
-def test_replicas_learn_of_progress_in_the_next_tick_and_outsiders_with_the_next_ping() -> None:
-    fleet = fleet_after_ping()
+@pytest.mark.parametrize("replicas", [1, 3])
+def test_progress_reaches_replicas_and_outsiders(replicas: int) -> None:
+    fleet = fleet_after_ping(replicas)
     write(fleet)
-    assert [informed_of(fleet, node) for node in (1, 2, 3)] == [[2, 3], [1, 3], [1, 2]]
-    fleet.pass_time(PING_INTERVAL_MS - 2 * RAFT_TICK_MS)
-    assert not any(OUTSIDER in informed_of(fleet, node) for node in (1, 2, 3))
-    fleet.pass_time(RAFT_TICK_MS)
-    assert all(OUTSIDER in informed_of(fleet, node) for node in (1, 2, 3))
+    for node in range(1, replicas + 1):
+        assert informed_of(fleet, node) == [peer for peer in fleet.worlds if peer != node]
 
 
-@pytest.mark.parametrize(("replicas", "appendfsync"), [(1, "always"), (3, "everysec"), (3, "no")])
-def test_progress_that_all_voters_can_lose_together_is_not_deferred(replicas: int, appendfsync: str) -> None:
-    fleet = fleet_after_ping(replicas, appendfsync=appendfsync)
-    write(fleet)
-    assert OUTSIDER in informed_of(fleet, 1)
-
-
-def test_deferred_progress_is_sent_when_a_voter_disconnects() -> None:
-    fleet = fleet_after_ping()
-    write(fleet)
-    fleet.kill(3)
-    fleet.pass_time(RAFT_TICK_MS)
-    assert OUTSIDER in informed_of(fleet, 2)
-
-
-def test_deferred_progress_is_sent_when_a_voter_lags() -> None:
-    fleet = fleet_after_ping()
-    with deaf(fleet[3].node.shards[0].shard.raft):
-        write(fleet, then_ticks=1 + LAG_POLLS)
-    assert all(OUTSIDER in informed_of(fleet, node) for node in (1, 2))
-
-
-def test_a_new_term_is_not_deferred() -> None:
+def test_a_new_term_reaches_outsiders() -> None:
     fleet = fleet_after_ping()
     old = fleet[1].node.shards[0]
     old.leadership.transfer_leadership(old.shard.raft, NodeId(2))
@@ -87,7 +62,7 @@ def test_a_new_term_is_not_deferred() -> None:
     assert OUTSIDER in informed_of(fleet, 3)
 
 
-def test_a_leader_saves_acknowledgements_that_were_not_reported() -> None:
+def test_a_leader_remembers_its_followers_progress_after_a_restart() -> None:
     fleet = fleet_after_ping()
     write(fleet)
     fleet[1].restart()
