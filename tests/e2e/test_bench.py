@@ -85,6 +85,31 @@ def test_mixes_benchmark_reports_every_workload_relative_to_redis(tmp_path: Path
         assert 0 < latency["p50_ms"] <= latency["p99_ms"] <= latency["p999_ms"]
 
 
+@pytest.mark.skipif(shutil.which("redis-server") is None, reason="redis-server is not installed")
+def test_a_mix_that_a_peer_refuses_is_reported_and_left_out_of_its_mean(tmp_path: Path) -> None:
+    peer, written = tmp_path / "redis8" / "bin" / "redis-server", tmp_path / "mixes.json"
+    peer.parent.mkdir(parents=True)
+    peer.write_text('#!/bin/sh\nexec redis-server "$@" --rename-command XADD HIDDEN\n')
+    peer.chmod(0o755)
+    options = ["--systems=redis8", "--only=stream,mget", "--keys=200", "--seconds=0.001", "--latency-seconds=0.01"]
+    command = ["env", f"REDRAFT_TEST_SERVERS={tmp_path}", sys.executable, BENCH, "mixes", *options, "--json", written]
+    assert subprocess.check_output(command, text=True, timeout=RUN_SECONDS).count("| cannot run |") == 3
+    found = json.loads(written.read_text())
+    assert "unknown command" in found["refusals"]["stream"]["redis8"]
+    (mget,) = (each for each in found["results"] if each["system"] == "redis8")
+    assert found["geometric_means"]["cpu_ratio"]["redis8"] == pytest.approx(mget["cpu_ratio"])
+
+
+@pytest.mark.skipif(shutil.which("redis-server") is None, reason="redis-server is not installed")
+def test_light_load_benchmark_keeps_to_its_rate_and_compares_with_redis(tmp_path: Path) -> None:
+    written = tmp_path / "light.json"
+    options = ["--clusters=1x2", "--rates=50", "--seconds=0.1", "--settle-seconds=0.01", "--json", written]
+    subprocess.run([sys.executable, BENCH, "light-load", *options], check=True, timeout=RUN_SECONDS)
+    redis, ours = json.loads(written.read_text())["results"]
+    assert (ours["system"], ours["cpu_ratio"]) == ("1 node, 2 shards", ours["cpu_us"] / redis["cpu_us"])
+    assert 0 < ours["requests_per_s"] <= 50
+
+
 def test_flushes_benchmark_counts_only_the_measured_flushes(tmp_path: Path) -> None:
     written = tmp_path / "flushes.json"
     options = ["--keys=500", "--seconds=0.1", "--rate=500", "--interval=1000", "--json", written]

@@ -131,11 +131,13 @@ class Server:
 class RedisServer:
     """A real redis-server, for comparison."""
 
+    OPTIONS: tuple[str, ...] = ("--save", "")
+
     def __init__(self, directory: Path, *arguments: str, program: str | None = None) -> None:
         """`program` is the server of another release, which may lack the option `enable-debug-command`."""
         directory.mkdir(parents=True, exist_ok=True)
         self.port = free_port()
-        where = ["--port", str(self.port), "--bind", "127.0.0.1", "--dir", str(directory), "--save", ""]
+        where = ["--port", str(self.port), "--bind", "127.0.0.1", "--dir", str(directory), *self.OPTIONS]
         command = [program] if program else ["redis-server", "--enable-debug-command", "yes"]
         self.process = subprocess.Popen(
             [*command, *where, *arguments],

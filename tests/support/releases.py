@@ -1,4 +1,4 @@
-"""The Redis and Valkey releases that `tools/install-servers` installs, and the Redis 7.0 on PATH."""
+"""The servers that `tools/install-servers` installs, and the Redis 7.0 on PATH."""
 
 from __future__ import annotations
 
@@ -9,12 +9,13 @@ from pathlib import Path
 import pytest
 
 RELEASES = ("redis6", "redis7", "redis8", "valkey9")
+PROGRAMS = {"redis": "redis-server", "valkey": "valkey-server", "kvrocks": "kvrocks"}
 DIRECTORY = Path(os.environ.get("REDRAFT_TEST_SERVERS") or Path(__file__).resolve().parents[2] / "build" / "servers")
 
 
 def find_server(release: str) -> str | None:
     """The path of a release's server, or None if it is not installed."""
-    name = "valkey-server" if release.startswith("valkey") else "redis-server"
+    name = PROGRAMS[release.rstrip("0123456789")]
     return shutil.which(name, path=None if release == "redis7" else DIRECTORY / release / "bin")
 
 

@@ -9,7 +9,9 @@ from in_venv import enter
 
 SUBCOMMANDS = {
     "node": "single-node throughput compared with Redis; memory and restart time (default)",
-    "mixes": "application mixes and redis-benchmark compared with Redis and Valkey: throughput, CPU and latency",
+    "mixes": "application mixes and redis-benchmark compared with Redis, Valkey and Kvrocks: throughput, CPU, latency",
+    "job-queue": "CPU per BullMQ job, compared with Redis, Valkey and Kvrocks",
+    "light-load": "CPU of a cluster at 10 and 100 SET/s, compared with a replicated Redis",
     "flushes": "tail latency at half load with two million keys while flushes run",
     "memory": "bytes per key and restart time for each type, compared with Redis",
     "cluster": "cluster throughput; cost of more processes or shards",

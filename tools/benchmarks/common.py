@@ -11,11 +11,14 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from pathlib import Path
 
 from redraft.ids import SLOT_COUNT
 from redraft.slots import key_slot
+
+UNSUPPORTED = "cannot run"
+"""Stands for the results of a peer that refuses a workload."""
 
 
 def make_parser(subcommand: str, description: str | None) -> argparse.ArgumentParser:
@@ -46,6 +49,17 @@ def positive(convert: Callable[[str], float]) -> Callable[[str], float]:
         return value
 
     return number
+
+
+def subset_of(choices: Collection[str]) -> Callable[[str], list[str]]:
+    """Return a parser for a comma-separated list of `choices`."""
+
+    def parse(text: str) -> list[str]:
+        if unknown := [name for name in text.split(",") if name not in choices]:
+            raise argparse.ArgumentTypeError(f"unknown name {unknown[0]!r}; choose from {', '.join(choices)}")
+        return text.split(",")
+
+    return parse
 
 
 def writable_file(text: str) -> Path:

@@ -16,6 +16,7 @@ import hiredis
 
 from benchmarks.common import percentile
 from benchmarks.workloads import Command
+from support.processes import Connection
 
 CONNECTIONS = 50
 TIMEOUT_SECONDS = 120
@@ -23,6 +24,10 @@ TIMEOUT_SECONDS = 120
 
 class LoadError(Exception):
     """The server returned an error, disconnected or stopped responding."""
+
+
+class RefusedError(LoadError):
+    """The server returned an error."""
 
 
 class Request(NamedTuple):
@@ -66,7 +71,7 @@ class _Connection:
         self.reader.feed(data)
         while (reply := self.reader.gets()) is not False:
             if isinstance(reply, hiredis.ReplyError):
-                raise LoadError(f"error reply: {reply}")
+                raise RefusedError(f"error reply: {reply}")
             self.pending_replies -= 1
 
 
@@ -116,6 +121,15 @@ class Pool:
         for connection in self._connections.values():
             connection.socket.close()
         self._epoll.close()
+
+
+def check_replies(port: int, commands: Sequence[Command]) -> None:
+    """Execute a pipeline. Raises RefusedError, also for an error within EXEC's reply, which `Pool` does not inspect."""
+    with closing(Connection(port)) as connection:
+        for reply in connection.pipeline(commands):
+            for each in reply if isinstance(reply, list) else [reply]:
+                if isinstance(each, Exception):
+                    raise RefusedError(f"error reply: {each}")
 
 
 def bulk_load(port: int, commands: Iterator[Command]) -> None:

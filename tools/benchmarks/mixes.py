@@ -1,8 +1,9 @@
-"""Compare redraft with Redis and Valkey on application mixes and redis-benchmark. Takes about four minutes.
+"""Compare redraft with Redis, Valkey and Kvrocks on application mixes and redis-benchmark. Takes about four minutes.
 
 redraft runs as one node (`node`), three nodes with the clients at the leader (`cluster`), and one node with 8 shards
-(`shards`). The baseline is the redis-server on PATH (`redis7`); `redis8` and `valkey9` are included if
-tools/install-servers has installed them. All use `appendfsync always`, 50 connections and 100-byte values.
+(`shards`). The baseline is the redis-server on PATH (`redis7`); the peers `redis8`, `valkey9` and `kvrocks` are
+included if tools/install-servers has installed them. All sync every write, and get 50 connections and 100-byte values.
+A workload that a peer refuses is shown as such, and left out of that peer's mean.
 
 Throughput and CPU are the medians of interleaved closed-loop rounds, so they exclude occasional flushes; see
 `tools/bench flushes`. CPU is the user and system time of all nodes. The mixes use a Python client, which can limit
@@ -26,7 +27,7 @@ import platform
 import shutil
 import subprocess
 import sys
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack, closing
 from itertools import cycle
 from pathlib import Path
@@ -39,15 +40,29 @@ from benchmarks.common import (
     make_parser,
     positive,
     redis_benchmark,
+    subset_of,
     temporary_directory,
     writable_file,
     write_json,
 )
-from benchmarks.load import CONNECTIONS, Latency, LoadError, Pool, Request, bulk_load, closed_loop, encode, open_loop
+from benchmarks.load import (
+    CONNECTIONS,
+    Latency,
+    LoadError,
+    Pool,
+    RefusedError,
+    Request,
+    bulk_load,
+    check_replies,
+    closed_loop,
+    encode,
+    open_loop,
+)
 from benchmarks.mixes_report import Report, Result
-from benchmarks.systems import BASELINE, RELEASES, RESTRICTED, TOPOLOGIES, System, running
+from benchmarks.systems import PEERS, RESTRICTED, System, add_systems_option, require_baseline, running
 from benchmarks.workloads import VALUE, WORKLOADS, Traffic, Workload
-from support.releases import find_server
+
+CHECKED_REQUESTS = 20
 
 
 class Trial:
@@ -98,6 +113,20 @@ class Trial:
         return Result(self.commands_per_s, median(self._cpu_us), rate, latency)
 
 
+def find_refusals(workload: Workload, systems: dict[str, System], keys: int) -> dict[str, str]:
+    """Return the error of each peer that cannot run a workload. Raises RefusedError if another system cannot."""
+    traffic, refusals = Traffic(keys), {}
+    commands = [command for _ in range(CHECKED_REQUESTS) for command in workload.request(traffic)]
+    for name, system in systems.items():
+        try:
+            check_replies(system.port, commands)
+        except RefusedError as error:
+            if name not in PEERS:
+                raise
+            refusals[name] = str(error)
+    return refusals
+
+
 def measure(workload: Workload, systems: dict[str, System], options: argparse.Namespace) -> dict[str, Result]:
     """Run the same sequence of requests on every system."""
     traffic = Traffic(options.keys)
@@ -118,31 +147,21 @@ def run(options: argparse.Namespace) -> Report:
         systems = {name: stack.enter_context(running(name, Path(base, name))) for name in options.systems}
         for system in systems.values():
             bulk_load(system.port, Traffic(options.keys).initial_data())
-        results = {}
+        results, refusals = {}, {}
         for name in options.only:
             print(f"measuring {name}", file=sys.stderr)
-            results[name] = measure(WORKLOADS[name], systems, options)
-        return Report({name: system.label for name, system in systems.items()}, results)
-
-
-def subset_of(choices: Collection[str]) -> Callable[[str], list[str]]:
-    """Return a parser for a comma-separated list of `choices`."""
-
-    def parse(text: str) -> list[str]:
-        if unknown := [name for name in text.split(",") if name not in choices]:
-            raise argparse.ArgumentTypeError(f"unknown name {unknown[0]!r}; choose from {', '.join(choices)}")
-        return text.split(",")
-
-    return parse
+            refusals[name] = find_refusals(WORKLOADS[name], systems, options.keys)
+            able = {each: system for each, system in systems.items() if each not in refusals[name]}
+            results[name] = measure(WORKLOADS[name], able, options)
+        return Report({name: system.label for name, system in systems.items()}, results, refusals)
 
 
 def parse_options(argv: list[str]) -> argparse.Namespace:
     """Parse the options and check that the programs they need are installed."""
-    installed = [*filter(find_server, RELEASES), *TOPOLOGIES]
     parser = make_parser("mixes", __doc__)
     add = parser.add_argument
     add("--only", type=subset_of(WORKLOADS), default=list(WORKLOADS), help=f"any of {', '.join(WORKLOADS)}")
-    add("--systems", type=subset_of(installed), default=installed, help=f"any of {', '.join(installed)}")
+    add_systems_option(parser)
     add("--restricted", action="store_true", help="also run each redraft system with a user restricted by ACL rules")
     add("--keys", type=positive(int), default=50_000, help="number of cached strings (default: %(default)s)")
     add("--rounds", type=positive(int), default=3, help="closed-loop rounds (default: %(default)s)")
@@ -153,11 +172,11 @@ def parse_options(argv: list[str]) -> argparse.Namespace:
     add_json_option(parser)
     add_directory_option(parser)
     options = parser.parse_args(argv)
-    options.systems = list(dict.fromkeys([BASELINE, *options.systems]))
+    require_baseline(parser)
     if options.restricted:
         options.systems += [name for name, topology in RESTRICTED.items() if topology in options.systems]
-    if BASELINE not in installed or shutil.which("redis-benchmark") is None:
-        parser.error("redis-server and redis-benchmark must be on PATH (Debian: redis-server, redis-tools)")
+    if shutil.which("redis-benchmark") is None:
+        parser.error("redis-benchmark must be on PATH (Debian: redis-tools)")
     if options.plot and options.plot.suffix not in (".svg", ".png"):
         parser.error("--plot must name an .svg or .png file")
     if options.plot and importlib.util.find_spec("matplotlib") is None:

@@ -24,6 +24,7 @@ Latency is measured from each command's scheduled send time, to avoid coordinate
 
 from __future__ import annotations
 
+import gc
 import itertools
 import select
 import statistics
@@ -432,6 +433,7 @@ def main(argv: list[str]) -> None:
     add_directory_option(parser)
     add_json_option(parser)
     options = parser.parse_args(argv)
+    gc.disable()  # the client's pauses would count as latency
     if options.half_load_mb:
         options.moves = options.fields = options.copy_mb = 0
     pacing = ["--move-rest", options.move_rest, "--move-adaptive", "no"] if options.move_rest else []

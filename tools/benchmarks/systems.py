@@ -1,24 +1,59 @@
-"""Starts the servers that `tools/bench mixes` and `tools/bench flushes` measure. All of them sync every write."""
+"""Starts the servers that the benchmarks compare. All of them sync every write."""
 
 from __future__ import annotations
 
+import argparse
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
-from benchmarks.common import cpu_seconds
-from benchmarks.load import bulk_load
+from benchmarks.common import cpu_seconds, subset_of
+from benchmarks.load import bulk_load, check_replies
 from benchmarks.workloads import RESTRICTED_RULES
 from support.processes import Connection, RedisServer, Server
 from support.real_cluster import RealCluster, eventually
 from support.releases import find_server
 
 BASELINE = "redis7"
-RELEASES = (BASELINE, "redis8", "valkey9")
+PEERS = ("redis8", "valkey9", "kvrocks")
+RELEASES = (BASELINE, *PEERS)
 TOPOLOGIES = {"node": "1 node", "cluster": "3 nodes", "shards": "8 shards"}
 RESTRICTED = {f"{name}-acl": name for name in TOPOLOGIES}
 """The systems whose clients are restricted by ACL rules, and the topology of each."""
+SAVING_FIELDS = ("rdb_bgsave_in_progress", "aof_rewrite_in_progress")
+"""Kvrocks has neither."""
+
+
+def add_systems_option(parser: argparse.ArgumentParser) -> None:
+    """Add --systems, whose value begins with the baseline."""
+    installed = [*filter(find_server, RELEASES), *TOPOLOGIES]
+
+    def systems(text: str) -> list[str]:
+        names = subset_of([*RELEASES, *TOPOLOGIES])(text)
+        if missing := [name for name in names if name in PEERS and name not in installed]:
+            raise argparse.ArgumentTypeError(f"{missing[0]} is not installed; run `tools/install-servers {missing[0]}`")
+        return list(dict.fromkeys([BASELINE, *names]))
+
+    parser.add_argument("--systems", type=systems, default=installed, help=f"any of {', '.join(installed)}")
+
+
+def require_baseline(parser: argparse.ArgumentParser) -> None:
+    """Exit with a usage error unless Redis is installed."""
+    if find_server(BASELINE) is None:
+        parser.error("redis-server must be on PATH (Debian: redis-server)")
+
+
+class KvrocksServer(RedisServer):
+    """Apache Kvrocks, which serves Redis's protocol from RocksDB."""
+
+    OPTIONS = ("--rocksdb.write_options.sync", "yes")
+
+
+class SyncedRedisServer(RedisServer):
+    """Redis or Valkey with an append-only file."""
+
+    OPTIONS = (*RedisServer.OPTIONS, "--appendonly", "yes", "--appendfsync", "always")
 
 
 def info(port: int, section: str) -> dict[str, str]:
@@ -42,11 +77,38 @@ class System(NamedTuple):
     def is_saving(self) -> bool:
         """Return whether any node is flushing or rewriting its append-only file."""
         sections = [info(server.port, "persistence") for server in self.servers]
-        return any("1" in (each["rdb_bgsave_in_progress"], each["aof_rewrite_in_progress"]) for each in sections)
+        return any(each.get(field) == "1" for each in sections for field in SAVING_FIELDS)
 
     def wait_idle(self) -> None:
         """Wait for background saves, which would take CPU time from the next measurement."""
         eventually(lambda: not self.is_saving())
+
+
+@contextmanager
+def running_cluster(directory: Path, nodes: int, shards: int) -> Iterator[System]:
+    """Run a redraft cluster, and kill it on exit."""
+    cluster, arguments = RealCluster(directory, nodes), ("--loglevel", "notice", "--initial-shards", str(shards))
+    try:
+        servers = tuple(cluster.start(node, *arguments) for node in cluster.ports)
+        cluster.wait_settled()
+        label = f"{nodes} node{'s' * (nodes > 1)}, {shards} shard{'s' * (shards > 1)}"
+        yield System(label, cluster.ports[cluster.leader()], servers)
+    finally:
+        cluster.stop()
+
+
+@contextmanager
+def replicated_redis(directory: Path) -> Iterator[System]:
+    """Run the baseline as a primary with two replicas, and kill them on exit."""
+    with ExitStack() as stack:
+        primary, *replicas = members = [stack.enter_context(running(BASELINE, directory / name)) for name in "abc"]
+        check_replies(primary.port, [("CONFIG", "SET", "repl-diskless-sync", "no")])
+        for replica in replicas:
+            check_replies(replica.port, [("REPLICAOF", "127.0.0.1", primary.port)])
+        eventually(lambda: all(info(each.port, "replication")["master_link_status"] == "up" for each in replicas))
+        system = System(f"{primary.label}, 2 replicas", primary.port, tuple(each.servers[0] for each in members))
+        system.wait_idle()
+        yield system
 
 
 @contextmanager
@@ -58,17 +120,13 @@ def running(name: str, directory: Path) -> Iterator[System]:
             bulk_load(system.port, iter([("ACL", "SETUSER", "default", *RESTRICTED_RULES)]))
             yield system._replace(label=f"{system.label}, restricted")
         elif name in RELEASES:
-            redis = RedisServer(directory, "--appendonly", "yes", "--appendfsync", "always", program=find_server(name))
+            redis = (KvrocksServer if name == "kvrocks" else SyncedRedisServer)(directory, program=find_server(name))
             stack.callback(redis.stop)
             product = name.rstrip("0123456789")
             version = info(redis.port, "server")[f"{product}_version"].rpartition(".")[0]
             yield System(f"{product.title()} {version}", redis.port, (redis,))
         elif name == "cluster":
-            cluster = RealCluster(directory)
-            stack.callback(cluster.stop)
-            servers = tuple(cluster.start(node, "--loglevel", "notice") for node in cluster.ports)
-            cluster.wait_settled()
-            yield System(TOPOLOGIES[name], cluster.ports[cluster.leader()], servers)
+            yield stack.enter_context(running_cluster(directory, 3, 1))._replace(label=TOPOLOGIES[name])
         else:
             server = Server(directory, "--initial-shards", "8" if name == "shards" else "1")
             stack.callback(server.kill)
