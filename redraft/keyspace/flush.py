@@ -50,6 +50,7 @@ from redraft.values.packed import Packed
 
 if TYPE_CHECKING:
     from redraft.keyspace.database import Database
+    from redraft.keyspace.lazy_free import LazyFreeQueue
 
 RUN_KEYS = 1024
 """Average number of keys sorted per step, about 0.5 ms of work."""
@@ -130,7 +131,7 @@ class DatabaseFlush:
         else:
             self._in_flight = InFlightKeys(database.dirty, database.dirty_strings)
             database.in_flight = ChangeSet(self._in_flight, (), database.dirty_slots)
-        self._taken: list[Iterable[bytes]] = []
+        self._taken: list[list[bytes] | set[bytes]] = []
         """With `waiting`, `strings` and `_taken_slots`, the keys that `undo` must mark as dirty."""
         if database.is_rewritten:
             self._taken.append(database.dirty)  # for the deleted ones
@@ -164,6 +165,11 @@ class DatabaseFlush:
         database.dirty_slots |= self._taken_slots
         database.changes += self.keys
         database.flushing = database.in_flight = None
+
+    def retire(self, lazy_free: LazyFreeQueue) -> None:
+        """Free the keys that were kept for `undo` lazily. Half a million at once would take 30 to 50 ms."""
+        taken, self._taken = self._taken, []
+        lazy_free.retire_keys(taken)
 
     def save(self, key: bytes) -> None:
         """Save the key's current state if the flush still needs it. Called just before the key changes."""
@@ -423,6 +429,11 @@ class Flush:
         """End a flush that will not be ingested."""
         for part in self.parts:
             part.undo()
+
+    def retire(self, lazy_free: LazyFreeQueue) -> None:
+        """End a flush that is durable."""
+        for part in self.parts:
+            part.retire(lazy_free)
 
     @property
     def keys(self) -> int:

@@ -9,6 +9,7 @@ Invariant: no other code reads or modifies a queued object.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any
 
 from redraft.values.value import AnyValue
@@ -51,6 +52,11 @@ class LazyFreeQueue:
         self._pending += [(segment, 1) for segment in segments]
         self._pending += [(part, 0) for part in parts]
         self.pending_objects += sum(map(len, segments))
+
+    def retire_keys(self, parts: Sequence[list[bytes] | set[bytes]]) -> None:
+        """Queue discarded containers of keys, if they are large together."""
+        if sum(map(len, parts)) > LARGE_MEMBERS:
+            self._pending += [(part, 0) for part in parts]
 
     def inherit(self, other: LazyFreeQueue) -> None:
         """Take over the pending objects and counters of another queue."""

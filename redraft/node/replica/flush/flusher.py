@@ -556,6 +556,8 @@ class Flusher:
         if self._is_rebuilding:
             log.warning("this node's image was rebuilt at entry %d", point.applied.index)
             self._on_image_replaced()
+        if self._shard.flush is not None:
+            self._shard.flush.retire(self._shard.keyspace.lazy_free)
         self._shard.end_flush(point)
         self._compact_log(point.applied.index)
         self.flushes += 1

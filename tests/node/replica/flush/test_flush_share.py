@@ -23,3 +23,16 @@ def test_a_flush_rests_between_slices_only_while_there_is_input():
     world.clock.ns += REST_SLICES * SLICE_NS
     world.node.begin_tick()
     assert makes_progress(has_input=True)
+
+
+def test_the_keys_of_a_finished_flush_are_freed_over_several_ticks(monkeypatch):
+    monkeypatch.setattr("redraft.keyspace.lazy_free.LARGE_MEMBERS", 1000)
+    world = World()
+    world.connect().pipeline(*(f"SET key:{number} v" for number in range(1800)))
+    flusher, steps = world.node.shards[0].flusher, 0
+    flusher.run_to_end()
+    while flusher.active():
+        flusher.step()
+        steps += 1
+    assert steps == 4
+    assert world.node.shards[0].shard.keyspace.lazy_free.freed_objects == 0
