@@ -274,6 +274,7 @@ class App(BaseApp):
             activity = ClusterActivity(node, history)  # also answers for the pages of other nodes
             start(lambda: self._housekeep(node, reactor, history))
             start(partial(self._reclaimer.watch, reactor.pause))
+            start(self._reclaimer.follow_compactions)
             start(partial(self._reclaimer.run, reactor.pause, reactor.wake))
             start(partial(self._scrubber.run, reactor.pause))
             start(lambda: persistence.sync_every_second(reactor.pause))

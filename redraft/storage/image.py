@@ -415,7 +415,7 @@ class Image:
         self._close_mirror()
         if self._is_writable:
             close_database(self._db, f"closing the image {self.path}")
-        self.compactions.running_bytes = 0
+        self.compactions.running_bytes, self.compactions.is_active = 0, False
         self._opened.on_closed(self)
 
 

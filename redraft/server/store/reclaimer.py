@@ -12,6 +12,7 @@ import logging
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import closing
 from functools import partial
+from pathlib import Path
 from typing import NamedTuple
 
 import trio
@@ -26,6 +27,7 @@ from redraft.server.store.shard_storage import DiskShardStorage
 from redraft.storage.log_store import LogStore
 from redraft.storage.space.compactions import COMPACTION_FILES
 from redraft.storage.space.disk import Disk
+from redraft.storage.space.gradual_io import GradualIO, discards_freed_space
 from redraft.storage.space.tables import total_bytes, upper_bytes
 
 log = logging.getLogger("redraft.storage")
@@ -39,6 +41,10 @@ GARBAGE_DIVISOR = 4
 """An image has much garbage if this fraction of it was added above the bottom level."""
 MAX_UNCOMPACTED_FLUSHES = 64
 """An image whose compactions are paused gets a pass after this many flushes, each of which slows its reads."""
+GRADUAL_BYTES = 16 << 20
+"""The compactions of a smaller image are too short to delay the log."""
+GRADUAL_SECONDS = 0.05
+"""The interval between the steps of `GradualIO`."""
 
 
 class _Pass(NamedTuple):
@@ -65,6 +71,7 @@ class Reclaimer:
         self._used_bytes = self._compaction_bytes = 0
         self._log_trims = -1
         self._round = 0
+        self._flushed = trio.Event()
         self._is_idle = False
         """Whether no store had anything to reclaim at the last check, and there has been no flush since."""
 
@@ -84,6 +91,30 @@ class Reclaimer:
     def on_flushed(self) -> None:
         """Note that a store has changed."""
         self._is_idle = False
+        self._flushed.set()
+
+    async def follow_compactions(self) -> None:
+        """Until cancelled, spread out the disk work of the compactions that flushes start, while space is ample."""
+        with closing(GradualIO(keeps_files=discards_freed_space(self._store.path))) as files:
+            while True:
+                await self._flushed.wait()
+                self._flushed = trio.Event()
+                if self._compacting_images():
+                    await self._follow(files)
+
+    async def _follow(self, files: GradualIO) -> None:
+        while self._node.disk.is_ample:
+            paths = self._compacting_images()
+            if not await trio.to_thread.run_sync(files.step, paths) and not paths:
+                break
+            await trio.sleep(GRADUAL_SECONDS)
+        await trio.to_thread.run_sync(files.close)
+
+    def _compacting_images(self) -> list[Path]:
+        images = (each.image for each in self._storages.values())
+        return [
+            each.path for each in images if each.compactions.is_active and each.compactions.size_bytes >= GRADUAL_BYTES
+        ]
 
     async def watch(self, pause: Callable[[float], Awaitable[None]]) -> None:
         """Until cancelled, pause and resume compactions as the free space changes. Raises StorageError."""

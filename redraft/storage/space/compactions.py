@@ -41,6 +41,8 @@ class Compactions:
         """The room for the largest possible compaction."""
         self.running_bytes = 0
         """The room that a compaction running at the last update may need."""
+        self.is_active = False
+        """Whether a compaction was running or about to start at the last update."""
         self.is_paused = False
         self.is_suspended = False
         """Set to keep compactions paused even if they fit."""
@@ -76,11 +78,14 @@ class Compactions:
             largest = largest_compaction_bytes(self.tables, base_level)
             needed = min(size_bytes, max(largest, COMPACTION_FILES * self._disk.file_bytes))
         self.needed_bytes = min(needed, live_bytes) + incoming_bytes
+        is_pending = database.property_int_value("rocksdb.compaction-pending")  # first, since it may start meanwhile
         is_running = database.property_int_value("rocksdb.num-running-compactions")
         self.running_bytes = min(needed, live_bytes) if is_running else 0
         self.is_paused = self.is_suspended or (
             room < size_bytes + incoming_bytes and room < self.needed_bytes + self._linked_bytes()
         )
+        may_start = is_pending and not self.is_paused and not database.property_int_value("rocksdb.background-errors")
+        self.is_active = bool(is_running or may_start)
         if (options := self._options()) != self._applied:
             self._applied = {}  # a failed call may have taken effect
             database.set_options({name: str(value).lower() for name, value in options.items()})
@@ -88,7 +93,7 @@ class Compactions:
 
     def is_outdated(self) -> bool:
         """Whether an update may change anything, even though there is plenty of room."""
-        return self.is_paused or self.running_bytes > 0 or (bool(self._applied) and self._applied != self._options())
+        return self.is_paused or self.is_active or (bool(self._applied) and self._applied != self._options())
 
     def fits(self, times: int = 1) -> bool:
         """Whether there is room for one compaction, or for a multiple of it."""
