@@ -19,6 +19,7 @@ from redraft.node.clients.internal_sessions import new_internal_session
 from redraft.node.clients.origin import Origin, SessionKind
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.dispatch.forward_request import ForwardedRequest
+from redraft.node.migration.commit_delay import CommitDelay
 from redraft.node.shards.context import ShardContext
 from redraft.resp.encoder import ENCODED_OK, encode
 from redraft.resp.parser import pack_large
@@ -117,6 +118,16 @@ class Operation:
         self._has_begun = False
         self._wait: Wait | None = None
         self.is_over = False
+        self.delay = CommitDelay()
+        self._sent_ms: dict[InternalClient, int] = {}
+        """When each command was sent whose round trip is not recorded yet."""
+
+    def time_answers(self, *, is_throttled: bool) -> None:
+        """Record the round trips that have ended. Unthrottled commands do not count: they wait for each other."""
+        if not is_throttled:
+            self._sent_ms.clear()
+        for client in [each for each in self._sent_ms if each.has_answer()]:
+            self.delay.record(self._node.steady_ms - self._sent_ms.pop(client))
 
     def count_unanswered(self) -> int:
         """The number of commands in flight."""
@@ -176,6 +187,7 @@ class Operation:
             else InternalClient(self._node, self._registry, self._node.shards[shard_index_of(step_command.group)])
         )
         self._unanswered.append((step_command, client))
+        self._sent_ms[client] = self._node.steady_ms
         if step_command.term:
             client.submit_locally(step_command.argv, step_command.term)
         else:
@@ -191,6 +203,7 @@ class Operation:
         ]:
             client.close()
         self._free.clear()
+        self._sent_ms.clear()
         self._unanswered.clear()
 
 

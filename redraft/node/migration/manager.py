@@ -18,6 +18,7 @@ from redraft.levels import TRANSACTIONS
 from redraft.node.base.round_robin import RoundRobin
 from redraft.node.base.slot_map import SlotMap, shard_index_of
 from redraft.node.clients.registry import SessionRegistry
+from redraft.node.migration.commit_delay import CommitDelay
 from redraft.node.migration.internal_client import InternalCommand, Operation, Steps, leads
 from redraft.node.migration.pause_stats import PauseStats
 from redraft.node.migration.payload_elision import PREPARED_KEYS, PayloadElision
@@ -41,8 +42,9 @@ STUCK_TICKS = 100
 """Raft ticks before a retry after a persistent error."""
 STALLED_TICKS = 10
 """Raft ticks after which a prepared transaction counts as stalled."""
-QUIET_KEYS = 2048
-"""Keys indexed by slot per step on a lightly loaded node, which runs a step in every tick."""
+PREPARE_STEPS, PREPARE_NS = 8, 2_000_000
+"""The limits of indexing keys by slot, per Raft tick on a busy node and otherwise per tick. All replicas do this at the
+same time."""
 TICK_BUDGET_MS = 4
 """Time budget per tick for migrations."""
 
@@ -111,7 +113,16 @@ class MigrationManager:
         urgency = max([0, *[each for each in urgencies if each < MAX_URGENCY]])
         unanswered = sum([each.count_unanswered() for each in (*self._operations.values(), *self._clearing.values())])
         self._throttle.record_work(node.stats.counters.tick_us, node.steady_ms)
-        return self._throttle.try_acquire(node.steady_ms, urgency, unanswered)
+        return self._throttle.try_acquire(node.steady_ms, urgency, unanswered, self._measure_delays())
+
+    def _measure_delays(self) -> list[CommitDelay]:
+        """Update and return the commit delays of the throttled operations."""
+        throttled = dict.fromkeys(self._clearing.values(), True)
+        for number, operation in self._operations.items():
+            throttled[operation] = self.progress[number].urgency < MAX_URGENCY and not self._is_suspended(number)
+        for operation, is_throttled in throttled.items():
+            operation.time_answers(is_throttled=is_throttled and not self._throttle.is_quiet())
+        return [operation.delay for operation, is_throttled in throttled.items() if is_throttled]
 
     def _is_suspended(self, number: int) -> bool:
         """Whether an unsealed migration must wait, because a local replica of one of its shards has a stalled
@@ -204,12 +215,16 @@ class MigrationManager:
             for group in groups
             for shard_ctx in self._node.shards[shard_index_of(group) : shard_index_of(group) + 1]
         ]
-        keys, unprepared = QUIET_KEYS if self._throttle.is_quiet() else PREPARED_KEYS, set[GroupId]()
-        for shard_ctx in shards:
-            keyspace, most = shard_ctx.shard.keyspace, 0 if unprepared else keys
-            if keyspace.prepare_slots(most) or keyspace.count_slots(most):
-                unprepared.add(shard_ctx.shard.group)
-        return unprepared
+        shards = [each for each in shards if _prepare_keys(each, 0)]
+        if shards:
+            end_ns = self._node.clock.monotonic_ns() + PREPARE_NS
+            steps = 0
+            while shards and steps < PREPARE_STEPS and (not steps or self._node.clock.monotonic_ns() < end_ns):
+                if _prepare_keys(shards[0], PREPARED_KEYS):
+                    steps += 1
+                else:
+                    del shards[0]
+        return {each.shard.group for each in shards}
 
     def _clear(self) -> None:
         """Start deleting the leftovers of finished migrations on the shards that this node leads."""
@@ -229,6 +244,12 @@ class MigrationManager:
                 self._clearing[shard_ctx.shard.group] = Operation(
                     self._node, self._registry, steps, shard_ctx.shard.raft.term
                 )
+
+
+def _prepare_keys(shard_ctx: ShardContext, keys: int) -> bool:
+    """Index or count about this many keys. Returns whether work remains."""
+    keyspace = shard_ctx.shard.keyspace
+    return keyspace.prepare_slots(keys) or keyspace.count_slots(keys)
 
 
 def _clear_steps(group: GroupId, number: int, ownership: Ownership, level: int) -> Steps:

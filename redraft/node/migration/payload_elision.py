@@ -43,8 +43,8 @@ _HEAD = re.compile(rb"\*8\r\n\$7\r\nREDRAFT\r\n\$4\r\nBULK\r\n(?:\$\d+\r\n-?\d+\
 _SINGLE_COMMAND = (1).to_bytes(4, "big")
 """The header suffix of an entry with exactly one command."""
 _NO_KEYS = b"$0\r\n\r\n"
-PREPARED_KEYS = 8192
-"""Keys indexed by slot per step (about 4 ms) before a migration."""
+PREPARED_KEYS = 1024
+"""Keys indexed by slot per step before a migration: 0.5 ms, or up to 3 ms if they have hash tags."""
 
 
 class Origin(msgspec.Struct, frozen=True, array_like=True):

@@ -8,6 +8,7 @@ from redraft.cluster.slot_moves import CancelMove, MoveSlots
 from redraft.ids import GroupId
 from redraft.keyspace.keyspace import Keyspace
 from redraft.node.migration import chunks, task, throttle
+from redraft.node.migration.commit_delay import CommitDelay
 from redraft.node.migration.internal_client import InternalClient
 from redraft.node.migration.throttle import MigrationThrottle
 from redraft.slots import key_slot
@@ -30,7 +31,15 @@ def test_a_busy_node_throttles_as_configured_and_resumes_when_load_stops() -> No
 
 @pytest.mark.parametrize(
     ("move_rest", "idle_percent", "unanswered", "steps"),
-    [(60, 50, 0, 300), (60, 5, 0, 120), (60, 0, 0, 20), (60, 50, 2, 20), (150, 50, 0, 120), (0, 0, 2, 1200)],
+    [
+        (60, 50, 0, 300),
+        (60, 5, 0, 120),
+        (60, 0, 0, 5),
+        (60, 12, 2, 5),
+        (60, 50, 2, 20),
+        (150, 50, 0, 120),
+        (0, 0, 2, 1200),
+    ],
 )
 def test_a_busy_node_migrates_in_its_idle_time(move_rest: int, idle_percent: int, unanswered: int, steps: int) -> None:
     pace = MigrationThrottle(World(move_rest=move_rest).node.settings)
@@ -51,6 +60,62 @@ def test_slow_commits_lengthen_the_interval(commit_ms: int, interval_ms: int) ->
         if pace.try_acquire(now_ms, unanswered=int(now_ms < steps[-1] + commit_ms)):
             steps.append(now_ms)
     assert steps[-1] - steps[-2] == interval_ms
+
+
+def last_interval_ms(round_trips_ms: list[int], urgency: int = 0) -> int:
+    """The interval between steps after these round trips, on a busy node whose own event loop has idle time."""
+    pace, delay, steps = MigrationThrottle(World().node.settings), CommitDelay(), [0]
+    pace.sample(5000, 1000)
+    for each in round_trips_ms:
+        delay.record(each)
+    for now_ms in range(1000, 2000):
+        pace.record_work(0, now_ms)
+        if pace.try_acquire(now_ms, urgency, int(now_ms < steps[-1] + round_trips_ms[-1]), [delay]):
+            steps.append(now_ms)
+    return steps[-1] - steps[-2]
+
+
+@pytest.mark.parametrize(
+    ("round_trips_ms", "interval_ms"),
+    [
+        pytest.param([8] * 7, 60, id="no baseline yet"),
+        pytest.param([1, *[8] * 8, 90, 90, 8], 16, id="outliers"),
+        pytest.param([8] * 8 + [17] * 4, 125, id="queueing"),
+        pytest.param([8] * 8 + [5000] * 8, 240, id="minimum pace"),
+        pytest.param([8] * 8 + [17] * 8 + [8] * 5, 16, id="drained"),
+        pytest.param([150] * 16, 60, id="distant peers"),
+        pytest.param([8] * 8 + [17] * 600, 34, id="lasting change"),
+    ],
+)
+def test_a_migration_yields_while_commits_queue(round_trips_ms: list[int], interval_ms: int) -> None:
+    assert last_interval_ms(round_trips_ms) == interval_ms
+
+
+def test_a_migration_that_falls_behind_the_writes_stops_yielding() -> None:
+    assert last_interval_ms([8] * 8 + [5000] * 8, urgency=1) == 30
+
+
+def test_a_migration_yields_to_queueing_at_other_nodes_and_still_finishes(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(chunks, "CHUNK_KEYS", 1)
+    monkeypatch.setattr(throttle, "BUSY_COMMANDS_PER_SECOND", 0)
+    fleet = fleet_of_four()
+    say(fleet, fleet[2].connect(), *[f"SET key-{number} v" for number in range(200)])
+    fleet.pass_time(RAFT_TICK_MS)
+    fleet[3].node.network.proposals.propose(MoveSlots(((4096, 8191),), GroupId(1)), lambda _: None)
+    progress, now_ms, sent_ms = fleet[2].node.migration.manager.progress, 0, {0: 0}
+    while not fleet[2].node.config.metadata.ended:
+        assert now_ms < 20_000
+        hop_ms = 2 if len(sent_ms) < 20 else 10
+        now_ms += hop_ms
+        for world in fleet.worlds.values():
+            world.clock.ns += hop_ms * 1_000_000
+            if now_ms % RAFT_TICK_MS < hop_ms:
+                world.node.raft_tick()
+        fleet.tick_all()
+        for each in progress.values():
+            sent_ms.setdefault(each.keys, now_ms)
+    assert sent_ms[15] - sent_ms[14] < 30
+    assert sent_ms[35] - sent_ms[34] == 240
 
 
 def test_a_migration_speeds_up_until_it_outpaces_client_writes(
@@ -83,6 +148,26 @@ def test_a_migration_speeds_up_until_it_outpaces_client_writes(
     assert fleet[2].node.config.metadata.ended[-1].end.keys < 8 * len(
         keys
     )  # without the speed-up, 20 times the key count
+
+
+@pytest.mark.parametrize(("key_ns", "keys"), [(100, 8192), (1000, 2048), (50_000, 1024)])
+def test_a_busy_node_limits_the_time_for_indexing_slots(
+    monkeypatch: pytest.MonkeyPatch, key_ns: int, keys: int
+) -> None:
+    fleet, indexed = fleet_of_four(), []
+    monkeypatch.setattr(MigrationThrottle, "is_quiet", lambda _: False)
+    monkeypatch.setattr(Keyspace, "prepare_slots", lambda *_: True)
+    fleet[3].node.network.proposals.propose(MoveSlots(((4096, 8191),), GroupId(1)), lambda _: None)
+    fleet.pass_time(2 * RAFT_TICK_MS)
+
+    def prepare_slots(_: Keyspace, count: int) -> bool:
+        indexed.append(count)
+        fleet[2].clock.ns += count * key_ns
+        return True
+
+    monkeypatch.setattr(Keyspace, "prepare_slots", prepare_slots)
+    fleet[2].node.migration.manager.tick()
+    assert sum(indexed) == keys
 
 
 def test_a_node_that_was_idle_for_an_hour_is_busy_as_soon_as_clients_come() -> None:
