@@ -51,6 +51,7 @@ with an error if restarted on their data directory. A new cluster starts at the 
 | 26    | Scripts report all keys that they read or write            | node.clients.script_reads          |
 | 26    | Gateways                                                   | node.gateway                       |
 | 26    | Watches that survive leader changes and migrations         | node.replica.access.watches        |
+| 27    | Transactions forwarded as mixed calls                      | node.forwarding.write_batcher      |
 """
 
 FIRST = 1
@@ -96,7 +97,8 @@ RELAYS = 26
 ORDERED_INVALIDATIONS = 26
 ALL_SCRIPT_READS = 26
 REQUEST_STAGES = 26
-NEWEST = 26
+MIXED_TRANSACTIONS = 27
+NEWEST = 27
 """The highest level this version supports."""
 
 KEEPS_REDIS_7 = 1 << 16

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import lru_cache
 from itertools import accumulate, groupby
 from operator import attrgetter
 
@@ -10,7 +11,7 @@ from redraft.commands.table import TABLE
 from redraft.keyspace.reply_cache import MAX_BYTES, MAX_RECORD_BYTES, RequestId
 from redraft.resp.encoder import ENCODED_OK
 from redraft.shard.batch import Batch, EffectReplay, KnownAnswer, Transaction, TransactionStep
-from redraft.shard.mixed import READ, WRITE, Mixed
+from redraft.shard.mixed import BEGIN, READ, WRITE, Mixed
 from redraft.shard.reply_plans import FIRST_ITEM, READS, WRITES, Part, Plan, Read, encode_plan, maybe_encoded
 
 _DATA_WRITE = Kind.DATA_WRITE
@@ -21,6 +22,12 @@ def _logged_calls(step: TransactionStep) -> int:
     if step.command is not None:
         return step.command.kind is _DATA_WRITE
     return step.answer.logged_calls if isinstance(step.answer, KnownAnswer) else 0
+
+
+@lru_cache(maxsize=64)
+def _before_results(queued: int) -> bytes:
+    """The replies to MULTI and the queued calls, and the header of EXEC's."""
+    return b"%b%b*%d\r\n" % (ENCODED_OK, b"+QUEUED\r\n" * queued, queued)
 
 
 class PlanBuilder:
@@ -117,14 +124,21 @@ class PlanBuilder:
     def _add_mixed(self, mixed: Mixed, item: int, start: int, end: int) -> None:
         _, argvs, database, _ = self._batch.items[item]
         after = self._offset(item) + (start and self._writes_in(mixed, item)[start])
-        for role, calls in groupby(map(_ROLE, mixed.commands[start:end])):
+        steps, queued_after = self._part.steps, None
+        queue_start = header_at = 0
+        for role, calls in groupby(mixed.commands[start:end], _ROLE):
             count = len([*calls])
             if role is WRITE:
-                self._part.steps.append((WRITES, after, after + count))
+                steps.append((WRITES, after, after + count))
                 after += count
+            elif role is READ:
+                follows_exec = queued_after in (None, after)
+                self._add_reads([Read(after, follows_exec, database, argv) for argv in argvs[start : start + count]])
+            elif role is BEGIN:
+                queued_after, queue_start, header_at = after, start + 1, len(steps)
             else:
-                assert role is READ, "another node's transaction is an item of its own"
-                self._add_reads([Read(after, True, database, argv) for argv in argvs[start : start + count]])
+                steps.insert(header_at, _before_results(start - queue_start))
+                queued_after = None
             start += count
 
     def _add_transaction(self, transaction: Transaction, offset: int) -> None:

@@ -37,6 +37,8 @@ class ForwardedRequest(msgspec.Struct, eq=False):
     """Whether it is a blocking read (XREAD), which blocks locally after obtaining a read index."""
     split: TransactionPlan | None = None
     """The transaction plan, if the commands form a transaction."""
+    has_multi: bool = False
+    """Whether it has complete transactions among its calls (`Request.has_multi`). It is sent once and never held."""
     watches: bool = False
     """Whether it is a transaction whose watches have no portable records, so that only their leader can execute it."""
     begins_watch: bool = False

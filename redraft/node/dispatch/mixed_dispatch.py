@@ -62,7 +62,7 @@ class MixedDispatch:
             return 0
         if packed is None or logged != chunk:
             packed = pack_all(logged)
-        if self._shard.batch.logged_bytes + len(packed) >= self._memory_quota.remaining_bytes:
+        if not self._has_room(packed):
             return 0
         count, reads = len(commands), mixed.leading_reads
         if reads:
@@ -78,6 +78,29 @@ class MixedDispatch:
         self._scheduler.ends_ns -= mixed.apply_ns
         self._access.write(session, mixed, argvs, packed)
         return count
+
+    def dispatch_whole(self, session: Session, argvs: list[list[bytes]], packed: bytes | None) -> bool:
+        """Add calls with a write among them to one entry, unless any might wait or be rejected. Returns whether it did.
+        The session must be one that does not wait for locks (`Refusal.SHARED`)."""
+        access, mixed = self._access, self._admission.admit_prefix(session, argvs)
+        if mixed is None or not mixed.writes or len(mixed.commands) < len(argvs):
+            return False
+        if access.locks.is_active and access.gate.admit(session, argvs) != len(argvs):
+            return False
+        if access.prefetch.is_active and any(
+            access.prefetch.must_wait(command, [argv], session.database)
+            for command, argv in zip(mixed.commands, argvs, strict=True)
+        ):
+            return False
+        if packed is None or mixed.logged != argvs:
+            packed = pack_all(mixed.logged)
+        if not self._has_room(packed) or (mixed.grows and not self._reserve_memory(session, mixed, argvs)):
+            return False
+        access.write(session, mixed, [*argvs], packed)
+        return True
+
+    def _has_room(self, packed: bytes) -> bool:
+        return self._shard.batch.logged_bytes + len(packed) < self._memory_quota.remaining_bytes
 
     def _read(self, session: Session, commands: list[Command], argvs: list[list[bytes]]) -> int:
         """Execute reads until the time slice ends, or queue them behind a log entry. Returns their number."""

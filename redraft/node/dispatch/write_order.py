@@ -60,7 +60,10 @@ class WriteOrder:
         calls = [(session, argv) for session, commands, _ in shares for argv in commands]
         failed = compress(calls, [reply.startswith(_ENCODED) for reply in split_replies(data, len(calls))])
         return {
-            session: None for session, argv in failed if self._guards_writes(self._table.lookup_forwarded(argv), argv)
+            session: None
+            for session, argv in failed
+            if request.has_multi  # its calls fail together, and each client has a write among them
+            or self._guards_writes(self._table.lookup_forwarded(argv), argv)
         }
 
     def _guards_writes(self, command: Command, argv: list[bytes]) -> bool:

@@ -14,7 +14,7 @@ from itertools import takewhile
 
 from redraft.commands import errors
 from redraft.commands.blocking_pops import with_remaining_timeout
-from redraft.commands.command import Kind
+from redraft.commands.command import Command, Kind
 from redraft.error_codes import NO_LEADER, NOT_PROPOSED, UNKNOWN_OUTCOME
 from redraft.errors import CommandError, CorruptDataError
 from redraft.ids import Index, NodeId
@@ -36,17 +36,33 @@ from redraft.node.scripts.handover import Handover
 from redraft.node.stats.recorder import StatsRecorder
 from redraft.node.transport.framing import FrameError
 from redraft.node.transport.outbox import Answer, AnswerKind, Outbox
+from redraft.resp.elements import elements, is_array, split_replies
 from redraft.resp.elements import replies as replies_in
-from redraft.resp.elements import split_replies
-from redraft.resp.encoder import encode
+from redraft.resp.encoder import ENCODED_OK, encode
 from redraft.resp.reply import NIL_ARRAY
 from redraft.shard.entry import unpack
+from redraft.shard.mixed import BEGIN, END
 
 FORMER_LEADER_GRACE_MS = 500
 """How long a former leader may take to report a write's outcome."""
 _NO_ARRAY = (encode(NIL_ARRAY, 2), encode(NIL_ARRAY, 3))
 _DEPOSED = encode(CommandError(errors.UNBLOCKED_BY_CHANGE), 2)
 _IN_DOUBT = AnswerKind.IN_DOUBT
+
+
+def _own_replies(called: list[Command], data: bytes) -> tuple[list[Command | None], bytes]:
+    """For counting errors: mixed calls and their replies, with the results of queued calls in place of QUEUED. The
+    calls of a transaction that did not run are None. Raises ValueError."""
+    executed: list[Command | None] = [*called]
+    replies, start = split_replies(data, len(called)), 0
+    for position, command in enumerate(called):
+        if command.role is BEGIN:
+            start = position + 1
+        elif command.role is END and is_array(replies[position]):
+            replies[start : position + 1] = *elements(replies[position]), ENCODED_OK
+        elif command.role is END:
+            executed[start:position] = [None] * (position - start)
+    return executed, b"".join(replies)
 
 
 class AnswerHandler:
@@ -132,7 +148,9 @@ class AnswerHandler:
             if data.endswith(UNSHARE):
                 replies = [each for each in split_replies(data, len(called)) if each != UNSHARE]
                 called, executed = called[: len(replies)], b"".join(replies)
-            if called:
+            if request.has_multi and b"\r\n-" in executed:
+                self._recorder.record_forwarded(*_own_replies(called, executed), 0, request.to)
+            elif called:
                 self._recorder.record_forwarded(called, executed, 0, request.to)
         self._forwarder.finish(request, data)
 
@@ -176,9 +194,8 @@ class AnswerHandler:
         if request.watches:
             self._forwarder.abort(request)
             return
-        if request.client_writes:
-            self._forwarder.end(request)
-            self._write_batcher.unbatch(request)
+        if request.client_writes or request.has_multi:
+            self._forwarder.take_back(request)
         elif request.unblock_reply is not NO_REPLY:
             self._forwarder.end(request)
             self._registry.unblock(request.session, request.unblock_reply)

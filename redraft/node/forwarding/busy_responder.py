@@ -28,7 +28,7 @@ from redraft.node.peers.inbound import IncomingLink
 from redraft.node.replica.access.proxy_sessions import NO_LIMITS
 from redraft.node.scripts.busy_script import BusyScript, is_kill, names_function
 from redraft.node.transport.clock_messages import ClockReport
-from redraft.node.transport.outbox import Answer, Frame, Outbox, ReadIndex, Request
+from redraft.node.transport.outbox import Answer, Frame, Outbox, ReadIndex, Request, refusal
 from redraft.resp.encoder import encode
 from redraft.resp.parser import RequestParser
 from redraft.resp.reply import OK
@@ -84,6 +84,9 @@ class BusyResponder:
 
     def answer(self, peer: NodeId, request: Request) -> Request | None:
         """Answer a request if it is a client's. Returns what remains to be processed after the script."""
+        if request.has_multi:
+            self._peers.send_answer(peer, refusal(request))
+            return None
         commands = [] if request.is_internal else RequestParser(NO_LIMITS).feed(request.commands)
         if not commands:
             return request

@@ -24,6 +24,7 @@ from redraft.node.forwarding.write_batcher import WriteBatcher
 from redraft.node.replica.access.watches import Watches
 from redraft.node.scripts.script_cache import ReceivedScripts
 from redraft.node.transport.outbox import Outbox
+from redraft.shard.mixed import BEGIN, EXEC, Mixed
 
 GROUPABLE_WITH = {
     Destination.BEHIND: (),
@@ -77,6 +78,7 @@ class FollowerDispatch:
         self._script_cache = script_cache
         self._scheduler = scheduler
         self._watches = watches
+        self._exec = node.table.lookup_logged(EXEC)
 
     def route(self, session: Session, commands: list[list[bytes]], packed: bytes | None) -> None:
         """Dispatch a session's commands in order; those that must wait go to its backlog. See `Dispatcher.route` for
@@ -103,9 +105,11 @@ class FollowerDispatch:
                 return False
             called, writes = [run] * len(commands), run.kind is _WRITE
         else:
-            mixed = self._admission.admit_prefix(session, commands[:MAX_MIXED_CALLS], transactions=False)
+            mixed = self._admission.admit_prefix(session, commands[:MAX_MIXED_CALLS])
             if mixed is None or len(mixed.commands) < len(commands):
                 return False
+            if self._exec in mixed.commands:
+                return packed is not None and self._route_transactions(session, mixed, commands, packed)
             called, writes = mixed.commands, mixed.writes > 0
         if (run is None or not writes) and (session.segments or session.accepts_stale(self._node.settings)):
             return False
@@ -115,6 +119,21 @@ class FollowerDispatch:
             self._reads.enqueue(session, commands, run)
         elif not (writes and packed and self._write_batcher.enqueue(session, run, called, commands, packed)):
             self._forwarder.forward(ForwardedRequest(session, commands, writes=writes, packed=packed, called=called))
+        session.last_command = called[-1]
+        return True
+
+    def _route_transactions(self, session: Session, mixed: Mixed, commands: list[list[bytes]], packed: bytes) -> bool:
+        """Forward mixed calls that include transactions, without queuing them in the session. Returns whether it did.
+        The leader takes them in one time slice, so they must be cheap enough for a batch, or a single transaction."""
+        if not mixed.writes or session.segments or session.is_internal or not self._forwarder.may_send_multi():
+            return False
+        called = mixed.commands
+        if not self._write_batcher.enqueue(session, None, called, commands, packed, has_multi=True):
+            if called[0].role is not BEGIN or called.index(self._exec) + 1 < len(called):
+                return False
+            self._forwarder.forward(
+                ForwardedRequest(session, commands, writes=True, packed=packed, called=called, has_multi=True)
+            )
         session.last_command = called[-1]
         return True
 

@@ -33,7 +33,7 @@ from redraft.error_codes import NO_LEADER, UNKNOWN_OUTCOME
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE, NodeId, Term
 from redraft.keyspace.reply_cache import RequestId
-from redraft.levels import EXACTLY_ONCE, WATCH_RECORDS
+from redraft.levels import EXACTLY_ONCE, MIXED_TRANSACTIONS, WATCH_RECORDS
 from redraft.node.admission.redirect import gets_redirects
 from redraft.node.base.read_permit import ReadPermit
 from redraft.node.base.slot_map import SlotMap
@@ -61,13 +61,16 @@ from redraft.node.scripts.busy_script import is_kill
 from redraft.node.transport.liveness import Liveness
 from redraft.node.transport.outbox import Interrupt, Outbox, Request
 from redraft.raft.ready import ReadState
-from redraft.resp.encoder import encode
+from redraft.resp.encoder import encode, encode_all
 from redraft.resp.parser import pack_large
 from redraft.resp.reply import NIL_ARRAY
 from redraft.shard.entry import pack_all
+from redraft.shard.mixed import Mixed
 
 HOLD_MS = 5000
 """How long a client waits for a leader, on the `RunningClock`."""
+NO_MULTI_MS = 1000
+"""How long transactions are queued in their sessions after the leader has refused some as mixed calls."""
 
 
 class Forwarder:
@@ -119,6 +122,7 @@ class Forwarder:
         self.answered_index = 0
         """The highest write index in any answer."""
         self._next_number = 1
+        self._no_multi_until_ms = 0
         self._unapplied_indexes: deque[ReadState] = deque()
         """Confirmed read indexes that are not yet applied locally."""
         self._proxy_nodes: dict[Session, NodeId] = {}
@@ -148,7 +152,28 @@ class Forwarder:
             blocked.on_timeout = lambda: self._interrupt(request, by_error=False)
             blocked.on_error = lambda: self._interrupt(request, by_error=True)
         self._registry.block(session, blocked)
-        self.hold(request)
+        if not request.has_multi:
+            self.hold(request)
+        elif not self.send_now(request):
+            self.take_back(request)
+
+    def take_back(self, request: ForwardedRequest) -> None:
+        """End an unexecuted request that cannot be held as it is: a write batch, or one that `has_multi`."""
+        self.end(request)
+        if request.has_multi:
+            self._no_multi_until_ms = self._node.steady_ms + NO_MULTI_MS
+        if request.client_writes:
+            self._write_batcher.unbatch(request)
+        else:
+            self._registry.reroute(request.session, request.commands)
+
+    def may_send_multi(self) -> bool:
+        """Whether the leader is likely to accept a request that `has_multi`."""
+        return (
+            self._node.table.level >= MIXED_TRANSACTIONS
+            and self._node.steady_ms >= self._no_multi_until_ms
+            and self.is_reachable(self._shard.raft.leader_id)
+        )
 
     def send_now(self, request: ForwardedRequest) -> bool:
         """Send a request to the leader, if that is another node and there are links both ways. Returns whether it
@@ -393,12 +418,13 @@ class Forwarder:
                 session.user, permissions, session.reports_reads, self._node.table.log_level,
                 is_no_touch=NO_TOUCH_FLAG in session.flags, is_shared=self._is_shared(request), sender=sender,
                 watch_records=() if request.split is None else (*session.watch.portable_records(),),
+                has_multi=request.has_multi,
             ),
         )  # fmt: skip
 
     def _is_shared(self, request: ForwardedRequest) -> bool:
-        """Whether a request has all remaining calls of a batch of several clients."""
-        if len(request.client_writes) > 1:
+        """Whether a request has all remaining calls of a batch of several clients, or likewise must not wait."""
+        if len(request.client_writes) > 1 or request.has_multi:
             return True
         session = request.client_writes[0][0] if request.client_writes else request.session
         return session.id in self._registry.batched_calls and not session.backlog
@@ -523,6 +549,10 @@ class Forwarder:
         if request.watches or (request.split is not None and watch.is_remote):
             self.close_proxy(request.session)
         watch.is_dirty |= request.begins_watch and watch.is_remote  # its keys have no records
+        if request.has_multi:
+            replies = Mixed(request.called).refusals(CommandError(text))
+            self.finish(request, encode_all(replies, request.session.protocol))
+            return
         count = 1 if request.split is not None else len(request.called or request.commands)
         self.finish(request, encode(CommandError(text), request.session.protocol) * count)
 
@@ -543,7 +573,7 @@ class Forwarder:
         )
         for request in self.requests.values():
             assert request.session.blocked is not None
-            assert request.session.id not in self.held or request.to == NO_NODE
+            assert request.session.id not in self.held or (request.to == NO_NODE and not request.has_multi)
             assert request.session.id not in self.held or request.is_internal or self._has_current_route(request)
             assert request.to == NO_NODE or request.is_in_doubt or self._peers.can_answer(request.to)
             assert not request.may_wait or len(request.commands) == 1

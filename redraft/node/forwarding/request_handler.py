@@ -31,6 +31,7 @@ from redraft.node.clients.scheduler import Scheduler
 from redraft.node.clients.script_reads import ScriptReads
 from redraft.node.clients.session import ReplyMode, Session
 from redraft.node.dispatch.dispatcher import Dispatcher
+from redraft.node.dispatch.mixed_dispatch import MixedDispatch
 from redraft.node.dispatch.transaction import Transactions
 from redraft.node.dispatch.transaction_plan import REQUEUED_EXEC
 from redraft.node.forwarding.forwarded_rights import adopt_rights
@@ -88,6 +89,7 @@ class RequestHandler:
         peers: Outbox,
         proxies: ProxySessions,
         dispatcher: Dispatcher,
+        mixed: MixedDispatch,
         slot_map: SlotMap,
         scheduler: Scheduler,
         watches: Watches,
@@ -106,6 +108,7 @@ class RequestHandler:
         self._peers = peers
         self._proxies = proxies
         self._dispatcher = dispatcher
+        self._mixed = mixed
         self._slot_map = slot_map
         self._scheduler = scheduler
         self._watches = watches
@@ -165,6 +168,10 @@ class RequestHandler:
         self._registry.outgoing[proxy] = None
         if request.is_internal:
             self._forwarding.add_internal(proxy, commands, packed)
+        elif request.has_multi:
+            self._state.activate()
+            if self._leadership.permit() is None or not self._mixed.dispatch_whole(proxy, commands, packed):
+                self._proxies.refuse(proxy)
         elif request.transaction:
             try:
                 # The sender may have learned of a new feature level before this node.
@@ -200,6 +207,8 @@ class RequestHandler:
                 slots = {key_slot(argv[position]) for position in command.key_positions(argv)}
             except CommandError:
                 continue  # the command will be rejected
+            if request.has_multi and not slots:
+                continue  # MULTI or EXEC
             if "pubsub" in command.flags:
                 continue  # any node publishes to any channel
             if WATCHES in command.traits and self._knows_slots(request):

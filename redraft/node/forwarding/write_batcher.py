@@ -11,6 +11,9 @@ with short replies are batched.
 A batch that is refused, meets a lock or cannot be sent immediately is split into per-client requests: only `forwarder`
 handles waiting for a leader.
 
+Pipelines with complete transactions form batches of their own. The leader puts such a batch into one entry or refuses
+it, so no answer or record ends inside a transaction. Refused calls are routed again, and then queued in their sessions.
+
 Invariants (`check`): a client session is in at most one batch and is blocked meanwhile; an internal session has at most
 one batch in flight.
 """
@@ -26,6 +29,7 @@ from redraft.node.base.events import Event
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.batching import check_batched, replies_by_client
 from redraft.node.clients.internal_sessions import new_internal_session
+from redraft.node.clients.no_touch import NO_TOUCH_FLAG
 from redraft.node.clients.origin import Origin, SessionKind
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import Session
@@ -34,19 +38,23 @@ from redraft.node.replica.access.lock_gate import UNSHARE
 from redraft.resp.elements import split_replies
 from redraft.resp.encoder import ENCODED_OK
 from redraft.shard.entry import pack_all
+from redraft.shard.mixed import BEGIN, END
 
 MAX_SHARE_BYTES = 4 << 10
 """Maximum size of one client's part; larger runs are forwarded separately."""
 MAX_BYTES = 256 << 10
 """A batch accepts no more writes once it reaches this size."""
+MAX_MULTI_CALLS = 500
+"""The same for the calls of a batch with transactions, which the leader cannot spread over time slices."""
 
 
 class _WriteBatch:
     """The writes that will form one request."""
 
-    __slots__ = ("called", "client_writes", "packed")
+    __slots__ = ("called", "client_writes", "has_multi", "packed")
 
-    def __init__(self) -> None:
+    def __init__(self, *, has_multi: bool) -> None:
+        self.has_multi = has_multi
         self.client_writes: list[ClientWrites] = []
         self.called: list[Command] = []
         self.packed = bytearray()
@@ -68,35 +76,53 @@ class WriteBatcher:
         self._needs_leader = needs_leader
         self.queued: list[_WriteBatch] = []
         """The unsent batches."""
-        self._open: dict[tuple[Command | None, int, int], _WriteBatch] = {}
-        """The newest of them by command (None if mixed), database and protocol."""
+        self._open: dict[tuple[Command | None, int, int, bool], _WriteBatch] = {}
+        """The newest of them by command (None if mixed), database, protocol and `has_multi`."""
+        self._always_batchable = {
+            each for each in node.table if (each.is_light and each.joined is None) or each.role in (BEGIN, END)
+        }
         self._free: list[Session] = []
         """Idle internal sessions, kept for reuse."""
 
     def enqueue(
-        self, session: Session, run: Command | None, called: list[Command], commands: list[list[bytes]], packed: bytes
+        self,
+        session: Session,
+        run: Command | None,
+        called: list[Command],
+        commands: list[list[bytes]],
+        packed: bytes,
+        *,
+        has_multi: bool = False,
     ) -> bool:
         """Queue calls for the leader and block the session, unless they cannot share a batch. Returns whether it did.
         `called` has the command of each call; `run` is their common command, if any."""
         if len(packed) > MAX_SHARE_BYTES:
             return False
-        if not (all(map(Command.is_batchable, called, commands)) if run is None else run.is_run_batchable(commands)):
+        if not (self._may_share(session, called, commands) if run is None else run.is_run_batchable(commands)):
             return False
         SessionRegistry.hold(session)
-        key = (run, session.database, session.protocol)
+        key = (run, session.database, session.protocol, has_multi)
         batch = self._open.get(key)
-        if batch is None or len(batch.packed) >= MAX_BYTES:
-            batch = self._open[key] = _WriteBatch()
+        if batch is None or len(batch.packed) >= MAX_BYTES or (has_multi and len(batch.called) >= MAX_MULTI_CALLS):
+            batch = self._open[key] = _WriteBatch(has_multi=has_multi)
             self.queued.append(batch)
         batch.client_writes.append((session, commands, packed))
         batch.called += called
         batch.packed += packed
         return True
 
+    def _may_share(self, session: Session, called: list[Command], commands: list[list[bytes]]) -> bool:
+        """Whether mixed calls may join a batch. Their reads would then count as accesses."""
+        known = self._always_batchable
+        return NO_TOUCH_FLAG not in session.flags and (
+            known.issuperset(called)
+            or all(each in known or each.is_batchable(argv) for each, argv in zip(called, commands, strict=True))
+        )
+
     def reroute(self) -> None:
         """Split the queued writes into per-client requests, for rerouting after a slot map change."""
         for batch in self._take_queued():
-            self._forward_individually(batch.client_writes, NO_TARGET)
+            self._forward_individually(batch.client_writes, NO_TARGET, has_multi=batch.has_multi)
 
     def send(self, send_now: Callable[[ForwardedRequest], bool]) -> None:
         """Send the queued writes. Called before the tick's frames are sent."""
@@ -117,7 +143,7 @@ class WriteBatcher:
         if batch_session.protocol != first.protocol:
             batch_session.set_protocol(first.protocol)
         request = ForwardedRequest(batch_session, [], writes=True, called=batch.called, packed=bytes(batch.packed))
-        request.client_writes = batch.client_writes
+        request.client_writes, request.has_multi = batch.client_writes, batch.has_multi
         self._registry.batched_calls[batch_session.id] = partial(_calls_of, batch.client_writes)
         return request
 
@@ -131,11 +157,15 @@ class WriteBatcher:
     def unbatch(self, request: ForwardedRequest) -> None:
         """Split an unexecuted batch into per-client requests."""
         self._recycle(request.session)
-        self._forward_individually(request.client_writes, request.refused_by)
+        self._forward_individually(request.client_writes, request.refused_by, has_multi=request.has_multi)
 
-    def _forward_individually(self, client_writes: list[ClientWrites], refused_by: tuple[NodeId, Term, int]) -> None:
+    def _forward_individually(
+        self, client_writes: list[ClientWrites], refused_by: tuple[NodeId, Term, int], *, has_multi: bool = False
+    ) -> None:
         for session, commands, packed in client_writes:
-            if not session.closed:
+            if has_multi:
+                self._registry.reroute(session, commands)
+            elif not session.closed:
                 alone = ForwardedRequest(session, commands, writes=True, packed=packed, refused_by=refused_by)
                 self._needs_leader.emit(alone)
 

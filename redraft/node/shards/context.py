@@ -171,6 +171,9 @@ class ShardContext(ShardState):
             node.report_barrier,
         )
         self.read_batcher = ReadBatcher(node, self, self.access, node.registry, self.leadership, node.clients.scheduler)
+        self.mixed = MixedDispatch(
+            self.shard, self.access, node.policy.admission, self.memory_quota, self.quota, node.clients.scheduler
+        )
         self.dispatcher = Dispatcher(
             node,
             self,
@@ -182,9 +185,7 @@ class ShardContext(ShardState):
             node.registry,
             node.stats.recorder,
             node.policy.level_wait,
-            MixedDispatch(
-                self.shard, self.access, node.policy.admission, self.memory_quota, self.quota, node.clients.scheduler
-            ),
+            self.mixed,
             node.clients.pause,
             self.quota,
             self.resolver,
@@ -278,6 +279,7 @@ class ShardContext(ShardState):
             node.peers,
             self.proxies,
             self.dispatcher,
+            self.mixed,
             node.slot_map,
             node.clients.scheduler,
             self.watches,

@@ -72,6 +72,9 @@ class Request(msgspec.Struct, frozen=True, array_like=True):
     """If set, the replies are recorded under this `RequestId.sender`, and the request executes only in `term`."""
     watch_records: tuple[WatchRecord, ...] = ()
     """The watches of a transaction, from feature level 26. Without any, those of the proxy session count."""
+    has_multi: bool = False
+    """Whether the commands are mixed calls with MULTI and EXEC among them, from feature level 27. The leader batches
+    them all at once, or refuses them."""
 
 
 class AnswerKind(enum.IntEnum):

@@ -11,6 +11,7 @@ import pytest
 
 from redraft.keyspace import reply_cache
 from redraft.keyspace.transactions import Ledger
+from redraft.node.forwarding import forwarder
 from redraft.node.transport.outbox import Frame
 from redraft.server.store.image_state import digest_of
 from redraft.shard import reply_recording, shard
@@ -30,6 +31,11 @@ REQUESTS = {
     "large read": [f"SET {B} {LARGE}", "PING", f"GET {B}", f"STRLEN {B}", f"APPEND {B} y"],
     "session": [f"INCR {B}", "CLIENT REPLY SKIP", f"INCR {B}", "SELECT 1", f"INCR {B}", "PING", f"INCR {B}"],
     "multi": [f"INCR {B}", "MULTI", f"GET {B}", f"INCR {B}", f"GET {B}", "EXEC", "PING"],
+    "whole multi": ["MULTI", f"GET {B}", f"INCR {B}", f"LPOP {B}", f"GET {B}", "EXEC"],
+    "batched multi": [
+        *(f"EXISTS {B}", "MULTI", f"INCR {B}", f"EXISTS {B}", "EXEC", "MULTI", "EXEC", f"INCR {B}"),
+        *("multi", f"EXISTS {B2}", f"INCR {B2}", "exec", "MULTI", f"EXISTS {B2}", "EXEC", f"STRLEN {B}"),
+    ],
     "scripts": [f"EVAL {INCR} 1 {B} {B}", f"GET {B}", f"EVAL_RO {GET} 1 {B} {B}", f"INCR {B}"],
     "multi script": ["MULTI", f"EVAL {INCR} 1 {B} {B}", "SELECT 1", f"INCR {B}", f"EVAL_RO {GET} 1 {B} {B}", "EXEC"],
     "undeclared": [f"INCR {B}", f"EVAL {INCR} 1 {B} {A}", f"INCR {B}"],
@@ -123,8 +129,27 @@ def check_each_step(fleet, node, fault, lines):
 
 @FAULTS
 @pytest.mark.parametrize("name", REQUESTS)
-def test_a_request_runs_once_and_gets_its_replies(layout, node, fault, name):
+def test_a_request_runs_once_and_gets_its_replies(layout, node, fault, name, monkeypatch):
+    monkeypatch.setattr(forwarder, "NO_MULTI_MS", 0)
     check_each_step(sharded_fleet(layout), node, fault, REQUESTS[name])
+
+
+@FAULTS
+def test_transactions_that_share_a_request_run_once(layout, node, fault, monkeypatch):
+    monkeypatch.setattr(forwarder, "NO_MULTI_MS", 0)
+    fleet = sharded_fleet(layout)
+    for ticks in range(1, 6):
+        restore_leader(fleet)
+        assert call(fleet, f"MSET {B} 0 {B2} 0") == [b"OK"]
+        clients = [fleet[node].connect() for _ in range(3)]
+        for client in clients:
+            client.ask("MULTI", f"INCR {B}", f"DECR {B2}", "EXEC", f"STRLEN {B}")
+        for _ in range(ticks):
+            fleet.tick_all()
+        fault(fleet)
+        replies = sorted(collect(fleet, client, 5) for client in clients)
+        assert replies == [[b"OK", b"QUEUED", b"QUEUED", [n, -n], 1] for n in (1, 2, 3)], ticks
+        assert call(fleet, f"MGET {B} {B2}") == [[b"3", b"-3"]]
 
 
 @FAULTS

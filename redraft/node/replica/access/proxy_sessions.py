@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from redraft.acl.user import DEFAULT_USER
+from redraft.commands.table import TABLE
 from redraft.error_codes import TOO_LARGE_TO_FORWARD
 from redraft.errors import CommandError
 from redraft.ids import GroupId, NodeId
@@ -16,9 +17,10 @@ from redraft.node.clients.session import Session
 from redraft.node.clients.unknown_outcome import may_contain_lost_leader
 from redraft.node.peers.inbound import MAX_FRAME_BYTES
 from redraft.node.transport.outbox import Answer, AnswerKind, Outbox, Request, refusal
-from redraft.resp.encoder import encode
+from redraft.resp.encoder import encode, encode_all
 from redraft.resp.parser import Limits, RequestParser
 from redraft.shard.entry import pack_all
+from redraft.shard.mixed import Mixed
 
 MAX_ANSWER_BYTES = 1 << 30
 """The limit for the replies to one request, since they travel in one frame."""
@@ -28,6 +30,9 @@ _COMPLETE = AnswerKind.COMPLETE
 
 
 def _too_large(request: Request) -> bytes:
+    if request.has_multi:
+        mixed = Mixed([*map(TABLE.lookup_forwarded, RequestParser(NO_LIMITS).feed(request.commands))])
+        return encode_all(mixed.refusals(CommandError(TOO_LARGE_TO_FORWARD)), request.protocol)
     count = 1 if request.transaction else len(RequestParser(NO_LIMITS).feed(request.commands))
     return encode(CommandError(TOO_LARGE_TO_FORWARD), request.protocol) * count
 
