@@ -221,10 +221,12 @@ def getex(context: Context, argv: list[bytes]) -> Any:
 @command(
     "MGET", -2, "readonly fast", group="string", since="1.0.0", summary="Get the strings of several keys",
     complexity="O(N) where N is the number of keys to retrieve.", keys=(1, -1, 1), access="RO access", acl="string",
-    tips=("request_policy:multi_shard",), syntax="key...",
+    tips=("request_policy:multi_shard",), syntax="key...", traits="counts_hits",
 )  # fmt: skip
 def mget(context: Context, argv: list[bytes]) -> Any:
     values = context.db.get_resident(argv[1:], context.now_ms)
+    misses = values.count(None)
+    context.tally.add_lookups(len(values) - misses, misses)
     if _PLAIN.issuperset(map(type, values)):
         return values
     return collect(context.replies, (bytes(each) if isinstance(each, (bytes, bytearray)) else None for each in values))

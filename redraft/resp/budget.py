@@ -64,12 +64,14 @@ def reply_bytes(reply: Any, *, is_regular: bool = True) -> int:
 def _content_bytes(elements: Iterable[Any], is_regular: bool) -> int:
     size = 0
     for element in elements:
+        if element is None:
+            continue
         kind = type(element)
         if kind is bytes:
             size += len(element)
         elif kind is list and len(element) <= _FEW_ELEMENTS:
             size += ELEMENT_BYTES * len(element) + _content_bytes(element, is_regular)
-        elif kind is not float and element is not None and kind is not int:
+        elif kind is not float and kind is not int:
             size += reply_bytes(element, is_regular=is_regular)
     return size
 

@@ -108,15 +108,14 @@ def encode_error(text: str) -> bytes:
 def _elements(out: list[bytes], values: Iterable[Any], protocol: int) -> None:
     """Append the lines of each value to `out`, without their terminators."""
     for value in values:
-        kind = type(value)
-        if kind is bytes:
+        if value is None:
+            out.append(_NULL_LINE[protocol])
+        elif (kind := type(value)) is bytes:
             size = len(value)
             out.append(_BULK_HEADERS[size] if size < 1024 else b"$%d" % size)
             out.append(value)
         elif kind is int:
             out.append(_SMALL_INT_LINES[value] if 0 <= value < 256 else b":%d" % value)
-        elif value is None:
-            out.append(_NULL_LINE[protocol])
         elif kind is list and len(value) < MANY_STRINGS:
             out.append(_ARRAY_HEADERS[len(value)])
             _elements(out, value, protocol)

@@ -43,6 +43,7 @@ SMALL_ARGUMENTS = 31
 """Limits of the chunks that are split at CRLF. For a few commands that takes half the time of hiredis plus
 verification."""
 _COUNTS = {b"*%d" % count: count for count in range(1, SMALL_ARGUMENTS + 1)}
+_LINE_COUNTS = {header: 2 * count + 2 for header, count in _COUNTS.items()}
 _SIZES = [b"$%d" % size for size in range(SMALL_BYTES + 1)]
 """Bulk string headers by length."""
 AUTH_COMMANDS = (b"AUTH", b"HELLO")
@@ -57,6 +58,12 @@ def pack_large(command: Sequence[bytes]) -> bytes:
     pieces[::3] = [b"$%d\r\n" % len(each) for each in command]
     pieces[1::3] = command
     return b"".join([b"*%d\r\n" % len(command), *pieces])
+
+
+def _parse_one(lines: list[bytes]) -> list[list[bytes]] | None:
+    """Like `_parse_lines`, for a chunk that has as many lines as its first command."""
+    command = lines[2::2]
+    return [command] if not lines[-1] and lines[1:-1:2] == [_SIZES[len(each)] for each in command] else None
 
 
 def _parse_lines(lines: Iterator[bytes]) -> list[list[bytes]] | None:
@@ -188,6 +195,8 @@ class RequestParser:
                     a == sizes[len(name)] and b == sizes[len(key)] and c == sizes[len(value)]
                 ):
                     commands = [[name, key, value]]
+                case lines if len(lines) == _LINE_COUNTS.get(lines[0]):
+                    commands = _parse_one(lines)
                 case lines:
                     commands = _parse_lines(iter(lines))
             if commands:

@@ -4,7 +4,7 @@ Every execution that may be repeated or discarded uses `invoke`. The `Executor` 
 
 Lookups are keyspace_hits and keyspace_misses (Redis: db.c, lookupKey). For most reads a non-empty reply proves that the
 key exists. Keys are looked up a second time only after an empty reply, for multi-key commands, for commands that never
-reply empty (`TTL`), and, before execution, for writes that also read (`GETDEL`).
+reply empty (`TTL`), and, before execution, for writes that also read (`GETDEL`). MGET counts its own.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from itertools import repeat
 
 from redraft.commands.command import Command, Handler, Kind, Reply
 from redraft.commands.context import Context
-from redraft.commands.traits import BLOCKS_BY_OPTION, NO_KEYMISS
+from redraft.commands.traits import BLOCKS_BY_OPTION, COUNTS_HITS, NO_KEYMISS
 from redraft.errors import CommandError, StorageError
 from redraft.keyspace.waiters import DbKey
 
@@ -79,7 +79,8 @@ def count_run(context: Context, command: Command, argvs: list[list[bytes]], repl
 def count_read(context: Context, command: Command, argv: list[bytes], reply: Reply) -> None:
     """Count the lookups of one read."""
     if not command.reply_implies_hit:
-        count_keys(context, command, argv)
+        if COUNTS_HITS not in command.traits:
+            count_keys(context, command, argv)
     elif reply or (
         reply is not None if command.null_is_miss else context.db.exists(argv[command.first_key], context.now_ms)
     ):
