@@ -470,16 +470,14 @@ class Node(NodeServices[ShardContext]):
             self.guards.out_of_memory.tick()
             self.guards.write_stall.tick()
             self.policy.min_replicas.refresh()
-            for follower in (
-                self.network.fencing,
-                self.network.state_loss,
-                self.guards.disk_quota,
-                self.network.liveness,
-            ):
-                follower.tick()
+            self.network.fencing.tick()
+            self.network.state_loss.tick()
+            self.guards.disk_quota.tick(is_minor=self.timing.ticker.is_minor)
+            self.network.liveness.tick()
             self.sentinel.tick()
             self.gateways.tick()
-            self.timing.timeouts.tick(self.awake)
+            if not self.timing.ticker.is_minor:
+                self.timing.timeouts.tick(self.awake)
             self.memory.value_cache.tick()
             self.memory.prefetcher.tick()
             self.stats.shard_load.tick()

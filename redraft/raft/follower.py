@@ -36,7 +36,7 @@ from redraft.raft.messages import (
 class Follower:
     """Updates a member's log from its leader's messages."""
 
-    __slots__ = ("_amnesia", "_confs", "_log", "config", "matched", "snapshot")
+    __slots__ = ("_amnesia", "_confs", "_log", "config", "matched", "needs_commit", "snapshot")
 
     def __init__(self, config: RaftConfig, log: Log, confs: Configurations, amnesia: AmnesiaState) -> None:
         self.config = config
@@ -45,6 +45,8 @@ class Follower:
         self._amnesia = amnesia
         self.matched = Index(0)
         """The index up to which this log is known to match that of this term's leader."""
+        self.needs_commit = True
+        """What replies report as `AppendReply.needs_commit`."""
         self.snapshot: SnapshotMeta | None = None
         """An accepted snapshot waiting for the next Ready."""
 
@@ -154,5 +156,5 @@ class Follower:
         config = self.config
         return AppendReply(
             config.id, message.sender, message.term, index, message.round, index_term=index_term,
-            promise_ms=config.promise_ms, drift_ms=config.drift_ms,
+            promise_ms=config.promise_ms, drift_ms=config.drift_ms, needs_commit=self.needs_commit,
         )  # fmt: skip

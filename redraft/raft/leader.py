@@ -4,7 +4,8 @@
   Ready go out in as few messages as possible, without waiting for the leader's fsync.
 * Commit (sections 5.3, 5.4.2): entries commit when durable on a majority, up to an entry of the current term. The
   commit index sent to followers never exceeds what the leader has released for applying; otherwise a follower could
-  expose a write that a later read on the leader misses. `defer_commit_broadcast` piggybacks it on the next entries.
+  expose a write that a later read on the leader misses. `defer_commit_broadcast` piggybacks it on the next entries,
+  and `set_lazy_commit` does so without a time limit for the followers that have no use for it.
 * Reads (thesis sections 6.4, 6.4.1): every message carries a heartbeat round. `raft.rounds` derives read indexes and
   the lease from the replies.
 * Leadership transfer (section 3.10): the leader stops proposals, lets the transferee catch up and sends TimeoutNow.
@@ -96,6 +97,7 @@ class Leader:
         """Index of this term's no-op. Once it is applied, so are all writes acknowledged in earlier terms."""
         self._to_send = False
         self._defers_commit = False
+        self._is_commit_lazy = False
         self._commit_needs: dict[NodeId, Index] = {}
         """The commit index for which each follower is waiting."""
         self._sync_followers(confs.current)
@@ -236,13 +238,33 @@ class Leader:
                     break
                 self._send(member, progress)
             # With entries in flight, a later message carries the commit index soon enough.
-            lacks_commit = progress.match == last_index and progress.commit_sent < self._log.applying
-            has_advanced = lacks_commit and not self._defers_commit
+            has_advanced = progress.match == last_index and self._is_commit_due(progress)
             if member in self._commit_needs and self._commit_needs[member] <= self._log.applying:
                 has_advanced |= progress.commit_sent < self._commit_needs.pop(member)
             needs_probe = progress.state is PROBE and not progress.awaiting
             if progress.next > last_index and (has_advanced or needs_probe):
                 self._send(member, progress, empty=True)
+
+    def _is_commit_due(self, progress: Progress) -> bool:
+        return progress.commit_sent < self._log.applying and not (self._defers_commit or self._can_wait(progress))
+
+    def _can_wait(self, progress: Progress) -> bool:
+        """Whether a follower's commit index may wait for the next entry or heartbeat."""
+        return (
+            self._is_commit_lazy
+            and not progress.needs_commit
+            and progress.commit_sent >= max(progress.needs_commit_of, self.first_index, self._confs.last_index)
+        )
+
+    def set_lazy_commit(self, *, is_lazy: bool) -> None:
+        """Set whether the followers that do not need the commit index get it only with entries and heartbeats."""
+        if self._is_commit_lazy and not is_lazy:
+            self._to_send = bool(self.followers)
+        self._is_commit_lazy = is_lazy
+
+    def is_commit_awaited(self) -> bool:
+        """Whether a new commit index would cause a message of its own."""
+        return not all(map(self._can_wait, self.followers.values()))
 
     def defer_commit_broadcast(self) -> None:
         """Send the commit index only with entries and heartbeats, until `broadcast_commit`."""
@@ -250,7 +272,10 @@ class Leader:
 
     def send_commit(self, member: NodeId) -> None:
         """Send a follower the current commit index, even if that is deferred or entries are in flight."""
-        if member in self.followers and self.followers[member].commit_sent < self._log.committed:
+        if (progress := self.followers.get(member)) is None:
+            return
+        progress.needs_commit_of = self._log.last_index
+        if progress.commit_sent < self._log.committed:
             self._commit_needs[member], self._to_send = self._log.committed, True
 
     def broadcast_commit(self) -> None:
@@ -292,6 +317,8 @@ class Leader:
             self._own_until_ms = max(self._own_until_ms, now_ms + lease_ms)
         for member, progress in self.followers.items():
             commit = Index(min(progress.match, self._log.applying))
+            if commit > progress.commit_sent and self._can_wait(progress):
+                progress.commit_sent = commit
             self.out.append(
                 Heartbeat(
                     self._config.id, member, self.term, commit, self._rounds.newest, self._log.committed,
@@ -300,7 +327,7 @@ class Leader:
             )  # fmt: skip
         self._count_rounds()
 
-    def tick(self, now_ms: int) -> bool:
+    def tick(self, now_ms: int, *, may_skip_heartbeat: bool = False) -> bool:
         """Advance one tick. Return False if the leader must step down because no majority was active for an election
         timeout (CheckQuorum, thesis section 6.2)."""
         self._ticks += 1
@@ -311,7 +338,7 @@ class Leader:
                 self._abort_transfer()
             elif self._transfer_ticks == self._drain_ticks:
                 self._maybe_send_timeout_now()
-        if self._ticks >= self._config.heartbeat_ticks:
+        if self._ticks >= self._config.heartbeat_ticks and not (may_skip_heartbeat and self._is_settled(now_ms)):
             self._ticks = 0
             self.heartbeat(now_ms)
         if self._quorum_ticks >= self._config.election_ticks:
@@ -322,6 +349,20 @@ class Leader:
                 progress.active = False
         return True
 
+    def _is_settled(self, now_ms: int) -> bool:
+        """Whether a heartbeat can wait as in an idle group: all followers have acknowledged the whole log and the
+        latest round, and the lease outlasts the next tick's round."""
+        last, newest = self._log.last_index, self._rounds.newest
+        for each in self.followers.values():
+            if each.match != last or each.round != newest or each.state is not REPLICATE or each.repair_index:
+                return False
+        return (
+            self.transferee == NO_NODE
+            and not self._amnesiac_peers
+            and self.has_lease(now_ms + 2 * self._config.tick_ms)
+            and self._ticks < self._idle_heartbeat_ticks()
+        )
+
     def skip_ticks(self, ticks: int) -> None:
         """Account for idle ticks for which `tick` was not called."""
         self._ticks += ticks
@@ -331,14 +372,15 @@ class Leader:
         """Return the ticks until `tick` must next be called, assuming no other input."""
         if not self.is_idle():
             return 1
+        return max(1, (self._idle_heartbeat_ticks() if self.followers else self._config.election_ticks) - self._ticks)
+
+    def _idle_heartbeat_ticks(self) -> int:
         config = self._config
-        if not self.followers:
-            return max(1, config.election_ticks - self._ticks)
         # Members may have different settings, so use the strictest reported.
         reported = [each for each in self.followers.values() if each.promise_ms != NOT_REPORTED]
         promise_ms = min([config.promise_ms, *[each.promise_ms for each in reported]])
         drift_ms = max([config.drift_ms, *[each.drift_ms for each in reported]])
-        return max(1, config.idle_heartbeat_ticks(promise_ms, drift_ms) - self._ticks)
+        return config.idle_heartbeat_ticks(promise_ms, drift_ms)
 
     def can_quiesce(self, absent: Collection[NodeId] = ()) -> bool:
         """Whether the group can quiesce: it is idle and all members were recently active. `absent` members are ignored
@@ -442,8 +484,8 @@ class Leader:
             if message.index > self._log.committed:
                 self.commit()
             self._maybe_send_timeout_now()
-        lacks_commit = not self._defers_commit and progress.commit_sent < self._log.applying
-        if was_paused or lacks_commit or progress.next <= self._log.last_index:
+        progress.needs_commit = message.needs_commit
+        if was_paused or self._is_commit_due(progress) or progress.next <= self._log.last_index:
             self._to_send = True
 
     def _verify_match(self, progress: Progress, message: AppendReply) -> bool:

@@ -227,13 +227,14 @@ class RaftNode:
 
     # Input.
 
-    def tick(self, now_ms: int) -> None:
-        """Advance the logical clock by one tick at monotonic time `now_ms`."""
+    def tick(self, now_ms: int, *, may_skip_heartbeat: bool = False) -> None:
+        """Advance the logical clock by one tick at monotonic time `now_ms`. With `may_skip_heartbeat`, a leader with
+        nothing outstanding sends heartbeats only as often as an idle one."""
         if self.is_quiesced:
             self.skip_ticks(1)  # no heartbeat: a late reply would wake the group
             return
         if self.leader is not None:
-            if not self.leader.tick(now_ms):
+            if not self.leader.tick(now_ms, may_skip_heartbeat=may_skip_heartbeat):
                 self._become_follower(self.term, NO_NODE)
             elif self.is_halted and self.leader.best_successor()[0] == self.last_index:
                 self.step_down()
@@ -431,6 +432,10 @@ class RaftNode:
         are imminent; it halves a busy group's messages."""
         if self.leader is not None:
             self.leader.defer_commit_broadcast()
+
+    def set_commit_demand(self, *, is_prompt: bool) -> None:
+        """Set whether this follower's acknowledgements ask for the commit index to be sent promptly."""
+        self._follower.needs_commit = is_prompt
 
     def send_commit(self, member: NodeId) -> None:
         """Send the commit index to a follower that is waiting for it."""

@@ -152,6 +152,8 @@ class AppendReply(Message, frozen=True, array_like=True, tag="appended"):
     """The clock drift that the sender allows for; see `HeartbeatReply.drift_ms`."""
     is_non_member: bool = False
     """On rejection, whether the sender has no log and needs a snapshot (see `NON_MEMBER`)."""
+    needs_commit: bool = True
+    """False if the commit index may wait for the next entry or heartbeat."""
 
 
 class Heartbeat(Message, frozen=True, array_like=True, tag="beat"):

@@ -43,6 +43,8 @@ class Progress:
         "commit_sent",
         "drift_ms",
         "match",
+        "needs_commit",
+        "needs_commit_of",
         "next",
         "promise_ms",
         "promised_until_ms",
@@ -72,6 +74,10 @@ class Progress:
         """The follower's last `HeartbeatReply.repair_index`. Replication continues during its repair."""
         self.commit_sent = Index(0)
         """The last commit index sent to the follower."""
+        self.needs_commit = True
+        """The follower's last `AppendReply.needs_commit`."""
+        self.needs_commit_of = Index(0)
+        """The last index when it last asked for the commit index. Its replies up to there may predate that need."""
         self.snapshot: SnapshotMeta | None = None
         """In SNAPSHOT, the snapshot the follower was told to install."""
         self._inflight: deque[tuple[Index, int]] = deque()

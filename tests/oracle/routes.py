@@ -16,7 +16,7 @@ from oracle.commands import Command
 from oracle.comparing import Typed, TypedConnection, read_typed
 from redraft.commands.all import TABLE
 from redraft.errors import CommandError
-from support.fleet import RAFT_TICK_MS, Fleet
+from support.fleet import RAFT_TICK_MS, Fleet, send_commit_to_all
 from support.processes import ReplyError
 from support.shards import ShardedWorld, know_each_other
 
@@ -275,7 +275,7 @@ def _settle(fleet: Fleet) -> None:
     """Run until every replica has applied all entries."""
     for world in fleet.worlds.values():
         for each in world.node.shards:
-            each.shard.raft.broadcast_commit()
+            send_commit_to_all(each.shard.raft)
             if each.shard.raft.has_ready():
                 each.ready_loop.request_drive()
     fleet.settle()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from support.fleet import Fleet, say
+from support.fleet import Fleet, say, send_commit_to_all
 from support.shards import ShardedWorld, know_each_other
 from support.world import Client, World
 
@@ -45,7 +45,7 @@ def replicate(fleet: Fleet) -> None:
     """Let all reachable replicas apply what is committed."""
     for node, world in fleet.worlds.items():
         for shard_ctx in () if node in fleet.down else world.node.shards:
-            shard_ctx.shard.raft.broadcast_commit()
+            send_commit_to_all(shard_ctx.shard.raft)
             if shard_ctx.shard.raft.has_ready():
                 shard_ctx.visit()
     fleet.settle()

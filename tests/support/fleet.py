@@ -20,6 +20,13 @@ from support.world import Client, World
 RAFT_TICK_MS = 50
 
 
+def send_commit_to_all(raft: RaftNode) -> None:
+    """Have a leader send the commit index that it is holding back from any follower."""
+    if raft.leader is not None:
+        raft.leader.set_lazy_commit(is_lazy=False)
+        raft.broadcast_commit()
+
+
 class Fleet:
     """Nodes 1 to `size`. If `outgoing` is given, they start in a joint configuration with those voters."""
 
@@ -96,7 +103,7 @@ class Fleet:
         count = None if any(node.report_barrier.waiting for node in nodes) else 1
         rafts = [each.shard.raft for node in nodes for each in node.shards[:count]]
         for raft in rafts:
-            raft.broadcast_commit()
+            send_commit_to_all(raft)
         for shard_ctx in [each for node in nodes for each in node.shards[1:count]]:
             shard_ctx.visit()
         if any(raft.has_ready() for raft in rafts):

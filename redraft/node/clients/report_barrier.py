@@ -9,6 +9,7 @@ from __future__ import annotations
 from functools import partial
 
 from redraft.ids import GroupId
+from redraft.node.base.events import Event
 from redraft.node.base.slot_map import shard_index_of
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.blocked import Blocked
@@ -26,6 +27,8 @@ class ReportBarrier:
         """The parts of transactions whose replies have left, until they are applied or stalled."""
         self.waiting: dict[Session, set[object]] = {}
         self._passed: set[Session] = set()
+        self.lacks_entries: Event[[GroupId]] = Event()
+        """A report has begun to wait for committed entries of a shard."""
         node.entries_applied.subscribe(self._resume)
         registry.session_closed.subscribe(self._passed.discard)
 
@@ -41,15 +44,16 @@ class ReportBarrier:
 
     def delays(self, session: Session, ignored: GroupId | None) -> bool:
         """Whether a session's next report must wait. The caller handles its writes to the shard `ignored`."""
-        return bool(self.previewed) or self._is_behind(session, ignored)
+        return bool(self.previewed or self._lagging_shards(session, ignored))
 
-    def _is_behind(self, session: Session, ignored: GroupId | None = None) -> bool:
+    def _lagging_shards(self, session: Session, ignored: GroupId | None = None) -> list[GroupId]:
         shards = self._node.shards
-        return any(
-            (shard := shards[at].shard).is_held and shard.applied.index < index
+        return [
+            group
             for group, index in session.written.items()
             if group != ignored and (at := shard_index_of(group)) < len(shards)
-        )
+            if (shard := shards[at].shard).is_held and shard.applied.index < index
+        ]
 
     def wait(self, session: Session) -> None:
         """Block a session for which `delays` holds. The wait covers its writes to all shards."""
@@ -58,6 +62,8 @@ class ReportBarrier:
         self._registry.block(session, blocked)
         timeout_ms = self._node.settings.election_timeout
         blocked.timer = self._registry.timers.after(self._node.running, timeout_ms, partial(self._release, session))
+        for group in self._lagging_shards(session):
+            self.lacks_entries.emit(group)
 
     def on_ended(self, part: object) -> None:
         """Stop waiting for a part of a transaction."""
@@ -66,7 +72,7 @@ class ReportBarrier:
 
     def _resume(self) -> None:
         for session, parts in list(self.waiting.items()) if self.waiting else ():
-            if parts.isdisjoint(self.previewed) and not self._is_behind(session):
+            if parts.isdisjoint(self.previewed) and not self._lagging_shards(session):
                 self._release(session)
 
     def _release(self, session: Session) -> None:

@@ -83,6 +83,7 @@ def changes(context: SessionContext, argv: list[bytes]) -> Any:
     raft = _group(node, argv[2], 1)
     if argv[3].upper() != b"FROM" or len(argv) % 2 == 0:
         raise CommandError(SYNTAX)
+    node.peer_input.commit_demand.expect_local_reads()
     ends = {b"$": raft.commit_index + 1, b"-": raft.first_index}
     first = ends[argv[4]] if argv[4] in ends else parse.positive(argv[4])
     options = {name.upper(): parse.positive(value) for name, value in zip(argv[5::2], argv[6::2], strict=True)}

@@ -384,6 +384,7 @@ _CONNECTION = "loading stale fast"
 )  # fmt: skip
 def readonly(context: SessionContext, argv: list[bytes]) -> Any:
     context.session.reads_stale = True
+    context.node.peer_input.commit_demand.expect_local_reads()
     return OK
 
 

@@ -83,9 +83,11 @@ class DiskQuota:
             if before != (self._disk.is_full, self._is_exhausted):
                 self._update_quotas()
 
-    def tick(self) -> None:
-        """Measure the disk, and act on the peers' reports. Called on each Raft tick."""
-        self._measure()
+    def tick(self, *, is_minor: bool = False) -> None:
+        """Measure the disk, and act on the peers' reports. Called on each Raft tick; a minor one (`ticker`) does not
+        measure a disk with ample space."""
+        if not (is_minor and self._disk.is_ample):
+            self._measure()
         self._update_quotas()
         for shard_ctx in self._unflushed:
             shard_ctx.flusher.retry_if_due()

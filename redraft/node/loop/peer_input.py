@@ -14,6 +14,7 @@ from itertools import repeat
 
 from redraft.ids import FIRST_SHARD_GROUP, NodeId, Term, group_name, is_gateway
 from redraft.node.gateway.message_relay import MessageRelay
+from redraft.node.loop.commit_demand import CommitDemand
 from redraft.node.loop.quiescence import Quiescence
 from redraft.node.migration.payload_elision import PayloadElision
 from redraft.node.shards.context import ShardContext
@@ -41,6 +42,7 @@ class PeerInput:
         transactions: TransactionService,
         relay: MessageRelay,
     ) -> None:
+        self.commit_demand = CommitDemand(node, transactions)
         self._relay = relay
         self._queries = node.network.queries
         self._eviction = node.memory.eviction
@@ -225,8 +227,10 @@ class PeerInput:
                 isinstance(message, InstallSnapshot) and not _can_install(shard_ctx, message)
             ):
                 return
-            if type(message) is Append and not node.disk.admit_append(message.entries):
-                return
+            if type(message) is Append:
+                if not node.disk.admit_append(message.entries):
+                    return
+                raft.set_commit_demand(is_prompt=self.commit_demand.is_prompt(shard_ctx))
             _step(raft, group, message)
             shard_ctx.reads.on_raft_message(message)
         elif group != node.config.group:

@@ -7,6 +7,10 @@ An idle node sleeps until the next tick with work (`Quiescence.ticks_to_deadline
 They are counted on waking, before any input is read, so that they are not charged to a promise that starts with that
 input. Heartbeats are sent only on executed ticks, so an idle leader sends fewer.
 
+A node that is awake gets a similar saving. Between the ticks that an idle leader would execute, its ticks are *minor*:
+they omit the heartbeats of groups with nothing outstanding, and some periodic work. All groups thus send heartbeats in
+the same frames. A late tick is never minor, since the next may be late too.
+
 Invariant: the ticks counted since a message was read exceed the elapsed time by at most one tick.
 """
 
@@ -45,6 +49,9 @@ class RaftTicker:
         self.next_ns = self._ticked_ns + self._tick_ns
         """Monotonic time of the next tick to execute."""
         self.is_asleep = False
+        self.is_minor = False
+        """Whether the tick that is being executed is a minor one."""
+        self._minor_until_ns = 0
 
     @property
     def _tick_ns(self) -> int:
@@ -52,8 +59,13 @@ class RaftTicker:
 
     def tick(self) -> None:
         """Execute a tick. However long it takes, at least half an interval is left before the next."""
-        began_ns = self._node.clock.monotonic_ns()
+        began_ns, tick_ns = self._node.clock.monotonic_ns(), self._tick_ns
+        self.is_minor = self._ahead == 1 and began_ns < min(self._minor_until_ns, self.next_ns + tick_ns // 2)
+        if not self.is_minor:
+            config = self._node.config.raft.config
+            self._minor_until_ns = began_ns + config.idle_heartbeat_ticks(config.promise_ms, config.drift_ms) * tick_ns
         self._raft_tick()
+        self.is_minor = False
         self._ticked_ns = max(began_ns, self._node.clock.monotonic_ns() - self._tick_ns // 2)
         self._ahead = 1
         self._schedule(self._ticked_ns + self._tick_ns)

@@ -53,9 +53,9 @@ class TimingComponents:
             shard_ctx.clocks.tick()
             shard_ctx.leadership.check_wall_clock()
         if not self._network.bootstrap.in_progress:
-            node.config.raft.tick(now_ms)
+            node.config.raft.tick(now_ms, may_skip_heartbeat=self.ticker.is_minor)
             for shard_ctx in node.awake:
-                shard_ctx.tick_group(now_ms)
+                shard_ctx.tick_group(now_ms, may_skip_heartbeat=self.ticker.is_minor)
 
     def _skip_ticks(self, ticks: int) -> None:
         """Count Raft ticks that were skipped while idle (`ticker`)."""

@@ -60,10 +60,11 @@ SCRIPTS_NS = 1_000_000_000
 """How long a leadership transfer waits for batched scripts, which can run only while no entry is in flight."""
 HOLD_NS = 3_000_000
 """The maximum delay in sending the commit index to followers while more entries are expected."""
-
-
 LOCKED_HOLD_NS = 20_000_000
 """The same during a cross-shard transaction, whose entries are further apart."""
+STEADY_ENTRIES, STEADY_GAP_NS = 16, 1_000_000_000
+"""Writes are steady after this many entries without such a gap or a cross-shard transaction. Occasional writes are
+cheap enough to be applied everywhere at once."""
 AGAIN_NS = 5_000_000_000
 """The initial backoff between leadership transfers. It doubles each time, because a failed attempt disrupts writes."""
 MAX_AGAIN_NS = 32 * AGAIN_NS
@@ -99,6 +100,7 @@ class Leadership:
         self._leader_and_term = (NO_NODE, Term(0))
         """The leader and term at the last check."""
         self._commit_timer = Timer(lambda: None)
+        self._steady_from_index = self._steady_until_ns = 0
         self.lost: Event[[]] = Event()
         """Called in order when this node loses leadership, before anything else executes."""
         self.peer_deposed: Event[[NodeId]] = Event()
@@ -178,12 +180,20 @@ class Leadership:
         return self._shard.raft.leader is None and self._leader_and_term[0] == self._node.id
 
     def defer_commit_broadcast(self) -> None:
-        """Delay the commit index until the next entry or a timeout, because more writes are expected."""
-        raft = self._shard.raft
-        raft.defer_commit_broadcast()
-        self._commit_timer.cancel()
-        hold_ns = LOCKED_HOLD_NS if self._locks.holders else HOLD_NS
-        self._commit_timer = self._registry.timers.at(self._node.clock.monotonic_ns() + hold_ns, self._send_commit)
+        """Delay the commit index until the next entry or a timeout, because more writes are expected. Under steady
+        writes, the timeout applies only to the followers that ask for it (`node.loop.commit_demand`)."""
+        raft, now_ns = self._shard.raft, self._node.clock.monotonic_ns()
+        leader, last_index = raft.leader, raft.last_index
+        assert leader is not None
+        if self._locks.holders or now_ns >= self._steady_until_ns:
+            self._steady_from_index = last_index + STEADY_ENTRIES
+        self._steady_until_ns = now_ns + STEADY_GAP_NS
+        leader.set_lazy_commit(is_lazy=last_index >= self._steady_from_index)
+        if leader.is_commit_awaited():
+            raft.defer_commit_broadcast()
+            self._commit_timer.cancel()
+            hold_ns = LOCKED_HOLD_NS if self._locks.holders else HOLD_NS
+            self._commit_timer = self._registry.timers.at(now_ns + hold_ns, self._send_commit)
 
     def _send_commit(self) -> None:
         self._shard.raft.broadcast_commit()

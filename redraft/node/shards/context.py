@@ -409,10 +409,10 @@ class ShardContext(ShardState):
         if self.shard.raft.leader is not None:
             self.shard.read_clock.set_clock(self.state_ms)
 
-    def tick_group(self, now_ms: int) -> None:
+    def tick_group(self, now_ms: int, *, may_skip_heartbeat: bool) -> None:
         """Advance the shard's Raft clock by one tick."""
         raft = self.shard.raft
-        raft.tick(now_ms)
+        raft.tick(now_ms, may_skip_heartbeat=may_skip_heartbeat)
         if not self.is_activated and raft.has_ready():
             self.visit()
 

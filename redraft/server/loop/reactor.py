@@ -3,8 +3,9 @@
 A trio task per connection costs 30 µs per request. A single task costs a third of that, and batches the writes of all
 clients into one log entry and one fsync. The sockets are therefore on a private epoll, whose descriptor trio waits for.
 Ticks continue while sockets are ready or become ready shortly, because a trip through trio's scheduler takes longer
-than a client needs to send its next command. The loop yields to other tasks at least every `SCHEDULE_NS`, and more
-often while one is busy (`track_busy_task`).
+than a client needs to send its next command. The loop yields to other tasks after `SCHEDULE_NS`, and sooner while one
+is busy (`track_busy_task`). While they are all idle, it also waits for the next request itself, so that a light load
+does not pay for a trip per message.
 
 On a fast disk (a few hundred µs) the fsync runs inline, since a thread would have to reacquire the GIL. On a slow disk
 it runs in the persister thread while ticks continue and writes accumulate. `LogWriter` chooses by measured latency.
@@ -17,6 +18,7 @@ See `server/net/` for accepting (`acceptor`), writing replies (`writer`) and sen
 from __future__ import annotations
 
 import logging
+import math
 import os
 import select
 import ssl
@@ -55,6 +57,10 @@ SCHEDULE_NS = 20_000_000
 """Maximum time between yields to trio. A yield costs about one tick, even if the other tasks are idle."""
 BUSY_SCHEDULE_NS = 5_000_000
 """Replaces `SCHEDULE_NS` while another task is busy, such as a snapshot that sends one chunk per yield."""
+IDLE_SCHEDULE_NS = 50_000_000
+"""While the other tasks are idle, only ticks count toward `SCHEDULE_NS`. This limit includes the waits between them."""
+IDLE_WAIT_NS = 20_000_000
+"""While the other tasks are idle, how long to block in epoll before yielding to trio."""
 LINK_READS = 16
 """Maximum reads of `RECEIVE_LARGE_BYTES` per peer link before a Raft clock tick."""
 MAX_BACKLOG = 1000
@@ -88,6 +94,16 @@ _READABLE = select.EPOLLIN | select.EPOLLHUP | select.EPOLLERR | select.EPOLLRDH
 _HOLDS_LEASE = attrgetter("holds_lease")
 _LEADER_STATE = attrgetter("raft.leader")
 """Of a `Persist`; None if this node follows the group."""
+
+
+def _are_other_tasks_idle() -> bool:
+    """Whether no other task is runnable, waits for a thread or has a timeout, as any exchange with a peer does."""
+    statistics = trio.lowlevel.current_statistics()
+    return (
+        not (statistics.tasks_runnable or statistics.run_sync_soon_queue_size)
+        and statistics.seconds_to_next_deadline == math.inf
+        and not trio.to_thread.current_default_thread_limiter().borrowed_tokens
+    )
 
 
 class Persistence(Protocol):
@@ -147,6 +163,8 @@ class Reactor:
         node.memory.prefetcher.latency.thread_counters = thread_counters
         self._busy_tasks = 0
         """Number of busy background tasks; see `track_busy_task`."""
+        self._idle_yields = 0
+        """The number of consecutive yields after which the other tasks were idle."""
         self._persisted_ns = 0
         """When entries were last made durable."""
         self._replicating_until_ns = 0
@@ -191,23 +209,39 @@ class Reactor:
             while not self.stopping:
                 is_replicating = not self._started_job and time.monotonic_ns() < self._replicating_until_ns
                 await (trio.lowlevel.checkpoint() if is_replicating else self._wait())
-                began_ns = time.monotonic_ns()
-                events = self._next_events() if is_replicating else self._epoll.poll(0, EVENTS_PER_TICK)
-                while events is not None:
-                    self.tick(events)
-                    slice_ns = BUSY_SCHEDULE_NS if self._busy_tasks else SCHEDULE_NS
-                    continues = not self.stopping and time.monotonic_ns() - began_ns < slice_ns
-                    events = self._next_events() if continues else None
+                self._idle_yields = self._idle_yields + 1 if not self._busy_tasks and _are_other_tasks_idle() else 0
+                self._run_slice(self._next_events() if is_replicating else self._epoll.poll(0, EVENTS_PER_TICK))
                 collect_burst()
             await self._drain()
         finally:
             self._close_all()
             self._reads.close()
 
+    def _run_slice(self, events: list[tuple[int, int]] | None) -> None:
+        """Run ticks until it is time to yield to trio."""
+        began_ns, worked_ns = time.monotonic_ns(), 0
+        while events is not None:
+            woke_ns = time.monotonic_ns()
+            self.tick(events)
+            now_ns = time.monotonic_ns()
+            worked_ns += now_ns - woke_ns
+            slice_ns = IDLE_SCHEDULE_NS if self._is_alone() else BUSY_SCHEDULE_NS if self._busy_tasks else SCHEDULE_NS
+            if self.stopping or worked_ns >= SCHEDULE_NS or now_ns - began_ns >= slice_ns:
+                return
+            events = self._next_events()
+
+    def _is_alone(self) -> bool:
+        """Whether the other tasks are idle. One look can miss a task that trio has scheduled right after this one."""
+        return self._idle_yields > 1 and not self._busy_tasks
+
     def _next_events(self) -> list[tuple[int, int]] | None:
         """Return the events for the next tick (possibly none), or None to yield to trio."""
         if self._has_work():
             return self._epoll.poll(0, EVENTS_PER_TICK)
+        if self._is_alone() and not self._ticker.is_asleep:
+            due_ns = self._time_to_deadline_ns()
+            events = self._epoll.poll(min(due_ns, IDLE_WAIT_NS) / 1e9, EVENTS_PER_TICK)
+            return events if events or due_ns <= IDLE_WAIT_NS else None
         seconds = REPLICATION_WAIT_SECONDS if time.monotonic_ns() < self._replicating_until_ns else EPOLL_WAIT_SECONDS
         return self._epoll.poll(0 if self._started_job else seconds, EVENTS_PER_TICK) or None
 
@@ -231,15 +265,18 @@ class Reactor:
                 await trio.sleep(SHUTDOWN_POLL_SECONDS)
 
     async def _wait(self) -> None:
-        node = self._node
         if self._has_work():
             await trio.lowlevel.checkpoint()
             return
-        deadline_ns = self._ticker.next_ns
-        if (timer_ns := node.registry.timers.next_ns()) is not None:
-            deadline_ns = min(deadline_ns, timer_ns)
-        with trio.move_on_after(max(0.0, (deadline_ns - node.clock.monotonic_ns()) / 1e9)):
+        with trio.move_on_after(self._time_to_deadline_ns() / 1e9):
             await trio.lowlevel.wait_readable(self._epoll.fileno())
+
+    def _time_to_deadline_ns(self) -> int:
+        """The time until the next timer or Raft tick."""
+        deadline_ns = self._ticker.next_ns
+        if (timer_ns := self._node.registry.timers.next_ns()) is not None:
+            deadline_ns = min(deadline_ns, timer_ns)
+        return max(0, deadline_ns - self._node.clock.monotonic_ns())
 
     def tick(self, events: list[tuple[int, int]]) -> None:
         """One tick: read, route, propose, persist, apply, reply."""
@@ -462,6 +499,8 @@ class Reactor:
 
     def _read_links(self) -> None:
         """Drain the peer links, so that a node that was stalled does not mistake its peers for dead."""
+        if not self._epoll.poll(0, 1):
+            return
         for session in self._node.network.inbound.linked_sessions():
             connection = session.transport
             for _ in range(LINK_READS):

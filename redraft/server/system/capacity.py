@@ -48,7 +48,11 @@ def _resource_limit_bytes() -> int:
 def _usage_bytes() -> tuple[int, int]:
     """The mapped and the resident size of the process; zeros if they cannot be read."""
     try:
-        mapped, resident = Path("/proc/self/statm").read_bytes().split()[:2]
+        descriptor = os.open("/proc/self/statm", os.O_RDONLY)  # a file object would triple the system calls
+        try:
+            mapped, resident = os.read(descriptor, PAGE_BYTES).split()[:2]
+        finally:
+            os.close(descriptor)
     except OSError:
         return 0, 0
     return int(mapped) * PAGE_BYTES, int(resident) * PAGE_BYTES

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import gc
+import math
 import select
 import socket
 from collections.abc import Callable, Iterator
@@ -22,6 +23,7 @@ from redraft.node.shards.ready_loop import Persist
 from redraft.node.transport.framing import FrameDecoder
 from redraft.server.loop.reactor import (
     BUSY_SCHEDULE_NS,
+    IDLE_SCHEDULE_NS,
     LARGE_CHUNK_BYTES,
     MAX_BACKLOG,
     REPLICATION_WAIT_SECONDS,
@@ -481,6 +483,7 @@ def test_raft_ticks_only_after_all_peer_input_is_read(house: House) -> None:
     here, there = socket.socketpair()
     here.setblocking(False)
     node = house.world.node
+    house.reactor._epoll.register(here, select.EPOLLIN)
     connection = house.reactor.acceptor.open(here, ("a", "b"), unix=False)
     heard: list[bytes] = []
 
@@ -580,6 +583,34 @@ async def test_a_node_polls_its_own_epoll_only_while_replicating_with_no_job_sta
     exchange.write(gap_ns)
     await exchange.run_until_idle()
     assert exchange.polls == polls
+
+
+@pytest.mark.parametrize(("timeout", "per_yield"), [(math.inf, IDLE_SCHEDULE_NS // 10_000_000), (REPLY_SECONDS, 0)])
+async def test_the_loop_awaits_sparse_requests_itself_unless_another_task_has_a_timeout(
+    house: House, monkeypatch: pytest.MonkeyPatch, timeout: float, per_yield: int
+) -> None:
+    reactor, epoll, now_ns, awaited = house.reactor, house.reactor._epoll, [0], list[int]()
+
+    def poll(seconds: float, _most: int) -> list[tuple[int, int]]:
+        if seconds < 0.01:
+            return []
+        now_ns[0] += 10_000_000
+        awaited[-1] += 1
+        return [(0, select.EPOLLIN)]
+
+    async def wait() -> None:
+        awaited.append(0)
+        reactor.stopping = len(awaited) == 10
+        await trio.lowlevel.checkpoint()
+
+    monkeypatch.setattr("redraft.server.loop.reactor.time", SimpleNamespace(monotonic_ns=lambda: now_ns[0]))
+    monkeypatch.setattr(reactor, "_epoll", SimpleNamespace(poll=poll, close=epoll.close))
+    monkeypatch.setattr(reactor, "_has_work", lambda: False)
+    monkeypatch.setattr(reactor, "_wait", wait)
+    monkeypatch.setattr(reactor, "tick", lambda events: None)
+    with trio.move_on_after(timeout):
+        await reactor.run()
+    assert max(awaited) == per_yield
 
 
 async def test_time_slices_are_short_while_another_task_is_busy(house: House, monkeypatch: pytest.MonkeyPatch) -> None:
