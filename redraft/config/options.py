@@ -309,7 +309,8 @@ _EFFECTIVE = (
          "Milliseconds between slot migration chunks while the node is busy with clients. A chunk is 128 KB or 250 "
          "keys. Lower values speed up migration at the expense of clients; 0 disables throttling."),
     _row(RAFT, "move-adaptive", BoolFlag(), "yes",
-         "Shorten move-rest, down to a fifteenth, while the node has idle time and chunks commit quickly."),
+         "Shorten move-rest, down to a fifteenth, while the node has idle time and chunks commit quickly. "
+         "Lengthen it up to four times while the node is saturated or commits slow down."),
     _row(RAFT, "replicas", Int(1, 9), "3",
          "Replicas per shard in a new multi-shard cluster, capped by the number of nodes. Use the same value on all "
          "initial members. A single-shard cluster replicates to every node.",

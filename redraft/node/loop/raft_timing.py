@@ -65,7 +65,7 @@ class RaftTiming:
             )  # fmt: skip
 
     def tick(self, awake: Sequence[ShardState]) -> None:
-        """Warn once about each timing mismatch with a follower. Called on each Raft tick."""
+        """Warn once about each timing mismatch with a follower."""
         compared: set[NodeId] = set()
         for shard_ctx in awake:
             raft = shard_ctx.shard.raft

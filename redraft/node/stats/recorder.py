@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Sequence
 from itertools import compress, repeat
 from operator import itemgetter
 
-from redraft.commands.command import LATENCY_BUCKETS, Command, Reply
+from redraft.commands.command import LATENCY_BUCKETS, Command, Kind, Reply
 from redraft.commands.traits import EXECUTES_QUEUE
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE, NodeId
@@ -238,11 +238,11 @@ class StatsRecorder:
                 commands, answers = run.command.commands, run.command.results(answers)
             else:
                 commands, answers = [call[0] for call in run.calls()], answers[0]
-            if duplicates is not None:
-                duplicates.calls.update(commands)
-            else:
-                for command in {*commands}:
+            for command in dict.fromkeys(commands):
+                if duplicates is None or command.kind is Kind.SESSION:  # no client sent the MULTI around effects
                     command.forwarded_calls -= commands.count(command)
+                else:
+                    duplicates.calls[command] += commands.count(command)
             for at in compress(range(len(answers)), map(isinstance, answers, repeat(CommandError))):
                 if duplicates is not None:
                     duplicates.failed_calls[commands[at]] += 1

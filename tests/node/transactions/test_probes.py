@@ -88,3 +88,11 @@ def test_a_script_is_gone_after_a_flush_in_the_same_transaction(node):
     call = f"EVALSHA {sha1(b'return(1)')} 1 {B}"
     replies = say(fleet, fleet[node].connect(), f"EVAL return(1) 1 {B}", "MULTI", call, "SCRIPT FLUSH", call, "EXEC")
     assert [str(each)[:8] for each in replies[-1]] == ["1", "b'OK'", "NOSCRIPT"]
+
+
+def test_a_leader_does_not_count_the_transaction_around_a_scripts_effects():
+    fleet = sharded_fleet("remote")
+    assert evaluate(fleet, "redis.call('incr', KEYS[2]) return redis.call('decr', KEYS[2])") == 0
+    [info] = run(fleet, "INFO commandstats", node=2)
+    assert b"cmdstat_incr:calls=1," in info
+    assert b"cmdstat_multi" not in info

@@ -7,6 +7,7 @@ from contextlib import contextmanager
 from itertools import count, permutations, product
 from typing import Any
 
+from redraft.config.settings import Settings
 from redraft.ids import GroupId
 from sim.cluster import Cluster
 from sim.events import MS, SECOND
@@ -102,6 +103,11 @@ class Driver:
     def _is_connected(self) -> bool:
         pairs = permutations(self.machines.values(), 2)
         return all(machine.up and machine.node.peers.can_answer(peer.id) for machine, peer in pairs)
+
+    def retain_logs(self) -> None:
+        """Keep as many flushed entries as a real node does, instead of a few."""
+        for machine in self.cluster.up():
+            machine.node.settings.log_retain_entries = Settings().log_retain_entries
 
     def keys(self, *shards: int) -> list[str]:
         """An unused key in each of these shards."""

@@ -6,7 +6,6 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Any
 
-from redraft.config.settings import Settings
 from redraft.node.forwarding.forwarder import HOLD_MS
 from redraft.slots import key_slot
 from sim.events import MS
@@ -213,8 +212,7 @@ def long_pause(driver: Driver) -> None:
 
     def fault(victim: int, clients: list[Client]) -> None:
         random, cluster = driver.random, driver.cluster
-        for each in cluster.up():  # a deposed leader that needs a snapshot loses its own clients' replies
-            each.node.settings.log_retain_entries = Settings().log_retain_entries
+        driver.retain_logs()  # a deposed leader that needs a snapshot loses its own clients' replies
         machine = random.choice(
             [driver.machines[victim], *(cluster.gateways.values() or [driver.machines[COORDINATOR]])]
         )

@@ -18,6 +18,7 @@ def _events(driver: Driver, tag: str) -> Iterator[Callable[[], object]]:
             for connection in driver.cluster.network.between(1, node):
                 connection.reset()
 
+    driver.retain_logs()  # EXEC aborts if the entries since WATCH are compacted
     yield break_links
     yield lambda: driver.send(1, ("REDRAFT", "TRANSFER-SHARD", 1, 3))
     yield lambda: driver.send(1, ("REDRAFT", "MOVE", key_slot(tag.encode()), 2))
