@@ -12,6 +12,7 @@ import logging
 from typing import TYPE_CHECKING
 
 from redraft.cluster.slot_moves import Moves, active
+from redraft.commands.command import Kind
 from redraft.commands.slot_moves import MORE, pack_slots
 from redraft.ids import GroupId
 from redraft.levels import TRANSACTIONS
@@ -159,8 +160,7 @@ class MigrationManager:
             self._retry_ticks.pop(number, None)
         if table.moves or self._clearing:
             self._pauses.keep(table.moves)
-            executors = [shard_ctx.shard.executor for shard_ctx in node.shards]
-            self._throttle.sample(sum([each.commands + each.followed for each in executors]), node.steady_ms)
+            self._sample_load()
         unprepared = self.unprepared = self._prepare(table.moves)
         for number in active(table.moves) if table.moves else ():
             move = table.moves[number]
@@ -200,6 +200,12 @@ class MigrationManager:
         self._clear()
         self._retired_cleaner.tick()
         self.step()
+
+    def _sample_load(self) -> None:
+        node = self._node
+        executors = [shard_ctx.shard.executor for shard_ctx in node.shards]
+        executed_ns = sum([each.nanoseconds for each in node.table if each.kind is not Kind.SESSION])
+        self._throttle.sample(sum([each.commands + each.followed for each in executors]), node.steady_ms, executed_ns)
 
     def _is_frozen(self, shard_ctx: ShardContext, number: int) -> bool:
         """Whether a migration's slots are frozen, according to the local replica of its source."""

@@ -21,6 +21,8 @@ if TYPE_CHECKING:
 
 BUSY_COMMANDS_PER_SECOND = 500
 """Commands per second at which a node counts as busy."""
+NS_PER_COMMAND = 200_000
+"""This much execution time counts as one more command, since a few scripts or large commands can saturate a node."""
 HYSTERESIS_FACTOR = 10
 """The threshold is this much lower on a node that was just busy. Otherwise a migration that slows the clients down
 would lose its throttle and slow them further."""
@@ -65,8 +67,9 @@ class MigrationThrottle:
         self._idle_us = max(-MAX_IDLE_US, min(MAX_IDLE_US, self._idle_us + total_us - self._total_idle_us))
         self._total_idle_us = total_us
 
-    def sample(self, commands: int, now_ms: int) -> None:
-        """Update the load estimate from the node's cumulative command count."""
+    def sample(self, commands: int, now_ms: int, executed_ns: int = 0) -> None:
+        """Update the load estimate from the node's cumulative command count, and its clients' execution time."""
+        commands += executed_ns // NS_PER_COMMAND
         if (passed_ms := now_ms - self._counted_ms) >= MIN_SAMPLE_MS:
             # Nothing is sampled between migrations, so all commands since the last sample may be recent.
             rate = (commands - self._commands) * 1000 / min(passed_ms, MAX_SAMPLE_MS)

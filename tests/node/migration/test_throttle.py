@@ -118,6 +118,14 @@ def test_a_migration_yields_to_queueing_at_other_nodes_and_still_finishes(monkey
     assert sent_ms[35] - sent_ms[34] == 240
 
 
+def test_a_few_slow_commands_make_a_node_busy() -> None:
+    pace = MigrationThrottle(World().node.settings)
+    pace.sample(20, 1000, executed_ns=1_000_000)
+    assert pace.is_quiet()
+    pace.sample(40, 2000, executed_ns=300_000_000)
+    assert not pace.is_quiet()
+
+
 def test_a_migration_speeds_up_until_it_outpaces_client_writes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
