@@ -52,6 +52,7 @@ with an error if restarted on their data directory. A new cluster starts at the 
 | 26    | Gateways                                                   | node.gateway                       |
 | 26    | Watches that survive leader changes and migrations         | node.replica.access.watches        |
 | 27    | Transactions forwarded as mixed calls                      | node.forwarding.write_batcher      |
+| 27    | Transactions that commit in several shards without PREPARE | node.transactions.participant      |
 """
 
 FIRST = 1
@@ -98,6 +99,7 @@ ORDERED_INVALIDATIONS = 26
 ALL_SCRIPT_READS = 26
 REQUEST_STAGES = 26
 MIXED_TRANSACTIONS = 27
+ONE_PHASE_COMMIT = 27
 NEWEST = 27
 """The highest level this version supports."""
 

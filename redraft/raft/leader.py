@@ -163,14 +163,17 @@ class Leader:
 
     def propose(self, data: bytes, kind: EntryKind) -> Index:
         """Append an entry. Raises EntryTooBigError, UncommittedFullError, TransferInProgressError."""
-        size = len(data)
+        self.check_proposal(len(data))
+        return self._append(data, kind)
+
+    def check_proposal(self, size: int) -> None:
+        """Raise the error with which `propose` would refuse an entry of `size` bytes, if any."""
         if self.transferee != NO_NODE:
             raise TransferInProgressError(f"leadership is being transferred to node {self.transferee}")
         if size > self._config.max_entry_bytes:
             raise EntryTooBigError(f"entry of {size} bytes exceeds the limit of {self._config.max_entry_bytes}")
         if self._uncommitted_bytes and self._uncommitted_bytes + size > self._config.max_uncommitted_bytes:
             raise UncommittedFullError(f"too much uncommitted data ({self._uncommitted_bytes} bytes)")
-        return self._append(data, kind)
 
     def _append(self, data: bytes, kind: EntryKind) -> Index:
         index = Index(self._log.last_index + 1)

@@ -37,7 +37,7 @@ from redraft.ids import NO_NODE, Index, NodeId, Term
 from redraft.raft import quorum
 from redraft.raft.amnesia import AmnesiaState
 from redraft.raft.config import RaftConfig
-from redraft.raft.errors import DivergedError, NotLeaderError, TransferInProgressError, UnreadableError
+from redraft.raft.errors import DivergedError, NotLeaderError, RaftError, TransferInProgressError, UnreadableError
 from redraft.raft.follower import Follower
 from redraft.raft.leader import Leader
 from redraft.raft.log import Log, LogStorage, PauseReason
@@ -417,6 +417,14 @@ class RaftNode:
         TransferInProgressError."""
         return self._require_leader().propose(data, kind)
 
+    def accepts_proposal(self, size_bytes: int) -> bool:
+        """Whether `propose` would append an entry of this size now."""
+        try:
+            self._require_leader().check_proposal(size_bytes)
+        except RaftError:
+            return False
+        return True
+
     def change_members(self, change: ConfChange) -> Index:
         """Append a membership change and return its index. Raises NotLeaderError, InvalidChangeError,
         ChangeInProgressError, NotCaughtUpError."""
@@ -462,6 +470,11 @@ class RaftNode:
         """Whether this member is the only voter."""
         conf = self._confs.current
         return conf.voters == self._only_self and not conf.outgoing
+
+    @property
+    def is_only_member(self) -> bool:
+        """Whether this member is the only voter by a committed configuration, and there is no learner."""
+        return self.is_alone and not self._confs.current.learners and self._confs.last_index <= self._log.committed
 
     @property
     def id(self) -> NodeId:

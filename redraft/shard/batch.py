@@ -9,6 +9,9 @@ Consecutive calls of one command form a run, across clients: fifty SETs execute 
 transaction is dropped if a watched key expires by the entry's timestamp (`expire`). Pipelines of different commands
 also share one item across clients (`shard.mixed`).
 
+The calls of different clients in an open batch are concurrent, so any order is valid. That keeps scripts in one run,
+which enters Lua once: a script may overtake plain calls, and the plain calls that precede a script may overtake a run.
+
 Invariants: `items` is in execution order; `fragments` encodes exactly its writes in that order, possibly coalesced; a
 batch with an `index` was proposed in `term` and accepts only unlogged items, until it is applied.
 """
@@ -36,6 +39,7 @@ from redraft.shard.watch_record import WatchRecord
 
 NEVER_MS = 1 << 63
 """A deadline that is never reached."""
+MAX_OVERTAKEN_ITEMS = 64
 
 
 class KnownAnswer(msgspec.Struct, frozen=True):
@@ -321,6 +325,29 @@ class Batch:
             self.joins = None
             self.items.append(Run(mixed, argvs, database, [(owner, len(argvs))]))
 
+    def add_mixed_before_scripts(
+        self, owner: Any, mixed: Mixed, argvs: list[list[bytes]], database: int, packed: bytes
+    ) -> None:
+        """Like `add_mixed`, but overtake the run of scripts at the end, if there is one. The owner must have no pending
+        call."""
+        if self._last_scripts() != len(self.items) - 1:
+            self.add_mixed(owner, mixed, argvs, database, packed)
+            return
+        scripts = self.items.pop()
+        del self.speculative[-1], self.fragments[-1]
+        self.scanned = min(self.scanned, (len(self.items) - 1, len(self.items[-1].argvs)) if self.items else (0, 0))
+        self.add_mixed(owner, mixed, argvs, database, packed)
+        self.items.append(scripts)
+        self._speculate_last()
+
+    def _last_scripts(self) -> int | None:
+        """The position of the last speculative item, if that is a run of scripts."""
+        if not self.speculative:
+            return None
+        position = self.speculative[-1].item
+        command = self.items[position].command
+        return position if isinstance(command, Command) and command.is_speculative else None
+
     def add_unlogged(self, owner: Any, command: Command | Transaction, argv: list[bytes], database: int) -> None:
         """Append a read or a read-only transaction, which executes in order but is not logged."""
         self._add(owner, command, [argv], database)
@@ -410,14 +437,33 @@ class Batch:
             if any(owner is not None for owner, _ in run.recipients)
         )
 
-    def add_speculative(self, owner: Any, command: Command, argvs: list[list[bytes]], database: int, size: int) -> None:
-        """Append a run of speculative commands totaling `size` bytes."""
+    def add_speculative(
+        self, owner: Any, command: Command, argvs: list[list[bytes]], database: int, size: int, *, may_overtake: bool
+    ) -> None:
+        """Add a run of speculative commands totaling `size` bytes. `may_overtake` requires that the owner has no
+        pending call."""
         items = len(self.items)
-        self._add(owner, command, argvs, database)
+        if not (may_overtake and self._join_scripts(owner, command, argvs, database)):
+            self._add(owner, command, argvs, database)
         if len(self.items) > items:
             self._speculate_last()
         self.writes += len(argvs)
         self.logged_bytes += size
+
+    def _join_scripts(self, owner: Any, command: Command, argvs: list[list[bytes]], database: int) -> bool:
+        """Extend the last run of scripts if only plain calls follow it, which then need no speculative execution."""
+        if (position := self._last_scripts()) is None or len(self.items) - position > MAX_OVERTAKEN_ITEMS:
+            return False
+        run = self.items[position]
+        if run.command is not command or run.database != database:
+            return False
+        for later in self.items[position + 1 :]:
+            if not (isinstance(each := later.command, Mixed) or (isinstance(each, Command) and each.role is not None)):
+                return False
+        self.scanned = min(self.scanned, (position, len(run.argvs)))
+        run.argvs.extend(argvs)
+        run.recipients.append((owner, len(argvs)))
+        return True
 
     def take_out(self, owner: Any, item: int, position: int) -> list[list[bytes]]:
         """Remove and return an owner's calls from `position` in `item` onward. O(later calls).

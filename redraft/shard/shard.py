@@ -205,9 +205,20 @@ class Shard:
             self._close_batch()
         return batch
 
-    def add_mixed(self, owner: Any, mixed: Mixed, argvs: list[list[bytes]], database: int, packed: bytes) -> None:
+    def add_mixed(
+        self,
+        owner: Any,
+        mixed: Mixed,
+        argvs: list[list[bytes]],
+        database: int,
+        packed: bytes,
+        may_overtake: bool = False,
+    ) -> None:
         """Add mixed calls, whose writes are RESP-encoded in `packed`, to the open batch."""
-        self.batch.add_mixed(owner, mixed, argvs, database, packed)
+        if may_overtake:
+            self.batch.add_mixed_before_scripts(owner, mixed, argvs, database, packed)
+        else:
+            self.batch.add_mixed(owner, mixed, argvs, database, packed)
         if self.batch.logged_bytes >= BATCH_BYTES:
             self._close_batch()
 
@@ -225,11 +236,13 @@ class Shard:
         if self.batch.logged_bytes >= BATCH_BYTES:
             self._close_batch()
 
-    def add_speculative(self, owner: Any, command: Command, argvs: list[list[bytes]], database: int) -> Batch:
+    def add_speculative(
+        self, owner: Any, command: Command, argvs: list[list[bytes]], database: int, may_overtake: bool = False
+    ) -> Batch:
         """Add a run of speculative commands (scripts) to the open batch and return that batch."""
         batch = self.batch
         words = argvs[0] if len(argvs) == 1 else chain.from_iterable(argvs)
-        batch.add_speculative(owner, command, argvs, database, sum(map(len, words)))
+        batch.add_speculative(owner, command, argvs, database, sum(map(len, words)), may_overtake=may_overtake)
         if command.calls:
             batch.speculation_ns += command.nanoseconds * len(argvs) // command.calls
         if batch.logged_bytes >= BATCH_BYTES or batch.speculation_ns >= MAX_SPECULATION_NS:
@@ -366,13 +379,20 @@ class Shard:
 
         It gets no index while the scripts of a deferred batch depend on that batch's timestamp. Raises RaftError.
         """
-        if self._closed and self._closed[0].data:
+        if self._has_deferred_entry():
             return
         batch.index, batch.term, batch.is_exclusive = self.raft.propose(batch.data), self.raft.term, True
         self._time_ms = max(self._time_ms, entry.header(batch.data).time_ms)
         self.logged_bytes_since_flush += len(batch.data)
         self._in_flight.append(batch)
         self._steps_in_flight += 1
+
+    def accepts_exclusive(self, batch: Batch) -> bool:
+        """Whether `propose_exclusive` would give the batch an index now."""
+        return not self._has_deferred_entry() and self.raft.accepts_proposal(len(batch.data))
+
+    def _has_deferred_entry(self) -> bool:
+        return bool(self._closed and self._closed[0].data)
 
     def read_exclusive(self, batch: Batch, time_ms: int) -> None:
         """Execute a lock holder's batch of reads at its transaction's time, without a log entry."""

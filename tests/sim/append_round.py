@@ -12,6 +12,7 @@ from linearizability.history import NEVER_NS
 from linearizability.list_append import Append, Outcome, Read, Transaction, check
 
 from sim.clients import REPEATS_NS
+from sim.events import MS
 from sim.profiles import parameter
 from sim.scripted_client import Command, Script, ScriptedClient
 from sim.transaction_round import REFUSALS, RETRY_NS, TransactionRound, in_multi
@@ -151,6 +152,36 @@ class AppendRound(TransactionRound):
             elif outcome is not Outcome.DONE and second is not Outcome.FAILED:
                 outcome, reply = second, again
         self._record(client, steps, outcome, reply, call_ns)
+
+
+class TaggedRound(AppendRound):
+    """Many clients on keys of one slot. Their calls share batches, in which scripts and plain calls change places, and
+    their transactions are forwarded whole."""
+
+    works_before_upgrade = False
+
+    def __init__(self, clients: Clients, number: int) -> None:
+        super().__init__(clients, number)
+        self._keys = [f"{{{self._keys[0]}}}{index}" for index in range(len(self._keys))]
+        self._pause_ns = MS
+
+    def start(self) -> None:
+        """Start the clients."""
+        for _ in range(self._random.randint(4, 8)):
+            self._spawn(self._work)
+
+    def _operation(self, client: ScriptedClient) -> Script:
+        operations = (self._single, self._multi, self._script, self._watch, *[self._scripted_pipeline] * 3)
+        yield from self._random.choice(operations)(client)
+
+    def _scripted_pipeline(self, client: ScriptedClient) -> Script:
+        """Pipeline plain calls and scripts."""
+        steps = self._steps()
+        are_scripts = [self._random.random() < 0.5 for _ in steps]
+        units = [*zip(steps, are_scripts, strict=True)]
+        replies = yield [_eval([step], declared=1) if is_script else _command(step) for step, is_script in units]
+        for (step, is_script), reply in zip(units, replies, strict=True):
+            self._record(client, [step], self._outcome(client, reply), reply if is_script else [reply])
 
 
 def _suffix(step: Append | Read) -> bytes:

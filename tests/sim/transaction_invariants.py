@@ -3,7 +3,8 @@
 * A shard logs nothing between the grant of a lock on all its keys and its holder's entry.
 * No replica answers a GET of a key that its prepared transaction writes, unless stale reads are allowed.
 * Between a PREPARE and its outcome, which is the prepared entry or an ABORT, no entry uses its keys.
-* A transaction commits only if all its shards have prepared, and aborts only if they never do.
+* A transaction commits only if all its shards have prepared, and aborts only if they never do. One that its
+  coordinator has submitted locally may skip all PREPAREs, if its shards have no other member and stamp it alike.
 * A shard prepares in the term of its lock, votes for a transaction only after accepting it, and never accepts one that
   it has voted against.
 * A transaction executes at one time in all shards, and no COMMIT is stamped before one of its PREPAREs.
@@ -27,6 +28,7 @@ from redraft.shard.cold_keys import command_of
 
 if TYPE_CHECKING:
     from redraft.node.node import Node
+    from redraft.shard.shard import Shard
 
 STEPS = (b"PREPARE", b"COMMIT", b"ABORT")
 
@@ -72,6 +74,14 @@ def check_gets(prepared: Prepared, argvs: list[list[bytes]]) -> None:
     assert written.isdisjoint([argv[1] for argv in argvs]), f"a read does not wait for a prepared transaction: {argvs}"
 
 
+def check_proposal(shard: Shard, data: bytes) -> None:
+    """Check the entry that a leader proposes for a transaction."""
+    step = step_of(data)
+    if step[:1] == [b"COMMIT"] and len((header := decode_header(step[-1])).terms) > 1:
+        is_valid = shard.keyspace.ledger.is_prepared(header.id) or shard.raft.conf.members() == (shard.raft.id,)
+        assert is_valid, f"shard {shard.group} has other members, but proposes a COMMIT without a PREPARE"
+
+
 class TransactionInvariants:
     """Tracks the transactions of one cluster. Its methods raise AssertionError."""
 
@@ -85,6 +95,9 @@ class TransactionInvariants:
         self._tickets: dict[tuple[int, GroupId], int] = {}
         self._accepted: dict[int, set[GroupId]] = defaultdict(set)
         self._rejected: set[tuple[int, GroupId]] = set()
+        self._local: set[int] = set()
+        self._one_phase_ms: dict[int, int] = {}
+        """The log time of each transaction that has committed in several shards without a PREPARE."""
         self._shared: dict[GroupId, Counter[GroupId]] = defaultdict(Counter)
         self.steps: dict[GroupId, list[Step]] = defaultdict(list)
         self.counts: Counter[str] = Counter()
@@ -101,6 +114,10 @@ class TransactionInvariants:
             self._granted_at[message.ticket] = message.index
         elif isinstance(message, Submit):
             self._tickets[message.header.id, message.group] = message.ticket
+
+    def on_local_submit(self, transaction_id: int) -> None:
+        """Note that a transaction may commit in one phase."""
+        self._local.add(transaction_id)
 
     def _on_vote(self, vote: Vote) -> None:
         if vote.accepts:
@@ -126,7 +143,10 @@ class TransactionInvariants:
         else:
             assert step[0] != b"ABORT", f"shard {group} aborts without a prepared transaction"
             header = decode_header(step[1 if step[0] == b"PREPARE" else -1])
-            assert step[0] == b"PREPARE" or len(header.terms) == 1, f"shard {group} commits without a PREPARE"
+            if step[0] == b"COMMIT" and len(header.terms) > 1:
+                self._on_one_phase(group, header, time_ms)
+            else:
+                assert header.id not in self._one_phase_ms, f"shard {group} prepares a one-phase commit"
             locked_at = self._granted_at.get(self._tickets.get((header.id, group), 0), previous)
             assert previous <= locked_at, f"shard {group} logs entry {previous} although it was locked at {locked_at}"
             self._accept(group, entry, header)
@@ -138,12 +158,22 @@ class TransactionInvariants:
         elif step[0] == b"ABORT":
             self.aborted.add(header.id)
         else:
-            assert is_unanimous, f"shard {group} commits before all have prepared: {header}"
+            assert is_unanimous or header.id in self._one_phase_ms, (
+                f"shard {group} commits before all have prepared: {header}"
+            )
             self.committed.add(header.id)
             self._shared[group].update(list(header.terms))
         assert not (is_unanimous and header.id in self.aborted), f"all shards prepared, but one aborts: {header}"
         self.steps[group].append(Step(step[0], header, entry, time_ms))
         return self.steps[group][-1]
+
+    def _on_one_phase(self, group: GroupId, header: TransactionHeader, time_ms: int) -> None:
+        is_first = header.id not in self._one_phase_ms
+        is_allowed = header.id in self._local and not (is_first and self._accepted[header.id])
+        assert is_allowed, f"shard {group} commits without a PREPARE"
+        self.counts["one-phase commits"] += is_first
+        other_ms = self._one_phase_ms.setdefault(header.id, time_ms)
+        assert time_ms == other_ms, f"shard {group} stamps a one-phase commit {time_ms - other_ms} ms after another"
 
     def _take_resolved(self, group: GroupId, step: list[bytes], data: bytes) -> Prepared | None:
         for number, each in self._prepared[group].items():

@@ -6,6 +6,7 @@ from sim.mutation import Mutation
 
 ATTEMPT = "node/transactions/attempt.py"
 PARTICIPANT = "node/transactions/participant/participant.py"
+ONE_PHASE = "node/transactions/participant/one_phase.py"
 BRANCHES = "node/transactions/participant/branches.py"
 OUTCOMES = "node/transactions/participant/outcomes.py"
 SPECULATION = "node/transactions/speculation.py"
@@ -145,6 +146,19 @@ TRANSACTION_MUTATIONS = (
     _bug("preview-at-another-time", "a preview does not execute at its transaction's time",
          ("node/transactions/participant/preview.py", "submit.header.time_ms", "submit.header.time_ms + 1000"),
          aim="key-locks"),
+    # One-phase commit.
+    _bug("one-phase-with-replicas", "a transaction of replicated shards skips the prepare step",
+         (ATTEMPT, " and node.shards[shard].shard.raft.is_alone\n", "\n"),
+         (PARTICIPANT, " or not shard.raft.is_only_member", "")),
+    _bug("one-phase-times-differ", "the parts of a one-phase commit get different log timestamps",
+         (PARTICIPANT, "batch.data = with_time(batch.data, time_ms)", "pass"), aim="appends tight-races one-node"),
+    _bug("one-phase-in-part", "a one-phase commit is proposed although one of its shards refuses it",
+         (ONE_PHASE, "is_complete = len(staged) == len(parts)", "is_complete = bool(staged)"),
+         aim="appends tight-races frequent-replica-moves", copies=1),
+    # The order within a batch.
+    _bug("script-overtakes-own-write", "a call overtakes an earlier one of its own pipeline",
+         ("node/replica/access/shard_access.py", "not (session.segments or self.locks.is_active)", "True"),
+         aim="tagged"),
     # Blocking commands.
     directed("wake-up-ignored", "a blocked command is not tried again when its key gets an element", "waiter-order",
              (WAITS, "self._try(wait)\n        elif (shard", "pass\n        elif (shard")),

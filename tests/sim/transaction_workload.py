@@ -5,7 +5,7 @@ from __future__ import annotations
 from itertools import count
 from typing import TYPE_CHECKING
 
-from sim.append_round import AppendRound
+from sim.append_round import AppendRound, TaggedRound
 from sim.events import SECOND
 from sim.lock_rounds import RenewalRound, WideRound
 from sim.profiles import parameter
@@ -18,9 +18,9 @@ if TYPE_CHECKING:
 
 ROUNDS: dict[str, type[TransactionRound]] = {
     "append": AppendRound, "register": RegisterRound, "expiry": ExpiryRound, "queue": QueueRound,
-    "rename": RenameRound, "wakeup": WakeupRound, "wide": WideRound, "renewal": RenewalRound,
+    "rename": RenameRound, "wakeup": WakeupRound, "wide": WideRound, "renewal": RenewalRound, "tagged": TaggedRound,
 }  # fmt: skip
-MIX = (*ROUNDS, "append", "append", "append", "append", "queue")
+MIX = (*ROUNDS, "append", "append", "append", "append", "queue", "tagged")
 MAX_ROUNDS = 4
 """Limits the rounds that pile up during an outage."""
 

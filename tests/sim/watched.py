@@ -19,6 +19,7 @@ from redraft.node.migration.manager import MigrationManager
 from redraft.node.peers.clock_offsets import ClockOffsets
 from redraft.node.replica.shard_clock import ShardClock
 from redraft.node.scripts.busy_script import BusyScript
+from redraft.node.transactions.messenger import LocalSubmits
 from redraft.node.transport.clock_messages import AnyClockReport, ClockReport, ShardClockReport
 from redraft.node.transport.outbox import Outbox, ReadIndex
 from redraft.node.transport.transaction_messages import Submit, TransactionMessage
@@ -30,7 +31,7 @@ from redraft.shard.shard import Outcome, Shard
 from sim.busy_peers import expects_busy
 from sim.events import MS
 from sim.stored_values import records_of
-from sim.transaction_invariants import check_gets, step_of
+from sim.transaction_invariants import check_gets, check_proposal, step_of
 
 if TYPE_CHECKING:
     from sim.machine import Machine
@@ -71,20 +72,23 @@ class WatchedPeers(Outbox):
         super().send_transaction(to, message)
 
 
-class WatchedInbox(deque[tuple[NodeId, TransactionMessage]]):
+class WatchedInbox(deque[tuple[NodeId, TransactionMessage | LocalSubmits]]):
     """A messenger's inbox that reports the messages that a node sends to itself."""
 
     def __init__(self, machine: Machine) -> None:
         super().__init__()
         self._machine = machine
 
-    def append(self, item: tuple[NodeId, TransactionMessage]) -> None:
+    def append(self, item: tuple[NodeId, TransactionMessage | LocalSubmits]) -> None:
         """Queue a message."""
         machine, (sender, message) = self._machine, item
         if sender == machine.id:
             if machine.cluster.trace is not None:
                 machine.cluster.trace.note_event(machine, f"to itself: {message}")
-            machine.cluster.invariants.transaction_message(machine, message)
+            for each in message.parts if isinstance(message, LocalSubmits) else [message]:
+                machine.cluster.invariants.transaction_message(machine, each)
+            if isinstance(message, LocalSubmits):
+                machine.cluster.invariants.transactions.on_local_submit(message.parts[0].header.id)
         super().append(item)
 
 
@@ -270,6 +274,7 @@ class WatchedShard(Shard):
             cluster.clock_jumps.append(ClockJump(cluster.events.now_ns, agreed, clocks.epoch, self.group))
         if cluster.on_commit_step is not None and (step := step_of(batch.data)):
             cluster.on_commit_step(step[0].decode(), self._machine, None)
+        check_proposal(self, batch.data)
         super().propose_exclusive(batch)
 
     def read_exclusive(self, batch: Batch, time_ms: int) -> None:
@@ -294,14 +299,14 @@ class WatchedShard(Shard):
         super().clear()
         self._machine.cluster.invariants.replica_dropped(self._machine, self.group)
 
-    def add_speculative(self, owner: Any, command: Command, argvs: list[list[bytes]], database: int) -> Batch:
+    def add_speculative(self, owner: Any, command: Command, argvs: list[list[bytes]], *rest: Any) -> Batch:
         """Add scripts to the open batch, noting the long ones (`sim.long_scripts`)."""
         if (
             any(TAKES_LONG in report for argv in argvs for report in argv)
             and self not in self._machine.with_long_scripts
         ):
             self._machine.with_long_scripts.append(self)
-        return super().add_speculative(owner, command, argvs, database)
+        return super().add_speculative(owner, command, argvs, *rest)
 
     def read(self, recipients: Recipients, command: Command, argvs: list[list[bytes]], database: int) -> list[Reply]:
         """Execute a run of reads now."""

@@ -7,6 +7,7 @@ from itertools import count
 from unittest import mock
 
 from redraft.ids import SLOT_COUNT
+from redraft.node.transactions import service
 from redraft.node.transactions.participant.outcomes import Outcomes
 from redraft.slots import key_slot
 from support.fleet import RAFT_TICK_MS, Fleet
@@ -59,11 +60,16 @@ def run(fleet, *lines, node=1):
     return client.replies()
 
 
+def two_phases():
+    """Make a node prepare transactions although it holds all their shards alone."""
+    return mock.patch.object(service, "commit_in_one_phase", return_value=False)
+
+
 @contextmanager
 def prepared(fleet, *lines):
     """Keep one transaction from logging its outcome."""
     held, log = set(), Outcomes._log
-    with mock.patch.object(Outcomes, "_log", lambda _, doubt: held.add(doubt.prepared.header.id)):
+    with two_phases(), mock.patch.object(Outcomes, "_log", lambda _, doubt: held.add(doubt.prepared.header.id)):
         client = start(fleet, *lines)
         fleet.settle()
     assert held

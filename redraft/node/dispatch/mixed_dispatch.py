@@ -9,6 +9,7 @@ from __future__ import annotations
 from itertools import chain
 
 from redraft.commands.command import Command
+from redraft.commands.table import CommandTable
 from redraft.node.admission.checks import Admission
 from redraft.node.clients.scheduler import CHECK_INTERVAL_NS, MAX_READS_PER_CHECK, PIECE_BYTES, Scheduler
 from redraft.node.clients.session import Session
@@ -32,6 +33,7 @@ class MixedDispatch:
     def __init__(
         self,
         shard: Shard,
+        table: CommandTable,
         access: ShardAccess,
         admission: Admission,
         memory_quota: MemoryQuota,
@@ -39,6 +41,7 @@ class MixedDispatch:
         scheduler: Scheduler,
     ) -> None:
         self._shard = shard
+        self._table = table
         self._access = access
         self._admission = admission
         self._memory_quota = memory_quota
@@ -76,8 +79,13 @@ class MixedDispatch:
             return reads
         session.last_command = commands[-1]
         self._scheduler.ends_ns -= mixed.apply_ns
-        self._access.write(session, mixed, argvs, packed)
+        precedes_script = start + count < len(chunk) and self._is_script(chunk[start + count])
+        self._access.write(session, mixed, argvs, packed, precedes_script=precedes_script)
         return count
+
+    def _is_script(self, argv: list[bytes]) -> bool:
+        command = self._table.lookup_run([argv])
+        return command is not None and command.is_speculative
 
     def dispatch_whole(self, session: Session, argvs: list[list[bytes]], packed: bytes | None) -> bool:
         """Add calls with a write among them to one entry, unless any might wait or be rejected. Returns whether it did.

@@ -172,7 +172,13 @@ class ShardContext(ShardState):
         )
         self.read_batcher = ReadBatcher(node, self, self.access, node.registry, self.leadership, node.clients.scheduler)
         self.mixed = MixedDispatch(
-            self.shard, self.access, node.policy.admission, self.memory_quota, self.quota, node.clients.scheduler
+            self.shard,
+            node.table,
+            self.access,
+            node.policy.admission,
+            self.memory_quota,
+            self.quota,
+            node.clients.scheduler,
         )
         self.dispatcher = Dispatcher(
             node,

@@ -14,7 +14,7 @@ from redraft.ids import FIRST_SHARD_GROUP, GroupId, Index
 from redraft.keyspace.reply_cache import Record, RequestId
 from redraft.keyspace.transactions import Mark, TransactionHeader
 from redraft.keyspace.waiters import DbKey, ListEnd
-from redraft.levels import EXACTLY_ONCE
+from redraft.levels import EXACTLY_ONCE, ONE_PHASE_COMMIT
 from redraft.node.base.slot_map import shard_index_of
 from redraft.node.forwarding.forwarder import HOLD_MS
 from redraft.node.forwarding.outcome_inquiries import Inquiry
@@ -26,6 +26,7 @@ from redraft.node.transactions.environment import Environment
 from redraft.node.transactions.execution import Execution
 from redraft.node.transactions.local_reads import read_locally
 from redraft.node.transactions.lock_set import LockSet
+from redraft.node.transactions.messenger import LocalSubmits
 from redraft.node.transactions.operation import Operation
 from redraft.node.transactions.partition import Partition, execution_order
 from redraft.node.transactions.recorded_replies import split_recorded
@@ -310,6 +311,7 @@ class Attempt:
             and not execution.publishes
             and may_reply_early(env, self.operations, locks, sum([each.weight for each in self._others.values()]))
         )
+        submits = []
         for shard, claim in locks.claims.items():
             sections = execution.effects.get(shard, []) + partition.sections.get(shard, [])
             submit = Submit(
@@ -325,7 +327,19 @@ class Attempt:
                 wants_preview,
                 self._request,
             )
-            env.messenger.send(claim.leader, submit)
+            submits.append(submit)
+        if mode is Mode.PREPARE and self._may_commit_in_one_phase():
+            env.messenger.inbox.append((env.node.id, LocalSubmits(submits)))
+        else:
+            for claim, submit in zip(locks.claims.values(), submits, strict=True):
+                env.messenger.send(claim.leader, submit)
+
+    def _may_commit_in_one_phase(self) -> bool:
+        node = self._env.node
+        return node.table.level >= ONE_PHASE_COMMIT and all(
+            claim.leader == node.id and node.shards[shard].shard.raft.is_alone
+            for shard, claim in self.locks.claims.items()
+        )
 
     def _marks(self) -> dict[GroupId, Mark]:
         """The marks of the grants, with this node's undecided transactions added."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
+from typing import NamedTuple
 
 from redraft.ids import NO_NODE, NodeId, is_gateway
 from redraft.node.base.slot_map import shard_index_of
@@ -10,7 +11,13 @@ from redraft.node.base.state import NodeState
 from redraft.node.shards.context import ShardContext
 from redraft.node.transport.liveness import Liveness
 from redraft.node.transport.outbox import Outbox
-from redraft.node.transport.transaction_messages import Inquire, ToParticipant, TransactionMessage
+from redraft.node.transport.transaction_messages import Inquire, Submit, ToParticipant, TransactionMessage
+
+
+class LocalSubmits(NamedTuple):
+    """All parts of a transaction whose shards this node leads. They may commit in one phase."""
+
+    parts: list[Submit]
 
 
 class Messenger:
@@ -21,7 +28,7 @@ class Messenger:
         self._peers = peers
         self._liveness = liveness
         self.is_at_gateway = node.is_gateway
-        self.inbox: deque[tuple[NodeId, TransactionMessage]] = deque()
+        self.inbox: deque[tuple[NodeId, TransactionMessage | LocalSubmits]] = deque()
         self._unanswered: dict[Inquire, None] = {}
 
     def send(self, to: NodeId, message: TransactionMessage) -> None:

@@ -18,8 +18,9 @@ from redraft.node.transactions.blocking.waits import CrossShardWaits
 from redraft.node.transactions.coordinator import Coordinator
 from redraft.node.transactions.cut import Cut, CutOperation
 from redraft.node.transactions.environment import Environment
-from redraft.node.transactions.messenger import Messenger
+from redraft.node.transactions.messenger import LocalSubmits, Messenger
 from redraft.node.transactions.operation import Operation
+from redraft.node.transactions.participant.one_phase import commit_in_one_phase
 from redraft.node.transactions.participant.participant import Participant
 from redraft.node.transactions.prefetch import operation_keys
 from redraft.node.transactions.relay import Relay
@@ -34,6 +35,7 @@ from redraft.node.transport.transaction_messages import (
     LockReply,
     RelayedInquiries,
     RelayedVotes,
+    Submit,
     TransactionMessage,
     Vote,
     Wake,
@@ -183,6 +185,8 @@ class TransactionService:
             sender, message = inbox.popleft()
             if isinstance(message, LockReply):
                 self.coordinator.receive(message)
+            elif isinstance(message, LocalSubmits):
+                self._submit_locally(message.parts)
             elif isinstance(message, Vote):
                 self.coordinator.receive(message)
                 for participant in self._active:
@@ -202,6 +206,13 @@ class TransactionService:
                     self._notifiers[shard].withdraw(message.token)
             elif (addressed := self._addressed(message.group)) is not None:
                 addressed.receive(sender, message)
+
+    def _submit_locally(self, submits: list[Submit]) -> None:
+        parts = [(participant, each) for each in submits if (participant := self._addressed(each.group))]
+        assert len(parts) == len(submits)
+        if not commit_in_one_phase(parts):
+            for participant, submit in parts:
+                participant.receive(self._node.id, submit)
 
     def _addressed(self, group: GroupId) -> Participant | None:
         """Wake and return the participant to which a message is addressed."""

@@ -7,7 +7,7 @@ import pytest
 from redraft.keyspace.transactions import TransactionHeader, encode_header, missing_commits
 from redraft.node.replica.flush import flush_queue
 from redraft.shard.entry import encode, pack
-from support.cross_shard import LAYOUTS, A, B, C, D, sharded_fleet
+from support.cross_shard import LAYOUTS, A, B, C, D, sharded_fleet, two_phases
 from support.fleet import deaf, say
 
 
@@ -127,5 +127,6 @@ def test_everysec_fsyncs_a_prepare_unless_all_shards_share_one_log(layout, expec
         on_persisted(persists)
 
     monkeypatch.setattr(fleet[1].node, "on_persisted", record)
-    say(fleet, fleet[1].connect(), f"MSET {A} 1 {B} 1", "PING", f"SET {A} 2")
+    with two_phases():
+        say(fleet, fleet[1].connect(), f"MSET {A} 1 {B} 1", "PING", f"SET {A} 2")
     assert fsyncs == expected

@@ -148,13 +148,14 @@ class ShardAccess:
         *,
         is_metered: bool = False,
         wait: LoggedWait | None = None,
+        precedes_script: bool = False,
     ) -> None:
         """Add writes to the open batch. The session gets the replies when the batch is applied.
 
         `argvs` is one call, a run of scripts, or a run that is logged as the bytes `packed`. The last form requires
         that replies are on and no key is watched. A metered write is logged only if it turns out to fit in memory.
         Mixed calls require that replies are on, and `packed` encodes their writes. They include the reads that follow a
-        write.
+        write, and `precedes_script` tells that the session's next call is a script.
         """
         shard = self._shard
         if isinstance(command, Mixed):
@@ -163,7 +164,8 @@ class ShardAccess:
                 for each, argv in zip(command.commands, argvs, strict=True):
                     if each.role is WRITE:
                         self._watches.on_batched(each, argv, session.database, shard.batch)
-            shard.add_mixed(session.segment_for(shard.batch), command, argvs, session.database, packed)
+            may_overtake = precedes_script and self._may_overtake(session)
+            shard.add_mixed(session.segment_for(shard.batch), command, argvs, session.database, packed, may_overtake)
             return
         if packed is not None:
             shard.add_writes(session.segment_for(shard.batch), command, argvs, session.database, packed)  # type: ignore[arg-type]
@@ -178,13 +180,19 @@ class ShardAccess:
         if wait is not None:
             shard.add_blocking(wait.receiver, wait.announcement, command, argvs[0], session.database)
         else:
+            may_overtake = command.has_inner_calls and self._may_overtake(session)
             owner = session.segment_for(batch) if session.reply_mode is _REPLIES_ON else session.reply_segment(batch)
             if is_metered:
                 shard.add_metered(owner, command, argvs[0], session.database)
             elif command.has_inner_calls:
-                shard.add_speculative(owner, command, argvs, session.database)
+                shard.add_speculative(owner, command, argvs, session.database, may_overtake)
                 return  # its keys are known only after speculative execution
             else:
                 shard.add_write(owner, command, argvs[0], session.database)
         if self._watches.watchers:
             self._watches.on_batched(command, argvs[0], session.database, batch)
+
+    def _may_overtake(self, session: Session) -> bool:
+        """Whether a session's calls may precede those of others in the open batch. The lock gate relies on the order of
+        arrival."""
+        return not (session.segments or self.locks.is_active)

@@ -40,6 +40,7 @@ from redraft.node.transport.transaction_messages import (
     ToParticipant,
 )
 from redraft.shard.batch import Batch
+from redraft.shard.entry import with_time
 from redraft.shard.shard import AppliedPoint
 
 
@@ -209,16 +210,60 @@ class Participant:
             branch.batch = client_batch(self._node, submit.sections, branch.sender)
             return
         branch.entry = branch.batch = commit_batch(self._node, submit, branch.sender)
-        size, quota, table = len(branch.batch.data), self._shard_ctx.quota, self._node.table
+        size = len(branch.batch.data)
         if submit.mode is Mode.PREPARE:
             branch.entry = prepare_batch(self._node, submit, branch.batch, branch.lock.keys)
             size += len(branch.entry.data)
-        if not self._shard.admit_entry(size):
-            self.branches.revoke([branch], NO_DISK)
-        elif submit.was_speculated and (refusal := quota.admit_commit(branch, calls_of(table, submit.sections))):
+        if refusal := self._admit(branch, submit, size):
             self.branches.revoke([branch], refusal)
         elif not propose(self._shard_ctx, branch.entry):
             self.branches.revoke([branch])
+
+    def _admit(self, branch: Branch, submit: Submit, logged_bytes: int) -> str | None:
+        """Reserve disk space and memory for submitted writes, or return their refusal."""
+        if not self._shard.admit_entry(logged_bytes):
+            return NO_DISK
+        if not submit.was_speculated:
+            return None
+        return self._shard_ctx.quota.admit_commit(branch, calls_of(self._node.table, submit.sections))
+
+    # One-phase commit (`one_phase`).
+
+    def log_time_ms(self, submit: Submit) -> int:
+        """The timestamp that the log would give to a transaction's entry now."""
+        return max(self._shard.time_ms, submit.header.time_ms)
+
+    def stage_commit(self, submit: Submit, time_ms: int) -> Branch | None:
+        """Build the COMMIT entry of this node's transaction and reserve room for it, if it is certain to be proposed
+        and logged here alone. `propose_staged` or `discard_staged` must follow at once."""
+        node, shard = self._node, self._shard
+        branch = self.branches.by_ticket.get((node.id, submit.ticket))
+        if branch is None or not shard.raft.is_only_member or self._shard_ctx.leadership.is_lost():
+            return None
+        if branch.lock.keys.is_whole:  # such a lock delays readers only once it is prepared
+            return None
+        if node.memory.prefetcher.is_active and any(message_keys(shard.keyspace, node.table, submit)):
+            return None
+        batch = commit_batch(node, submit, node.id)
+        batch.data = with_time(batch.data, time_ms)
+        if not shard.accepts_exclusive(batch) or self._admit(branch, submit, len(batch.data)):
+            return None
+        branch.batch = batch
+        return branch
+
+    def propose_staged(self, branch: Branch, submit: Submit) -> None:
+        """Propose a staged entry."""
+        assert branch.batch is not None
+        branch.submit, branch.lock.transaction_id, branch.entry = submit, submit.header.id, branch.batch
+        is_proposed = propose(self._shard_ctx, branch.entry)
+        assert is_proposed, "a part of a one-phase commit was refused"
+
+    def discard_staged(self, branch: Branch) -> None:
+        """Give up a staged entry, and keep the lock."""
+        branch.batch = None
+        self._shard_ctx.quota.release_commit(branch)
+
+    # Reads and replies.
 
     def _read(self, branch: Branch, submit: Submit) -> None:
         """Execute submitted reads once leadership is confirmed and the keys that they see as expired are."""
