@@ -53,7 +53,7 @@ from redraft.node.routing.spanning_watches import close_sub_watchers
 from redraft.node.sentinel.discovery import SentinelDiscovery
 from redraft.node.shards.builder import OpenShard, ShardBuilder
 from redraft.node.shards.context import ShardContext, Stored
-from redraft.node.shards.ready_loop import MultiNodePersist, Persist
+from redraft.node.shards.ready_loop import Persist
 from redraft.node.shards.services import Factories, NodeServices
 from redraft.node.tracking.service import TrackingService
 from redraft.node.transactions.service import TransactionService
@@ -338,9 +338,8 @@ class Node(NodeServices[ShardContext]):
         if self.config.raft.has_ready() and (ready := self.network.proposals.drive_raft()) is not None:
             persists.append(Persist(self.config.group, self.config.raft, ready))
         for shard_ctx in self.visited:
-            if (ready := shard_ctx.ready_loop.drive_raft(entries_first=entries_first)) is not None:
-                kind = MultiNodePersist if len(self.config.metadata.nodes) > 1 else Persist
-                persists.append(kind(shard_ctx.shard.group, shard_ctx.shard.raft, ready))
+            if (persist := shard_ctx.ready_loop.drive_raft(entries_first=entries_first)) is not None:
+                persists.append(persist)
         if persists:
             self._persists_since_ns = self.clock.monotonic_ns()
             self._is_persisting = True

@@ -745,11 +745,11 @@ class RaftNode:
             return True
         return self._must_persist_vote() if leader is None else leader.has_output()
 
-    def ready(self, *, entries_first: bool = False) -> Ready:
+    def ready(self, *, entries_first: bool = False, may_apply: bool = True) -> Ready:
         """Return the pending work. Each entry is returned once, even while an earlier Ready is being persisted.
 
         With `entries_first`, a follower with entries to persist defers committed entries to the next Ready, because the
-        leader is waiting for its acknowledgement.
+        leader is waiting for its acknowledgement. Without `may_apply`, any member does.
         """
         if self._promise.pending_transfer != NO_TRANSFER:
             self._campaign(pre=False, transfer_id=self._promise.pending_transfer)
@@ -758,7 +758,7 @@ class RaftNode:
         wanting: list[NodeId] = []
         leader = self.leader
         log = self._log
-        later = entries_first and leader is None and log.has_unstable()
+        later = not may_apply or (entries_first and leader is None and log.has_unstable())
         gate = self.apply_gate if leader is None else None
         committed = [] if later else log.take_committed(self._config.max_committed_bytes_per_ready, gate)
         if leader is not None:

@@ -189,6 +189,7 @@ class Batch:
         "joined_items",
         "joined_start",
         "joins",
+        "keeps_order",
         "keys",
         "logged",
         "logged_bytes",
@@ -241,6 +242,8 @@ class Batch:
         """Whether this only stands for an entry in flight, which is applied from the log (`abandon_in_flight`)."""
         self.is_early = False
         """Whether the batch was closed before it was full and awaits its first proposal. This is not congestion."""
+        self.keeps_order = False
+        """Whether no call may overtake. It is set once an owner has left, since later calls may rely on that."""
         self.speculative: list[SpeculativeItem] = []
         """The items that need speculative execution before the batch can be logged."""
         self.expiring: list[Expiring] = []

@@ -153,11 +153,11 @@ TRANSACTION_MUTATIONS = (
     _bug("one-phase-times-differ", "the parts of a one-phase commit get different log timestamps",
          (PARTICIPANT, "batch.data = with_time(batch.data, time_ms)", "pass"), aim="appends tight-races one-node"),
     _bug("one-phase-in-part", "a one-phase commit is proposed although one of its shards refuses it",
-         (ONE_PHASE, "is_complete = len(staged) == len(parts)", "is_complete = bool(staged)"),
+         (ONE_PHASE, "len(staged) == len(parts) and all(", "bool(staged) and all("),
          aim="appends tight-races frequent-replica-moves", copies=1),
     # The order within a batch.
     _bug("script-overtakes-own-write", "a call overtakes an earlier one of its own pipeline",
-         ("node/replica/access/shard_access.py", "not (session.segments or self.locks.is_active)", "True"),
+         ("node/replica/access/shard_access.py", "not (session.segments or self.locks", "not (self.locks"),
          aim="tagged"),
     # Blocking commands.
     directed("wake-up-ignored", "a blocked command is not tried again when its key gets an element", "waiter-order",

@@ -309,12 +309,20 @@ class Session:
     def kill(self) -> None:
         """Stop executing commands, and close the connection without waiting for replies."""
         self.killed = True
+        self.pin_pending_calls()
         self.close_when_answered()
 
     def mark_closed(self) -> None:
         """Record that the connection has closed (`SessionRegistry.close`)."""
         self.closed = True
         self.fast_path = False
+        self.pin_pending_calls()
+
+    def pin_pending_calls(self) -> None:
+        """Keep later calls of other clients behind this one's, which has left."""
+        for segment in self.segments:
+            if segment.batch is not None:
+                segment.batch.keeps_order = True
 
     def origin_at(self, node: NodeId) -> Origin:
         """The origin of this session's commands, given the id of the local node."""

@@ -168,6 +168,7 @@ def _kill(node: Node, wanted: ClientFilter) -> int:
             session.close_when_answered()
         else:
             session.killed = True
+            session.pin_pending_calls()
         node.registry.outgoing[session] = None
     return len(victims)
 

@@ -70,7 +70,9 @@ class MigrationThrottle:
     def sample(self, commands: int, now_ms: int, executed_ns: int = 0) -> None:
         """Update the load estimate from the node's cumulative command count, and its clients' execution time."""
         commands += executed_ns // NS_PER_COMMAND
-        if (passed_ms := now_ms - self._counted_ms) >= MIN_SAMPLE_MS:
+        if commands < self._commands:  # CONFIG RESETSTAT
+            self._commands, self._counted_ms = commands, now_ms
+        elif (passed_ms := now_ms - self._counted_ms) >= MIN_SAMPLE_MS:
             # Nothing is sampled between migrations, so all commands since the last sample may be recent.
             rate = (commands - self._commands) * 1000 / min(passed_ms, MAX_SAMPLE_MS)
             factor = HYSTERESIS_FACTOR if now_ms < self._hysteresis_until_ms else 1

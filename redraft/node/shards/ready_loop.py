@@ -56,6 +56,16 @@ class MultiNodePersist(Persist):
         )
 
 
+class OnePhasePersist(Persist):
+    """A Ready with a part of a one-phase commit, in a cluster of several nodes."""
+
+    __slots__ = ()
+
+    def needs_fsync(self, appendfsync: str) -> bool:
+        """With `everysec`, it is fsynced like a PREPARE. Otherwise a part that has migrated could outlive the rest."""
+        return super().needs_fsync(appendfsync) or appendfsync == "everysec"
+
+
 class ReadyLoop:
     """Drives the Raft group of one local shard replica."""
 
@@ -94,13 +104,15 @@ class ReadyLoop:
         """Whether Raft has made progress since the last leadership check."""
         self.is_behind = False
         """Whether this tick left entries unapplied or messages unsent."""
+        self.has_one_phase_entry = False
+        """Whether the next Ready has a part of a one-phase commit, which must share a write with the other parts."""
 
     def request_drive(self) -> None:
         """Make sure that `drive_raft` is called without delay, after Raft was given work outside of it."""
         self.is_behind = True
         self._state.activate()
 
-    def drive_raft(self, *, entries_first: bool) -> Ready | None:
+    def drive_raft(self, *, entries_first: bool) -> Persist | None:
         """Propose, send, apply and reply until something must be persisted. Returns that Ready, or None. For
         `entries_first` see `Node.drive_raft`."""
         node, shard, lifecycle = self._node, self._shard, self._lifecycle
@@ -112,14 +124,16 @@ class ReadyLoop:
         if self._repair.is_active:
             lifecycle.step_repair()
             self._locks.refresh()
-        while raft.has_ready() and not node.is_repairing_log:
+        is_one_phase, self.has_one_phase_entry = self.has_one_phase_entry, False
+        # A log repair may have begun after another shard has returned its part.
+        while raft.has_ready() and (is_one_phase or not node.is_repairing_log):
             self.has_advanced = True
             if self._applied_ms == node.steady_ms and self._is_over_apply_budget():
                 self.is_behind = True
                 break
             if raft.leader is not None and not raft.is_alone and shard.has_writes():
                 self._leadership.defer_commit_broadcast()
-            ready = raft.ready(entries_first=entries_first)
+            ready = raft.ready(entries_first=entries_first, may_apply=not node.is_repairing_log)
             if ready.urgent:
                 self._peers.send_raft(shard.group, ready.urgent)
             if ready.snapshot_requests:
@@ -144,7 +158,9 @@ class ReadyLoop:
                 self._forwarder.on_read_indexes(self._reads.on_read_states(ready.reads))
                 self._reads.step()
             if ready.must_sync:
-                return ready
+                kind = OnePhasePersist if is_one_phase else MultiNodePersist
+                return (kind if len(node.config.metadata.nodes) > 1 else Persist)(shard.group, raft, ready)
+            is_one_phase = False
             if ready.messages:
                 self._peers.send_raft(shard.group, ready.messages)
             raft.advance(ready)

@@ -126,6 +126,13 @@ def test_a_few_slow_commands_make_a_node_busy() -> None:
     assert not pace.is_quiet()
 
 
+def test_a_node_stays_busy_when_its_statistics_are_reset() -> None:
+    pace = MigrationThrottle(World().node.settings)
+    pace.sample(5000, 1000)
+    pace.sample(0, 1200)
+    assert not pace.is_quiet()
+
+
 def test_a_migration_speeds_up_until_it_outpaces_client_writes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -56,3 +56,13 @@ def test_replies_and_replicas_agree_on_an_order_that_keeps_each_pipeline(seed):
         lengths = client.replies()
         assert lengths == sorted(lengths)
         assert [order[length - 1].decode() for length in lengths] == elements
+
+
+def test_a_killed_clients_write_precedes_the_script_that_follows_the_kill():
+    world = World()
+    first, victim, killer = world.connect(), world.connect(), world.connect()
+    first.ask(f"{APPEND} a")
+    victim.ask("RPUSH order b")
+    killer.ask(f"CLIENT KILL ID {victim.id}", f"{APPEND} c")
+    world.settle()
+    assert killer.replies() == [1, 3]

@@ -6,6 +6,7 @@ from unittest import mock
 
 import pytest
 
+from redraft.node.shards.ready_loop import ReadyLoop
 from redraft.raft.membership import ChangeKind, ConfChange, MemberChange
 from redraft.shard import entry
 from redraft.shard.transaction_entries import is_prepare, maybe_commit_header
@@ -103,3 +104,32 @@ def test_readers_wait_for_the_fsync():
     assert run(fleet, f"GET {C}") == [None]
     fleet[1].release()
     assert [each.replies() for each in (writer, *readers)] == [[b"OK"], [b"1"], [b"1"], [[b"1", b"1"]]]
+
+
+@pytest.mark.parametrize(("layout", "expected"), [("remote", [True, True, False]), ("one node", [False] * 3)])
+def test_everysec_fsyncs_the_commit_if_a_part_could_migrate_to_another_log(layout, expected):
+    fleet, fsyncs = sharded_fleet(layout), []
+    write = fleet[1]._write
+
+    def record(persists):
+        fsyncs.extend(each.needs_fsync("everysec") for each in persists)
+        write(persists)
+
+    fleet[1]._write = record
+    run(fleet, f"MSET {A} 1 {D} 1", "PING", f"SET {A} 2")
+    assert fsyncs == expected
+
+
+def test_the_parts_share_a_write_although_a_log_repair_begins_between_them():
+    fleet = sharded_fleet("one node")
+    node, writes, drive = fleet[1].node, record_writes(fleet[1]), ReadyLoop.drive_raft
+
+    def drive_and_find_corruption(self, **options):
+        if (persist := drive(self, **options)) is not None and not (writes or node.is_repairing_log):
+            node.guards.log_repair.on_corruption("a block is corrupt", {})
+            node.guards.log_repair.on_replaced()
+        return persist
+
+    with mock.patch.object(ReadyLoop, "drive_raft", drive_and_find_corruption):
+        assert run(fleet, f"MSET {A} 1 {D} 1") == [b"OK"]
+    assert sorted(writes[0]) == [1, 4]

@@ -195,4 +195,4 @@ class ShardAccess:
     def _may_overtake(self, session: Session) -> bool:
         """Whether a session's calls may precede those of others in the open batch. The lock gate relies on the order of
         arrival."""
-        return not (session.segments or self.locks.is_active)
+        return not (session.segments or self.locks.is_active or self._shard.batch.keeps_order)

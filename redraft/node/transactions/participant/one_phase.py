@@ -15,7 +15,7 @@ from redraft.node.transport.transaction_messages import Submit
 
 
 def commit_in_one_phase(parts: Sequence[tuple[Participant, Submit]]) -> bool:
-    """Propose the COMMIT entries of this node's transaction. Returns False, and has no effect, if any shard cannot
+    """Propose the COMMIT entries of this node's transaction. Returns False, and proposes none, if any shard cannot
     take its entry now. The two-phase protocol then waits or reports the reason."""
     time_ms = max([participant.log_time_ms(submit) for participant, submit in parts])
     staged = []
@@ -23,7 +23,9 @@ def commit_in_one_phase(parts: Sequence[tuple[Participant, Submit]]) -> bool:
         if (branch := participant.stage_commit(submit, time_ms)) is None:
             break
         staged.append((participant, branch, submit))
-    is_complete = len(staged) == len(parts)
+    is_complete = len(staged) == len(parts) and all(
+        participant.admit_staged(branch, submit) for participant, branch, submit in staged
+    )
     for participant, branch, submit in staged:
         if is_complete:
             participant.propose_staged(branch, submit)

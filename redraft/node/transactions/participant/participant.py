@@ -234,8 +234,8 @@ class Participant:
         return max(self._shard.time_ms, submit.header.time_ms)
 
     def stage_commit(self, submit: Submit, time_ms: int) -> Branch | None:
-        """Build the COMMIT entry of this node's transaction and reserve room for it, if it is certain to be proposed
-        and logged here alone. `propose_staged` or `discard_staged` must follow at once."""
+        """Build the COMMIT entry of this node's transaction, if Raft would accept it and log it here alone.
+        `propose_staged` or `discard_staged` must follow at once."""
         node, shard = self._node, self._shard
         branch = self.branches.by_ticket.get((node.id, submit.ticket))
         if branch is None or not shard.raft.is_only_member or self._shard_ctx.leadership.is_lost():
@@ -246,10 +246,15 @@ class Participant:
             return None
         batch = commit_batch(node, submit, node.id)
         batch.data = with_time(batch.data, time_ms)
-        if not shard.accepts_exclusive(batch) or self._admit(branch, submit, len(batch.data)):
+        if not shard.accepts_exclusive(batch):
             return None
         branch.batch = batch
         return branch
+
+    def admit_staged(self, branch: Branch, submit: Submit) -> bool:
+        """Reserve disk space and memory for a staged entry. Returns whether it fits."""
+        assert branch.batch is not None
+        return not self._admit(branch, submit, len(branch.batch.data))
 
     def propose_staged(self, branch: Branch, submit: Submit) -> None:
         """Propose a staged entry."""
@@ -257,6 +262,7 @@ class Participant:
         branch.submit, branch.lock.transaction_id, branch.entry = submit, submit.header.id, branch.batch
         is_proposed = propose(self._shard_ctx, branch.entry)
         assert is_proposed, "a part of a one-phase commit was refused"
+        self._shard_ctx.ready_loop.has_one_phase_entry = True
 
     def discard_staged(self, branch: Branch) -> None:
         """Give up a staged entry, and keep the lock."""
