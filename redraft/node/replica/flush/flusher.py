@@ -49,6 +49,9 @@ log = logging.getLogger("redraft.flush")
 
 SLICE_NS = 1_000_000
 """A flush's time budget per tick."""
+MAX_SLICE_NS = 20_000_000
+"""Once half the keys for the next flush are dirty, a slice takes as long as the rest of its tick, up to this. Otherwise
+long ticks let the dirty sets grow, and resizing one of a million keys blocks the node for 200 ms."""
 REST_SLICES = 3
 """After a slice, ticks with input skip the flush for this many slices, unless it is falling behind. A tick that serves
 unpipelined clients is about as short as a slice, so a slice in each would halve their throughput."""
@@ -504,8 +507,10 @@ class Flusher:
                 return
             self._deferred = DeferredWriter()  # only the flush may keep the writer alive
         monotonic_ns, settings = self._node.clock.monotonic_ns, self._node.settings
-        behind = 1 + self._shard.keyspace.dirty_keys() // max(1, settings.flush_dirty_keys)
-        end_ns = monotonic_ns() + SLICE_NS * min(behind, 8)
+        dirty_keys, now_ns = self._shard.keyspace.dirty_keys(), monotonic_ns()
+        behind = 1 + dirty_keys // max(1, settings.flush_dirty_keys)
+        tick_ns = now_ns - self._node.steady_ms * 1_000_000 if 2 * dirty_keys >= settings.flush_dirty_keys else 0
+        end_ns = now_ns + min(max(SLICE_NS * behind, tick_ns), MAX_SLICE_NS)
         with suppress(ColdReadError):  # the replica has halted, which aborts the flush below
             while not flush.step(SLICE_UNITS):
                 if self._awaits_records(flush) or monotonic_ns() >= end_ns:
