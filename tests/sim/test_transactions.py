@@ -71,7 +71,19 @@ def test_a_broken_rule_is_a_violation(events: str, violation: str) -> None:
         replay(events)
 
 
-@pytest.mark.parametrize("kind", ROUNDS)
+def test_a_tagged_round_stays_in_one_shard() -> None:
+    cluster = Cluster(3, shards=2)
+    clients = Clients(cluster, 0, 0)
+    cluster.start()
+    cluster.run(3 * SECOND)
+    (tagged := ROUNDS["tagged"](clients, 1)).start()
+    cluster.run_until(lambda: not tagged.active, 30 * SECOND, "the round does not finish")
+    assert clients.answers > 8
+    assert not clients.errors
+    assert not cluster.invariants.transactions.committed
+
+
+@pytest.mark.parametrize("kind", [each for each in ROUNDS if each != "tagged"])
 def test_each_kind_of_round_commits_across_shards_without_errors(kind: str) -> None:
     cluster = Cluster(2, shards=4, copies=1)
     clients = Clients(cluster, 0, 0)

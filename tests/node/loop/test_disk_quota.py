@@ -184,7 +184,7 @@ def test_a_cross_shard_write_that_exceeds_the_free_space_is_refused(is_script: b
     disk.is_full, disk.left_bytes = True, 2 << 20
     client = world.connect()
     pass_time(world, 100)
-    script = "redis.call('get', 'c'); return redis.call('set', 'a', string.rep('x', 600000))"
+    script = "redis.call('get', 'c'); return redis.call('set', 'a', string.rep('x', 1200000))"
     words = ("EVAL", script, 1, "b") if is_script else ("MSET", "a", bytes(2 << 20), "b", 1)
     assert refused([settled(world, client, *words)]) == [True]
     assert client.pipeline("DBSIZE", "MSET a 1 b 1") == [0, b"OK"]
@@ -197,7 +197,7 @@ def test_a_deletion_is_not_refused_with_the_large_write_in_its_transaction() -> 
     assert writer("MSET a 1 b 1") == b"OK"
     disk.is_full, disk.left_bytes = True, 300_000
     pass_time(world, 100)
-    writer.send(pack((b"MSET", b"a", bytes(100_000), b"b", b"1")))
+    writer.send(pack((b"MSET", b"a", bytes(200_000), b"b", b"1")))
     assert settled(world, deleter, "DEL", "a", "b") == 2
     assert refused(writer.replies()) == [True]
 

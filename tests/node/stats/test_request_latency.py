@@ -89,7 +89,7 @@ def measured(fleet, node):
         ("replicated", 3, [f"GET {B}"], "read", (0, 6, 0, 0)),
         ("remote", 2, [f"GET {A}"], "read", (0, 0, 0, 6)),
         ("one node", 1, [f"MGET {A} {B}"], "cross-shard", (0, 0, 0, 0)),
-        ("one node", 1, [f"MSET {A} 1 {B} 2"], "cross-shard", (0, 0, 20, 0)),  # PREPARE and COMMIT
+        ("one node", 1, [f"MSET {A} 1 {B} 2"], "cross-shard", (0, 0, 10, 0)),  # one phase
         ("remote", 3, [f"MSET {A} 1 {B} 2"], "cross-shard", (6, 0, 20, 12)),
         ("remote", 1, [f"MSET {A} 1 {B} 2"], "cross-shard", (6, 0, 20, 12)),
         # The reply follows the votes. Each leader also syncs the other's PREPARE, which hides the replication.
