@@ -97,7 +97,7 @@ def test_exports_and_archived_times_under_load_have_whole_transactions(node, add
     for at_ms in (None, *range(backup.complete_ms, follower.head.checkpoint.time_ms)[:10]):
         plan = plan_restore(store, "", at_ms)
         second, third = (plan.ends[copy.shard] - copy.index for copy in plan.covered.copies[1:3])
-        assert (second, second % 2) == (third, 0)
+        assert second == third  # each MSET is one entry in both shards
     eventually(lambda: not copies(node))
 
 

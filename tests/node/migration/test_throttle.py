@@ -212,7 +212,7 @@ def test_follower_traffic_also_counts_as_busy(monkeypatch: pytest.MonkeyPatch) -
     fleet.settle()
     found: list[int] = []
     monkeypatch.setattr(MigrationThrottle, "try_acquire", lambda *_: False)
-    monkeypatch.setattr(fleet[3].node.migration.manager._throttle, "sample", lambda commands, _: found.append(commands))
+    monkeypatch.setattr(fleet[3].node.migration.manager._throttle, "sample", lambda count, *_: found.append(count))
     fleet.pass_time(RAFT_TICK_MS)
     assert found[0] >= 1000
 
