@@ -18,7 +18,7 @@ from collections import deque
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from redraft.levels import ALL_SCRIPT_READS
+from redraft.levels import ALL_SCRIPT_READS, ORDERED_INVALIDATIONS
 from redraft.shard.entry import pack
 from redraft.slots import key_slot
 from sim.events import MS, SECOND
@@ -261,12 +261,14 @@ class CachingWorkload:
         if machines := self._cluster.up():
             machine = self._random.choice(machines)
             self._writes += 1
-            for client in self._clients:
+            command = (*self._random.choice(WRITES), key.decode())
+            # Older nodes cannot say at which index a transaction was committed, if its answer is lost.
+            is_ordered = UNREAD_KEY.decode() not in command or machine.node.table.level >= ORDERED_INVALIDATIONS
+            for client in self._clients if is_ordered else ():
                 if (
                     self._shares_port and client.machine not in self._cluster.gateways
                 ) or client.machine == machine.number:
                     client.on_write_begun(key, self._writes)
-            command = (*self._random.choice(WRITES), key.decode())
             SingleRequest(
                 self._cluster, machine, command, partial(self._on_answered, machine.number, key, self._writes)
             )

@@ -68,6 +68,8 @@ class Attempt:
         self._done: dict[int, Done] = {}
         self._indexes: dict[int, Index] = {}
         """The shards whose replies have arrived, each with the log index of its latest step."""
+        self._unanswered: dict[int, Index] = {}
+        """The log indexes of the shards whose replies were not recorded. A script's reply does not need them."""
         self.has_replied = False
         """Whether the operations were completed early."""
         self._refusals: dict[int, str] = {}
@@ -382,12 +384,15 @@ class Attempt:
         sections = self._partition.sections.get(shard, [])
         if record.replies or (index and not sections):
             self._store(shard, split_recorded(record.replies or b"", sections), index)
+        elif index:
+            self._unanswered[shard] = index
 
     def _is_done(self) -> bool:
         return self.locks.claims.keys() <= self._done.keys()
 
     def _written(self) -> dict[GroupId, Index]:
-        return {GroupId(FIRST_SHARD_GROUP + shard): index for shard, index in self._indexes.items() if self.ballot}
+        indexes = self._unanswered | self._indexes if self.ballot else {}
+        return {GroupId(FIRST_SHARD_GROUP + shard): index for shard, index in indexes.items()}
 
     def _report_early(self, execution: Execution, partition: Partition) -> Generator[None, None, list[Operation]]:
         """Complete the operations now, and tell their sessions when the commit is applied."""

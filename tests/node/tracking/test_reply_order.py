@@ -7,7 +7,9 @@ from typing import Any
 import pytest
 
 from redraft.ids import NodeId
+from redraft.keyspace.reply_cache import Record, ReplyCache
 from support.caching import TOPOLOGIES, invalidated, replicate, start_fleet, tracking_client, write
+from support.cross_shard import A, B, sharded_fleet
 from support.fleet import Fleet, deaf, say
 from support.world import Client
 
@@ -160,6 +162,27 @@ def test_a_silent_sibling_delays_only_the_first_write() -> None:
     assert say(fleet, writer, "SET a 1") == []
     fleet.pass_time(1000)
     assert say(fleet, writer, "SET a 2") == [b"OK", b"OK"]
+
+
+@pytest.mark.parametrize("is_recorded", [True, False])
+@pytest.mark.parametrize("ticks", range(5, 11))
+def test_invalidations_precede_the_reply_when_a_participant_dies(ticks: int, is_recorded: bool, monkeypatch) -> None:
+    fleet = sharded_fleet()
+    shard = fleet[1].node.shards[1].shard
+    reader, writer = tracking_client(fleet, node=1), fleet[1].connect()
+    say(fleet, reader, f"GET {B}")
+    order = SendOrder(fleet, reader, writer)
+    if not is_recorded:
+        monkeypatch.setattr(ReplyCache, "find", lambda _, request, *__: Record(request, replies=None))
+    writer.ask(f"EVAL redis.call('INCR',KEYS[1]);return(redis.call('INCR',KEYS[2])) 2 {A} {B}")
+    fleet[1].connect().ask(f"MSET {{{A}}}other 1 {{{B}}}other 1")  # shares the transaction, and needs its reply
+    for _ in range(ticks):
+        fleet.tick_all()
+    fleet.kill(2)
+    fleet.pass_time(4000)
+    assert order.first(writer) > order.first(reader, b"invalidate")
+    assert writer.replies() == [1]
+    assert writer.session.written[shard.group] >= shard.applied.index - 1  # a new leader appends an entry
 
 
 def test_held_replies_are_sent_at_shutdown() -> None:
