@@ -149,11 +149,11 @@ TRANSACTION_MUTATIONS = (
     # One-phase commit.
     _bug("one-phase-with-replicas", "a transaction of replicated shards skips the prepare step",
          (ATTEMPT, " and node.shards[shard].shard.raft.is_alone\n", "\n"),
-         (PARTICIPANT, " or not shard.raft.is_only_member", "")),
+         (ONE_PHASE, " or not shard.raft.is_only_member", "")),
     _bug("one-phase-times-differ", "the parts of a one-phase commit get different log timestamps",
-         (PARTICIPANT, "batch.data = with_time(batch.data, time_ms)", "pass"), aim="appends tight-races one-node"),
+         (ONE_PHASE, "batch.data = with_time(batch.data, time_ms)", "pass"), aim="appends tight-races one-node"),
     _bug("one-phase-in-part", "a one-phase commit is proposed although one of its shards refuses it",
-         (ONE_PHASE, "len(staged) == len(parts) and all(", "bool(staged) and all("),
+         (ONE_PHASE, "if len(parts) < len(submits):", "if not parts:"),
          aim="appends tight-races frequent-replica-moves", copies=1),
     # The order within a batch.
     _bug("script-overtakes-own-write", "a call overtakes an earlier one of its own pipeline",

@@ -210,7 +210,7 @@ class TransactionService:
     def _submit_locally(self, submits: list[Submit]) -> None:
         parts = [(participant, each) for each in submits if (participant := self._addressed(each.group))]
         assert len(parts) == len(submits)
-        if not commit_in_one_phase(parts):
+        if not commit_in_one_phase(self._node, parts):
             for participant, submit in parts:
                 participant.receive(self._node.id, submit)
 

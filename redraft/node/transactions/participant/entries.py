@@ -5,14 +5,16 @@ from __future__ import annotations
 from contextlib import suppress
 from functools import partial
 
+from redraft.error_codes import NO_DISK
 from redraft.ids import NodeId
 from redraft.keyspace.key_set import KeySet, encode_keys
 from redraft.levels import TRANSACTIONS
 from redraft.node.clients.no_touch import enable_exemptions
 from redraft.node.shards.context import ShardContext
 from redraft.node.shards.services import NodeServices
+from redraft.node.transactions.participant.branches import Branch
 from redraft.node.transactions.recorded_replies import plan_sections
-from redraft.node.transactions.sections import build_batch
+from redraft.node.transactions.sections import build_batch, calls_of
 from redraft.node.transport.transaction_messages import Section, Submit
 from redraft.raft.errors import RaftError
 from redraft.shard.batch import Batch
@@ -50,6 +52,17 @@ def encoded(batch: Batch, time_ms: int, seed: int = 0, level: int = TRANSACTIONS
     batch.data = batch.encode(time_ms, seed, level)
     batch.fragments.clear()
     return batch
+
+
+def admit(
+    node: NodeServices[ShardContext], shard_ctx: ShardContext, branch: Branch, submit: Submit, logged_bytes: int
+) -> str | None:
+    """Reserve disk space and memory for submitted writes, or return their refusal."""
+    if not shard_ctx.shard.admit_entry(logged_bytes):
+        return NO_DISK
+    if not submit.was_speculated:
+        return None
+    return shard_ctx.quota.admit_commit(branch, calls_of(node.table, submit.sections))
 
 
 def propose(shard_ctx: ShardContext, batch: Batch) -> bool:

@@ -9,26 +9,65 @@ Invariants: all entries are proposed or none. They have one log timestamp, so a 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import NamedTuple
 
+from redraft.node.base.slot_map import shard_index_of
+from redraft.node.shards.context import ShardContext
+from redraft.node.shards.services import NodeServices
+from redraft.node.transactions.participant.branches import Branch
+from redraft.node.transactions.participant.entries import admit, commit_batch, propose
 from redraft.node.transactions.participant.participant import Participant
+from redraft.node.transactions.prefetch import message_keys
 from redraft.node.transport.transaction_messages import Submit
+from redraft.shard.batch import Batch
+from redraft.shard.entry import with_time
 
 
-def commit_in_one_phase(parts: Sequence[tuple[Participant, Submit]]) -> bool:
+class _Part(NamedTuple):
+    """One shard's COMMIT entry, before it is proposed."""
+
+    shard_ctx: ShardContext
+    branch: Branch
+    submit: Submit
+    batch: Batch
+
+
+def commit_in_one_phase(node: NodeServices[ShardContext], submits: Sequence[tuple[Participant, Submit]]) -> bool:
     """Propose the COMMIT entries of this node's transaction. Returns False, and proposes none, if any shard cannot
     take its entry now. The two-phase protocol then waits or reports the reason."""
-    time_ms = max([participant.log_time_ms(submit) for participant, submit in parts])
-    staged = []
-    for participant, submit in parts:
-        if (branch := participant.stage_commit(submit, time_ms)) is None:
-            break
-        staged.append((participant, branch, submit))
-    is_complete = len(staged) == len(parts) and all(
-        participant.admit_staged(branch, submit) for participant, branch, submit in staged
-    )
-    for participant, branch, submit in staged:
-        if is_complete:
-            participant.propose_staged(branch, submit)
-        else:
-            participant.discard_staged(branch)
-    return is_complete
+    time_ms = max([max(_shard_of(node, each).shard.time_ms, each.header.time_ms) for _, each in submits])
+    parts = [part for participant, each in submits if (part := _maybe_stage(node, participant, each, time_ms))]
+    if len(parts) < len(submits):
+        return False
+    if any(admit(node, shard_ctx, branch, submit, len(batch.data)) for shard_ctx, branch, submit, batch in parts):
+        for part in parts:
+            part.shard_ctx.quota.release_commit(part.branch)
+        return False
+    for shard_ctx, branch, submit, batch in parts:
+        branch.submit, branch.lock.transaction_id = submit, submit.header.id
+        branch.entry = branch.batch = batch
+        is_proposed = propose(shard_ctx, batch)
+        assert is_proposed, "a part of a one-phase commit was refused"
+        shard_ctx.ready_loop.has_one_phase_entry = True
+    return True
+
+
+def _shard_of(node: NodeServices[ShardContext], submit: Submit) -> ShardContext:
+    return node.shards[shard_index_of(submit.group)]
+
+
+def _maybe_stage(
+    node: NodeServices[ShardContext], participant: Participant, submit: Submit, time_ms: int
+) -> _Part | None:
+    """Build a shard's entry, if Raft would accept it and log it here alone."""
+    shard_ctx = _shard_of(node, submit)
+    shard, branch = shard_ctx.shard, participant.branches.by_ticket.get((node.id, submit.ticket))
+    if branch is None or not shard.raft.is_only_member or shard_ctx.leadership.is_lost():
+        return None
+    if branch.lock.keys.is_whole:  # such a lock delays readers only once it is prepared
+        return None
+    if node.memory.prefetcher.is_active and any(message_keys(shard.keyspace, node.table, submit)):
+        return None
+    batch = commit_batch(node, submit, node.id)
+    batch.data = with_time(batch.data, time_ms)
+    return _Part(shard_ctx, branch, submit, batch) if shard.accepts_exclusive(batch) else None

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 
-from redraft.error_codes import NO_DISK, NO_LEADER
+from redraft.error_codes import NO_LEADER
 from redraft.ids import NodeId
 from redraft.node.forwarding.forwarder import HOLD_MS
 from redraft.node.replica.access.proxy_sessions import MAX_ANSWER_BYTES
@@ -13,13 +13,20 @@ from redraft.node.shards.services import NodeServices
 from redraft.node.transactions.availability import logged_slots
 from redraft.node.transactions.messenger import Messenger
 from redraft.node.transactions.participant.branches import Branch, Branches
-from redraft.node.transactions.participant.entries import client_batch, commit_batch, encoded, prepare_batch, propose
+from redraft.node.transactions.participant.entries import (
+    admit,
+    client_batch,
+    commit_batch,
+    encoded,
+    prepare_batch,
+    propose,
+)
 from redraft.node.transactions.participant.outcomes import Outcomes
 from redraft.node.transactions.participant.preview import check_preview
 from redraft.node.transactions.prefetch import message_keys
 from redraft.node.transactions.probes import run_probe
 from redraft.node.transactions.reply_limits import ReplyLimit
-from redraft.node.transactions.sections import calls_of, encode_replies
+from redraft.node.transactions.sections import encode_replies
 from redraft.node.transactions.statistics import TransactionStatistics
 from redraft.node.transport.probe_messages import Probe
 from redraft.node.transport.transaction_messages import (
@@ -40,7 +47,6 @@ from redraft.node.transport.transaction_messages import (
     ToParticipant,
 )
 from redraft.shard.batch import Batch
-from redraft.shard.entry import with_time
 from redraft.shard.shard import AppliedPoint
 
 
@@ -214,60 +220,10 @@ class Participant:
         if submit.mode is Mode.PREPARE:
             branch.entry = prepare_batch(self._node, submit, branch.batch, branch.lock.keys)
             size += len(branch.entry.data)
-        if refusal := self._admit(branch, submit, size):
+        if refusal := admit(self._node, self._shard_ctx, branch, submit, size):
             self.branches.revoke([branch], refusal)
         elif not propose(self._shard_ctx, branch.entry):
             self.branches.revoke([branch])
-
-    def _admit(self, branch: Branch, submit: Submit, logged_bytes: int) -> str | None:
-        """Reserve disk space and memory for submitted writes, or return their refusal."""
-        if not self._shard.admit_entry(logged_bytes):
-            return NO_DISK
-        if not submit.was_speculated:
-            return None
-        return self._shard_ctx.quota.admit_commit(branch, calls_of(self._node.table, submit.sections))
-
-    # One-phase commit (`one_phase`).
-
-    def log_time_ms(self, submit: Submit) -> int:
-        """The timestamp that the log would give to a transaction's entry now."""
-        return max(self._shard.time_ms, submit.header.time_ms)
-
-    def stage_commit(self, submit: Submit, time_ms: int) -> Branch | None:
-        """Build the COMMIT entry of this node's transaction, if Raft would accept it and log it here alone.
-        `propose_staged` or `discard_staged` must follow at once."""
-        node, shard = self._node, self._shard
-        branch = self.branches.by_ticket.get((node.id, submit.ticket))
-        if branch is None or not shard.raft.is_only_member or self._shard_ctx.leadership.is_lost():
-            return None
-        if branch.lock.keys.is_whole:  # such a lock delays readers only once it is prepared
-            return None
-        if node.memory.prefetcher.is_active and any(message_keys(shard.keyspace, node.table, submit)):
-            return None
-        batch = commit_batch(node, submit, node.id)
-        batch.data = with_time(batch.data, time_ms)
-        if not shard.accepts_exclusive(batch):
-            return None
-        branch.batch = batch
-        return branch
-
-    def admit_staged(self, branch: Branch, submit: Submit) -> bool:
-        """Reserve disk space and memory for a staged entry. Returns whether it fits."""
-        assert branch.batch is not None
-        return not self._admit(branch, submit, len(branch.batch.data))
-
-    def propose_staged(self, branch: Branch, submit: Submit) -> None:
-        """Propose a staged entry."""
-        assert branch.batch is not None
-        branch.submit, branch.lock.transaction_id, branch.entry = submit, submit.header.id, branch.batch
-        is_proposed = propose(self._shard_ctx, branch.entry)
-        assert is_proposed, "a part of a one-phase commit was refused"
-        self._shard_ctx.ready_loop.has_one_phase_entry = True
-
-    def discard_staged(self, branch: Branch) -> None:
-        """Give up a staged entry, and keep the lock."""
-        branch.batch = None
-        self._shard_ctx.quota.release_commit(branch)
 
     # Reads and replies.
 
