@@ -26,12 +26,15 @@ settings = {"queue": queue, "functions": [square], "concurrency": 2}
 
 async def main() -> None:
     await queue.connect()
+    work.start("saq", "applications.saq.settings")
+    # A worker begins with a sweep, which would repeat the jobs that it is just taking from the queue.
+    while not await queue.redis.exists(queue.namespace("sweep")):
+        await asyncio.sleep(0.05)
     later = time.time() + 10
     jobs = [
         await queue.enqueue("square", number=number, scheduled=later if number >= AT_ONCE else 0)
         for number in range(AT_ONCE + LATER)
     ]
-    work.start("saq", "applications.saq.settings")
     done = await asyncio.to_thread(work.follow, len(jobs))
     for job in jobs:
         await job.refresh(until_complete=10)
