@@ -53,6 +53,7 @@ with an error if restarted on their data directory. A new cluster starts at the 
 | 26    | Watches that survive leader changes and migrations         | node.replica.access.watches        |
 | 27    | Transactions forwarded as mixed calls                      | node.forwarding.write_batcher      |
 | 27    | Transactions that commit in several shards without PREPARE | node.transactions.participant      |
+| 28    | Images store large values in pages (image format 3)        | values.pages                       |
 """
 
 FIRST = 1
@@ -100,7 +101,8 @@ ALL_SCRIPT_READS = 26
 REQUEST_STAGES = 26
 MIXED_TRANSACTIONS = 27
 ONE_PHASE_COMMIT = 27
-NEWEST = 27
+PAGES = 28
+NEWEST = 28
 """The highest level this version supports."""
 
 KEEPS_REDIS_7 = 1 << 16

@@ -13,7 +13,7 @@ from redraft.commands.strings import MAX_STRING_BYTES
 from redraft.commands.table import command
 from redraft.common.integers import parse_int64
 from redraft.errors import CommandError
-from redraft.values.value import StringValue
+from redraft.values.paged.string import AnyString, PagedString
 
 _INVALID_TYPE = "ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is."
 _INVALID_OVERFLOW = "ERR Invalid OVERFLOW type specified"
@@ -36,12 +36,12 @@ class _Field:
         """The offset of the first byte after the field."""
         return (self.offset + self.width + 7) >> 3
 
-    def read(self, value: StringValue) -> int:
+    def read(self, value: AnyString) -> int:
         """Read the field. Bits beyond the end of the string are zero."""
         number = self._window(value) >> self._shift & (1 << self.width) - 1
         return number - (1 << self.width) if self.signed and number >> self.width - 1 else number
 
-    def write(self, buffer: bytearray, number: int) -> None:
+    def write(self, buffer: bytearray | PagedString, number: int) -> None:
         """Write the field. The number must be in range and the buffer long enough."""
         ones = (1 << self.width) - 1
         window = self._window(buffer) & ~(ones << self._shift) | (number & ones) << self._shift
@@ -52,7 +52,7 @@ class _Field:
     def _shift(self) -> int:
         return -(self.offset + self.width) & 7
 
-    def _window(self, value: StringValue) -> int:
+    def _window(self, value: AnyString) -> int:
         start = self.offset >> 3
         return int.from_bytes(value[start : self.end_byte].ljust(self.end_byte - start, b"\0"), "big")
 
@@ -78,7 +78,7 @@ class _Operation:
     number: int = 0
     overflow: bytes = b"wrap"
 
-    def change(self, buffer: bytearray) -> int | None:
+    def change(self, buffer: bytearray | PagedString) -> int | None:
         """Do a SET or an INCRBY, and return its reply."""
         field = self.field
         old = field.read(buffer)
@@ -181,5 +181,5 @@ def bitfield_ro(context: Context, argv: list[bytes]) -> Any:
 
 
 def _read_all(context: Context, key: bytes, operations: list[_Operation]) -> list[int]:
-    value = context.string(key) or b""
+    value = context.string_parts(key) or b""
     return [operation.field.read(value) for operation in operations]

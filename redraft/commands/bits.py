@@ -19,6 +19,7 @@ from redraft.commands.table import command
 from redraft.common.integers import parse_int64
 from redraft.errors import CommandError
 from redraft.levels import REDIS_8
+from redraft.values.paged.string import AnyString, PagedString, is_raw
 from redraft.values.value import StringValue
 
 SLICE_BYTES = 16 * 1024
@@ -43,14 +44,13 @@ def bit_offset(data: bytes) -> int:
     return offset
 
 
-def grown_buffer(context: Context, key: bytes, size: int) -> tuple[bytearray, bool]:
+def grown_buffer(context: Context, key: bytes, size: int) -> tuple[bytearray | PagedString, bool]:
     """Return a key's string as a mutable buffer, zero-padded to `size` bytes, and whether it grew. Does not signal
     watchers. Raises WRONGTYPE."""
-    value = context.string_for_write(key)
+    value = context.string_parts_for_write(key)
     if value is None:
-        buffer = bytearray(size)
-        context.db.put_silently(key, buffer)
-        return buffer, True
+        context.db.put_silently(key, created := bytearray(size))
+        return created, True
     buffer = mutable_buffer(context, key, value, notify=False)
     if len(buffer) >= size:
         return buffer, False
@@ -67,8 +67,8 @@ def setbit(context: Context, argv: list[bytes]) -> Any:
     if argv[3] not in (b"0", b"1"):
         raise CommandError(_BIT_VALUE)
     position, mask = offset >> 3, 0x80 >> (offset & 7)
-    value = context.string_for_write(argv[1])
-    if isinstance(value, bytearray) and position < len(value) and bool(value[position] & mask) == (argv[3] == b"1"):
+    value = context.string_parts_for_write(argv[1])
+    if is_raw(value) and position < len(value) and bool(value[position] & mask) == (argv[3] == b"1"):
         return int(argv[3])
     buffer, has_grown = grown_buffer(context, argv[1], position + 1)
     old = buffer[position]
@@ -84,7 +84,7 @@ def setbit(context: Context, argv: list[bytes]) -> Any:
 )  # fmt: skip
 def getbit(context: Context, argv: list[bytes]) -> Any:
     offset = bit_offset(argv[2])
-    value = context.string(argv[1]) or b""
+    value = context.string_parts(argv[1]) or b""
     position = offset >> 3
     return value[position] >> (7 - (offset & 7)) & 1 if position < len(value) else 0
 
@@ -108,14 +108,14 @@ def _bit_range(size: int, start: int, end: int, in_bits: bool) -> range:
     return range(first * unit, (min(last, total - 1) + 1) * unit)
 
 
-def _pieces(value: StringValue, bits: range) -> Iterator[tuple[int, bytes]]:
+def _pieces(value: AnyString, bits: range) -> Iterator[tuple[int, bytes]]:
     """The bytes that hold a range of bits, in slices, each with its position."""
     stop = (bits.stop + 7) >> 3
     for start in range(bits.start >> 3, stop, SLICE_BYTES):
         yield start, bytes(value[start : min(start + SLICE_BYTES, stop)])
 
 
-def _edges(value: StringValue, bits: range) -> tuple[int, int]:
+def _edges(value: AnyString, bits: range) -> tuple[int, int]:
     """The bits of a range's first byte that lie before the range, and those of its last byte that lie after it."""
     before = value[bits.start >> 3] & ~(0xFF >> (bits.start & 7))
     after = value[(bits.stop - 1) >> 3] & (0xFF >> ((bits.stop - 1) & 7) + 1)
@@ -135,7 +135,7 @@ def bitcount(context: Context, argv: list[bytes]) -> Any:
             parse.integer(word)
         if len(argv) == 5:
             _is_in_bits(argv[4])
-    value = context.string(argv[1])
+    value = context.string_parts(argv[1])
     if value is None:
         return 0
     bits = range(len(value) * 8)
@@ -163,7 +163,7 @@ def bitpos(context: Context, argv: list[bytes]) -> Any:
     if bit not in (0, 1):
         raise CommandError(_BIT_SOUGHT)
     span = _bitpos_range(argv) if len(argv) > 3 and context.follows_redis_8() else None
-    value = context.string(argv[1])
+    value = context.string_parts(argv[1])
     if value is None:
         return -1 if bit else 0
     bits = _bit_range(len(value), *(span or _bitpos_range(argv)))
@@ -185,7 +185,7 @@ def _bitpos_range(argv: list[bytes]) -> tuple[int, int, bool]:
     return start, parse.integer(argv[4]) if len(argv) > 4 else -1, in_bits
 
 
-def _first(value: StringValue, bits: range, bit: int) -> int:
+def _first(value: AnyString, bits: range, bit: int) -> int:
     """The position of the first bit of a range that is `bit`, or a position beyond the range if there is none."""
     for start, piece in _pieces(value, bits):
         if piece == _UNIFORM[bit][: len(piece)]:

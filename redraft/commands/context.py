@@ -16,7 +16,7 @@ Rules for handlers:
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from random import Random
 from typing import Any, TypeVar
 
@@ -31,8 +31,10 @@ from redraft.keyspace.keyspace import Keyspace
 from redraft.keyspace.waiters import Waiter
 from redraft.levels import KEEPS_REDIS_7, NEWEST, REDIS_8_FORMATS
 from redraft.redis_version import NEWEST_REDIS, RedisVersion
-from redraft.resp.budget import ReplyBudget
+from redraft.resp.budget import TOO_LARGE, ReplyBudget
 from redraft.resp.reply import NIL_ARRAY
+from redraft.values.paged.string import AnyString, PagedString
+from redraft.values.pages.paged import Paged
 from redraft.values.value import AnyValue, StringValue, Value
 
 V = TypeVar("V", bound=Value)
@@ -173,7 +175,22 @@ class Context:
         value = self.db.get(key, self.now_ms)
         if value is None or type(value) is bytes or isinstance(value, (bytes, bytearray)):
             return value
+        if isinstance(value, PagedString):
+            return bytes(value)
         raise CommandError(errors.WRONG_TYPE)
+
+    def string_parts(self, key: bytes) -> AnyString | None:
+        """Like `string`, for a command that uses only parts of it, so that a paged one is not read whole."""
+        value = self.db.get(key, self.now_ms)
+        if value is None or isinstance(value, (bytes, bytearray, PagedString)):
+            return value
+        raise CommandError(errors.WRONG_TYPE)
+
+    def string_parts_for_write(self, key: bytes) -> AnyString | None:
+        """Like `string_for_write`, for a command that changes only parts of it."""
+        if (value := self.string_parts(key)) is None:
+            self.db.delete_if_expired(key, self.now_ms)
+        return value
 
     def string_for_write(self, key: bytes) -> StringValue | None:
         """Look up a string before writing it. An expired key is deleted first, so that the new value does not inherit
@@ -181,6 +198,8 @@ class Context:
         value = self.db.get(key, self.now_ms)
         if type(value) is bytes or type(value) is bytearray:
             return value
+        if isinstance(value, PagedString):
+            return bytes(value)
         if value is not None:
             raise CommandError(errors.WRONG_TYPE)
         self.db.delete_if_expired(key, self.now_ms)
@@ -192,6 +211,18 @@ class Context:
         if value is None or isinstance(value, cls):
             return value
         raise CommandError(errors.WRONG_TYPE)
+
+    def require_room(self, value: object, members: int | None = None) -> None:
+        """Raise CommandError if a read cannot hold all of a paged value at once, or this many of its members. A write
+        is checked before it is logged instead (`commands.page_growth`)."""
+        if isinstance(value, Paged) and not self.writes and self.replies.exceeds_limit(value.plain_bytes(members)):
+            raise CommandError(TOO_LARGE)
+
+    def require_room_for(self, values: Iterable[object]) -> None:
+        """Like `require_room`, for several whole values."""
+        size = sum([value.plain_bytes() for value in values if isinstance(value, Paged)])
+        if not self.writes and self.replies.exceeds_limit(size):
+            raise CommandError(TOO_LARGE)
 
     def mutable(self, key: bytes, cls: type[V], *, notify: bool = True) -> V | None:
         """The collection at `key` for in-place modification, or None if it is missing. Raises WRONGTYPE before any

@@ -17,13 +17,14 @@ from redraft.commands.grammar import Grammar, Option, bounded
 from redraft.commands.table import command
 from redraft.common.integers import INT64_MAX
 from redraft.errors import CommandError
-from redraft.keyspace.sizes import value_bytes
+from redraft.keyspace.sizes import plain_bytes
 from redraft.levels import ASKING, REDIS_8
 from redraft.rdb import payload
 from redraft.rdb.contents import has_expired
 from redraft.rdb.errors import FooterError, PayloadError, UnsupportedTypeError
 from redraft.resp.budget import TOO_LARGE
 from redraft.resp.reply import OK
+from redraft.values.paged.string import AnyString
 
 WRONG_SEAL = "ERR DUMP payload version or checksum are wrong"
 _BAD_DATA = "ERR Bad data format"
@@ -44,7 +45,7 @@ def dump(context: Context, argv: list[bytes]) -> Any:
     value = context.get(argv[1])
     if value is None:
         return None
-    size = len(value) if isinstance(value, (bytes, bytearray)) else value_bytes(value) // COLLECTION_OVERHEAD
+    size = len(value) if isinstance(value, AnyString) else plain_bytes(value) // COLLECTION_OVERHEAD
     if context.replies.exceeds_limit(size):
         raise CommandError(TOO_LARGE)
     content = content_of(value, context.now_ms)

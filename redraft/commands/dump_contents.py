@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from dataclasses import replace
+from itertools import chain, pairwise
 from redraft.rdb import contents
 from redraft.rdb.contents import (
     Content,
@@ -15,6 +18,8 @@ from redraft.rdb.contents import (
 from redraft.values.expiring_hash import ExpiringHash
 from redraft.values.hash import Hash
 from redraft.values.list import List
+from redraft.values.paged.members import PagedMembers
+from redraft.values.paged.string import PagedString
 from redraft.values.pending import Pending
 from redraft.values.set import Set
 from redraft.values.sorted_set import SortedSet
@@ -29,8 +34,10 @@ from redraft.values.value import AnyValue
 def content_of(value: AnyValue, now_ms: int = 0) -> Content:
     """A value's contents, without the hash fields and idempotency records that have expired by `now_ms`. They share
     lists with the value, so the caller must use them before it changes."""
+    if isinstance(value, PagedMembers):
+        value = value.to_plain()
     match value:
-        case bytes() | bytearray():
+        case bytes() | bytearray() | PagedString():
             return StringContent(bytes(value))
         case List():
             return ListContent(list(value))
@@ -70,36 +77,46 @@ def value_of(content: Content, limits: Thresholds) -> AnyValue:
 
 
 def _content_of_stream(stream: Stream, now_ms: int) -> StreamContent:
-    nodes = []
-    above = stream.last_id + 1
-    for node in reversed(stream.nodes):
-        # XSETID may have gone back below a deleted entry. Older releases reject such an id, so it is left out.
-        last = node.last if node.last < above else node.ids[-1]
-        entries = list(zip(node.ids, node.entries, strict=True))
-        nodes.append(contents.StreamNode(node.first, last, node.deleted, node.names, entries))
-        above = node.first
-    nodes.reverse()
-    groups = [_content_of_group(name, group) for name, group in sorted(stream.groups.items())]
+    summary = stream_summary(stream, now_ms)
+    groups = [replace(group, pending=list(owned_pending(stream.groups[group.name]))) for group in summary.groups]
+    return replace(summary, nodes=list(node_contents(stream)), groups=groups)
+
+
+def stream_summary(stream: Stream, now_ms: int) -> StreamContent:
+    """A stream's contents without its `node_contents` and each group's `owned_pending`."""
+    groups = [_summary_of_group(name, group) for name, group in sorted(stream.groups.items())]
     producers = contents.StreamProducers()
     if stream.producers is not None:
         producers = contents.StreamProducers(*stream.producers.header, stream.producers.unexpired(now_ms))
-    return StreamContent(nodes, stream.last_id, stream.max_deleted_id, stream.entries_added, groups, producers)
+    return StreamContent([], stream.last_id, stream.max_deleted_id, stream.entries_added, groups, producers)
 
 
-def _content_of_group(name: bytes, group: Group) -> contents.StreamGroup:
+def node_contents(stream: Stream) -> Iterator[contents.StreamNode]:
+    """The contents of a stream's nodes."""
+    for node, following in pairwise(chain(stream.nodes, [None])):
+        assert node is not None
+        # XSETID may have gone back below a deleted entry. Older releases reject such an id, so it is left out.
+        last = node.last if node.last < (stream.last_id + 1 if following is None else following.first) else node.ids[-1]
+        entries = list(zip(node.ids, node.entries, strict=True))
+        yield contents.StreamNode(node.first, last, node.deleted, node.names, entries)
+
+
+def owned_pending(group: Group) -> Iterator[contents.StreamPending]:
+    """The contents of a group's pending entries that have a consumer."""
+    for number, pending in group.pending.items():
+        if pending.consumer is not None:
+            yield contents.StreamPending(number, pending.consumer, pending.delivered_ms, pending.deliveries)
+
+
+def _summary_of_group(name: bytes, group: Group) -> contents.StreamGroup:
     seen_ms = {consumer: group.seen_ms[consumer] for consumer in group.consumers()}
-    owned = [
-        contents.StreamPending(number, pending.consumer, pending.delivered_ms, pending.deliveries)
-        for number in group.pending
-        if (pending := group.pending[number]).consumer is not None
-    ]
     activity = {
         consumer: times
         for consumer, time_ms in seen_ms.items()
         if (times := (group.last_attempt_ms(consumer), group.last_active_ms(consumer))) != (time_ms, time_ms)
     }
     released = {number: group.pending[number].deliveries for number in group.nacked()}
-    return contents.StreamGroup(name, group.last_id, group.entries_read, seen_ms, owned, activity, released)
+    return contents.StreamGroup(name, group.last_id, group.entries_read, seen_ms, [], activity, released)
 
 
 def _stream_of(content: StreamContent, limits: Thresholds) -> Stream:

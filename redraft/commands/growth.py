@@ -17,8 +17,10 @@ from redraft.commands.stream_arguments import NEW, parse_read
 from redraft.commands.strings import MAX_STRING_BYTES
 from redraft.commands.table import CommandTable
 from redraft.errors import CommandError
-from redraft.keyspace.sizes import value_bytes
+from redraft.keyspace.sizes import plain_bytes, value_bytes
 from redraft.rdb.expansion import expanded_bytes
+from redraft.values.paged.string import AnyString
+from redraft.values.pages.paged import Paged
 from redraft.values.pending import PENDING_ENTRY_BYTES
 from redraft.values.sorted_set import SortedSet
 from redraft.values.stream import Stream
@@ -30,7 +32,7 @@ Estimate = Callable[[Context, list[bytes]], int]
 
 def _extension(context: Context, key: bytes, length: int) -> int:
     value = context.get(key)
-    return max(0, length - len(value)) if isinstance(value, (bytes, bytearray)) else length
+    return max(0, length - len(value)) if isinstance(value, AnyString) else length
 
 
 def _setbit(context: Context, argv: list[bytes]) -> int:
@@ -51,7 +53,11 @@ def _size(context: Context, key: bytes, members: int | None = None) -> int:
     value = context.get(key)
     if value is None:
         return 0
-    return value.subset_bytes(members) if members is not None and isinstance(value, SortedSet) else value_bytes(value)
+    return value.subset_bytes(members) if members is not None and isinstance(value, SortedSet) else plain_bytes(value)
+
+
+def _copy(context: Context, argv: list[bytes]) -> int:
+    return 0 if (value := context.get(argv[1])) is None else value_bytes(value)
 
 
 def _sources(combine: Callable[[Iterable[int]], int], start: int, stop: int | None = None) -> Estimate:
@@ -79,16 +85,20 @@ def _xreadgroup(context: Context, argv: list[bytes]) -> int:
         request = parse_read(context, argv, in_group=True)
     except CommandError:  # an earlier write of the same pipeline may create the group
         return PENDING_ENTRY_BYTES * sum(each.size for each in map(context.get, argv) if isinstance(each, Stream))
-    entries = 0
+    size = 0
     for key, after in zip(request.keys, request.after, strict=True):
-        stream = context.collection(key, Stream)
-        if stream is not None and after == NEW and not request.no_acknowledgement:
-            group = stream.groups[request.group or b""]
-            if stream.top_id > group.last_id:
-                entries += min(
-                    request.max_count or stream.size, stream.size, stream.entries_added - (group.entries_read or 0)
-                )
-    return PENDING_ENTRY_BYTES * max(0, entries)
+        if (stream := context.collection(key, Stream)) is None:
+            continue
+        group, count, new = stream.groups[request.group or b""], request.max_count or len(stream), 0
+        if after == NEW and stream.top_id > group.last_id:
+            new = max(0, min(count, stream.size, stream.entries_added - (group.entries_read or 0)))
+        size += 0 if request.no_acknowledgement else PENDING_ENTRY_BYTES * new
+        if isinstance(stream, Paged):  # the reply's entries are not in memory yet
+            again = (
+                len(group.owned_by(request.consumer)) if after != NEW else (request.claim_ms is not None) * len(group)
+            )
+            size += stream.plain_bytes(min(count, new + again))
+    return size
 
 
 def _stores(argv: list[bytes]) -> bool:
@@ -104,7 +114,7 @@ GROWTH = {
     "restore restore-asking": Growth(Basis.TARGET, lambda _, argv: expanded_bytes(argv[3])),
     "xreadgroup": Growth(Basis.TARGET, _xreadgroup),
     "redraft|store": Growth(Basis.TARGET, store_record.stored_bytes),
-    "copy": Growth(Basis.SOURCES, _sources(sum, 1, 2)),
+    "copy": Growth(Basis.SOURCES, _copy),
     "bitop": Growth(Basis.SOURCES, _sources(max, 3)),
     "sunionstore": Growth(Basis.SOURCES, _sources(sum, 2)),
     "sinterstore": Growth(Basis.SOURCES, _sources(min, 2)),

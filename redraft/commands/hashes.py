@@ -7,7 +7,7 @@ from typing import Any
 
 from redraft.commands import errors, parse
 from redraft.commands.context import Context
-from redraft.commands.hash_access import find_hash, writable_hash
+from redraft.commands.hash_access import AnyHash, find_hash, writable_hash
 from redraft.commands.members import HSCAN, draw, draw_count, scan_options
 from redraft.commands.table import command
 from redraft.common.integers import INT64_MAX, INT64_MIN, parse_int64
@@ -16,6 +16,7 @@ from redraft.levels import REDIS_8
 from redraft.resp.reply import OK, Map, Pairs
 from redraft.values import long_double
 from redraft.values.hash import Hash
+from redraft.values.hash_view import HashView
 
 _NOT_AN_INTEGER = "ERR hash value is not an integer"
 _NOT_A_FLOAT = "ERR hash value is not a float"
@@ -193,12 +194,21 @@ def hlen(context: Context, argv: list[bytes]) -> Any:
 # Reading the whole hash.
 
 
+def _require_room(context: Context, held: AnyHash | None, fields: int | None = None) -> None:
+    if isinstance(held, HashView):
+        context.require_room(held.value, len(held) if fields is None else fields)
+    else:
+        context.require_room(held, fields)
+
+
 @_hash(
     "HGETALL", 2, "readonly", since="2.0.0", summary="Get all fields of a hash and their values", complexity=_WHOLE,
     access="RO access", tips=_UNORDERED, syntax="key",
 )  # fmt: skip
 def hgetall(context: Context, argv: list[bytes]) -> Any:
     held = find_hash(context, argv[1])
+    if type(held) is not Hash:
+        _require_room(context, held)
     return Map() if held is None else Map(zip(held.members, held.values))  # noqa: B905 (a keyword takes 0.4 µs)
 
 
@@ -208,6 +218,7 @@ def hgetall(context: Context, argv: list[bytes]) -> Any:
 )  # fmt: skip
 def hkeys(context: Context, argv: list[bytes]) -> Any:
     held = find_hash(context, argv[1])
+    _require_room(context, held)
     return [] if held is None else held.members.copy()
 
 
@@ -217,6 +228,7 @@ def hkeys(context: Context, argv: list[bytes]) -> Any:
 )  # fmt: skip
 def hvals(context: Context, argv: list[bytes]) -> Any:
     held = find_hash(context, argv[1])
+    _require_room(context, held)
     return [] if held is None else held.values.copy()
 
 
@@ -240,6 +252,7 @@ def hrandfield(context: Context, argv: list[bytes]) -> Any:
     held = find_hash(context, argv[1])
     if held is None:
         return []
+    _require_room(context, held, abs(count))
     positions = draw(context.random, len(held), count)
     if type(held) is Hash and not with_values:
         fields = held.members
@@ -260,6 +273,7 @@ def hscan(context: Context, argv: list[bytes]) -> Any:
     if held is None:
         return [b"0", []]
     matches, count, no_values = scan_options(context, argv, HSCAN)
+    _require_room(context, held, None if held.compact else count)
     pairs, following = (zip(held.members, held.values), 0) if held.compact else held.scan_pairs(cursor, count)  # noqa: B905
     found: list[bytes] = []
     for pair in pairs:

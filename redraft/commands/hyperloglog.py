@@ -21,6 +21,7 @@ from redraft.errors import CommandError
 from redraft.resp.reply import OK, Status
 from redraft.values import bit_planes, cardinality, hyperloglog
 from redraft.values.bit_planes import Planes
+from redraft.values.paged.string import PagedString
 from redraft.values.value import StringValue
 
 _NOT_HYPERLOGLOG = "WRONGTYPE Key is not a valid HyperLogLog string value."
@@ -86,7 +87,7 @@ def _is_read_only(peek: Callable[[bytes], Any], argv: list[bytes]) -> bool:
     """Whether a PFCOUNT writes nothing, as with several keys or a valid cached cardinality."""
     if len(argv) > 2:
         return True
-    held = peek(argv[1])
+    held = bytes(value) if isinstance(value := peek(argv[1]), PagedString) else value
     is_valid = isinstance(held, (bytes, bytearray)) and hyperloglog.is_hyperloglog(held)
     return not is_valid or hyperloglog.maybe_cached_count(held) is not None
 

@@ -27,6 +27,7 @@ from redraft.keyspace.scan_index import FIRST_POSITION, POSITIONS, scan_position
 from redraft.resp.reply import OK, Status
 from redraft.slots import key_slot
 from redraft.values.packed import Packed, unpack
+from redraft.values.pages.paged import Paged
 from redraft.values.value import AnyValue
 
 RANDOM_KEY_TRIES = 100
@@ -194,7 +195,9 @@ def copy(context: Context, argv: list[bytes]) -> Any:
     db = context.keyspace.database(number)
     if db.exists(target, context.now_ms) and b"replace" not in given:
         return 0
-    clone: AnyValue = value if isinstance(value, bytes) else value.copy()
+    clone: AnyValue = (
+        value if isinstance(value, bytes) else value.duplicate() if isinstance(value, Paged) else value.copy()
+    )
     _set(db, target, clone, context.db.deadline(source), context.now_ms)
     return 1
 

@@ -361,7 +361,11 @@ def llen(context: Context, argv: list[bytes]) -> Any:
 def lrange(context: Context, argv: list[bytes]) -> Any:
     first, last = parse.integer(argv[2]), parse.integer(argv[3])
     held = context.collection(argv[1], List)
-    return [] if held is None else held.slice(*_clipped(held.size, first, last))
+    if held is None:
+        return []
+    start, end = _clipped(held.size, first, last)
+    context.require_room(held, end - start)
+    return held.slice(start, end)
 
 
 def _rank(word: bytes) -> int:

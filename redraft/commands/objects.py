@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
+from itertools import accumulate
 from typing import Any
 
 from redraft.commands import errors
@@ -48,7 +49,9 @@ def is_listpack(value: AnyValue) -> bool:
     if isinstance(value, Set):
         is_short = not value.compact and len(value) <= SET_LISTPACK_ENTRIES
         return is_short and all(len(member) <= SET_LISTPACK_VALUE_BYTES for member in value.members)
-    if not isinstance(value, List) or len(value) > LIST_LISTPACK_BYTES or sum(map(len, value)) > LIST_LISTPACK_BYTES:
+    if not isinstance(value, List) or len(value) > LIST_LISTPACK_BYTES:
+        return False
+    if any(total > LIST_LISTPACK_BYTES for total in accumulate(map(len, value))):
         return False
     return len(listpack.write(value)) <= LIST_LISTPACK_BYTES
 

@@ -134,4 +134,7 @@ def _can_supply(context: Context, value: AnyValue, call: BlockingCall, reserved:
     entries = value.walk(group.last_id + 1, MAX_ID)
     if call.claim_ms is not None:
         entries = chain(entries, value.claimable(group, context.now_ms - call.claim_ms))
-    return any(islice(entries, needed - 1, needed))
+    try:
+        return any(islice(entries, needed - 1, needed))
+    except ColdReadError:
+        return False

@@ -23,6 +23,7 @@ from redraft.common.integers import INT64_MAX
 from redraft.errors import CommandError
 from redraft.levels import REDIS_8
 from redraft.resp.reply import SetReply
+from redraft.values.pages.paged import Paged
 from redraft.values.set import Set, sorted_if_intset
 
 REBUILD_FACTOR = 5
@@ -179,6 +180,7 @@ def smismember(context: Context, argv: list[bytes]) -> Any:
 )  # fmt: skip
 def smembers(context: Context, argv: list[bytes]) -> Any:
     held = context.collection(argv[1], Set)
+    context.require_room(held)
     return SetReply() if held is None else SetReply(held.in_reply_order(held.members))
 
 
@@ -197,8 +199,9 @@ def srandmember(context: Context, argv: list[bytes]) -> Any:
     members = held.members
     if count is None:
         return members[draw(context.random, len(held), 1)[0]]
+    context.require_room(held, abs(count))
     if count >= len(held):
-        members = held.in_reply_order(members)
+        members = held.in_reply_order(members)[:]
     return [members[position] for position in draw(context.random, len(held), count)]
 
 
@@ -214,6 +217,7 @@ def sscan(context: Context, argv: list[bytes]) -> Any:
         return [b"0", []]
     matches, count, _ = scan_options(context, argv, SSCAN)
     is_small = held.compact or (is_listpack(held) and context.follows_redis_8())
+    context.require_room(held, None if is_small else count)
     following, positions = scanned(held, cursor, count, whole=is_small)
     found = held.in_reply_order([held.members[position] for position in positions])
     return [following, found if matches is None else [member for member in found if matches(member)]]
@@ -275,6 +279,9 @@ def _diffs_by_removal(sets: list[Set | None]) -> bool:
 def _computed(context: Context, keys: list[bytes], operation: Callable[[list[Set | None]], list[bytes]]) -> SetReply:
     """The result of a set operation, sorted if it is a small set of integers."""
     sets, limits = _sets(context, keys), context.keyspace.thresholds
+    present = [held for held in sets if held is not None]
+    copied = {_union: present, _difference: sets[:1], _intersection: sorted(present, key=len)[:1]}
+    context.require_room_for(copied[operation])
     members = operation(sets)
     if len(members) <= limits.set_max_intset_entries and all(held is None or held.compact for held in sets):
         return SetReply(sorted(members, key=int))  # known to be integers without parsing each twice
@@ -321,11 +328,11 @@ def sintercard(context: Context, argv: list[bytes]) -> Any:
     present = [held for held in sets if held is not None]
     if len(present) < count:
         return 0
-    if not limit:
+    if not limit and not isinstance(min(present, key=len), Paged):
         return len(_intersection(sets))
     smallest, *others = sorted(present, key=len)
     found = (None for member in smallest.members if all(member in held for held in others))
-    return sum(1 for _ in islice(found, min(limit, len(smallest))))
+    return sum(1 for _ in islice(found, min(limit or len(smallest), len(smallest))))
 
 
 @_multi_key(

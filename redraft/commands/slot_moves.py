@@ -39,6 +39,7 @@ from redraft.slots import SlotRanges, in_ranges, key_slot
 from redraft.values import codec
 from redraft.values.expiring_hash import ExpiringHash, with_shifted_fields
 from redraft.values.packed import from_untrusted
+from redraft.values.paged.string import is_raw
 from redraft.values.value import is_divisible
 
 CLEARED_KEYS = 250
@@ -297,9 +298,9 @@ def _add(database: Database, key: bytes, record: bytes, now_ms: int) -> bool:
     Returns False if the portion must be stored as a new hash, because the fields of all earlier ones may have expired.
     """
     value, portion = database.mutable(key, now_ms), codec.decode(record)[0]
-    if isinstance(value, bytearray) and isinstance(portion, bytearray):
+    if is_raw(value) and isinstance(portion, bytearray):
         value += portion
-    elif is_divisible(value) and type(value) is type(portion):
+    elif is_divisible(value) and is_divisible(portion) and value.tag == portion.tag:
         value.join(portion)
     if isinstance(value, ExpiringHash):
         database.field_deadlines.set(key, value.ttls.summary())

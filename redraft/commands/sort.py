@@ -25,6 +25,7 @@ from redraft.slots import key_slot, maybe_pattern_slot
 from redraft.values.hash import Hash
 from redraft.values.hash_view import visible
 from redraft.values.list import List
+from redraft.values.paged.string import PagedString
 from redraft.values.set import Set, sorted_if_intset
 from redraft.values.sorted_set import SortedSet
 
@@ -137,12 +138,13 @@ def _lookup_pattern(context: Context, request: _SortOptions, pattern: bytes, ele
         request.misses += 1
     if arrow:
         return visible(value, context.now_ms).get(name) if isinstance(value, Hash) else None
-    if isinstance(value, bytearray):
+    if isinstance(value, (bytearray, PagedString)):
         return request.copies.get(id(value)) or request.copies.setdefault(id(value), bytes(value))
     return value if isinstance(value, bytes) else None
 
 
 def _elements(context: Context, held: List | Set | SortedSet, *, backwards: bool) -> list[bytes]:
+    context.require_room(held)
     if isinstance(held, SortedSet):
         return held.members_in(range(len(held)), backwards)
     if isinstance(held, List):

@@ -53,19 +53,19 @@ class _Input:
     """An input set or sorted set, with its weight."""
 
     def __init__(self, value: Set | SortedSet | None) -> None:
-        self._value = value
+        self.value = value
         self.weight = 1.0
         self.scored = value if isinstance(value, SortedSet) else None
         """The source of the scores; None if each member counts as 1."""
 
     def __len__(self) -> int:
-        return 0 if self._value is None else len(self._value)
+        return 0 if self.value is None else len(self.value)
 
     def __contains__(self, member: bytes) -> bool:
-        return self._value is not None and member in self._value
+        return self.value is not None and member in self.value
 
     def members(self) -> list[bytes]:
-        return [] if self._value is None else self._value.members
+        return [] if self.value is None else self.value.members
 
     def scores(self) -> list[float]:
         """The scores of `members`, weighted."""
@@ -208,6 +208,7 @@ _store = partial(
 )  # fmt: skip
 def zunion(context: Context, argv: list[bytes]) -> Any:
     request = _parsed(context, argv, 1, _AGGREGATED_WITH_SCORES)
+    context.require_room_for(each.value for each in request.inputs)
     return _answer(request, _union(request))
 
 
@@ -226,6 +227,7 @@ def zunionstore(context: Context, argv: list[bytes]) -> Any:
 )  # fmt: skip
 def zinter(context: Context, argv: list[bytes]) -> Any:
     request = _parsed(context, argv, 1, _AGGREGATED_WITH_SCORES)
+    context.require_room(min(request.inputs, key=len).value)
     return _answer(request, _intersection(request))
 
 
@@ -255,6 +257,7 @@ def zintercard(context: Context, argv: list[bytes]) -> Any:
 )  # fmt: skip
 def zdiff(context: Context, argv: list[bytes]) -> Any:
     request = _parsed(context, argv, 1, _WITH_SCORES)
+    context.require_room(request.inputs[0].value)
     return _answer(request, _difference(request))
 
 

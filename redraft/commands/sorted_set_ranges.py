@@ -156,9 +156,11 @@ class _Query:
         held = context.collection(self.key, SortedSet)
         if held is None:
             return []
+        span = self._span(held)
+        context.require_room(held, len(span))
         if self.with_scores:
-            return Pairs(held.scored_members_in(self._span(held), self._backwards))
-        return held.members_in(self._span(held), self._backwards)
+            return Pairs(held.scored_members_in(span, self._backwards))
+        return held.members_in(span, self._backwards)
 
     def count(self, context: Context) -> int:
         """The number of matching members. Raises WRONGTYPE."""
@@ -294,6 +296,12 @@ def zremrangebyscore(context: Context, argv: list[bytes]) -> Any:
 )  # fmt: skip
 def zremrangebylex(context: Context, argv: list[bytes]) -> Any:
     return _remove_range(context, argv[1], _LexRange(argv[2], argv[3]))
+
+
+def count_removed(held: SortedSet, argv: list[bytes]) -> int:
+    """The number of members that a call of the ZREMRANGE family would remove. Raises CommandError."""
+    ranges: dict[bytes, _Range] = {b"zremrangebyscore": _ScoreRange, b"zremrangebylex": _LexRange}
+    return len(ranges.get(argv[0].lower(), _RankRange)(argv[2], argv[3]).span(held))
 
 
 def _remove_range(context: Context, key: bytes, wanted: _RankRange | _ScoreRange | _LexRange) -> int:

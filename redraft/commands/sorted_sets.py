@@ -236,6 +236,7 @@ def zrandmember(context: Context, argv: list[bytes]) -> Any:
         return None if count is None else []
     if count is None:
         return next(held.at_ranks(draw(context.random, len(held), 1)))[1]
+    context.require_room(held, abs(count))
     if count >= len(held):
         everything = range(len(held))
         if with_scores:
@@ -259,6 +260,7 @@ def zscan(context: Context, argv: list[bytes]) -> Any:
         return [b"0", []]
     matches, count, omits_scores = scan_options(context, argv, ZSCAN)
     small = held.encoding() == b"listpack"
+    context.require_room(held, None if small else count)
     if small:
         following, pairs = b"0", list(held.walk(range(len(held))))
     else:

@@ -97,11 +97,12 @@ class Trim(msgspec.Struct, frozen=True):
         """Trim the stream and return the number of entries deleted."""
         if self.policy == KEEPREF:
             return stream.trim(self.max_length, self.min_id, whole_nodes=self.whole_nodes, limit=self.limit)
-        deleted = stream.trim_entries(self.max_length, self.min_id, self.limit, only_acked=self.policy == ACKED)
-        if self.policy == DELREF:
-            for number in deleted:
+        deleted = 0
+        for number in stream.trim_entries(self.max_length, self.min_id, self.limit, only_acked=self.policy == ACKED):
+            deleted += 1
+            if self.policy == DELREF:
                 stream.delete_references(number)
-        return len(deleted)
+        return deleted
 
 
 class NewId(msgspec.Struct, frozen=True):

@@ -9,7 +9,14 @@ from typing import Any
 from redraft.commands import errors, parse
 from redraft.commands.context import Context
 from redraft.commands.grammar import Converter, Grammar, Option, bounded, counted
-from redraft.commands.stream_access import mutable_group, next_delivery_count, next_order, record_poll, touch_consumer
+from redraft.commands.stream_access import (
+    mutable_group,
+    next_delivery_count,
+    next_order,
+    record_poll,
+    require_pending_room,
+    touch_consumer,
+)
 from redraft.commands.stream_arguments import (
     group_of,
     interval,
@@ -59,6 +66,7 @@ def xpending(context: Context, argv: list[bytes]) -> Any:
     consumer = argv[first + 3] if first + 3 < len(argv) else None
     _, group = group_of(context, argv[1], argv[2])
     numbers = group.pending if consumer is None else group.owned_by(consumer)
+    require_pending_room(context, group, min(count, len(numbers)))
     found: list[Any] = []
     for number in numbers.irange(start, end):
         if len(found) >= count:

@@ -243,7 +243,7 @@ def _deliver_again(context: Context, stream: Stream, group: Group, request: Read
     """Deliver a consumer's own pending entries with ids above `after` once more."""
     delivered: list[Any] = []
     owned, order = group.owned_by(request.consumer), next_order(context, group)
-    for number in islice(list(owned.irange(after + 1)), request.max_count or None):
+    for number in list(islice(owned.irange(after + 1), request.max_count or None)):
         fields = stream.maybe_entry(number)
         if fields is None:
             delivered.append([format_id(number), NIL_ARRAY])

@@ -12,6 +12,7 @@ from typing import Any
 
 from redraft.commands import errors, parse
 from redraft.commands.context import Context
+from redraft.commands.stream_access import require_pending_room
 from redraft.commands.stream_arguments import existing_stream
 from redraft.commands.streams import format_entries, format_entry
 from redraft.commands.table import command, container
@@ -94,7 +95,7 @@ def xinfo_stream(context: Context, argv: list[bytes]) -> Any:
     newer = _idempotence_fields(context, stream)
     if len(argv) > 3:
         groups = [_group_in_full(context, stream, name, stream.groups[name], count) for name in sorted(stream.groups)]
-        entries = format_entries(stream.walk(0, MAX_ID), count)
+        entries = format_entries(context, stream, stream.walk(0, MAX_ID), count)
         return _ordered(context, fields, newer, [(b"entries", entries), (b"groups", groups)])
     first = next(stream.walk(0, MAX_ID), None)
     last = next(stream.walk(0, MAX_ID, backwards=True), None)
@@ -104,6 +105,7 @@ def xinfo_stream(context: Context, argv: list[bytes]) -> Any:
 
 def _group_in_full(context: Context, stream: Stream, name: bytes, group: Group, count: int) -> Map:
     max_count = count or None
+    require_pending_room(context, group, 2 * count * max(1, len(group.seen_ms)) or len(group))
     pending = []
     for number in islice(group.pending, max_count):
         state = group.pending[number]

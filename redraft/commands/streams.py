@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from functools import partial
 from itertools import islice
 from typing import Any
@@ -19,6 +19,8 @@ from redraft.commands.table import command
 from redraft.errors import CommandError
 from redraft.resp.budget import TOO_LARGE, ReplyBuilder
 from redraft.resp.reply import NIL_ARRAY, OK, PairMap
+from redraft.values.paged.stream import PagedStream
+from redraft.values.pages.paged import Paged
 from redraft.values.stream import Entry, Stream
 from redraft.values.stream_node import MAX_ID, format_id
 from redraft.values.stream_producers import content_id
@@ -40,9 +42,21 @@ def format_entry(entry: Entry) -> list[Any]:
     return [format_id(entry[0]), list(entry[1])]
 
 
-def format_entries(entries: Iterable[Entry], count: int) -> list[Any]:
-    """Format up to `count` entries as a reply; 0 means all."""
-    return [[format_id(number), [*fields]] for number, fields in (islice(entries, count) if count else entries)]
+def format_entries(context: Context, stream: Stream, entries: Iterable[Entry], count: int) -> list[Any]:
+    """Format up to `count` of a stream's entries as the reply of a read; 0 means all. Raises CommandError."""
+    entries = islice(entries, count) if count else entries
+    if isinstance(stream, Paged):  # they may not fit in memory, and take more there than in the encoded reply
+        entries = _while_there_is_room(context, entries)
+    return [[format_id(number), [*fields]] for number, fields in entries]
+
+
+def _while_there_is_room(context: Context, entries: Iterable[Entry]) -> Iterator[Entry]:
+    size = 0
+    for entry in entries:
+        size += PagedStream.plain_member_bytes + sum(map(len, entry[1]))
+        if context.replies.exceeds_limit(size):
+            raise CommandError(TOO_LARGE)
+        yield entry
 
 
 # Writing.
@@ -185,7 +199,7 @@ def _range(context: Context, argv: list[bytes], first: bytes, last: bytes, *, ba
         return []
     if count is not None and count <= 0:
         return NIL_ARRAY
-    return format_entries(stream.walk(start, end, backwards=backwards), count or 0)
+    return format_entries(context, stream, stream.walk(start, end, backwards=backwards), count or 0)
 
 
 @_single_key(
@@ -220,7 +234,7 @@ def xread(context: Context, argv: list[bytes]) -> Any:
         if stream is None or stream.top_id <= (0 if after == LAST else after):
             continue
         start = stream.top_id if after == LAST else after + 1
-        if not reply.append((key, format_entries(stream.walk(start, MAX_ID), request.max_count))):
+        if not reply.append((key, format_entries(context, stream, stream.walk(start, MAX_ID), request.max_count))):
             break
     if found := reply.finish(TOO_LARGE):
         return PairMap(found)

@@ -6,7 +6,7 @@ value may change again before the reply is encoded.
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, overload
 
 from redraft.commands import errors, expiry, parse
 from redraft.commands.conditions import CONDITIONS, Condition, set_options
@@ -18,6 +18,7 @@ from redraft.errors import CommandError
 from redraft.levels import REDIS_8
 from redraft.resp.budget import collect
 from redraft.resp.reply import OK
+from redraft.values.paged.string import AnyString, PagedString
 from redraft.values.value import StringValue
 
 MAX_STRING_BYTES = 512 * 1024 * 1024
@@ -229,7 +230,7 @@ def mget(context: Context, argv: list[bytes]) -> Any:
     context.tally.add_lookups(len(values) - misses, misses)
     if _PLAIN.issuperset(map(type, values)):
         return values
-    return collect(context.replies, (bytes(each) if isinstance(each, (bytes, bytearray)) else None for each in values))
+    return collect(context.replies, (bytes(each) if isinstance(each, AnyString) else None for each in values))
 
 
 def _mset_events(call: Call) -> None:
@@ -274,7 +275,7 @@ def msetnx(context: Context, argv: list[bytes]) -> Any:
 )  # fmt: skip
 def append(context: Context, argv: list[bytes]) -> Any:
     key, tail = argv[1], argv[2]
-    value = context.string_for_write(key)
+    value = context.string_parts_for_write(key)
     if value is None:
         context.db.put(key, tail)
         return len(tail)
@@ -289,7 +290,7 @@ def append(context: Context, argv: list[bytes]) -> Any:
     keys=(1, 1, 1), access="RO", acl="string", syntax="key",
 )  # fmt: skip
 def strlen(context: Context, argv: list[bytes]) -> Any:
-    return len(context.string(argv[1]) or b"")
+    return len(context.string_parts(argv[1]) or b"")
 
 
 @command(
@@ -299,7 +300,7 @@ def strlen(context: Context, argv: list[bytes]) -> Any:
 )  # fmt: skip
 def getrange(context: Context, argv: list[bytes]) -> Any:
     start, end = parse.integer(argv[2]), parse.integer(argv[3])
-    value = context.string(argv[1]) or b""
+    value = context.string_parts(argv[1]) or b""
     size = len(value)
     if start < 0 and end < 0 and start > end:
         return b""
@@ -327,7 +328,7 @@ def setrange(context: Context, argv: list[bytes]) -> Any:
     offset = parse.integer(argv[2])
     if offset < 0:
         raise CommandError(errors.OFFSET_OUT_OF_RANGE)
-    value = context.string_for_write(key)
+    value = context.string_parts_for_write(key)
     if not part:
         return len(value or b"")
     end = offset + len(part)
@@ -347,10 +348,20 @@ def _check_length(size: int) -> None:
         raise CommandError(errors.STRING_TOO_LONG)
 
 
-def mutable_buffer(context: Context, key: bytes, value: StringValue, *, notify: bool = True) -> bytearray:
+@overload
+def mutable_buffer(context: Context, key: bytes, value: StringValue, *, notify: bool = True) -> bytearray: ...
+@overload
+def mutable_buffer(
+    context: Context, key: bytes, value: AnyString, *, notify: bool = True
+) -> bytearray | PagedString: ...
+def mutable_buffer(context: Context, key: bytes, value: AnyString, *, notify: bool = True) -> bytearray | PagedString:
     """The key's string as a buffer for in-place modification."""
     if isinstance(value, bytearray):
         context.db.mutable(key, context.now_ms, notify=notify)
+        return value
+    if isinstance(value, PagedString):
+        context.db.begin_change(key, value, notify)
+        value.is_raw = True
         return value
     buffer = bytearray(value)
     put = context.db.put if notify else context.db.put_silently

@@ -430,6 +430,10 @@ _EFFECTIVE = (
     _row(MEMORY, "value-cache-size", MemoryOrAuto(1), "auto",
          "Memory for values on this node. Beyond it, the least recently used values stay on disk and are read on "
          "demand; no key is lost. auto is a third of memory-capacity. Keys always stay in memory."),
+    _row(MEMORY, "paged-value-size", Memory(1), "1mb",
+         "A value that takes more memory than this is stored in pages, which are read and flushed separately."),
+    _row(MEMORY, "page-size", Memory(64, 1 << 20), "8kb",
+         "Size of the new pages of large values. Smaller pages make a small change cheaper, and a scan dearer."),
     _row(MEMORY, "maxmemory", _SIZE, "0", "Size limit for keys and values, in memory or not; 0 means no limit."),
     _row(MEMORY, "maxmemory-policy",
          Enum(("volatile-lru", "volatile-lfu", "volatile-random", "volatile-ttl",

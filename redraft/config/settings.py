@@ -142,6 +142,8 @@ class Settings:
     maxclients: int
     lua_memory_limit: int
     value_cache_size: int
+    paged_value_size: int
+    page_size: int
     maxmemory: int
     maxmemory_policy: str
     maxmemory_samples: int

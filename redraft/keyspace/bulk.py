@@ -21,9 +21,10 @@ import msgspec
 
 from redraft.keyspace.cold.marker import Cold
 from redraft.keyspace.database import Database
-from redraft.keyspace.sizes import counted_bytes, value_bytes
+from redraft.keyspace.sizes import counted_bytes, plain_bytes
 from redraft.values import codec
 from redraft.values.packed import Packed, unpack
+from redraft.values.paged.string import PagedString
 from redraft.values.value import AnyValue, is_divisible
 
 CONTINUATION_SUFFIX = b"+"
@@ -158,7 +159,7 @@ def estimated_bytes(database: Database, key: bytes) -> int:
     if isinstance(value, (bytes, Cold)):
         return counted_bytes(value)
     packed = database.maybe_packed(key, value)
-    return value_bytes(value) if packed is None else counted_bytes(packed)
+    return plain_bytes(value) if packed is None else counted_bytes(packed)
 
 
 def gather(database: Database, span: Span) -> SpanResult:
@@ -206,13 +207,13 @@ def portions(
     """Split a large value into bulks of about `max_bytes` each, with their recipes. An indivisible value gets a single
     one. Any change to the value invalidates the iterator."""
     if not is_divisible(value):
-        length, step = (len(value), max_bytes) if isinstance(value, bytes | bytearray) else (1, 1)
+        length, step = (len(value), max_bytes) if isinstance(value, bytes | bytearray | PagedString) else (1, 1)
         for start in range(0, max(1, length), step):
             portion = Portion(database, key, start, start + step)
             yield portion, portion_of(value, deadline_ms, portion)
         return
     start, length = 0, max(1, len(value))  # an empty stream still needs one portion
-    step = mean_step = min(max_members, max(1, max_bytes * length // value.memory_bytes()))
+    step = mean_step = min(max_members, max(1, max_bytes * length // plain_bytes(value)))
     while start < length:
         part = value.portion(start, start + step)
         if step > 1 and part.memory_bytes() > 2 * max_bytes:
@@ -225,7 +226,7 @@ def portions(
 
 def portion_of(value: AnyValue, deadline_ms: int | None, portion: Portion) -> Bulk:
     """Build the bulk for a portion of a value."""
-    if isinstance(value, bytes | bytearray):
+    if isinstance(value, bytes | bytearray | PagedString):
         value = bytearray(value[portion.start : portion.end])
     elif is_divisible(value):
         value = value.portion(portion.start, portion.end)

@@ -60,13 +60,14 @@ from redraft.values import codec
 from redraft.values.change_tracking import TrackedExpiringHash
 from redraft.values.expiring_hash import ExpiringHash
 from redraft.values.packed import Packed, maybe_pack
+from redraft.values.paged.hash import PagedExpiringHash
 from redraft.values.value import AnyValue
 
 ALL_SLOTS = (1 << SLOT_COUNT) - 1
 MAX_PACKABLE = 256
 """With more new collections than this, they are packed before the next command."""
 _NOT_LIVE = frozenset({Packed, Cold})
-_MAY_HAVE_FIELD_TTLS = _NOT_LIVE | {ExpiringHash, TrackedExpiringHash}
+_MAY_HAVE_FIELD_TTLS = _NOT_LIVE | {ExpiringHash, TrackedExpiringHash, PagedExpiringHash}
 
 
 def _existing(segments: Sequence[Mapping[bytes, object]], keys: Iterable[bytes]) -> list[bytes]:
@@ -162,7 +163,7 @@ class Database:
         """During speculation, the changes from before it."""
         self.changes = 0
         """Changes since the last flush began."""
-        self.footprint = Footprint()
+        self.footprint = Footprint(self.cache.pages)
         """Memory accounting for this database."""
         self.expired = self.expired_fields = 0
         """The number of keys, and of hash fields, deleted by expiry."""
@@ -230,7 +231,8 @@ class Database:
         return type_name_of(self.segments[segment_of(key)][key]) if self.exists(key, now_ms) else None
 
     def record(self, key: bytes) -> bytes:
-        """The image record of an existing key. Packed and cold values are not decoded. Raises ColdReadError."""
+        """The record of an existing key, in the plain format. Packed and cold values are not decoded. Raises
+        ColdReadError."""
         value, deadline_ms = self.segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK][key], self.deadlines.get(key)
         if isinstance(value, Cold):
             return codec.with_deadline(self.cold_store.read(self.generation, key), deadline_ms)
@@ -349,7 +351,9 @@ class Database:
         else:
             self._release_old(key, old, value)
         if type(value) is bytes:
-            footprint.held_bytes += len(value)
+            footprint.held_bytes += (length := len(value))
+            if length > footprint.pages.paged_value_bytes:
+                footprint.resized[key] = None
         else:
             footprint.add(key, value)
             if type(value) in _MAY_HAVE_FIELD_TTLS and (summary := ttl_summary(value)):
@@ -405,7 +409,12 @@ class Database:
                 replaced.append(old)
             else:
                 self._release_old(key, old, value)
-        self.footprint.held_bytes += sum(map(len, values)) - sum(map(len, replaced))
+        footprint = self.footprint
+        footprint.held_bytes += (added_bytes := sum(map(len, values))) - sum(map(len, replaced))
+        if added_bytes > (large_bytes := footprint.pages.paged_value_bytes):
+            footprint.resized |= {
+                key: None for key, value in zip(keys, values, strict=True) if len(value) > large_bytes
+            }
         if self.cache.recency is not None:
             self.cache.recency.touch(keys)
         if new:
@@ -554,12 +563,13 @@ class Database:
         return self.footprint.all_bytes(self)
 
     def resident_bytes(self) -> int:
-        """The part of `memory_bytes` that counts against `value-cache-size`."""
+        """The part of `memory_bytes` that counts against `value-cache-size`, without paged values."""
         footprint = self.footprint
-        return footprint.held_bytes - footprint.cold_bytes + VALUE_BYTES * (self.size - footprint.cold_values)
+        values = self.size - footprint.cold_values - len(footprint.paged)
+        return footprint.held_bytes - footprint.cold_bytes - footprint.paged_bytes + VALUE_BYTES * values
 
     def cold_bytes(self) -> int:
-        """The part of `memory_bytes` that is not in memory."""
+        """The part of `memory_bytes` that is not in memory, without paged values."""
         return self.footprint.cold_bytes + VALUE_BYTES * self.footprint.cold_values
 
     def index_bytes(self) -> int:
@@ -581,7 +591,7 @@ class Database:
         """
         parts = (self.order, self.positions, *self.deadlines.parts(), self.dirty, self.dirty_strings)
         self.lazy_free.retire_database(self.segments, *parts, *self.footprint.parts(), *self.field_deadlines.parts())
-        self.segments, self.size, self.footprint = [UNUSED] * SEGMENTS, 0, Footprint()
+        self.segments, self.size, self.footprint = [UNUSED] * SEGMENTS, 0, Footprint(self.cache.pages)
         self.positions = ScanIndex(partial(_existing, self.segments), partial(_size, self.segments))
         self.order = KeyOrder(on_run=self.positions.add_all)
         self.deadlines = Deadlines(self.segments)

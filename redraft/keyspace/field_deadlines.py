@@ -9,8 +9,10 @@ Invariant (`check`): the index agrees with the `ttl_summary` of every stored val
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 
 from redraft.keyspace.cold.marker import Stored, ttl_summary
+from redraft.keyspace.cold.store import ColdReadError
 from redraft.keyspace.deadlines import Deadlines, LoadedDeadlines
 from redraft.keyspace.expiry_index import NEVER_MS, ExpiryIndex
 from redraft.keyspace.segments import segment_of
@@ -97,8 +99,10 @@ class FieldDeadlines:
             return first_ms
         value = self._values[segment_of(key)][key]
         if isinstance(value, ExpiringHash):
-            rank = value.ttls.count_due(after_ms)
-            return min(filter(None, map(value.deadline, value.ttls.fields_between(rank, rank + 1))), default=NEVER_MS)
+            with suppress(ColdReadError):
+                rank = value.ttls.count_due(after_ms)
+                deadlines = map(value.deadline, value.ttls.fields_between(rank, rank + 1))
+                return min(filter(None, deadlines), default=NEVER_MS)
         if type(value) is Packed:
             return min(filter(after_ms.__lt__, decode_times(value[1:])), default=NEVER_MS)
         summary = ttl_summary(value)

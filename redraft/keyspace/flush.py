@@ -18,7 +18,8 @@ Whole slots are dirty after a migration or when the image is rebuilt. The flush 
 changes ahead of the walk is saved too, and joins the next batch.
 
 Strings, small collections and deletions are written in small batches. A batch with anything else is written key by key.
-The record of a cold value is copied from the image, which does not change until the flush is ingested.
+The record of a cold value is copied from the image, which does not change until the flush is ingested. A paged
+value is frozen in constant time, and its pages follow all records (`page_flush`).
 
 Invariants: keys in `waiting` or `strings` are not written yet, and `waiting` takes precedence; a key in `saved` is in
 `waiting` or joins the next batch; `saved` and `strings` never hold state newer than N.
@@ -43,10 +44,12 @@ from redraft.keyspace.cold.store import ColdKey
 from redraft.keyspace.database import ALL_SLOTS
 from redraft.keyspace.image_keys import prefix_of
 from redraft.keyspace.in_flight import InFlightKeys
+from redraft.keyspace.page_flush import PageFlush
 from redraft.keyspace.scan_index import CRC_BITS, scan_position
-from redraft.slots import ranges_in, slots_of
+from redraft.slots import key_slot, ranges_in, slots_of
 from redraft.values import codec
 from redraft.values.packed import Packed
+from redraft.values.pages.paged import Paged
 
 if TYPE_CHECKING:
     from redraft.keyspace.database import Database
@@ -94,8 +97,8 @@ class RecordWriter(Protocol):
         """Delete a record, which need not exist."""
 
 
-Saved = bytes | tuple[codec.FrozenRecord | Cold, int | None]
-"""A key's encoded record, or its frozen or cold value and deadline (Unix ms)."""
+Saved = bytes | tuple[codec.FrozenRecord | Paged | Cold, int | None]
+"""A key's encoded record, or its frozen, paged or cold value and deadline (Unix ms)."""
 DELETED = b""
 """Stands for the record of a deleted key. A real record is never empty."""
 
@@ -108,6 +111,7 @@ class DatabaseFlush:
         "_database",
         "_has_slots",
         "_in_flight",
+        "_pages",
         "_slots",
         "_taken",
         "_taken_slots",
@@ -120,9 +124,10 @@ class DatabaseFlush:
         "waiting",
     )
 
-    def __init__(self, database: Database, *, has_slots: bool) -> None:
+    def __init__(self, database: Database, pages: PageFlush, *, has_slots: bool) -> None:
         """`has_slots`: whether image keys include the slot (see `image_keys`)."""
         self._database = database
+        self._pages = pages
         self._has_slots = has_slots
         self.prefix = prefix_of(database.generation, has_slots=has_slots)
         self._in_flight: InFlightKeys | None = None
@@ -153,6 +158,16 @@ class DatabaseFlush:
         database.dirty = set()
         database.dirty_strings = {}
         database.flushing = self
+        self._release_pages()
+
+    def _release_pages(self) -> None:
+        generation, waiting, strings, slots = self._database.generation, self.waiting, self.strings, self._slots
+        if values := self._pages.count_values(generation):
+            self._pages.release(
+                generation,
+                lambda key: key in waiting or key in strings or (slots and slots >> key_slot(key) & 1),
+                None if slots or values < len(self) else chain(waiting, strings),
+            )
 
     def __len__(self) -> int:
         """The number of unwritten keys, excluding those ahead of the walk. A key in both containers counts twice."""
@@ -201,6 +216,8 @@ class DatabaseFlush:
         if (record := self._maybe_record(key, value, deadline_ms)) is not None:
             return record
         assert value is not None
+        if isinstance(value, Paged):
+            return value.copy(), deadline_ms
         return value if isinstance(value, Cold) else codec.freeze(value), deadline_ms
 
     def _maybe_record(self, key: bytes, value: Stored | None, deadline_ms: int | None) -> bytes | None:
@@ -333,6 +350,10 @@ class DatabaseFlush:
         self._mark_written([key])
         if isinstance(record, bytes):
             _write_record(image_key, record, writer)
+        elif isinstance(record[0], Paged):
+            header = yield from self._pages.record_of(self._database.generation, key, record[0], record[1])
+            for _ in writer.put_pieces(image_key, codec.record_pieces(header)):
+                yield 1
         elif isinstance(record[0], Cold):
             old = self._database.cold_store.read_for_flush(self._database.generation, key, record[0])
             for _ in writer.put_pieces(image_key, codec.record_pieces(codec.with_deadline(old, record[1]))):
@@ -409,13 +430,14 @@ class Flush:
     Databases are written in the order of their image key prefixes.
     """
 
-    __slots__ = ("_work", "parts")
+    __slots__ = ("_pages", "_work", "parts")
 
-    def __init__(self, databases: list[Database], writer: RecordWriter, *, has_slots: bool) -> None:
+    def __init__(self, databases: list[Database], writer: RecordWriter, pages: PageFlush, *, has_slots: bool) -> None:
         dirty = [each for each in databases if each.is_rewritten or each.has_unflushed_changes()]
-        parts = [DatabaseFlush(database, has_slots=has_slots) for database in dirty]
+        parts = [DatabaseFlush(database, pages, has_slots=has_slots) for database in dirty]
         self.parts = sorted(parts, key=lambda part: part.prefix)
-        self._work = chain.from_iterable(part.work(writer) for part in self.parts)
+        self._pages = pages
+        self._work = chain(*[part.work(writer) for part in self.parts], pages.work(writer))
 
     def step(self, units: int) -> bool:
         """Write about `units` records or pieces of large records. Returns whether the flush is complete."""
@@ -429,6 +451,7 @@ class Flush:
         """End a flush that will not be ingested."""
         for part in self.parts:
             part.undo()
+        self._pages.undo()
 
     def retire(self, lazy_free: LazyFreeQueue) -> None:
         """End a flush that is durable."""

@@ -35,9 +35,12 @@ from redraft.keyspace.sizes import (
     SPARE_LIST_BYTES,
     added_bytes,
     counted_bytes,
+    needs_other_form,
     value_bytes,
 )
 from redraft.values.packed import MAX_BYTES, Packed, maybe_pack, unpack
+from redraft.values.pages.cache import PageCache
+from redraft.values.pages.paged import Paged
 from redraft.values.value import AnyValue
 
 SPARSE_BYTES = 120
@@ -95,17 +98,28 @@ class Footprint:
         "key_bytes",
         "largest_cold_bytes",
         "packable",
+        "paged",
+        "paged_bytes",
+        "pages",
         "records",
+        "resized",
         "uncounted",
     )
 
-    def __init__(self) -> None:
+    def __init__(self, pages: PageCache) -> None:
+        self.pages = pages
+        """Has the size at which values are paged."""
         self.key_bytes = self.held_bytes = 0
         """Bytes of the keys, and of the values in any state, excluding per-key overhead."""
         self.cold_bytes = self.cold_values = 0
         """The part of `held_bytes` that is not in memory, and the number of those values."""
         self.largest_cold_bytes = 0
         """The size of the largest value that was cold when it was added, as from an image."""
+        self.paged: dict[bytes, int] = {}
+        """The counted size of each paged value. `pages` counts what is resident of them."""
+        self.paged_bytes = 0
+        self.resized: dict[bytes, None] = {}
+        """Keys whose values may need another form (`cache.paging`)."""
         self.records: dict[bytes, Packed] = {}
         """The records of the live small collections that have not changed since they were decoded."""
         self.decoded: dict[bytes, DecodedCharge] = {}
@@ -156,6 +170,8 @@ class Footprint:
 
     def forget(self, key: bytes, value: Stored) -> None:
         """Stop counting a key's former value, which is not `bytes`."""
+        if self.paged:
+            self.paged_bytes -= self.paged.pop(key, 0)
         if key in self.uncounted:
             self.uncounted.remove(key)
             self.held_bytes -= self._outdated.pop(key, 0)
@@ -249,6 +265,13 @@ class Footprint:
             if (charge := self.decoded.get(key)) is not None:
                 charge.update(record, value)
         self.held_bytes += size - self._outdated.pop(key, 0)
+        if isinstance(value, Paged):
+            self.paged_bytes += size - self.paged.get(key, 0)
+            self.paged[key] = size
+        elif size <= self.pages.paged_value_bytes:
+            return size
+        if needs_other_form(value, size, self.pages):
+            self.resized[key] = None
         return size
 
     def shrink(self) -> None:
@@ -274,6 +297,12 @@ class Footprint:
         cold = [value.counted_bytes for value in held.values() if type(value) is Cold]
         assert (self.cold_bytes, self.cold_values) == (sum(cold), len(cold))
         assert outdated.keys() <= uncounted
+        assert self.paged_bytes == sum(self.paged.values())
+        assert self.paged == {
+            key: counted_bytes(value)
+            for key, value in held.items()
+            if isinstance(value, Paged) and (key in outdated or key not in uncounted)
+        }
         assert uncounted.isdisjoint(self.records)
         for key in (*uncounted, *self.records):
             value = held[key]

@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Iterable
+from functools import partial
 from typing import Protocol
 
 import msgspec
@@ -24,6 +25,8 @@ import msgspec
 from redraft.errors import CorruptDataError
 from redraft.keyspace import database_memory, idempotency, library, slot_transfer
 from redraft.keyspace.bulk import IDEMPOTENCY_DB, BulkCache
+from redraft.keyspace.cache.interfaces import CachedDatabase
+from redraft.keyspace.cache.lost_pages import on_uncopied
 from redraft.keyspace.cache.value_cache import NO_LIMIT, ValueCache
 from redraft.keyspace.cold.store import ColdStore
 from redraft.keyspace.database import Database
@@ -34,6 +37,7 @@ from redraft.keyspace.library import Library, LibrarySnapshot
 from redraft.keyspace.loading import ImageLoader
 from redraft.keyspace.migration_ledger import MigrationLedger
 from redraft.keyspace.ownership import Ownership
+from redraft.keyspace.page_flush import PageFlush
 from redraft.keyspace.reply_cache import NO_REPLIES, ReplyCache, ReplySnapshot
 from redraft.keyspace.scan_index import CRC_BITS
 from redraft.keyspace.segments import LOADED_KEYS
@@ -43,6 +47,7 @@ from redraft.keyspace.transactions import EMPTY_LEDGER, Ledger
 from redraft.keyspace.waiters import Waiter, Waiters
 from redraft.slots import SlotRanges
 from redraft.values import thresholds
+from redraft.values.pages.store import PAGE_PREFIX
 from redraft.values.thresholds import Thresholds
 
 INITIAL_DATABASES = 16
@@ -67,6 +72,8 @@ class KeyspaceMeta(msgspec.Struct, frozen=True, array_like=True):
     ledger: Ledger = EMPTY_LEDGER
     replies: ReplySnapshot = NO_REPLIES
     """May differ between replicas."""
+    has_pages: bool = False
+    """Whether values may be stored in pages. Not replicated."""
 
     def image_generations(self) -> set[int]:
         """The on-disk generation numbers of all databases, including the idempotency database."""
@@ -109,6 +116,7 @@ class Keyspace:
         "_abandoned",
         "_next_generation",
         "_on_change",
+        "_page_flush",
         "bulk_cache",
         "cache",
         "cold_store",
@@ -137,6 +145,8 @@ class Keyspace:
         self.cache = ValueCache()
         """An unlimited cache, until the node's own takes over (`ValueCache.add`)."""
         self.cold_store = ColdStore()
+        self.cold_store.pages.store.cache = self.cache.pages
+        self._page_flush: PageFlush | None = None
         self._abandoned: list[Database] = []
         """Databases to be freed once their flush has written them."""
         self.generations = list(range(database_count))
@@ -226,8 +236,14 @@ class Keyspace:
     def attach(self, cache: ValueCache) -> None:
         """Use `cache` for all current and future databases."""
         self.cache = cache
+        self.cold_store.pages.store.cache = cache.pages
         for database in self.parts():
-            database.cache = cache
+            database.cache, database.footprint.pages = cache, cache.pages
+
+    @property
+    def cache_changes(self) -> dict[CachedDatabase, None]:
+        """The databases that the cache must measure again."""
+        return self.cache.changed
 
     def parts(self) -> list[Database]:
         """All created databases, plus the idempotency database."""
@@ -331,13 +347,22 @@ class Keyspace:
 
     # Flushing and loading.
 
-    def begin_flush(self, writer: RecordWriter) -> Flush:
-        """Start a flush of the current state. The caller must capture `meta()` at the same moment."""
+    def begin_flush(self, writer: RecordWriter, *, is_new_image: bool = False) -> Flush:
+        """Start a flush of the current state. The caller must capture `meta()` at the same moment. For a new
+        image, all keys must be dirty."""
         parts, self.imported_bytes = self.parts(), 0
         self.cold_store.failures.readable = None  # these keys may have changed, which the dirty sets will not show
         for database in parts:
             database.changes = 0
-        return Flush(parts, writer, has_slots=self.has_slots)
+        self._undo_page_flush()
+        on_lost = partial(on_uncopied, self) if is_new_image else None
+        self._page_flush = PageFlush(self.cold_store.pages, self.generations, on_lost)
+        return Flush(parts, writer, self._page_flush, has_slots=self.has_slots)
+
+    def _undo_page_flush(self) -> None:
+        if self._page_flush is not None:
+            self._page_flush.undo()
+            self._page_flush = None
 
     def enable_slot_prefixes(self, *, is_empty: bool) -> None:
         """Switch to slot-prefixed image keys at the next flush, which rewrites all keys unless the image is empty."""
@@ -352,6 +377,9 @@ class Keyspace:
         self.cold_store.has_slots = self.has_slots
         for database in self.parts():
             database.in_flight = None
+        if self._page_flush is not None:
+            self._page_flush.on_durable()
+            self._page_flush = None
         self.cache.on_flushed()
 
     def rewrite_all(self) -> None:
@@ -363,6 +391,7 @@ class Keyspace:
         """Mark every key dirty, to replace an image that is corrupt."""
         for database in self.parts():
             database.dirty_all()
+        self.cache.pages.retain(self.cold_store.pages.store)
 
     def changes(self) -> int:
         """Changes since the last flush began (INFO's rdb_changes_since_last_save)."""
@@ -378,7 +407,7 @@ class Keyspace:
         waiters = self.waiters.replicated()
         return KeyspaceMeta(
             generations, self._next_generation, self.limit, waiters, self.thresholds, self.library.snapshot(),
-            self.has_slots, self.ownership, self.ledger, self.replies.snapshot(),
+            self.has_slots, self.ownership, self.ledger, self.replies.snapshot(), self.cold_store.pages.is_used,
         )  # fmt: skip
 
     @classmethod
@@ -406,6 +435,7 @@ class Keyspace:
         keyspace.thresholds = meta.thresholds
         keyspace.library = Library(meta.library)
         keyspace.has_slots = keyspace.cold_store.has_slots = meta.has_slots
+        keyspace.cold_store.pages.is_used = meta.has_pages
         keyspace.ownership = meta.ownership
         keyspace.ledger = meta.ledger
         keyspace.replies = ReplyCache(meta.replies)
@@ -419,7 +449,7 @@ class Keyspace:
         loader = ImageLoader(
             records, progress, progress_keys, cache_bytes, has_slots=meta.has_slots, validates=validates
         )
-        while (prefix := loader.next_prefix()) is not None:
+        while (prefix := loader.next_prefix()) is not None and prefix != PAGE_PREFIX:
             if prefix in numbers:
                 loader.load(keyspace.database(numbers[prefix]))
             elif prefix == idempotency_prefix:
@@ -468,6 +498,7 @@ class Keyspace:
         """Cancel the running flush."""
         for database in (*self.parts(), *self._abandoned):
             database.flushing = None
+        self._undo_page_flush()
 
     def inherit(self, old: Keyspace) -> None:
         """Take over the statistics of the keyspace that this one replaces, and queue its data for lazy freeing."""
@@ -530,11 +561,12 @@ class Keyspace:
 
     def resident_bytes(self) -> int:
         """The part of `memory_bytes` that counts against `value-cache-size`."""
-        return sum(database.resident_bytes() for database in self.parts())
+        return sum(database.resident_bytes() for database in self.parts()) + self.cold_store.pages.store.resident_bytes
 
     def cold_bytes(self) -> int:
-        """The part of `memory_bytes` that is not in memory."""
-        return sum(database.cold_bytes() for database in self.parts())
+        """The part of `memory_bytes` that is not in memory. Live pages can make it negative."""
+        found = sum([database.cold_bytes() + database.footprint.paged_bytes for database in self.parts()])
+        return found - self.cold_store.pages.store.resident_bytes
 
     def index_bytes(self) -> int:
         """The part of `memory_bytes` used by key indexes."""

@@ -12,6 +12,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from redraft.values.paged.string import PagedString
+from redraft.values.pages.paged import Paged
+from redraft.values.pages.release import DiscardedPages
 from redraft.values.value import AnyValue
 
 LARGE_MEMBERS = 10_000
@@ -39,6 +42,8 @@ class LazyFreeQueue:
     def retire(self, value: Any, *, objects: int = 1) -> None:
         """Queue a discarded value if it is large. A small one is freed when the caller drops its reference."""
         if hasattr(value, "release") and len(value) > LARGE_MEMBERS:
+            if isinstance(value, Paged):
+                value, objects = DiscardedPages(value.trees()), 0 if isinstance(value, PagedString) else objects
             self._pending.append((value, objects))
             self.pending_objects += objects
 

@@ -1,7 +1,7 @@
 """Loads an image's records into databases, keeping values resident only while they fit the cache budget.
 
 Strings and small collections are not decoded. Other collections are, to measure their size; a very large one that
-may stay cold is decoded in portions.
+may stay cold is decoded in portions. Of a paged value, only the header is loaded.
 
 Loading must not need more memory than serving did, so records are stored in small batches and released at once.
 """
@@ -11,10 +11,12 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable, Iterable, Sequence
 from itertools import chain, islice
+from typing import cast
 
 from redraft.keyspace.cache.packing import pack_new
 from redraft.keyspace.cold.lost_values import is_loss_record, lost_marker
 from redraft.keyspace.cold.marker import Cold, Stored, cold_marker, marker_of, ttl_summary
+from redraft.keyspace.cold.stored_pages import subtrees_of
 from redraft.keyspace.database import Database
 from redraft.keyspace.deadlines import LoadedDeadlines
 from redraft.keyspace.key_order import RUN_KEYS, KeyOrder
@@ -33,7 +35,10 @@ from redraft.values.codec import (
 from redraft.values.expiring_hash import decode_times
 from redraft.values.field_times import summarize
 from redraft.values.packed import HEAD_BYTES, MAX_BYTES, SMALL_HEADS, Packed, from_record, from_untrusted
+from redraft.values.paged import header
+from redraft.values.pages.paged import Paged
 from redraft.values.record_sizes import decoded_bytes
+from redraft.values.value import AnyValue
 
 BATCH_BYTES = 1 << 20
 LARGE_RECORD_BYTES = 256 << 10
@@ -82,7 +87,7 @@ class ImageLoader:
         end = (int.from_bytes(prefix, "big") + 1).to_bytes(4, "big")
         all_keys: list[bytes] = []
         while self.next_prefix() == prefix:
-            keys, values = self._read_batch(end)
+            keys, values = self._read_batch(database, end)
             load_batch(database, keys, values)
             all_keys += keys
             self._loaded += len(keys)
@@ -102,6 +107,13 @@ class ImageLoader:
             if summary.covers_all:
                 self._last_fields.add(key, summary.last_ms)
 
+    def _load_header(self, database: Database, key: bytes, record: bytes) -> tuple[AnyValue, int | None]:
+        pages = database.cold_store.pages
+        value, deadline_ms = header.decode(record, pages.store)
+        pages.add(database.generation, key, subtrees_of(cast(Paged, value).trees()))
+        self._add_field_ttls(key, value)
+        return value, deadline_ms
+
     def _maybe_too_large(self, record: bytes, max_bytes: int) -> Cold | None:
         """The marker for a value that would take more than `max_bytes`, found without building the value."""
         if self._validates or len(record) * MAX_EXPANSION <= max_bytes:
@@ -119,7 +131,7 @@ class ImageLoader:
             return None
         return marker if marker.counted_bytes > max_bytes else None
 
-    def _read_batch(self, end: bytes) -> tuple[list[bytes], list[Stored]]:
+    def _read_batch(self, database: Database, end: bytes) -> tuple[list[bytes], list[Stored]]:
         """Read some keys and values below the image key `end`, and note their deadlines. The common cases of
         `from_record` are inlined for speed."""
         keys: list[bytes] = []
@@ -147,6 +159,8 @@ class ImageLoader:
                 size, deadline_ms = len(value), _deadline_of(record)[0]
             elif size <= trusted_bytes and record[:HEAD_BYTES] in SMALL_HEADS:
                 value, size = Packed(record), size + PACKED_BYTES
+            elif header.is_header(record):
+                value, deadline_ms = self._load_header(database, key, record)
             elif is_loss_record(record):
                 value, size, deadline_ms = lost_marker(record), 0, deadline_of(record)
                 self._add_field_ttls(key, value)
@@ -157,7 +171,9 @@ class ImageLoader:
                     self._add_field_ttls(key, value)
             if size + VALUE_BYTES <= free_bytes and type(value) is not Cold:
                 free_bytes -= size + VALUE_BYTES
-            else:
+                if size > LARGE_RECORD_BYTES:
+                    database.footprint.resized[key] = None
+            elif not isinstance(value, Paged):
                 value = marker_of(value, size)
             keys.append(key)
             values.append(value)

@@ -15,7 +15,10 @@ from collections.abc import Iterable
 
 from redraft.keyspace.cold.marker import Cold, Stored
 from redraft.values.packed import Packed
+from redraft.values.pages.cache import NO_LIMIT, PageCache
+from redraft.values.pages.paged import Paged
 from redraft.values.sizes import NUMBER_BYTES, SLOT_BYTES, STRING_BYTES, allocated, list_bytes, string_bytes
+from redraft.values.string import EMBSTR_MAX_BYTES
 from redraft.values.value import AnyValue
 
 KEY_BYTES = 2 * STRING_BYTES
@@ -36,6 +39,8 @@ DICT_ENTRY_BYTES = 40
 """Average size of a dict entry."""
 DEADLINE_BYTES = int(SLOT_BYTES)
 """Size of a key's entry in the expiry index."""
+UNPAGED_DIVISOR = 4
+"""A paged value is converted back below this fraction of the size at which it was paged."""
 MEASURED_PER_QUERY = 256
 """The number of collections measured per memory query, in about 1 ms."""
 
@@ -47,6 +52,20 @@ def value_bytes(value: AnyValue) -> int:
     if isinstance(value, bytearray):
         return list_bytes(value) - STRING_BYTES
     return value.memory_bytes() + NUMBER_BYTES - STRING_BYTES  # the number is its `counted_bytes`
+
+
+def plain_bytes(value: AnyValue) -> int:
+    """Like `value_bytes`, but for a paged value what all its members take when they are read at once."""
+    return value.plain_bytes() if isinstance(value, Paged) else value_bytes(value)
+
+
+def needs_other_form(value: AnyValue, size: int, pages: PageCache) -> bool:
+    """Whether a live value of `size` bytes is to be converted to or from pages, in whole or in part."""
+    if isinstance(value, Paged):
+        is_small = value.plain_bytes() * UNPAGED_DIVISOR < pages.paged_value_bytes < NO_LIMIT
+        return is_small or value.needs_repaging()
+    is_short = isinstance(value, (bytes, bytearray)) and len(value) <= EMBSTR_MAX_BYTES  # its encoding would change
+    return size > pages.paged_value_bytes and not is_short
 
 
 def counted_bytes(value: Stored) -> int:

@@ -395,7 +395,7 @@ class Node(NodeServices[ShardContext]):
             self.clients.incremental.step()
         if self.loading:
             return
-        if self.memory.value_cache.changed or self.memory.value_cache.has_work():
+        if self.memory.value_cache.needs_trim():
             self.memory.value_cache.trim()
         if not self.disk.is_ample:
             self.guards.disk_quota.step()

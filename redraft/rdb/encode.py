@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable, Iterator, Mapping
 from itertools import chain
 
 from redraft.rdb import field_ttls, intset, listpack, stream, types
@@ -24,8 +24,7 @@ NODE_BYTES = 8192
 PLAIN_BYTES = 1 << 30
 """An element of this size or more gets a plain node, outside of any listpack."""
 
-SLICE_MEMBERS = 1000
-"""Members joined per step. Joining and freeing them holds the GIL, so steps are kept short."""
+PIECE_BYTES = 64 << 10
 
 _STREAM_TYPES = {
     Feature.ACTIVE_TIMES: types.STREAM_LISTPACKS_3,
@@ -42,7 +41,7 @@ def encode(content: Content, rdb_format: Format = REDIS_8_8) -> bytes:
         case StringContent(data):
             return bytes((types.STRING,)) + string(data)
         case ListContent(elements):
-            return _list(elements)
+            return b"".join(_quicklist(len(nodes := list(_list_nodes(elements))), nodes))
         case SetContent(members, compact):
             return _set(members, compact)
         case HashContent() if content.deadlines:
@@ -52,30 +51,36 @@ def encode(content: Content, rdb_format: Format = REDIS_8_8) -> bytes:
         case SortedSetContent(pairs, compact):
             return _sorted_set(pairs, compact)
         case StreamContent():
-            kind = max([types.STREAM_LISTPACKS_2, *(_STREAM_TYPES[each] for each in features_of(content))])
-            return bytes((kind,)) + stream.write(content, types.STREAM_VERSIONS[kind])
+            return b"".join(stream_pieces(content, stream.entries_of(content), {}))
 
 
-def _list(elements: list[bytes]) -> bytes:
-    nodes: list[bytes] = []
+def list_pieces(elements: Iterable[bytes]) -> Iterator[bytes]:
+    """Encode a list in pieces. Iterates twice, since the number of nodes comes first."""
+    return _quicklist(sum(1 for _ in _list_nodes(elements)), _list_nodes(elements))
+
+
+def _quicklist(count: int, nodes: Iterable[bytes]) -> Iterator[bytes]:
+    return chain([bytes((types.LIST_QUICKLIST_2,)) + length(count)], nodes)
+
+
+def _list_nodes(elements: Iterable[bytes]) -> Iterator[bytes]:
     part: list[bytes] = []
     remaining = NODE_BYTES
     for data in elements:
         if len(data) >= PLAIN_BYTES:
             if part:
-                nodes.append(_packed_node(part))
+                yield _packed_node(part)
                 part, remaining = [], NODE_BYTES
-            nodes.append(length(types.NODE_PLAIN) + length(len(data)) + data)
+            yield length(types.NODE_PLAIN) + length(len(data)) + data
             continue
         packed = listpack.element(data)
         remaining -= len(packed)
         if remaining < 0 and part:
-            nodes.append(_packed_node(part))
+            yield _packed_node(part)
             part, remaining = [], NODE_BYTES - len(packed)
         part.append(packed)
     if part:
-        nodes.append(_packed_node(part))
-    return b"".join([bytes((types.LIST_QUICKLIST_2,)), length(len(nodes)), *nodes])
+        yield _packed_node(part)
 
 
 def _packed_node(elements: list[bytes]) -> bytes:
@@ -87,16 +92,24 @@ def _set(members: list[bytes], compact: bool) -> bytes:
     if compact:
         packed = intset.write(map(int, members))
         return bytes((types.SET_INTSET,)) + length(len(packed)) + packed
-    return _joined(types.SET, len(members), lambda part: map(string, members[part]))
+    return b"".join(set_pieces(len(members), members))
+
+
+def set_pieces(count: int, members: Iterable[bytes]) -> Iterator[bytes]:
+    """Encode a set that is not compact in pieces."""
+    return _counted(types.SET, count, map(string, members))
 
 
 def _hash(fields: list[bytes], values: list[bytes], compact: bool) -> bytes:
     if compact:
         packed = listpack.join(_interleave(map(listpack.element, fields), map(listpack.element, values)))
         return bytes((types.HASH_LISTPACK,)) + length(len(packed)) + packed
-    return _joined(
-        types.HASH, len(fields), lambda part: _interleave(map(string, fields[part]), map(string, values[part]))
-    )
+    return b"".join(hash_pieces(len(fields), zip(fields, values, strict=True)))
+
+
+def hash_pieces(count: int, pairs: Iterable[tuple[bytes, bytes]]) -> Iterator[bytes]:
+    """Encode a hash that is not compact in pieces."""
+    return _counted(types.HASH, count, map(string, chain.from_iterable(pairs)))
 
 
 def _sorted_set(pairs: list[tuple[float, bytes]], compact: bool) -> bytes:
@@ -104,21 +117,37 @@ def _sorted_set(pairs: list[tuple[float, bytes]], compact: bool) -> bytes:
         scores = (listpack.element(b"%.17g" % score) for score, _ in pairs)
         packed = listpack.join(_interleave((listpack.element(member) for _, member in pairs), scores))
         return bytes((types.ZSET_LISTPACK,)) + length(len(packed)) + packed
-    backwards = pairs[::-1]  # as in Redis, so that the loader always inserts at the head
+    return b"".join(sorted_set_pieces(len(pairs), reversed(pairs)))
 
-    def form(part: slice) -> Iterable[bytes]:
-        return (piece for score, member in backwards[part] for piece in (string(member), _DOUBLE.pack(score)))
 
-    return _joined(types.ZSET_2, len(pairs), form)
+def sorted_set_pieces(count: int, backwards: Iterable[tuple[float, bytes]]) -> Iterator[bytes]:
+    """Encode a sorted set that is not compact in pieces. As in Redis, the highest pair comes first, so that the loader
+    always inserts at the head."""
+    return _counted(types.ZSET_2, count, (string(member) + _DOUBLE.pack(score) for score, member in backwards))
+
+
+def stream_pieces(
+    content: StreamContent, entries: stream.Entries, pending: Mapping[bytes, stream.OwnedPending]
+) -> Iterator[bytes]:
+    """Encode a stream in pieces; see `stream.pieces`."""
+    kind = max([types.STREAM_LISTPACKS_2, *(_STREAM_TYPES[each] for each in features_of(content))])
+    return joined(chain([bytes((kind,))], stream.pieces(content, entries, pending, types.STREAM_VERSIONS[kind])))
 
 
 def _interleave(some: Iterable[bytes], others: Iterable[bytes]) -> list[bytes]:
     return list(chain.from_iterable(zip(some, others, strict=True)))
 
 
-def _joined(kind: int, members: int, form: Callable[[slice], Iterable[bytes]]) -> bytes:
-    """Encode a non-compact collection. `form` encodes a slice of its members."""
-    made = bytearray((kind,)) + length(members)
-    for start in range(0, members, SLICE_MEMBERS):
-        made += b"".join(form(slice(start, start + SLICE_MEMBERS)))
-    return bytes(made)
+def _counted(kind: int, count: int, members: Iterable[bytes]) -> Iterator[bytes]:
+    return joined(chain([bytes((kind,)), length(count)], members))
+
+
+def joined(pieces: Iterable[bytes]) -> Iterator[bytes]:
+    """Join small pieces into ones of about `PIECE_BYTES`."""
+    made = bytearray()
+    for piece in pieces:
+        made += piece
+        if len(made) >= PIECE_BYTES:
+            yield bytes(made)
+            made.clear()
+    yield bytes(made)

@@ -9,7 +9,7 @@ Valkey              count; per field: field, value, -1 or deadline (8 bytes)
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Callable, Iterable, Iterator
 
 from redraft.common.integers import INT64_MAX, parse_int64
 from redraft.rdb import listpack, types
@@ -65,21 +65,33 @@ ROWS: dict[int, Callable[[Reader], Iterator[HashRow]]] = {
 
 def write_for_redis(content: HashContent) -> bytes:
     """Encode a hash that has deadlines, including its type byte."""
-    rows = ((field, value, min(time_ms, REDIS_MAX_DEADLINE_MS)) for field, value, time_ms in content.rows())
-    earliest_ms = min(min(filter(None, content.deadlines)), REDIS_MAX_DEADLINE_MS)
-    if content.compact:
-        ordered = sorted(rows, key=lambda row: row[2] or INT64_MAX)
-        packed = listpack.write([cell for field, value, time_ms in ordered for cell in (field, value, b"%d" % time_ms)])
-        return bytes((types.HASH_LISTPACK_WITH_TTLS,)) + timestamp(earliest_ms) + string(packed)
-    body = bytearray((types.HASH_WITH_TTLS,)) + timestamp(earliest_ms) + length(len(content.fields))
-    for field, value, time_ms in rows:
-        body += length(time_ms and time_ms - earliest_ms + 1) + string(field) + string(value)
-    return bytes(body)
+    earliest_ms = min(filter(None, content.deadlines))
+    if not content.compact:
+        return b"".join(redis_pieces(len(content.fields), content.rows(), earliest_ms))
+    ordered = sorted(_capped(content.rows()), key=lambda row: row[2] or INT64_MAX)
+    packed = listpack.write([cell for field, value, time_ms in ordered for cell in (field, value, b"%d" % time_ms)])
+    return bytes((types.HASH_LISTPACK_WITH_TTLS,)) + timestamp(min(earliest_ms, REDIS_MAX_DEADLINE_MS)) + string(packed)
+
+
+def _capped(rows: Iterable[HashRow]) -> Iterator[HashRow]:
+    return ((field, value, min(time_ms, REDIS_MAX_DEADLINE_MS)) for field, value, time_ms in rows)
+
+
+def redis_pieces(count: int, rows: Iterable[HashRow], earliest_ms: int) -> Iterator[bytes]:
+    """Like `write_for_redis` for a hash that is not compact, row by row."""
+    earliest_ms = min(earliest_ms, REDIS_MAX_DEADLINE_MS)
+    yield bytes((types.HASH_WITH_TTLS,)) + timestamp(earliest_ms) + length(count)
+    for field, value, time_ms in _capped(rows):
+        yield length(time_ms and time_ms - earliest_ms + 1) + string(field) + string(value)
 
 
 def write_for_valkey(content: HashContent) -> bytes:
     """Encode a hash that has deadlines, including its type byte."""
-    body = bytearray((types.HASH_VALKEY,)) + length(len(content.fields))
-    for field, value, time_ms in content.rows():
-        body += string(field) + string(value) + timestamp(time_ms or -1)
-    return bytes(body)
+    return b"".join(valkey_pieces(len(content.fields), content.rows()))
+
+
+def valkey_pieces(count: int, rows: Iterable[HashRow]) -> Iterator[bytes]:
+    """Like `write_for_valkey`, row by row."""
+    yield bytes((types.HASH_VALKEY,)) + length(count)
+    for field, value, time_ms in rows:
+        yield string(field) + string(value) + timestamp(time_ms or -1)

@@ -25,6 +25,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 
+from collections.abc import Callable, Iterable, Mapping
+from heapq import merge
+from operator import attrgetter
+from typing import NamedTuple
 from redraft.common.integers import INT64_MAX
 from redraft.rdb import stream_node
 from redraft.rdb.contents import Content, StreamContent, StreamGroup, StreamNode, StreamPending, StreamProducers
@@ -200,21 +204,52 @@ def _signed(number: int) -> int:
 # Writing.
 
 
+class Entries(NamedTuple):
+    """The nodes of a stream, which need not be in memory together."""
+
+    node_count: int
+    nodes: Iterable[StreamNode]
+    size: int
+    first_id: int
+
+
+class OwnedPending(NamedTuple):
+    """Likewise, pending entries of a group that have a consumer, in the order of their ids."""
+
+    size: int
+    entries: Iterable[StreamPending]
+    ids_of: Callable[[bytes], tuple[int, Iterable[int]]]
+    """Returns the number and the ids of a consumer's entries."""
+
+
+_NO_PENDING = OwnedPending(0, (), lambda _: (0, ()))
+
+
+def entries_of(content: StreamContent) -> Entries:
+    """The nodes of a stream that is in memory."""
+    nodes = content.nodes
+    return Entries(len(nodes), nodes, sum([len(node.entries) for node in nodes]), nodes[0].entries[0][0] if nodes else 0)
+
+
 def write(content: StreamContent, version: int = WITH_COUNTERS) -> bytes:
     """Encode a stream, without the type byte, in a format version from 2 on that can hold it."""
-    nodes = content.nodes
-    parts = [length(len(nodes))]
-    for node in nodes:
+    return b"".join(pieces(content, entries_of(content), {}, version))
+
+
+def pieces(
+    content: StreamContent, entries: Entries, pending: Mapping[bytes, OwnedPending], version: int
+) -> Iterator[bytes]:
+    """Like `write`, with `entries` in place of the content's nodes, and further pending entries for some groups."""
+    yield length(entries.node_count)
+    for node in entries.nodes:
         packed = stream_node.write(node)
-        parts += length(ID_BYTES), _raw_id(node.first), length(len(packed)), packed
-    parts += length(sum([len(node.entries) for node in nodes])), _id(content.last_id)
-    parts += _id(nodes[0].entries[0][0] if nodes else 0), _id(content.max_deleted_id), length(content.entries_added)
-    parts.append(length(len(content.groups)))
+        yield b"".join([length(ID_BYTES), _raw_id(node.first), length(len(packed)), packed])
+    yield length(entries.size) + _id(content.last_id) + _id(entries.first_id) + _id(content.max_deleted_id)
+    yield length(content.entries_added) + length(len(content.groups))
     for group in content.groups:
-        _write_group(parts, group, version)
+        yield from _group_pieces(group, pending.get(group.name, _NO_PENDING), version)
     if version >= WITH_PRODUCERS:
-        _write_producers(parts, content.producers)
-    return b"".join(parts)
+        yield from _producer_pieces(content.producers)
 
 
 def write_trailer(content: StreamContent) -> bytes:
@@ -223,33 +258,34 @@ def write_trailer(content: StreamContent) -> bytes:
     return TRAILER + b"".join(map(timestamp, times))
 
 
-def _write_group(parts: list[bytes], group: StreamGroup, version: int) -> None:
+def _group_pieces(group: StreamGroup, more: OwnedPending, version: int) -> Iterator[bytes]:
     entries_read = _UNKNOWN if group.entries_read is None else group.entries_read
-    parts += string(group.name), _id(group.last_id), length(entries_read & _MASK64)
-    parts.append(length(len(group.pending) + len(group.released)))
-    owned: dict[bytes, list[bytes]] = {consumer: [] for consumer in group.seen_ms}
+    yield string(group.name) + _id(group.last_id) + length(entries_read & _MASK64)
+    yield length(len(group.pending) + more.size + len(group.released))
     for number, deliveries in group.released.items():
-        parts += _raw_id(number), timestamp(0), length(deliveries & _MASK64)
+        yield _raw_id(number) + timestamp(0) + length(deliveries & _MASK64)
+    for pending in merge(group.pending, more.entries, key=attrgetter("number")):
+        yield _raw_id(pending.number) + timestamp(pending.delivered_ms) + length(pending.deliveries & _MASK64)
+    owned: dict[bytes, list[int]] = {consumer: [] for consumer in group.seen_ms}
     for pending in group.pending:
-        raw = _raw_id(pending.number)
-        owned[pending.consumer].append(raw)
-        parts += raw, timestamp(pending.delivered_ms), length(pending.deliveries & _MASK64)
-    parts.append(length(len(owned)))
+        owned[pending.consumer].append(pending.number)
+    yield length(len(owned))
     for consumer, ids in owned.items():
         times = group.times_of(consumer) if version >= WITH_ACTIVE_TIME else (group.seen_ms[consumer],)
-        parts += string(consumer), *map(timestamp, times), length(len(ids))
-        parts += ids
+        count, more_ids = more.ids_of(consumer)
+        yield b"".join([string(consumer), *map(timestamp, times), length(len(ids) + count)])
+        yield from map(_raw_id, merge(ids, more_ids))
     if version >= WITH_RELEASED:
-        parts += length(len(group.released)), *map(_raw_id, group.released)
+        yield b"".join([length(len(group.released)), *map(_raw_id, group.released)])
 
 
-def _write_producers(parts: list[bytes], producers: StreamProducers) -> None:
-    parts += length(producers.duration_s), length(producers.max_size), length(len(producers.records))
+def _producer_pieces(producers: StreamProducers) -> Iterator[bytes]:
+    yield length(producers.duration_s) + length(producers.max_size) + length(len(producers.records))
     for producer, records in producers.records.items():
-        parts += string(producer), length(len(records))
+        yield string(producer) + length(len(records))
         for idempotent_id, number in records.items():
-            parts += string(idempotent_id), _id(number)
-    parts += length(producers.added), length(producers.duplicates)
+            yield string(idempotent_id) + _id(number)
+    yield length(producers.added) + length(producers.duplicates)
 
 
 def _id(number: int) -> bytes:

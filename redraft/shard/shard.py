@@ -38,7 +38,7 @@ from redraft.keyspace.cold.store import ColdReadError
 from redraft.keyspace.flush import Flush, RecordWriter
 from redraft.keyspace.keyspace import Keyspace, KeyspaceMeta
 from redraft.keyspace.ownership import Ownership
-from redraft.levels import SLOTS_IN_IMAGES
+from redraft.levels import PAGES, SLOTS_IN_IMAGES
 from redraft.raft.errors import EntryTooBigError, NotLeaderError, TransferInProgressError, UncommittedFullError
 from redraft.raft.member import RaftNode
 from redraft.raft.membership import decode_change
@@ -664,13 +664,16 @@ class Shard:
 
     # The image.
 
-    def begin_flush(self, writer: RecordWriter) -> FlushPoint:
+    def begin_flush(self, writer: RecordWriter, *, is_new_image: bool = False) -> FlushPoint:
         """Start flushing the current keyspace to `writer` and return the flush point. `flush.step` does the work."""
         assert self.flush is None, "one flush at a time"
         if self._table.level >= SLOTS_IN_IMAGES:
             self.keyspace.enable_slot_prefixes(is_empty=not self.flushed)
+        pages = self.keyspace.cold_store.pages
+        pages.is_used |= self._table.level >= PAGES
+        pages.skip_to(self.applied.index)
         point = FlushPoint(self.applied, self.keyspace.meta())
-        self.flush = self.keyspace.begin_flush(writer)
+        self.flush = self.keyspace.begin_flush(writer, is_new_image=is_new_image)
         self.flushing_bytes, self.logged_bytes_since_flush = self.logged_bytes_since_flush, 0
         return point
 

@@ -101,14 +101,21 @@ class CheckpointWriter(ImageWriter):
             raise storage_error from error
         self._found, self._corruption = None, str(storage_error)
 
-    def finish(self, meta: ImageMeta) -> None:
-        """Drop what is left, and make the records and `meta` durable. Slow. Raises StorageError, CorruptDataError."""
+    def _write_page(self, key: bytes, value: bytes | None) -> None:
+        self._end_records()
+        super()._write_page(key, value)
+
+    def _end_records(self) -> None:
         if self._found is not None:
             try:
                 self._drop_rest(self._found)
             except Exception as error:  # noqa: BLE001 - as above
                 self._fail(error)
         self._found = None  # an open iterator would pin the files that compaction replaces
+
+    def finish(self, meta: ImageMeta) -> None:
+        """Drop what is left, and make the records and `meta` durable. Slow. Raises StorageError, CorruptDataError."""
+        self._end_records()
         if self._corruption:
             raise CorruptDataError(self._corruption)
         with self._translated():
@@ -125,7 +132,7 @@ class CheckpointWriter(ImageWriter):
         self._db.compact_range(ranges[0][0], ranges[-1][1])
 
     def _drop_rest(self, found: RdictIter) -> None:
-        """Delete all records after the last one written, and all parts that no written record uses."""
+        """Delete all records after the last one written, all pages, and the parts that no written record uses."""
         self._drop_up_to(found, FIRST_PART)
         first = FIRST_PART
         for key, count in self._split.items():

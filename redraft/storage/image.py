@@ -20,7 +20,7 @@ Thread safety: one thread uses a writer at a time. `finish` may run in a differe
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, suppress
 from pathlib import Path
 from typing import cast
@@ -41,6 +41,7 @@ from redraft.errors import CorruptDataError, DiskFullError, StorageError
 from redraft.storage.directory import make_directory, sync_directory, sync_file, write_file
 from redraft.storage.image_records import (
     DISCARDED,
+    FIRST_PART,
     META_KEY,
     PART_BYTES,
     SPLIT,
@@ -49,8 +50,10 @@ from redraft.storage.image_records import (
     ImageMeta,
     assemble_record,
     decode_meta,
+    find,
     part_key,
     records,
+    after_records,
 )
 from redraft.storage.manifest_edits import manifest_path, without_tables
 from redraft.storage.mirror import Mirror
@@ -300,19 +303,37 @@ class Image:
     def items(self) -> Iterator[tuple[bytes, bytes]]:
         """Iterate over a snapshot of all records in key order, verifying checksums. Any thread may consume the
         iterator. Raises CorruptDataError."""
-
-        def options() -> ReadOptions:
-            options = ReadOptions()
-            options.set_verify_checksums(True)
-            options.set_readahead_size(2 << 20)
-            options.fill_cache(False)  # type: ignore[call-arg]  # each block is read once
-            return options
-
         if not self._exists:
             return iter(())
         pin = self._pin()
         with self._read():
-            return self._translated(records(self._db, options), pin)
+            return self._translated(records(self._db, _scan_options), pin)
+
+    def items_and_pages(self) -> tuple[Iterator[tuple[bytes, bytes]], Callable[[bytes], bytes | None]]:
+        """Return `items`, and a function that reads the pages of the same snapshot until they end. No flush may be
+        ingested during the call."""
+        items = self.items()
+        with self._read():
+            pages = [self._db.iter(_scan_options())] if self._exists else []
+
+        def read_page(key: bytes) -> bytes | None:
+            with self._read():
+                return find(pages[0], key)
+
+        def read_items() -> Iterator[tuple[bytes, bytes]]:
+            try:
+                yield from items
+            finally:
+                pages.clear()
+
+        return read_items(), read_page
+
+    def verify(self) -> Iterator[object]:
+        """Read all records and pages, one per step. Raises CorruptDataError."""
+        yield from self.items()
+        if self._exists:
+            with self._pin(), self._read():
+                yield from after_records(self._db.iter(_scan_options()))
 
     def _translated(self, found: Iterator[tuple[bytes, bytes]], pin: _Pin) -> Iterator[tuple[bytes, bytes]]:
         """Yield the records and unpin the image after the last, or when the caller stops. An exception keeps the
@@ -332,7 +353,7 @@ class Image:
     def is_whole(self) -> bool:
         """Whether all records are readable. Slow. Raises StorageError for failures other than corruption."""
         try:
-            for _ in self.items():
+            for _ in self.verify():
                 pass
         except CorruptDataError:
             return False
@@ -419,6 +440,14 @@ class Image:
         self._opened.on_closed(self)
 
 
+def _scan_options() -> ReadOptions:
+    options = ReadOptions()
+    options.set_verify_checksums(True)
+    options.set_readahead_size(2 << 20)
+    options.fill_cache(False)  # type: ignore[call-arg]  # each block is read once
+    return options
+
+
 def _uncached(database: Rdict) -> Rdict:
     """Keep point reads out of the block cache, since the value cache keeps their results. A batch `get` ignores the
     options that it is passed, so they must be the handle's."""
@@ -447,7 +476,10 @@ class ImageWriter:
         self._split = image.split()
 
     def put(self, key: bytes, value: bytes) -> None:
-        """Set a record. Raises StorageError."""
+        """Set a record, or after all records a page. Raises StorageError."""
+        if key >= FIRST_PART:
+            self._write_page(key, value)
+            return
         if key in self._split:
             self._delete_parts(key, 0)
         self._set(key, value)
@@ -495,6 +527,19 @@ class ImageWriter:
         self._split[key] = count
         self._set(key, SPLIT.pack(SPLIT_TAG, count))
 
+    def _write_page(self, key: bytes, value: bytes | None) -> None:
+        """Pages go in the last file, so that the files do not overlap."""
+        self._meter.add(len(key) + len(value or b""), frees_space=value is None)
+        writer = self._parts or self._writer
+        try:
+            if value is None:
+                del writer[key]
+            else:
+                writer[key] = value
+        except Exception:
+            with self._translated():
+                raise
+
     def _put_part(self, key: bytes, value: bytes) -> None:
         self._meter.add(len(value))
         if self._parts is None:
@@ -513,6 +558,9 @@ class ImageWriter:
 
     def delete(self, key: bytes) -> None:
         """Remove a record, whether it is there or not. Raises StorageError."""
+        if key >= FIRST_PART:
+            self._write_page(key, None)
+            return
         if key in self._split:
             self._delete_parts(key, 0)
         self._meter.add(len(key), frees_space=True)

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import chain
 from pathlib import Path
 
 from rocksdict import ReadOptions
 
-from redraft.storage.image_records import META_KEY, ImageMeta, decode_meta, records
+from redraft.storage.image_records import META_KEY, ImageMeta, decode_meta, records, after_records
 from redraft.storage.mirror import Mirror
 
 
@@ -28,3 +29,14 @@ class ImageReader(Mirror):
         """The records in the order of their keys, up to the first that cannot be read. Raises CorruptDataError."""
         with self.translate_errors():
             yield from records(self.db, ReadOptions)
+
+    def page(self, key: bytes) -> bytes | None:
+        """A page of a large value, or None. Raises CorruptDataError."""
+        with self.translate_errors():
+            record: bytes | None = self.db.get(key)
+        return record
+
+    def pages(self) -> Iterator[tuple[bytes, bytes]]:
+        """Like `items`, for all that follows the records."""
+        with self.translate_errors():
+            yield from after_records(self.db.iter())

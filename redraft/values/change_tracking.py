@@ -17,9 +17,11 @@ from functools import partial
 from typing import Any, cast
 
 from redraft.values.expiring_hash import ExpiringHash
-from redraft.values.hash import Hash, Moves
+from redraft.values.field_times import Moves
+from redraft.values.hash import Hash
 from redraft.values.list import List
 from redraft.values.members import Members
+from redraft.values.paged.hash import PagedHash
 from redraft.values.set import Set
 from redraft.values.sorted_set import SortedSet, sort_key_of
 from redraft.values.thresholds import Thresholds
@@ -123,6 +125,8 @@ class TrackedExpiringHash(ExpiringHash):
 
 def enable_ttls(value: Hash) -> ExpiringHash:
     """Convert a plain hash in place. If it is tracked, it stays so, and `undo` converts it back."""
+    if isinstance(value, PagedHash):
+        return value.enable_ttls()
     if id(value) not in _UNDO_LOGS:
         return ExpiringHash.of(value)
     _record(value, partial(_disable_ttls, value))

@@ -36,6 +36,8 @@ TAG_STREAM = 6
 TAG_LOST = 7
 """Stands for a value that was lost to corruption (`keyspace.cold.lost_values`). It cannot be decoded."""
 TAG_EXPIRING_HASH = 8
+TAG_PAGED = 9
+"""The header of a paged value, which only `values.paged.header` can decode."""
 
 HAS_DEADLINE = 0x80
 HAS_GROWN = 0x20
@@ -54,7 +56,7 @@ def register(cls: type[Value]) -> type[Value]:
     """Class decorator that registers a collection type with the codec."""
     if cls.tag >= HAS_GROWN:
         raise ValueError(f"tag {cls.tag} overlaps the flags of a record")
-    if cls.tag in COLLECTIONS or cls.tag <= TAG_STRING_RAW or cls.tag == TAG_LOST:
+    if cls.tag in COLLECTIONS or cls.tag <= TAG_STRING_RAW or cls.tag in (TAG_LOST, TAG_PAGED):
         raise ValueError(f"tag {cls.tag} is taken")
     COLLECTIONS[cls.tag] = cls
     return cls
@@ -88,6 +90,8 @@ def freeze(value: AnyValue) -> FrozenRecord:
         return TAG_STRING, _FrozenString(value)
     if isinstance(value, bytearray):
         return TAG_STRING_RAW, _FrozenString(bytes(value))
+    if value.tag == TAG_STRING and getattr(value, "is_raw", False):
+        return TAG_STRING_RAW, value.freeze()
     tag = value.tag | HAS_GROWN if isinstance(value, Members) and not value.compact else value.tag
     return tag, value.freeze()
 

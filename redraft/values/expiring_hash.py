@@ -17,11 +17,19 @@ from weakref import ref
 
 from redraft.errors import CorruptDataError
 from redraft.values import codec, slices
-from redraft.values.field_times import MAX_DEADLINE_MS, NO_DEADLINE, TIME_BYTES, FieldTimes, little_endian, summarize
-from redraft.values.hash import Hash, Moves, move_items
+from redraft.values.field_times import (
+    MAX_DEADLINE_MS,
+    NO_DEADLINE,
+    TIME_BYTES,
+    FieldTimes,
+    Moves,
+    little_endian,
+    summarize,
+)
+from redraft.values.hash import Hash
 from redraft.values.hash_snapshot import HashSnapshot
 from redraft.values.thresholds import Thresholds
-from redraft.values.value import Payload
+from redraft.values.value import Frozen, Payload
 
 
 @codec.register
@@ -93,8 +101,7 @@ class ExpiringHash(Hash):
         """Like `Hash.move`, with the deadlines."""
         self._preserve(0, len(self))
         Hash.move(self, moves)
-        for column in self.ttls.times, self.ttls.persistent:
-            move_items(column, moves)
+        self.ttls.move(moves)
 
     def remove_expired(self, now_ms: int, limit: int) -> int:
         """Remove up to `limit` expired fields in (deadline, field) order, as every version must. Returns the count."""
@@ -106,7 +113,7 @@ class ExpiringHash(Hash):
         self.ttls.release(count)
         return super().release(count)
 
-    def freeze(self) -> HashSnapshot:
+    def freeze(self) -> Frozen:
         """Snapshot the hash for later encoding."""
         snapshot = HashSnapshot(self.members, self.values, self.encoded_times())
         snapshots = self.ttls.snapshots
@@ -128,13 +135,13 @@ class ExpiringHash(Hash):
         clone.ttls = self.ttls.copy()
         return clone
 
-    def portion(self, start: int, end: int) -> Self:
+    def portion(self, start: int, end: int) -> ExpiringHash:
         """Like `Hash.portion`, with the deadlines."""
-        return self.of(super().portion(start, end), self.times[start:end])
+        return ExpiringHash.of(super().portion(start, end), self.times[start:end])
 
-    def join(self, other: Self) -> None:
+    def join(self, other: Hash) -> None:
         """Append the next portion, whose fields must all be new."""
-        for position, (field, time_ms) in enumerate(zip(other.members, other.times, strict=True), len(self)):
+        for position, (field, time_ms) in enumerate(zip(other.members, other.ttls.times, strict=True), len(self)):
             self.ttls.insert(position)
             self.ttls.set(position, field, time_ms)
         super().join(other)

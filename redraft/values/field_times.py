@@ -8,10 +8,10 @@ from __future__ import annotations
 import sys
 from array import array
 from bisect import bisect_right
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, MutableSequence, Sequence
 from itertools import accumulate, compress
 from operator import not_
-from typing import NamedTuple
+from typing import Any, NamedTuple
 from weakref import ref
 
 from redraft.values.hash_snapshot import HashSnapshot
@@ -24,6 +24,16 @@ MAX_DEADLINE_MS = (1 << 63) - 1
 TIME_BYTES = 8
 BLOCK_FIELDS = 1024
 """Searches for persistent fields skip this many positions at a time."""
+
+
+Moves = list[tuple[int, int]]
+"""Source and target positions, to be applied in order."""
+
+
+def move_items(column: MutableSequence[Any], moves: Moves) -> None:
+    """Rearrange one of a hash's parallel columns."""
+    for source, target in moves:
+        column.insert(target, column.pop(source))
 
 
 class TtlSummary(NamedTuple):
@@ -51,18 +61,41 @@ def little_endian(times: array[int]) -> array[int]:
     return times
 
 
-def _sort_key(deadline_ms: int, field: bytes) -> bytes:
+def sort_key(deadline_ms: int, field: bytes) -> bytes:
+    """A field's key in the order of expiry."""
     return deadline_ms.to_bytes(TIME_BYTES) + field
 
 
 def _sort_keys(fields: list[bytes], times: Iterable[int]) -> list[bytes]:
-    return sorted([_sort_key(time_ms, field) for field, time_ms in zip(fields, times, strict=True) if time_ms])
+    return sorted([sort_key(time_ms, field) for field, time_ms in zip(fields, times, strict=True) if time_ms])
 
 
-class FieldTimes:
+class FieldOrder:
+    """The fields that have a deadline, by (deadline, field)."""
+
+    __slots__ = ("_order",)
+
+    _order: Any
+
+    def __len__(self) -> int:
+        """The number of deadlines."""
+        return len(self._order)
+
+    def count_due(self, now_ms: int) -> int:
+        """The number of deadlines at or before `now_ms`."""
+        return int(self._order.rank(sort_key(now_ms + 1, b"")))
+
+    def fields_between(self, start: int, stop: int) -> list[bytes]:
+        """The fields with the ranks [`start`, `stop`) in order of expiry."""
+        return [key[TIME_BYTES:] for key in self._order.between(start, stop)]
+
+
+class FieldTimes(FieldOrder):
     """A column of deadlines that is parallel to a hash's fields, with an index by (deadline, field)."""
 
-    __slots__ = ("_keys_bytes", "_order", "persistent", "snapshots", "times")
+    __slots__ = ("_keys_bytes", "persistent", "snapshots", "times")
+
+    _order: SmallOrder | LargeOrder
 
     def __init__(self, fields: list[bytes], times: array[int] | None = None) -> None:
         """Takes ownership of `times`. Without them, no field has a deadline."""
@@ -75,21 +108,17 @@ class FieldTimes:
         self._order = SmallOrder(keys) if len(keys) <= MAX_KEYS else LargeOrder(keys)
         self._keys_bytes = strings_bytes(keys)
 
-    def __len__(self) -> int:
-        """The number of deadlines."""
-        return len(self._order)
-
     # Updates.
 
     def set(self, position: int, field: bytes, deadline_ms: int) -> None:
         """Set a field's deadline, or clear it with `NO_DEADLINE`."""
         order = self._order
         if old_ms := self.times[position]:
-            order.remove(_sort_key(old_ms, field))
+            order.remove(sort_key(old_ms, field))
             self._keys_bytes -= bytes_for_length(TIME_BYTES + len(field))
         self.times[position], self.persistent[position] = deadline_ms, not deadline_ms
         if deadline_ms:
-            order.add(_sort_key(deadline_ms, field))
+            order.add(sort_key(deadline_ms, field))
             self._keys_bytes += bytes_for_length(TIME_BYTES + len(field))
             if type(order) is SmallOrder and len(order) > MAX_KEYS:
                 self._order = LargeOrder(order)
@@ -104,24 +133,21 @@ class FieldTimes:
         """Remove a field by moving the last one into its position, as `Members.discard` does."""
         times, persistent = self.times, self.persistent
         if old_ms := times[position]:
-            self._order.remove(_sort_key(old_ms, field))
+            self._order.remove(sort_key(old_ms, field))
             self._keys_bytes -= bytes_for_length(TIME_BYTES + len(field))
         times[position], persistent[position] = times[-1], persistent[-1]
         del times[-1], persistent[-1]
+
+    def move(self, moves: Moves) -> None:
+        """Follow `Hash.move`."""
+        for column in self.times, self.persistent:
+            move_items(column, moves)
 
     def release(self, count: int) -> None:
         """Free up to `count` index entries of a discarded hash."""
         self._order.take(max(0, len(self) - count), len(self))
 
     # Queries.
-
-    def count_due(self, now_ms: int) -> int:
-        """The number of deadlines at or before `now_ms`."""
-        return self._order.rank(_sort_key(now_ms + 1, b""))
-
-    def fields_between(self, start: int, stop: int) -> list[bytes]:
-        """The fields with the ranks [`start`, `stop`) in order of expiry."""
-        return [key[TIME_BYTES:] for key in self._order.between(start, stop)]
 
     def summary(self) -> TtlSummary | None:
         """Like `summarize`, in constant time."""

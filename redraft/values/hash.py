@@ -8,13 +8,13 @@ only a flag, read by OBJECT ENCODING, DUMP, HSCAN and `Hash.remove_in_order`.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, MutableSequence, Sequence
+from collections.abc import Iterable, Sequence
 from itertools import chain
-from typing import Any, ClassVar, Self
+from typing import ClassVar, Self
 
 from redraft.errors import CorruptDataError
 from redraft.values import codec, slices
-from redraft.values.field_times import FieldTimes
+from redraft.values.field_times import FieldTimes, Moves, move_items
 from redraft.values.members import Members, longest
 from redraft.values.sizes import bytes_for_length, list_bytes
 from redraft.values.thresholds import DEFAULT, Thresholds
@@ -22,16 +22,6 @@ from redraft.values.value import Frozen, Payload
 
 MAX_ORDERED_FIELDS = 128
 """Bounds the cost of `Hash.remove_in_order`, 50 ns per later field. All replicas must use the same number."""
-
-
-Moves = list[tuple[int, int]]
-"""Source and target positions, to be applied in order."""
-
-
-def move_items(column: MutableSequence[Any], moves: Moves) -> None:
-    """Rearrange one of a hash's parallel columns."""
-    for source, target in moves:
-        column.insert(target, column.pop(source))
 
 
 @codec.register
@@ -157,13 +147,13 @@ class Hash(Members):
         clone.compact = self.compact
         return clone
 
-    def portion(self, start: int, end: int) -> Self:
+    def portion(self, start: int, end: int) -> Hash:
         """A hash of the fields from position `start` up to but not including `end`, with its encoding."""
-        found = type(self)(self.members[start:end], self.values[start:end])
+        found = Hash(self.members[start:end], self.values[start:end])
         found.compact = self.compact
         return found
 
-    def join(self, other: Self) -> None:
+    def join(self, other: Hash) -> None:
         """Append the next portion, whose fields must all be new."""
         self.extend(other.members)
         self.values += other.values

@@ -11,13 +11,13 @@ up to date.
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import accumulate, chain
 from typing import ClassVar, Self
 
 from redraft.values import codec, slices
 from redraft.values.sizes import SLOT_BYTES, bytes_for_length, list_bytes, object_bytes, string_bytes, strings_bytes
-from redraft.values.value import Payload, Undo
+from redraft.values.value import Frozen, Payload, Undo
 
 FULL_BLOCK = 1024
 """Pushing onto a block of this size starts a new block."""
@@ -172,16 +172,19 @@ class List:
     def position(self, element: bytes) -> int:
         """The first position of an equal element; -1 when there is none."""
         passed = 0
-        for block in self.blocks:
+        for block in self._blocks_from(left=True):
             if element in block:
                 return passed + block.index(element)
             passed += len(block)
         return -1
 
+    def _blocks_from(self, *, left: bool) -> Iterable[Sequence[bytes]]:
+        return self.blocks if left else reversed(self.blocks)
+
     def positions(self, element: bytes, max_count: int, *, left: bool) -> Iterator[int]:
         """Yield the positions of matching elements, searching up to `max_count` elements from one end."""
         passed = 0
-        for block in self.blocks if left else reversed(self.blocks):
+        for block in self._blocks_from(left=left):
             if passed >= max_count:
                 return
             if element in block:
@@ -201,11 +204,8 @@ class List:
             found = block.count(element)
             if not found:
                 continue
-            if 1 < found <= max_count - removed:
-                self.blocks[number] = [each for each in block if each != element]
-            else:
-                found = min(found, max_count - removed)
-                self.blocks[number] = _without(block, element, found, left=left)
+            found = min(found, max_count - removed)
+            self.blocks[number] = without(block, element, found, left=left)
             removed += found
         if removed:
             self.blocks = [block for block in self.blocks if block]
@@ -254,7 +254,7 @@ class List:
         self.strings_total = None
         return len(self.pop(count, left=False))
 
-    def freeze(self) -> slices.FrozenRows:
+    def freeze(self) -> Frozen:
         """Snapshot the list for later encoding. A million elements take about 5 ms."""
         return slices.FrozenRows(list(self))
 
@@ -264,11 +264,11 @@ class List:
         clone.strings_total = self.strings_total
         return clone
 
-    def portion(self, start: int, end: int) -> Self:
+    def portion(self, start: int, end: int) -> List:
         """A list of the elements from position `start` up to but not including `end`."""
-        return type(self)(self.slice(start, min(end, self.size)))
+        return List(self.slice(start, min(end, self.size)))
 
-    def join(self, other: Self) -> None:
+    def join(self, other: List) -> None:
         """Add the elements of the next portion."""
         self.push(list(other), left=False)
 
@@ -318,8 +318,10 @@ def _cut(elements: list[bytes]) -> list[list[bytes]]:
     return [elements[start : start + FULL_BLOCK] for start in range(0, len(elements), FULL_BLOCK)]
 
 
-def _without(block: list[bytes], element: bytes, count: int, *, left: bool) -> list[bytes]:
+def without(block: list[bytes], element: bytes, count: int, *, left: bool) -> list[bytes]:
     """A copy of a block without its first (or last) `count` matching elements, which must exist."""
+    if count > 1 and count == block.count(element):
+        return [each for each in block if each != element]
     kept, at = block[:] if left else block[::-1], 0
     for _ in range(count):
         at = kept.index(element, at)

@@ -25,6 +25,7 @@ from redraft.values.expiring_hash import ExpiringHash
 from redraft.values.hash import Hash
 from redraft.values.list import List
 from redraft.values.members import LINEAR_MEMBERS
+from redraft.values.pages.paged import Paged
 from redraft.values.parts import part
 from redraft.values.set import Set
 from redraft.values.slices import SLICE_MEMBERS, VERSION
@@ -81,7 +82,7 @@ class Packed(bytes):
 
 def maybe_pack(value: AnyValue) -> Packed | None:
     """Pack a value, or return None unless it is a small collection."""
-    if not isinstance(value, _CLASSES) or not 0 < (count := len(value)) <= MAX_MEMBERS:
+    if not isinstance(value, _CLASSES) or isinstance(value, Paged) or not 0 < (count := len(value)) <= MAX_MEMBERS:
         return None
     if (items := value.maybe_items(MAX_BYTES)) is None:
         return None

@@ -15,7 +15,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Sized
 from heapq import heapify, heappop, heapreplace
-from itertools import accumulate, pairwise
+from itertools import accumulate, chain, pairwise
 from operator import itemgetter
 from typing import NamedTuple, Self, TypeVar
 
@@ -118,6 +118,10 @@ class PendingEntries:
         """An entry's state, if it is pending."""
         index, position = self._find(number)
         return self._chunks[index].states[position] if position >= 0 else None
+
+    def items(self) -> Iterator[tuple[int, Pending]]:
+        """Ids and states, in order."""
+        return chain.from_iterable(chunk.items() for chunk in self._chunks)
 
     def irange(self, minimum: int, maximum: int) -> Iterator[int]:
         """Iterate over the ids from `minimum` to `maximum` inclusive. Any change invalidates the iterator."""

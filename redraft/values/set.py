@@ -14,7 +14,7 @@ from redraft.errors import CorruptDataError
 from redraft.values import codec, slices
 from redraft.values.members import Members
 from redraft.values.thresholds import DEFAULT, Thresholds
-from redraft.values.value import Payload
+from redraft.values.value import Frozen, Payload
 
 
 @codec.register
@@ -63,7 +63,7 @@ class Set(Members):
         """Take the encoding of a set that was built by adding these members one by one."""
         self.compact = fits_intset(members, limits)
 
-    def freeze(self) -> slices.FrozenRows:
+    def freeze(self) -> Frozen:
         """Snapshot the set for later encoding. A million members take about 4 ms."""
         return slices.FrozenRows(self.members.copy())
 
@@ -74,13 +74,13 @@ class Set(Members):
         clone.compact = self.compact
         return clone
 
-    def portion(self, start: int, end: int) -> Self:
+    def portion(self, start: int, end: int) -> Set:
         """A set of the members from position `start` up to but not including `end`, with its encoding."""
-        found = type(self)(self.members[start:end])
+        found = Set(self.members[start:end])
         found.compact = self.compact
         return found
 
-    def join(self, other: Self) -> None:
+    def join(self, other: Set) -> None:
         """Append the next portion, whose members must all be new."""
         self.extend(other.members)
         self.compact = self.compact and other.compact

@@ -14,8 +14,8 @@ gets its own slice.
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Iterator, Sequence
-from itertools import repeat
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import chain, islice, repeat
 from typing import Any, TypeVar
 
 import msgspec
@@ -55,6 +55,22 @@ class FrozenRows:
             for number, row in enumerate(rows):
                 items[number :: len(rows)] = row[start:end]
                 row[start:end] = repeat(b"", end - start)
+            yield from slices(items, sum(map(len, items)))
+
+
+class StreamedRows:
+    """A snapshot of parallel sequences that are too large to copy, and so are iterated."""
+
+    __slots__ = ("_count", "_rows")
+
+    def __init__(self, count: int, *rows: Iterable[bytes]) -> None:
+        self._count, self._rows = count, rows
+
+    def pieces(self) -> Iterator[bytes]:
+        """Encode the payload incrementally."""
+        yield header(self._count)
+        remaining = chain.from_iterable(zip(*self._rows, strict=True))
+        while items := list(islice(remaining, len(self._rows) * SLICE_MEMBERS)):
             yield from slices(items, sum(map(len, items)))
 
 

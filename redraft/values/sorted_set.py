@@ -37,7 +37,7 @@ from redraft.values.sizes import NUMBER_BYTES, SLOT_BYTES, bytes_for_length, lis
 from redraft.values.slices import SLICE_MEMBERS, decode_slices, header, slices
 from redraft.values.small_order import MAX_KEYS, SmallOrder
 from redraft.values.thresholds import DEFAULT, Thresholds
-from redraft.values.value import Payload
+from redraft.values.value import Frozen, Payload
 
 ORDER_BYTES = 432
 """The memory used by a `LargeOrder` without its keys."""
@@ -128,7 +128,12 @@ class FrozenPairs:
         for start in range(0, len(sort_keys), SLICE_MEMBERS):
             part = sort_keys[start : start + SLICE_MEMBERS]
             sort_keys[start : start + SLICE_MEMBERS] = freed[: len(part)]
-            yield from slices(list(map(pair_at, part)), sum(map(len, part)))
+            yield from encoded_pairs(part)
+
+
+def encoded_pairs(sort_keys: list[bytes]) -> Iterator[bytes]:
+    """Encode one slice of a sorted set's payload."""
+    return slices(list(map(pair_at, sort_keys)), sum(map(len, sort_keys)))
 
 
 @codec.register
@@ -284,18 +289,21 @@ class SortedSet(Members):
         return range(start, stop) if start < stop and low.infinity <= 0 <= high.infinity else NOTHING
 
     def _walked_span(self, low: LexBound, high: LexBound, backwards: bool) -> range:
-        members = self.members_in(range(len(self)), backwards)
-        first, last = (members[-1], members[0]) if backwards else (members[0], members[-1])
+        size = len(self)
+        first, last = self._order[0][SCORE_BYTES:], self._order[size - 1][SCORE_BYTES:]
         if not low.is_below(last) or not high.is_above(first):
             return NOTHING
         enters, stays = low.is_below, high.is_above
         if backwards:
             enters, stays = stays, enters
-        start = next((sort_key for sort_key, member in enumerate(members) if enters(member)), len(members))
-        stop = start
-        while stop < len(members) and stays(members[stop]):
+        start = stop = 0
+        for _, member in self.walk(range(size), backwards):
+            if start == stop and not enters(member):
+                start += 1
+            elif not stays(member):
+                break
             stop += 1
-        return range(len(members) - stop, len(members) - start) if backwards else range(start, stop)
+        return range(size - stop, size - start) if backwards else range(start, stop)
 
     def walk(self, span: range, backwards: bool = False) -> Iterator[Pair]:
         """Iterate over the pairs of a span, optionally in reverse. Any change invalidates the iterator."""
@@ -322,7 +330,7 @@ class SortedSet(Members):
 
     def at_ranks(self, ranks: list[int]) -> Iterator[Pair]:
         """Iterate over the pairs with the given ranks. O(log n) each, or O(n) in total if that is faster."""
-        order = list(self._order) if len(ranks) * 64 > len(self) > MAX_KEYS else self._order
+        order = list(self._order) if type(self._order) is LargeOrder and len(ranks) * 64 > len(self) else self._order
         pairs = {rank: pair_at(order[rank]) for rank in set(ranks)}  # a repeated member must not be copied again
         return map(pairs.__getitem__, ranks)
 
@@ -347,7 +355,7 @@ class SortedSet(Members):
         self._order.take(len(self.members), len(self.members) + released)
         return released
 
-    def freeze(self) -> FrozenPairs:
+    def freeze(self) -> Frozen:
         """Snapshot the sorted set for later encoding. A million members take about 21 ms."""
         return FrozenPairs(list(self._order))
 
@@ -360,11 +368,11 @@ class SortedSet(Members):
         clone.compact = self.compact
         return clone
 
-    def portion(self, start: int, end: int) -> Self:
+    def portion(self, start: int, end: int) -> SortedSet:
         """A sorted set of the members from rank `start` up to but not including `end`, with its encoding."""
-        return self.from_items(list(self.walk(range(start, end))), self.compact)
+        return SortedSet.from_items(list(self.walk(range(start, min(end, len(self))))), self.compact)
 
-    def join(self, other: Self) -> None:
+    def join(self, other: SortedSet) -> None:
         """Append the next portion, whose members must all be new."""
         self.extend(other.members)
         self.scores += other.scores

@@ -11,10 +11,10 @@ used only for streams with state that needs it, which cannot arise below feature
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import chain, islice
 from operator import attrgetter
-from typing import Any, ClassVar, Self
+from typing import Any, ClassVar, Self, cast
 
 import msgspec
 
@@ -118,6 +118,19 @@ class Stream:
             node = self.nodes[index] = node.copy(self.epoch)
         return node
 
+    def _remove(self, index: int, start: int, end: int) -> None:
+        """Delete the entries at some positions of a node, and the node if it has no others."""
+        node = self._own(index)
+        self._nodes_bytes -= node.remove(start, end)
+        if not node.ids:
+            self._nodes_bytes -= self.nodes.pop(index).memory_bytes
+        self.size -= end - start
+
+    def _remove_first(self, nodes: int) -> None:
+        self._nodes_bytes -= sum(map(_memory, self.nodes[:nodes]))
+        self.size -= sum(map(len, self.nodes[:nodes]))
+        del self.nodes[:nodes]
+
     def _node_index(self, number: int) -> int:
         """The index of the node that may hold an id, or -1 if the id precedes all nodes."""
         nodes = self.nodes
@@ -139,11 +152,7 @@ class Stream:
         index = self._node_index(number)
         if index < 0 or (position := self.nodes[index].position(number)) < 0:
             return False
-        node = self._own(index)
-        self._nodes_bytes -= node.remove(position, position + 1)
-        if not node.ids:
-            self._nodes_bytes -= self.nodes.pop(index).memory_bytes
-        self.size -= 1
+        self._remove(index, position, position + 1)
         self.max_deleted_id = max(self.max_deleted_id, number)
         return True
 
@@ -171,56 +180,54 @@ class Stream:
 
         With `whole_nodes`, only complete nodes are deleted. A nonzero `limit` caps the count (t_stream.c, streamTrim).
         """
-        deleted = gone = 0
-        for node in self.nodes:
-            if max_length is not None and self.size - deleted <= max_length:
+        gone, deleted = self._surely_trimmed(max_length, min_id, limit)
+        part = 0
+        while self.size - deleted > (max_length or 0):
+            node = self.nodes[gone]
+            if limit and deleted + len(node.ids) > limit:
                 break
-            count = len(node.ids)
-            if limit and deleted + count > limit:
+            if not self._can_trim_node(node, deleted + len(node.ids), max_length, min_id):
+                if not whole_nodes:
+                    part = (
+                        bisect_left(node.ids, min_id or 0) if max_length is None else self.size - deleted - max_length
+                    )
                 break
-            if self._can_trim_node(node, deleted + count, max_length, min_id):
-                deleted += count
-                gone += 1
-                continue
-            if not whole_nodes:
-                if max_length is not None:
-                    part = self.size - deleted - max_length
-                else:
-                    part = bisect_left(node.ids, min_id or 0)
-                if part:
-                    self._nodes_bytes -= self._own(gone).remove(0, part)
-                    deleted += part
-                    gone += part == count
-            break
+            deleted += len(node.ids)
+            gone += 1
         if gone:
-            self._nodes_bytes -= sum(map(_memory, self.nodes[:gone]))
-            del self.nodes[:gone]
-        self.size -= deleted
-        return deleted
+            self._remove_first(gone)
+        if part:
+            self._remove(0, 0, part)
+        return deleted + part
 
-    def trim_entries(self, max_length: int | None, min_id: int | None, limit: int, *, only_acked: bool) -> list[int]:
-        """Like an exact `trim`, but returns the deleted ids, and can skip the entries that groups refer to."""
+    def _surely_trimmed(self, max_length: int | None, min_id: int | None, limit: int) -> tuple[int, int]:
+        """Some first nodes that `trim` need not look at because it deletes them: their number, and their entries."""
+        return 0, 0
+
+    def trim_entries(
+        self, max_length: int | None, min_id: int | None, limit: int, *, only_acked: bool
+    ) -> Iterator[int]:
+        """Like an exact `trim`, but yields the ids as it deletes them. It can skip those that groups refer to."""
         last_id = self._read_by_all() if only_acked else MAX_ID
-        deleted: list[int] = []
-        visited = 0
-        for index, node in enumerate(self.nodes):
-            excess = self.size - len(deleted) - (max_length or 0)
-            is_whole = self._can_trim_node(node, len(deleted) + len(node), max_length, min_id)
-            if excess <= 0 or node.first > last_id or (limit and len(deleted) + len(node) > limit):
+        deleted = index = 0
+        while index < len(self.nodes):
+            node, excess = self.nodes[index], self.size - (max_length or 0)
+            count = len(node)
+            is_whole = self._can_trim_node(node, count, max_length, min_id)
+            if excess <= 0 or node.first > last_id or (limit and deleted + count > limit):
                 break
             candidates = node.ids if min_id is None else node.ids[: bisect_left(node.ids, min_id)]
-            for number in (self.unreferenced(candidates) if only_acked else candidates)[:excess]:
-                owned = self._own(index)
-                position = owned.position(number)
-                self._nodes_bytes -= owned.remove(position, position + 1)
-                deleted.append(number)
-            visited += 1
+            chosen = (self.unreferenced(candidates) if only_acked else candidates)[:excess]
+            if len(chosen) == count:
+                self._remove(index, 0, count)
+            else:
+                for position in reversed(list(map(node.position, chosen))):
+                    self._remove(index, position, position + 1)
+                index += 1
+            deleted += len(chosen)
+            yield from chosen
             if not is_whole:
                 break
-        self._nodes_bytes -= sum([node.memory_bytes for node in self.nodes[:visited] if not node])
-        self.nodes[:visited] = filter(None, self.nodes[:visited])
-        self.size -= len(deleted)
-        return deleted
 
     def _read_by_all(self) -> int:
         return min((group.last_id for group in self.groups.values()), default=MAX_ID)
@@ -303,34 +310,43 @@ class Stream:
 
     def freeze(self) -> FrozenStream:
         """Snapshot the stream for later encoding. Nodes are shared copy-on-write."""
-        self.epoch = object()
         groups = [(name, group.freeze()) for name, group in sorted(self.groups.items())]
         version = REDIS_8_VERSION if self.has_redis_8_state else VERSION
         producers = None if self.producers is None else self.producers.copy()
-        return FrozenStream(version, self.nodes.copy(), self._header(), groups, producers)
+        return FrozenStream(version, self._shared_nodes(), self._header(), groups, producers)
+
+    def _shared_nodes(self) -> Iterable[Node]:
+        self.epoch = object()
+        return self.nodes.copy()
+
+    def _nodes_within(self, start: int, end: int) -> list[Node]:
+        self.epoch = object()
+        return within(self.nodes, start, end)
 
     def _header(self) -> list[Any]:
         return [_packed(self.last_id), _packed(self.max_deleted_id), self.entries_added, len(self.nodes)]
 
     def copy(self) -> Self:
         """Return an independent copy. Nodes are shared copy-on-write."""
-        clone = type(self)()
+        clone = self.without_nodes()
         self.epoch = object()
-        clone.nodes = self.nodes.copy()
-        clone.size, clone._nodes_bytes = self.size, self._nodes_bytes
-        clone.last_id, clone.max_deleted_id = self.last_id, self.max_deleted_id
-        clone.entries_added = self.entries_added
+        clone.nodes, clone.size, clone._nodes_bytes = self.nodes.copy(), self.size, self._nodes_bytes
+        return cast(Self, clone)
+
+    def without_nodes(self) -> Stream:
+        """A copy of all but the entries."""
+        clone = Stream()
+        clone.last_id, clone.max_deleted_id, clone.entries_added = self.last_id, self.max_deleted_id, self.entries_added
         clone.groups = {name: group.copy() for name, group in self.groups.items()}
         clone.producers = None if self.producers is None else self.producers.copy()
         return clone
 
-    def portion(self, start: int, end: int) -> Self:
+    def portion(self, start: int, end: int) -> Stream:
         """The portion at positions [`start`, `end`), counting the entries, each group's pending entries, and then the
         producers' records. Nodes, pending chunks and producers each belong to the portion in which they start."""
-        clone = type(self)()
-        self.epoch = object()
+        clone = Stream()
         clone.last_id, clone.max_deleted_id, clone.entries_added = self.last_id, self.max_deleted_id, self.entries_added
-        clone.add_nodes(within(self.nodes, start, end))
+        clone.add_nodes(self._nodes_within(start, end))
         index = self.size
         for name, group in sorted(self.groups.items()):
             if not start or start - len(group) < index < end:
@@ -340,7 +356,7 @@ class Stream:
             clone.producers = self.producers.portion(start - index, end - index)
         return clone
 
-    def join(self, other: Self) -> None:
+    def join(self, other: Stream) -> None:
         """Add the next portion."""
         for node in other.nodes:
             node.epoch = self.epoch
@@ -439,7 +455,7 @@ class FrozenStream:
     def __init__(
         self,
         version: int,
-        nodes: list[Node],
+        nodes: Iterable[Node],
         header: list[Any],
         groups: list[tuple[bytes, FrozenGroup]],
         producers: Producers | None,

@@ -114,6 +114,9 @@ class Group:
         self._names_bytes -= string_bytes(self._names.pop(consumer, b""))
         for times in (self.seen_ms, self.polled_ms, self.active_ms):
             times.pop(consumer, None)
+        return self._remove_owned(consumer)
+
+    def _remove_owned(self, consumer: bytes) -> int:
         owned = self.owned.pop(consumer, None)
         if not owned:
             return 0
@@ -166,12 +169,13 @@ class Group:
 
     def copy(self) -> Group:
         """Return an independent copy."""
-        clone = self._without_pending()
+        clone = self.without_pending()
         clone.pending = self.pending.copy()
         clone.owned = {consumer: ids.copy() for consumer, ids in self.owned.items()}
         return clone
 
-    def _without_pending(self) -> Group:
+    def without_pending(self) -> Group:
+        """A plain copy of all but the pending entries."""
         clone = Group(self.last_id, self.entries_read)
         clone.seen_ms, clone.last_order = self.seen_ms.copy(), self.last_order
         clone.polled_ms, clone.active_ms = self.polled_ms.copy(), self.active_ms.copy()
@@ -181,7 +185,7 @@ class Group:
     def portion(self, start: int, end: int, *, is_first: bool) -> Group:
         """A group with some of the pending entries (see `PendingEntries.portion`) and their consumers, or, in the first
         portion, all consumers."""
-        clone = self._without_pending() if is_first else Group(self.last_id, self.entries_read)
+        clone = self.without_pending() if is_first else Group(self.last_id, self.entries_read)
         clone.last_order = self.last_order
         pending = self.pending.portion(start, end)
         if not is_first:
@@ -193,7 +197,7 @@ class Group:
 
     def freeze(self) -> FrozenGroup:
         """Snapshot the group for later encoding. Pending entries are shared copy-on-write."""
-        return FrozenGroup(self._without_pending(), self.pending.share())
+        return FrozenGroup(self.without_pending(), self.pending.share())
 
     def release(self, count: int) -> int:
         """Free about `count` pending entries of a discarded group and return the number freed."""
@@ -201,10 +205,13 @@ class Group:
 
     def memory_bytes(self) -> int:
         """Memory usage."""
+        return self._consumers_bytes() + OWNER_BYTES * len(self.owned) + self.pending.memory_bytes()
+
+    def _consumers_bytes(self) -> int:
         size = GROUP_BYTES + self._names_bytes + NUMBER_BYTES * (len(self.seen_ms) + len(self.polled_ms))
         for table in self._names, self.seen_ms, self.polled_ms, self.active_ms, self.owned:
             size += table.__sizeof__()  # several times as fast as `sys.getsizeof`
-        return size + OWNER_BYTES * len(self.owned) + self.pending.memory_bytes()
+        return size
 
     def check(self) -> None:
         """Assert the invariants."""

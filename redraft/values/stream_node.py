@@ -90,6 +90,11 @@ class Node:
         node.memory_bytes = node._measure()
         return node
 
+    def measured(self) -> Node:
+        """A copy that no stream owns, with exact `memory_bytes`."""
+        header = self.first, self.last, self.deleted, self.size_bytes
+        return Node.restore(None, header, self.names, self.ids.copy(), self.entries)
+
     def _measure(self) -> int:
         names_bytes = POINTER_BYTES * len(self.names) + strings_bytes(self.names)
         return NODE_BYTES + names_bytes + self._memory_of(self.entries)

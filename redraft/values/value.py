@@ -20,7 +20,7 @@ Every implementation must guarantee that:
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import ClassVar, Protocol, Self, TypeAlias, TypeGuard
+from typing import Any, ClassVar, Protocol, Self, TypeAlias, TypeGuard
 
 Undo: TypeAlias = Callable[[], object]
 Payload: TypeAlias = bytes | memoryview
@@ -76,11 +76,11 @@ class Value(Protocol):
 class Divisible(Value, Protocol):
     """A collection type whose values can be transferred in portions."""
 
-    def portion(self, start: int, end: int) -> Self:
-        """A new value with the members at positions [`start`, `end`). Positions run up to `len`, and survive
+    def portion(self, start: int, end: int) -> Divisible:
+        """A new plain value with the members at positions [`start`, `end`). Positions run up to `len`, and survive
         encoding and decoding."""
 
-    def join(self, other: Self) -> None:
+    def join(self, other: Any) -> None:
         """Append the next portion, whose members must all be new."""
 
 

@@ -1,4 +1,4 @@
-"""Gives the nodes different, tiny value cache budgets, which change at every restart and through CONFIG SET.
+"""Gives the nodes different, tiny value cache budgets and pages, which change at every restart and through CONFIG SET.
 
 Each change also decides anew whether the disk counts as slow, in which case background jobs prefetch the cold values.
 """
@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 
 from redraft.node.node import Node
 from sim.events import SECOND
+from sim.profiles import parameter
 from sim.recurring_events import RecurringEvents
 from sim.single_request import SingleRequest
 
@@ -22,6 +23,8 @@ AUTO = 0
 """The default setting, which no simulated data set exceeds."""
 BUDGETS = (1, 1, 200, 600, 2000, 8000, 30_000, AUTO)
 SLOW_READ_SHARE = 0.6
+PAGED_VALUE_SIZES = (1, 1, 30, 100, 400, 2000, 1 << 20)
+PAGE_SIZES = (64, 64, 64, 100, 256)
 
 
 class CacheBudgets(RecurringEvents):
@@ -29,11 +32,17 @@ class CacheBudgets(RecurringEvents):
 
     def __init__(self, clients: Clients, chaos: Chaos) -> None:
         super().__init__(clients, chaos, "resize_cache", 1.0, 8 * SECOND)
+        self._page_random = clients.cluster.random("pages")
         self._counts: Counter[str] = Counter()
 
     def draw(self) -> int:
         """Return a value for `value-cache-size`."""
         return self._random.choice(BUDGETS)
+
+    def draw_page_sizes(self) -> dict[str, int]:
+        """Return values for `paged-value-size` and `page-size`."""
+        choice = self._page_random.choice
+        return {"paged_value_size": choice(parameter("paged_value_sizes", PAGED_VALUE_SIZES)), "page_size": choice(PAGE_SIZES)}
 
     def draw_read_speed(self, machine: Machine) -> None:
         """Choose between prefetching and reading on the event loop."""
@@ -43,6 +52,8 @@ class CacheBudgets(RecurringEvents):
         self.draw_read_speed(machine)
         budget = self.draw() or "auto"
         SingleRequest(self._cluster, machine, ("CONFIG", "SET", "value-cache-size", budget))
+        for name, size in self.draw_page_sizes().items():
+            machine.node.settings.set_many([(name.replace("_", "-").encode(), b"%d" % size)])
         self._cluster.note_event(machine, f"CHAOS value-cache-size {budget}")
         return True
 
@@ -57,6 +68,5 @@ class CacheBudgets(RecurringEvents):
 
 def _counts_of(node: Node) -> Counter[str]:
     cache = node.memory.value_cache
-    return Counter(
-        {"cold reads": cache.misses, "unloads": cache.unloads, "write stalls": node.stats.counters.write_stalls}
-    )
+    counts = {"cold reads": cache.misses, "unloads": cache.unloads, "write stalls": node.stats.counters.write_stalls}
+    return Counter(counts | {"page reads": cache.pages.reads, "page writes": cache.pages.writes})

@@ -2,6 +2,7 @@
 
 * The image has every cold key, with the type of its marker. Comparing replicas shows that the payload is current.
 * The image has the current value and deadline of every key that counts as flushed, and so may be unloaded.
+* The image has exactly the pages of its paged values (`support.pages`, at the end of each flush).
 * The cache's totals are the sums over the databases, as last measured.
 * In a settled cluster, the totals are exact and every node is within its budget.
 """
@@ -13,7 +14,7 @@ from typing import TYPE_CHECKING
 from redraft.keyspace.cold.marker import Cold
 from redraft.keyspace.database import Database
 from redraft.values import codec
-from sim.stored_values import image_record, record_of, value_of
+from sim.stored_values import flushed_record, record_of, value_of
 
 if TYPE_CHECKING:
     from sim.disk import Image
@@ -30,7 +31,7 @@ def check_cache(machine: Machine) -> None:
     for shard in shards:
         for database in shard.keyspace.parts():
             assert database.cache is cache, "a database does not use its node's cache"
-            if database.size:
+            if database.size and not shard.raft.is_halted:
                 _check_image(machine.disk.images[shard.group], database)
 
 
@@ -40,7 +41,7 @@ def _check_image(image: Image, database: Database) -> None:
             found = codec.type_name(value_of(image, database, key))
             assert found == stored.type_name, f"the cold key {key!r} has another type in the image"
         if database.is_flushed(key):
-            flushed = codec.encode(*codec.decode(image_record(image, database, key)))
+            flushed = flushed_record(image, database, key)
             assert flushed == record_of(image, database, key), f"the flushed key {key!r} is outdated in the image"
 
 
@@ -48,4 +49,4 @@ def is_within_budget(machine: Machine) -> bool:
     """Whether a node's values fit its budget, and its cache counts exactly those."""
     cache = machine.node.memory.value_cache
     resident_bytes = sum(shard_ctx.shard.keyspace.resident_bytes() for shard_ctx in machine.node.shards)
-    return cache._bytes == resident_bytes and cache.resident_bytes <= cache.limit_bytes
+    return cache._bytes + cache.pages.size_bytes == resident_bytes and cache.resident_bytes <= cache.limit_bytes

@@ -136,6 +136,10 @@ class Cluster:
         """Return an independent random generator for the given purpose."""
         return Random(f"{self.seed}/{purpose}")
 
+    def draw_page_sizes(self) -> dict[str, int]:
+        """Return a node's settings for paged values."""
+        return {} if self.cache_budgets is None else self.cache_budgets.draw_page_sizes()
+
     def draw_budget(self) -> int:
         """Return a value cache budget in bytes, or 0 for no limit."""
         return 0 if self.cache_budgets is None else self.cache_budgets.draw()

@@ -15,6 +15,8 @@ from typing import NamedTuple
 
 import msgspec
 
+from redraft.values.pages.store import PAGE_PREFIX
+from support.pages import check_pages
 from redraft.cluster.placement import first_members
 from redraft.errors import CorruptDataError, DiskFullError, StorageError
 from redraft.ids import FIRST_SHARD_GROUP, METADATA_GROUP, GroupId, Index, NodeId
@@ -462,7 +464,7 @@ class SimImageWriter(RecordWriter):
         self._storage.space.write(0.3)
         if self.has_damage:
             raise CorruptDataError("a block of the simulated checkpoint has a wrong checksum")
-        named = point.keyspace.prefixes()
+        named = {*point.keyspace.prefixes(), PAGE_PREFIX}
         before = {} if self._is_new else self._image.records
         records = {key: value for key, value in before.items() if key[:4] in named}
         for key, value in self._changes.items():
@@ -470,6 +472,7 @@ class SimImageWriter(RecordWriter):
                 records.pop(key, None)
             elif key[:4] in named:
                 records[key] = value
+        check_pages(records)
         image = Image(point, records, self._group)
         if self.expected is not None:
             assert records_of(image, image.load()[0]) == self.expected, "an image differs from the state at its index"

@@ -264,6 +264,7 @@ class Machine:
             "move_rest": MIGRATION_PAUSE_MS,
             "move_adaptive": "no",
             "value_cache_size": self.cluster.draw_budget() or "auto",
+            **self.cluster.draw_page_sizes(),
         }
         settings = Settings(**{**defaults, **self.cluster.settings, **self.settings})
         identity = self.disk.identity

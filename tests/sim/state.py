@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 def replicated_meta(keyspace: Keyspace) -> KeyspaceMeta:
     """Return the replicated keyspace metadata."""
-    return msgspec.structs.replace(keyspace.meta(), has_slots=False, replies=NO_REPLIES)
+    return msgspec.structs.replace(keyspace.meta(), has_slots=False, has_pages=False, replies=NO_REPLIES)
 
 
 def digest_of(machine: Machine, group: GroupId = FIRST_SHARD_GROUP) -> str:

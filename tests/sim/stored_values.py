@@ -4,6 +4,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from redraft.values.paged import header
+from redraft.values.pages.page import Branch, Page
+from redraft.values.pages.paged import Paged
+from redraft.values.pages.store import PageStore
 from redraft.keyspace.cold.marker import Cold
 from redraft.keyspace.database import Database
 from redraft.keyspace.image_keys import image_key
@@ -25,12 +29,38 @@ def image_record(image: Image, database: Database, key: bytes) -> bytes:
 
 
 def value_of(image: Image, database: Database, key: bytes) -> AnyValue:
-    """The value of an existing key. A packed or cold value is decoded into a copy."""
+    """The value of an existing key. A packed, paged or cold value is decoded into a copy."""
     stored = database.stored(key)
     assert stored is not None
     if isinstance(stored, Cold):
         return codec.decode(image_record(image, database, key))[0]
+    if isinstance(stored, Paged):
+        return _mirror(stored, PageStore(image.records.get)).to_plain()
     return unpack(stored) if type(stored) is Packed else stored
+
+
+def _mirror(value: Paged, store: PageStore) -> Paged:
+    """The same value in other page objects, so that reading it changes no state of the node's."""
+    trees = iter(value.trees())
+
+    def mirror_page(page: Page, height: int) -> Page:
+        clone = Page(store, *page.reference())
+        clone.content = page.content
+        if height and page.content is not None:
+            clone.content = Branch([mirror_page(each, height - 1) for each in page.content.children], page.content.bounds)
+        return clone
+
+    def open_tree(cls, kind):
+        tree, original = cls(store, kind), next(trees)
+        tree.root, tree.height = mirror_page(original.root, original.height), original.height
+        return tree
+
+    return type(value).restore(value.state(), open_tree)
+
+
+def flushed_record(image: Image, database: Database, key: bytes) -> bytes:
+    """The plain record of a key that must be in the image."""
+    return codec.encode(*header.decode(image_record(image, database, key), PageStore(image.records.get)))
 
 
 def record_of(image: Image, database: Database, key: bytes) -> bytes:

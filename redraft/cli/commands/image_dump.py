@@ -39,6 +39,8 @@ from redraft.storage.image_reader import ImageReader
 from redraft.storage.log_reader import GroupState
 from redraft.storage.stopped import StoppedDirectory
 from redraft.values import codec
+from redraft.values.paged import header
+from redraft.values.pages.store import PageStore, scanning_store
 from redraft.values.value import AnyValue
 
 
@@ -184,7 +186,7 @@ class _Dump:
 
     def _show_keys(self, group: GroupId, image: ImageReader, point: FlushPoint) -> None:
         numbers = point.keyspace.numbers()
-        shown = 0
+        shown, store = 0, scanning_store(image.page)
         for image_key, record in image.items():
             number, key = numbers.get(image_key[:4]), key_of(image_key, has_slots=point.keyspace.has_slots)
             # A generation without a database number holds idempotency records, or a flushed database that is deleted at
@@ -197,7 +199,7 @@ class _Dump:
                 self._left -= 1
             shown += 1
             try:
-                self._show_key(group, number, key, record)
+                self._show_key(group, number, key, record, store)
             except CorruptDataError as error:
                 self._print_corruption(
                     group, f"the key {quoted(key)} of database {number}: {error}", database=number, key=json_bytes(key)
@@ -205,8 +207,10 @@ class _Dump:
         if not self._options.json:
             print(f"  {shown} {'key' if shown == 1 else 'keys'}")
 
-    def _show_key(self, group: GroupId, number: int, key: bytes, record: bytes) -> None:
-        value, deadline_ms = codec.decode(record)
+    def _show_key(self, group: GroupId, number: int, key: bytes, record: bytes, store: PageStore) -> None:
+        value, deadline_ms = header.decode(record, store)
+        is_paged = header.is_header(record)
+        size = sum(map(len, codec.frozen_pieces(codec.freeze(value), deadline_ms))) if is_paged else len(record)
         kind = codec.type_name(value).decode()
         if self._options.json:
             fields: dict[str, Any] = {}
@@ -216,12 +220,10 @@ class _Dump:
                 fields["payload"] = _payload(value)
             print_json(
                 record="key", group=group, database=number, key=json_bytes(key), type=kind, deadline_ms=deadline_ms,
-                bytes=len(record), **fields,
+                bytes=size, **fields,
             )  # fmt: skip
             return
-        print(
-            f"[{number}] {quoted(key)}  {kind}, {counted(len(record), 'byte', grouped=False)}{self._until(deadline_ms)}"
-        )
+        print(f"[{number}] {quoted(key)}  {kind}, {counted(size, 'byte', grouped=False)}{self._until(deadline_ms)}")
         if self._options.values:
             for line in value_format.lines(content_of(value)):
                 print(f"    {line}")

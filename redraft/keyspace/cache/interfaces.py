@@ -8,6 +8,7 @@ from typing import Protocol
 from redraft.keyspace.cold.marker import ChangeSet, Stored
 from redraft.keyspace.cold.store import ColdDatabase, ColdStore
 from redraft.keyspace.footprint import Footprint
+from redraft.keyspace.lazy_free import LazyFreeQueue
 from redraft.values.value import AnyValue
 
 
@@ -19,7 +20,13 @@ class CachedDatabase(ColdDatabase, Protocol):
     footprint: Footprint
     changes: int
     dirty: set[bytes]
+    dirty_strings: dict[bytes, bytes]
+    lazy_free: LazyFreeQueue
     in_flight: ChangeSet | None
+
+    @property
+    def flushing(self) -> object:
+        """None unless a flush or a speculation follows the database's changes."""
 
     def get_resident(self, keys: list[bytes], now_ms: int) -> list[AnyValue | None]:
         """The values of keys. Cold ones are read one by one."""
@@ -52,6 +59,10 @@ class CachedKeyspace(Protocol):
     @property
     def idempotency_records(self) -> CachedDatabase:
         """The database of idempotency records."""
+
+    @property
+    def cache_changes(self) -> dict[CachedDatabase, None]:
+        """The databases that the cache must measure again."""
 
     def parts(self) -> Sequence[CachedDatabase]:
         """The databases of both kinds."""

@@ -20,6 +20,7 @@ from redraft.keyspace.cache.recency import LAST_EPOCH, Recency
 from redraft.keyspace.cold.marker import Cold, marker_of
 from redraft.keyspace.segments import HASH_SHIFT, SEGMENT_MASK, SEGMENTS
 from redraft.keyspace.sizes import VALUE_BYTES
+from redraft.values.pages.paged import Paged
 
 PROBATION_DIVISOR = 16
 """Values on probation may take this fraction of the budget."""
@@ -33,7 +34,7 @@ def unload(database: CachedDatabase, key: bytes) -> int:
     """Replace a flushed value with a marker. Returns the bytes freed."""
     segment = database.segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK]
     value = segment.get(key)
-    if value is None or type(value) is Cold:
+    if value is None or type(value) is Cold or isinstance(value, Paged):
         return 0
     size = database.footprint.on_unloaded(key, value)
     segment[key] = marker_of(value, size)
@@ -113,6 +114,8 @@ class Replacement:
                 oldest = min([oldest, *filter(recency.cutoff.__lt__, set(stamps))])
                 for key in compress(keys, map(recency.cutoff.__ge__, stamps)):
                     if database.is_flushed(key):
+                        if key in database.footprint.paged:
+                            continue  # its pages are unloaded by themselves
                         has_victims = True
                         if recency.stamps[hash(key) & recency.mask] <= recency.cutoff:
                             yield database, key

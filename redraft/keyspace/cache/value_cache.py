@@ -6,11 +6,15 @@ Accesses are tracked only once half of the budget is in use, so a data set that 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from functools import partial
 from typing import Protocol
 
 from redraft.errors import CorruptDataError
+from redraft.keyspace import idempotency
 from redraft.keyspace.cache.interfaces import CachedDatabase, CachedKeyspace
-from redraft.keyspace.cache.packing import DecodedCollections, pack_new
+from redraft.keyspace.cache.lost_pages import on_unreadable
+from redraft.keyspace.cache.packing import TICK_BYTES, DecodedCollections, pack_new
+from redraft.keyspace.cache.paging import convert_resized
 from redraft.keyspace.cache.recency import Recency
 from redraft.keyspace.cache.replacement import PROBATION_DIVISOR, Replacement
 from redraft.keyspace.cold.marker import Cold, Stored
@@ -19,9 +23,11 @@ from redraft.keyspace.cold.store import BatchSource
 from redraft.keyspace.segments import HASH_SHIFT, SEGMENT_MASK
 from redraft.keyspace.sizes import VALUE_BYTES
 from redraft.values.packed import Packed, from_record
+from redraft.values.pages.cache import MAX_LIVE_BYTES, PageCache
+from redraft.values.pages.cache import NO_LIMIT as NO_LIMIT
+from redraft.values.pages.store import as_corruption
 from redraft.values.value import AnyValue
 
-NO_LIMIT = 1 << 62
 AUTO_DIVISOR = 3
 """`value-cache-size auto` is this fraction of the node's memory. The rest is for keys, requests and the page cache."""
 MAX_DECODED_BYTES = 64 << 20
@@ -36,6 +42,8 @@ LOGGED_BYTES_PER_VALUE, MEASURED_PER_STEP = 1024, 64
 uncounted growth when a few of many changed collections receive large members."""
 MEASURED_PER_TICK = 16
 """The changed values of a database that each Raft tick measures, since a short command can grow a value a lot."""
+PAGE_STEP_BYTES = 4 << 20
+PACKED_PAGES_PER_TICK = 8
 STEP_BYTES, STEP_KEYS = 256 << 10, 2048
 """The bytes unloaded and the keys examined by one `trim`, beyond what the growth since the last one requires."""
 
@@ -63,6 +71,7 @@ class ValueCache:
         """The databases that the next `trim` must measure. Always the same object."""
         self.cold_databases: set[CachedDatabase] = set()
         """The databases that had cold values at the last `trim`. Always the same object."""
+        self.pages = PageCache()
         self.latency = ReadLatency()
         self.is_urgent = False
         """Whether `trim` must run before the next command instead of at the end of the tick."""
@@ -75,6 +84,7 @@ class ValueCache:
         """The bytes and the number of each database's resident values, as last measured."""
         self._bytes = self._values = 0
         """The sums of `_sizes`."""
+        self._paged: dict[CachedDatabase, int] = {}
         self._estimated: dict[CachedDatabase, None] = {}
         """The databases whose `_sizes` count some changed values at their previous size."""
         self._trimmed_bytes = 0
@@ -95,6 +105,8 @@ class ValueCache:
         keyspace.attach(self)
         keyspace.cold_store.source = source
         keyspace.cold_store.batch_source, keyspace.cold_store.latency = batch_source, self.latency
+        pages = keyspace.cold_store.pages.store
+        pages.source, pages.on_unreadable = source, partial(on_unreadable, keyspace)
         for database in keyspace.parts():
             if database.footprint.cold_values:
                 self.cold_databases.add(database)
@@ -104,6 +116,7 @@ class ValueCache:
         """Manage a keyspace that was loaded from disk instead of `old`, if that was managed."""
         if (flush := self._keyspaces.pop(old, None)) is not None:
             self.add(new, old.cold_store.source, flush, old.cold_store.batch_source)
+            old.cold_store.pages.store.on_unreadable = as_corruption  # ends a reference cycle
         if self._replacement is not None:
             self._replacement.restart()
 
@@ -111,8 +124,14 @@ class ValueCache:
         """Change the budget. A surplus is unloaded over the following ticks."""
         self.limit_bytes = limit_bytes
         self._decoded_limit_bytes = min(MAX_DECODED_BYTES, limit_bytes // DECODED_DIVISOR)
+        self.pages.max_live_bytes = min(MAX_LIVE_BYTES, limit_bytes // DECODED_DIVISOR)
+        self._limit_pages()
         if self.resident_bytes <= limit_bytes // 2:
             self.recency = self._replacement = None
+
+    def _limit_pages(self) -> None:
+        room_bytes = max(0, self.limit_bytes - self.resident_bytes) + self.limit_bytes // SLACK_DIVISOR
+        self.pages.ceiling_bytes = self.pages.size_bytes + room_bytes
 
     # Lookups.
 
@@ -176,6 +195,8 @@ class ValueCache:
     def _install(self, database: CachedDatabase, key: bytes, value: AnyValue | Packed, size: int) -> AnyValue | Packed:
         database.segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK][key] = value
         database.footprint.on_loaded(value, size)
+        if size > self.pages.paged_value_bytes:
+            database.footprint.resized[key] = None
         self.misses += 1
         self.changed[database] = None
         self._loaded_bytes += size + VALUE_BYTES
@@ -219,6 +240,7 @@ class ValueCache:
     def tick(self) -> None:
         """Pack some decoded collections, so that none stays live for long without use. Called in each Raft tick."""
         self._decoded.tick()
+        self.pages.pack_oldest(PACKED_PAGES_PER_TICK)
         while self._estimated:
             database, _ = self._estimated.popitem()
             database.footprint.count(MEASURED_PER_TICK, database.stored)
@@ -226,7 +248,11 @@ class ValueCache:
 
     def needs_ticks(self) -> bool:
         """Whether `tick` has enough work that an idle node should not sleep."""
-        return self._decoded.needs_ticks()
+        return self._decoded.needs_ticks() or self.pages.live_bytes > TICK_BYTES
+
+    def needs_trim(self) -> bool:
+        """Whether anything has changed since the last `trim`, or it has work left."""
+        return bool(self.changed) or self.pages.has_grown or self.has_work()
 
     def has_work(self) -> bool:
         """Whether `trim` can reduce a surplus."""
@@ -240,12 +266,27 @@ class ValueCache:
         for database in changed:
             if database.footprint.packable:
                 pack_new(database)
+            if database.footprint.resized:
+                self._convert(database)
         if (decoded_bytes := self._decoded.size_bytes) > self._decoded_limit_bytes:
             self._decoded.pack_oldest(max(self._decoded_limit_bytes, decoded_bytes * 15 // 16 - STEP_BYTES))
         self._measure(changed)
         if self._replacement is not None or self.resident_bytes > self.limit_bytes // 2:
             self._unload_surplus()
         self._trimmed_bytes = self.resident_bytes
+        if self.pages.size_bytes:
+            self._limit_pages()
+        self.pages.has_grown = False
+
+    def _convert(self, database: CachedDatabase) -> None:
+        footprint = database.footprint
+        if database.generation == idempotency.GENERATION:
+            footprint.resized.clear()
+        elif self.pages.paged_value_bytes < NO_LIMIT:
+            if database.flushing is None:
+                convert_resized(database)
+            if footprint.resized:
+                self._estimated[database] = None
 
     def _unload_surplus(self) -> None:
         replacement = self._replacement = self._replacement or Replacement(self._keyspaces)
@@ -254,6 +295,13 @@ class ValueCache:
         limit, resident = self.limit_bytes, self.resident_bytes
         growth = max(0, resident - self._trimmed_bytes)
         replacement.on_growth(growth, limit)
+        if resident > limit and self.pages.can_unload:
+            # Pages and whole values may each keep half of the budget, and more if the others do not need theirs.
+            share_bytes = limit - min(
+                resident - self.pages.size_bytes, limit if replacement.awaits_flush else limit // 2
+            )
+            self.pages.unload(min(resident - limit, growth + PAGE_STEP_BYTES, self.pages.size_bytes - share_bytes))
+            resident = self.resident_bytes
         if resident > limit:
             wanted, values = min(resident - limit, growth + STEP_BYTES), self._values
             max_keys = STEP_KEYS + (growth if resident - limit > limit // PROBATION_DIVISOR else growth // 16)
@@ -268,6 +316,10 @@ class ValueCache:
                 self._sizes[database] = size, values
             if database.footprint.uncounted:
                 self._estimated[database] = None
+            if database.footprint.paged_bytes:
+                self._paged[database] = database.footprint.paged_bytes
+            elif self._paged:
+                self._paged.pop(database, None)
             (self.cold_databases.add if values < database.size else self.cold_databases.discard)(database)
             self._bytes += size - old_bytes
             self._values += values - old_values
@@ -277,11 +329,15 @@ class ValueCache:
     @property
     def resident_bytes(self) -> int:
         """The memory of the values that are not cold, as of the last `trim`."""
-        return self._bytes + self._decoded.size_bytes
+        return self._bytes + self._decoded.size_bytes + self.pages.size_bytes
+
+    @property
+    def paged_bytes(self) -> int:
+        """The size of the paged values, resident or not, as of the last `trim`."""
+        return sum(self._paged.values())
 
     @property
     def awaits_flush(self) -> bool:
         """Whether the values are over budget and none can be unloaded until a flush completes."""
-        return (
-            self._replacement is not None and self._replacement.awaits_flush and self._trimmed_bytes > self.limit_bytes
-        )
+        is_blocked = self._replacement is not None and self._replacement.awaits_flush and not self.pages.can_unload
+        return is_blocked and self._trimmed_bytes > self.limit_bytes

@@ -11,6 +11,7 @@ from redraft.errors import CorruptDataError, StorageError, UncatchableError
 from redraft.keyspace.cold.lost_values import RETRY, ReadFailures, is_loss_record, loss_message, loss_record
 from redraft.keyspace.cold.marker import Cold, Stored
 from redraft.keyspace.cold.read_latency import ReadLatency
+from redraft.keyspace.cold.stored_pages import StoredPages
 from redraft.keyspace.image_keys import image_key
 
 BatchSource = Callable[[list[bytes]], list[bytes | None]]
@@ -55,7 +56,7 @@ class ColdKey(msgspec.Struct, eq=False):
 class ColdStore:
     """Reads the records of one keyspace's cold keys."""
 
-    __slots__ = ("batch_source", "failures", "has_slots", "latency", "source", "staged")
+    __slots__ = ("batch_source", "failures", "has_slots", "latency", "pages", "source", "staged")
 
     def __init__(self) -> None:
         self.source: Callable[[bytes], bytes | None] = lambda _: None
@@ -67,6 +68,7 @@ class ColdStore:
         self.has_slots = False
         """Whether the image's keys included the slot after the last completed flush."""
         self.failures = ReadFailures()
+        self.pages = StoredPages()
 
     def read_for_flush(self, generation: int, key: bytes, marker: Cold) -> bytes:
         """Like `read`, but returns a loss record for a lost value."""

@@ -37,6 +37,7 @@ from redraft.node.base.events import Event
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import Segment, Session
 from redraft.node.clients.write_refusal import END_OF_REFUSAL
+from redraft.values.paged.string import AnyString
 
 log = logging.getLogger("redraft.node")
 
@@ -82,7 +83,7 @@ def walk_ns(keyspace: Keyspace, session: Session, command: Command, argv: list[b
         if isinstance(stored := db.stored(key), Cold):
             total_ns += stored.counted_bytes * COLD_BYTE_NS
         elif value := db.peek(key):
-            total_ns += len(value) * (1 if isinstance(value, bytes | bytearray) else MEMBER_NS)
+            total_ns += len(value) * (1 if isinstance(value, AnyString) else MEMBER_NS)
     return total_ns
 
 

@@ -9,7 +9,8 @@ from __future__ import annotations
 import hashlib
 import logging
 import sys
-from collections.abc import Callable
+from collections import deque
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
 from types import NoneType
@@ -55,6 +56,8 @@ from redraft.slots import key_slot
 from redraft.values import codec
 from redraft.values.expiring_hash import without_expired_fields
 from redraft.values.packed import canonical
+from redraft.values.paged.hash import PagedExpiringHash
+from redraft.values.pages.paged import Paged
 from redraft.values.value import AnyValue
 
 log = logging.getLogger("redraft.node")
@@ -168,7 +171,7 @@ def _encoding(context: SessionContext, key: bytes) -> bytes:
 @_report("DEBUG OBJECT", 3, summary="Show a value's encoding and serialized length")
 def object_(context: SessionContext, argv: list[bytes]) -> Any:
     value = _value(context, argv[2])
-    size = len(codec.encode(value, None)) - 1
+    size = sum(map(len, codec.frozen_pieces(codec.freeze(value), None))) - 1
     database, shard_ctx = _locate(context, argv[2])
     idle_s = shard_ctx.shard.executor.accesses.idle_s(database, argv[2])
     return Status(
@@ -284,7 +287,8 @@ def digest(context: SessionContext, argv: list[bytes]) -> Any:
         for number, database in shard_ctx.shard.keyspace.databases.items():
             for key in database.keys_from(b""):
                 if database.exists(key, shard_ctx.state_ms):
-                    whole.update(b"%d %d " % (number, len(key)) + key + _record(database, key, shard_ctx.state_ms))
+                    whole.update(b"%d %d " % (number, len(key)) + key)
+                    deque(map(whole.update, _record(database, key, shard_ctx.state_ms)), maxlen=0)
                     is_empty = False
     return Status(b"0" * 40 if is_empty else whole.hexdigest().encode())
 
@@ -298,14 +302,25 @@ def _digest_value(context: SessionContext, key: bytes) -> Status:
     database, shard_ctx = _locate(context, key)
     if not database.exists(key, shard_ctx.state_ms):
         return Status(b"0" * 40)
-    return Status(hashlib.sha1(_record(database, key, shard_ctx.state_ms), usedforsecurity=False).hexdigest().encode())
+    whole = hashlib.sha1(usedforsecurity=False)
+    deque(map(whole.update, _record(database, key, shard_ctx.state_ms)), maxlen=0)
+    return Status(whole.hexdigest().encode())
 
 
-def _record(database: Database, key: bytes, now_ms: int) -> bytes:
-    record = without_expired_fields(canonical(database.record(key)), now_ms)
-    if record[0] & codec.TYPE_MASK == codec.TAG_STRING_RAW:
-        return bytes([record[0] & ~codec.TYPE_MASK | codec.TAG_STRING]) + record[1:]
-    return record
+def _record(database: Database, key: bytes, now_ms: int) -> Iterator[bytes]:
+    """A key's record in pieces, as it is on every replica."""
+    value = database.stored(key)
+    if isinstance(value, PagedExpiringHash):
+        value = value.copy()
+        value.remove_expired(now_ms, len(value))
+    if isinstance(value, Paged):
+        pieces = codec.frozen_pieces(codec.freeze(value), database.deadline(key))
+    else:
+        pieces = iter([without_expired_fields(canonical(database.record(key)), now_ms)])
+    first = next(pieces)
+    is_raw = first[0] & codec.TYPE_MASK == codec.TAG_STRING_RAW
+    yield bytes([first[0] & ~codec.TYPE_MASK | codec.TAG_STRING]) + first[1:] if is_raw else first
+    yield from pieces
 
 
 @_sub("DEBUG LISTPACK", 3, summary="Check whether Redis would encode a value as a listpack")

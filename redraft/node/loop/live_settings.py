@@ -25,6 +25,8 @@ def follow_settings(node: NodeServices[ShardContext], quiescence: Quiescence) ->
     settings.on_change("cluster-slot-stats-enabled", recorder.reset_slot_stats)
     settings.on_change("client-query-buffer-limit", node.registry.apply_query_buffer_limit)
     settings.on_change("value-cache-size", node.memory.guard.reset)
+    settings.on_change("paged-value-size", node.memory.guard.reset)
+    settings.on_change("page-size", node.memory.guard.reset)
     settings.on_change("memory-capacity", node.memory.guard.reset)
     settings.on_change("active-expire", quiescence.on_active_expire_changed)
     settings.on_change("requirepass", partial(_apply_password, node))

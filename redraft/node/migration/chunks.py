@@ -25,6 +25,7 @@ from redraft.slots import SlotRanges
 from redraft.values import codec
 from redraft.values.expiring_hash import with_backdated_fields
 from redraft.values.packed import Packed
+from redraft.values.pages.paged import Paged
 from redraft.values.value import AnyValue
 
 CHUNK_KEYS = 250
@@ -169,7 +170,9 @@ def _portions(database: Database, named: NamedKey, changed: Collection[NamedKey]
             if portion.end >= length or key not in database or named in changed:
                 return
             if is_shared and database.stored(key) is not value:
-                yield from split_copy()
+                yield from (
+                    _portions(database, named, changed) if isinstance(database.stored(key), Paged) else split_copy()
+                )
                 return
 
     def split_copy() -> Iterator[tuple[Portion, Bulk]]:

@@ -19,9 +19,9 @@ class ColdValues(NamedTuple):
 def cold_values(node: Node) -> ColdValues:
     """Count the cold values of all shards."""
     databases = [each for shard_ctx in node.shards for each in shard_ctx.shard.keyspace.parts() if each.size]
-    return ColdValues(
-        sum([each.footprint.cold_values for each in databases]), sum([each.cold_bytes() for each in databases])
-    )
+    cache = node.memory.value_cache
+    cold_bytes = sum([each.cold_bytes() for each in databases]) + max(0, cache.paged_bytes - cache.pages.size_bytes)
+    return ColdValues(sum([each.footprint.cold_values for each in databases]), cold_bytes)
 
 
 def hits(node: Node) -> int:
@@ -46,4 +46,8 @@ def info_fields(node: Node, cold: ColdValues) -> dict[str, int | str]:
         "value_cache_misses": cache.misses,
         "value_cache_hit_rate": memory_fields.DERIVED,
         "value_cache_unloads": cache.unloads,
+        "paged_bytes": cache.paged_bytes,
+        "paged_resident_bytes": cache.pages.size_bytes,
+        "page_reads": cache.pages.reads,
+        "page_writes": cache.pages.writes,
     }

@@ -14,9 +14,14 @@ from collections.abc import Callable, Container, Iterator
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import chain
 from pathlib import Path
 from typing import NamedTuple
 
+from msgspec.structs import replace
+from redraft.server.recovery.repair_pages import PageSalvage
+from redraft.values.paged import header
+from redraft.values.pages.store import page_key
 from redraft.errors import CorruptDataError, StorageError
 from redraft.ids import Index
 from redraft.keyspace.cold.lost_values import is_loss_record
@@ -43,6 +48,7 @@ class ImageSource:
     point: FlushPoint | None = None
     """None if the shard starts empty."""
     records: Callable[[], Iterator[Record]] = lambda: iter(())
+    pages: Callable[[], Iterator[Record]] = lambda: iter(())
     faults: list[str] = field(default_factory=list)
     gaps: list[tuple[Gap, str]] = field(default_factory=list)
     """The unreadable ranges, each with its cause."""
@@ -107,7 +113,7 @@ def read_image(path: Path, log_start: Index, log_covers: LogCheck, stack: ExitSt
             meta = image.meta()
             is_behind_log = (meta.applied_index if meta else 0) < log_start
             source.point = None if meta is None else point_of(path, meta)
-            for _ in image.items():
+            for _ in chain(image.items(), image.pages()):
                 pass
     except StorageError as failure:
         error = str(failure)
@@ -116,7 +122,7 @@ def read_image(path: Path, log_start: Index, log_covers: LogCheck, stack: ExitSt
     order = order_files(path, is_usable=not (error or is_behind_log))
     source.faults = [f"{table.path} {table.fault}" for table in order.tables if table.fault]
     if not (error or source.faults) and order.last_sequence is not None:
-        source.records = partial(_intact_records, path)
+        source.records, source.pages = (partial(_intact, path, each) for each in (ImageReader.items, ImageReader.pages))
         return source
     source.faults = source.faults or [error or f"the manifest of {path} lacks the latest flushes"]
     merged = MergedImage(order, stack)
@@ -127,10 +133,11 @@ def read_image(path: Path, log_start: Index, log_covers: LogCheck, stack: ExitSt
         newest = source.point if is_current else None
         for earlier, point in _earlier_points(path, order):
             if _is_complete(earlier) and log_covers(point.applied.index, newest):
-                return ImageSource(point, MergedImage(earlier, stack).records, source.faults, is_replayed=True)
+                intact = MergedImage(earlier, stack)
+                return ImageSource(point, intact.records, intact.pages, source.faults, is_replayed=True)
         if log_covers(Index(0), source.point) and (is_current or log_covers(Index(0), None)):
             return ImageSource(faults=source.faults, is_replayed=True)
-    source.records, source.lacks_meta = merged.records, not is_current
+    source.records, source.pages, source.lacks_meta = merged.records, merged.pages, not is_current
     source.gaps = [(gap, f"{table.path.name} {table.fault}") for table in order.tables for gap in table.gaps]
     if source.lacks_meta:
         states = (each for each, point in _earlier_points(path, order) if point.applied.index <= log_start)
@@ -145,9 +152,9 @@ def _is_complete(order: FileOrder) -> bool:
     return order.last_sequence is not None and all(table.is_complete for table in order.tables)
 
 
-def _intact_records(path: Path) -> Iterator[Record]:
+def _intact(path: Path, read: Callable[[ImageReader], Iterator[tuple[bytes, bytes]]]) -> Iterator[Record]:
     with ImageReader(path) as image:
-        yield from (Record(key, value) for key, value in image.items())
+        yield from (Record(key, value) for key, value in read(image))
 
 
 def _point(path: Path, image: MergedImage) -> tuple[FlushPoint | None, bool]:
@@ -176,11 +183,18 @@ def copy_image(
     writer, prefixes = storage.writer(), point.keyspace.prefixes()
     lost = dict.fromkeys(sorted(source.losses), "the running node could not read its value")
     keys = 0
+    headers = [
+        record
+        for record in source.records()
+        if header.is_header(record.value or b"") and record.key[:4] in prefixes
+        if record.key not in source.losses and record.doubt <= max_doubt
+    ]
+    pages = PageSalvage(source.pages, headers)
     readable = (record for record in source.records() if record.key not in source.losses)
     for record in heapq.merge(readable, [Record(*each) for each in sorted(source.losses.items())]):
         if record.key[:4] not in prefixes:
             continue
-        if reason := _rejection(record, max_doubt):
+        if reason := _rejection(record, max_doubt, pages):
             lost[record.key] = reason
             on_record(record._replace(value=None))
             continue
@@ -192,16 +206,20 @@ def copy_image(
                 pass
         else:
             writer.put(record.key, record.value)
-    writer.finish(point)
+    for number, page in pages.kept_pages():
+        writer.put(page_key(number), page)
+    writer.finish(replace(point, keyspace=replace(point.keyspace, has_pages=True)) if pages.whole else point)
     return keys, lost
 
 
-def _rejection(record: Record, max_doubt: Doubt) -> str:
+def _rejection(record: Record, max_doubt: Doubt, pages: PageSalvage) -> str:
     """Why a record is not kept; empty if it is."""
     if record.value is None:
         return "a part of its value is unreadable"
     if record.doubt > max_doubt:
         return "an unreadable write may have changed or deleted it (see --outdated)"
+    if header.is_header(record.value):
+        return "" if record.key in pages.whole else "a page of its value is unreadable"
     try:
         if not is_loss_record(record.value):
             codec.decode(record.value)

@@ -4,31 +4,38 @@ from __future__ import annotations
 
 import hashlib
 import time
-from collections.abc import Iterator
+from collections import deque
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 import msgspec
 from msgspec import structs
 
 from redraft.errors import CorruptDataError
+from redraft.keyspace.keyspace import KeyspaceMeta
 from redraft.keyspace.transactions import EMPTY_LEDGER, Ledger
 from redraft.node.replica.flush.storage import ImageDigest
 from redraft.raft.messages import SnapshotMeta
 from redraft.shard.shard import FlushPoint
 from redraft.storage.image import Image
-from redraft.storage.image_records import FORMAT, FORMAT_WITHOUT_SLOTS, ImageMeta
+from redraft.storage.image_records import FORMAT, FORMAT_WITHOUT_PAGES, FORMAT_WITHOUT_SLOTS, ImageMeta
+from redraft.values import codec
 from redraft.values.packed import canonical
+from redraft.values.paged import header
+from redraft.values.pages.store import PageSource, PageStore, scanning_store
 
 YIELD_EVERY = 500
 YIELD_SECONDS = 0.001
 """Worker threads sleep this long every `YIELD_EVERY` records, or the node's thread would wait 5 ms for the GIL."""
+YIELD_EVERY_PIECES = 50
 
 _decode_point = msgspec.msgpack.Decoder(FlushPoint).decode
 
 
 def meta_of(point: FlushPoint) -> ImageMeta:
     """Encode a flush point as a meta record."""
-    form = FORMAT if point.keyspace.has_slots else FORMAT_WITHOUT_SLOTS
+    keyspace = point.keyspace
+    form = FORMAT if keyspace.has_pages else FORMAT_WITHOUT_PAGES if keyspace.has_slots else FORMAT_WITHOUT_SLOTS
     return ImageMeta(form, point.applied.index, msgspec.msgpack.encode(point))
 
 
@@ -40,23 +47,46 @@ def point_of(path: Path, meta: ImageMeta) -> FlushPoint:
         raise CorruptDataError(f"the image {path} has no readable state: {error}") from error
 
 
-def digest_of(point: FlushPoint, records: Iterator[tuple[bytes, bytes]]) -> ImageDigest:
-    """Hash an image's records in a worker thread."""
+def digest_of(point: FlushPoint, records: Iterator[tuple[bytes, bytes]], read_page: PageSource) -> ImageDigest:
+    """Hash an image's records in a worker thread. A paged value counts as its plain record."""
+    store = scanning_store(read_page)
     named = point.keyspace.prefixes()
-    # Older versions have no empty ledger, and recorded replies may differ between replicas.
-    fields = [each for each in structs.astuple(point.keyspace) if each not in (EMPTY_LEDGER, point.keyspace.replies)]
+    # Older versions have no empty ledger, and the fields from the recorded replies on may differ between replicas.
+    shared = structs.astuple(point.keyspace)[: KeyspaceMeta.__struct_fields__.index("replies")]
+    fields = [each for each in shared if each != EMPTY_LEDGER]
     if isinstance(ledger := fields[-1], Ledger) and ledger == Ledger(*(older := structs.astuple(ledger)[:3])):
         fields[-1] = older  # below feature level 25, a ledger has only these fields
     whole = hashlib.sha256(msgspec.msgpack.encode((point.applied, fields)))
     keys = 0
     for key, stored in records:
         if key[:4] in named:
-            record = canonical(stored)
-            whole.update(b"%d %d " % (len(key), len(record)) + key + record)
+            if header.is_header(stored):
+                whole.update(b"%d %d " % (len(key), sum(map(len, _plain_pieces(stored, store)))) + key)
+                deque(map(whole.update, _plain_pieces(stored, store)), maxlen=0)
+            else:
+                record = canonical(stored)
+                whole.update(b"%d %d " % (len(key), len(record)) + key + record)
             keys += 1
             if keys % YIELD_EVERY == 0:
                 time.sleep(YIELD_SECONDS)
     return ImageDigest(point, keys, whole.hexdigest())
+
+
+def _plain_pieces(record: bytes, store: PageStore) -> Iterator[bytes]:
+    value, deadline_ms = header.decode(record, store)
+    for number, piece in enumerate(codec.frozen_pieces(codec.freeze(value), deadline_ms), 1):
+        yield piece
+        if number % YIELD_EVERY_PIECES == 0:
+            time.sleep(YIELD_SECONDS)
+
+
+def with_verified_pages(records: Iterable[tuple[bytes, bytes]], read_page: PageSource) -> Iterator[tuple[bytes, bytes]]:
+    """Pass on an image's records, each after all its pages were read. Raises CorruptDataError."""
+    store = scanning_store(read_page)
+    for key, record in records:
+        if header.is_header(record):
+            header.verify(record, store)
+        yield key, record
 
 
 def point_of_snapshot(image: Image, expected: SnapshotMeta) -> FlushPoint:
@@ -80,7 +110,7 @@ def check_snapshot(path: Path, expected: SnapshotMeta, *, yields: bool = False) 
     image = Image(path)
     try:
         point_of_snapshot(image, expected)
-        for number, _ in enumerate(image.items(), 1):
+        for number, _ in enumerate(image.verify(), 1):
             if yields and number % YIELD_EVERY == 0:
                 time.sleep(YIELD_SECONDS)
     finally:

@@ -29,6 +29,7 @@ from redraft.server.store.image_state import (
     point_of,
     point_of_snapshot,
     verify_checkpoint,
+    with_verified_pages,
 )
 from redraft.server.store.replacement import (
     UNFINISHED_CHECKPOINT,
@@ -158,9 +159,12 @@ class DiskShardStorage:
 
     def digest(self) -> Callable[[], ImageDigest]:
         """Return a function that hashes the image's current contents, callable from any thread. Raises StorageError."""
-        meta = self.image.meta()
-        assert meta is not None
-        return partial(digest_of, point_of(self.image.path, meta), self.image.items())
+        while True:
+            meta, (records, read_page) = self.image.meta(), self.image.items_and_pages()
+            assert meta is not None
+            if self.image.meta() == meta:  # no flush was ingested in between
+                return partial(digest_of, point_of(self.image.path, meta), records, read_page)
+            next(records, None)  # dropping a started iterator unpins the image
 
     # Disk space.
 
@@ -284,8 +288,10 @@ class DiskShardStorage:
         image = Image(self.incoming)
         try:
             point = point_of_snapshot(image, meta)
+            live = point.keyspace.prefixes()
+            records = with_verified_pages((each for each in image.items() if each[0][:4] in live), image.get)
             with gc_suspended():
-                keyspace = Keyspace.load(point.keyspace, image.items(), cache_bytes=cache_bytes, validates=True)
+                keyspace = Keyspace.load(point.keyspace, records, cache_bytes=cache_bytes, validates=True)
         finally:
             image.close()
         self._prepared = _Prepared(keyspace, point)
@@ -344,16 +350,20 @@ class DiskShardStorage:
         return str(kept)
 
     def load_at_startup(self, progress: Callable[[int], None], *, cache_bytes: int) -> tuple[Keyspace, AppliedPoint]:
-        """Like `load`, but an unreadable image that was marked as corrupt yields no keys and sets `load_error`."""
+        """Like `load`, but an unreadable image that other replicas can replace yields no keys and sets `load_error`."""
         if read_losses(self.image.path):
             raise CorruptDataError(f"the image {self.image.path} has lost values, and its rebuild was interrupted")
         try:
             return self.load(progress, cache_bytes=cache_bytes)
         except CorruptDataError as error:
             meta, log = self.image.meta(), self._store.group(self._group)
-            if meta is None or not (self.image.path / CORRUPT_MARKER).exists():
+            if meta is None:
                 raise
             point = point_of(self.image.path, meta)
+            # Loading reads some pages with the records, and their corruption is repaired whenever it is found.
+            has_copies = point.keyspace.has_pages and len(point.applied.conf.voters) > 1
+            if not (has_copies or (self.image.path / CORRUPT_MARKER).exists()):
+                raise
             if not log.start.index <= point.applied.index <= log.last_index():
                 raise
             self.load_error = str(error)

@@ -8,6 +8,10 @@ from collections.abc import Collection, Iterable, Iterator
 from contextlib import closing
 from pathlib import Path
 
+from redraft.commands.dump_pieces import features_in, pieces_of
+from redraft.values.paged import header
+from redraft.values.pages.paged import Paged
+from redraft.values.pages.store import scanning_store
 from redraft.commands.dump_contents import content_of
 from redraft.errors import StorageError
 from redraft.keyspace.cold.lost_values import is_loss_record, loss_message
@@ -47,8 +51,8 @@ def required_format(directories: Iterable[Path], now_ms: int) -> Format:
     """The oldest format that holds the checkpoints' data."""
     features: set[Feature] = set()
     for directory in directories:
-        for _, _, value, _ in _keys(directory, (codec.TAG_EXPIRING_HASH, codec.TAG_STREAM)):
-            features |= features_of(content_of(value, now_ms))
+        for _, _, value, _ in _keys(directory, (codec.TAG_EXPIRING_HASH, codec.TAG_STREAM, codec.TAG_PAGED)):
+            features |= features_in(value, now_ms)
             del value
     return oldest_format(features)
 
@@ -63,11 +67,15 @@ def records(directory: Path, parts: RdbContents, rdb_format: Format, now_ms: int
         if number != last:
             yield file_writer.database(number)
             last = number
-        if not has_expired(content := content_of(value, now_ms)):
+        if isinstance(value, Paged):
+            omitted.update(features_in(value, now_ms) - rdb_format.features)
+            for position, piece in enumerate(pieces_of(value, rdb_format, now_ms)):
+                yield piece if position else file_writer.key(key, deadline_ms, piece)
+        elif not has_expired(content := content_of(value, now_ms)):
             if features := features_of(content):
                 omitted.update(features - rdb_format.features)
             yield file_writer.key(key, deadline_ms, encode(content, rdb_format))
-        del value, content
+        value = content = None  # type: ignore[assignment]
     for feature, count in sorted(omitted.items()):
         yield file_writer.note(OMITTED + feature.encode(), b"%d" % count)
 
@@ -80,6 +88,7 @@ def _keys(directory: Path, tags: Collection[int] = ()) -> Iterator[tuple[int, by
     hidden = frozenset() if keyspace.ownership is None else keyspace.ownership.hidden
     lazy_free, work = LazyFreeQueue(), 0
     with closing(Image(directory)) as image:
+        store = scanning_store(image.get)
         for image_key, record in image.items():
             work += 1
             if work >= YIELD_EVERY * SKIPPED_PER_KEY:
@@ -93,7 +102,7 @@ def _keys(directory: Path, tags: Collection[int] = ()) -> Iterator[tuple[int, by
                 continue  # a flushed database, an idempotency record, or another shard's key
             if is_loss_record(record):
                 raise StorageError(f"database {number}: {loss_message(key)}")
-            value, deadline_ms = codec.decode(record)
+            value, deadline_ms = header.decode(record, store)
             yield number, key, value, deadline_ms
             work += SKIPPED_PER_KEY
             lazy_free.retire(value)

@@ -73,6 +73,10 @@ class MergedImage:
                 owner, group = next(parts, (META_KEY, iter(())))
             yield _assemble(record, SPLIT.unpack(record.value)[1], list(group) if owner == wanted else [])
 
+    def pages(self) -> Iterator[Record]:
+        """All that follows the records, which includes the pages of large values."""
+        return self._newest(FIRST_PART)
+
     def _newest(self, start: bytes) -> Iterator[Record]:
         sources = [zip(table.rows(start), repeat(rank)) for rank, table in enumerate(self._tables)]
         for key, group in groupby(heapq.merge(*sources, key=_key), key=_key):

@@ -12,6 +12,7 @@ from functools import partial
 
 from redraft.commands.blocking_calls import parse_blocking
 from redraft.commands.reservations import value_of_type
+from redraft.keyspace.cold.store import ColdReadError
 from redraft.keyspace.key_set import KeySet
 from redraft.keyspace.waiters import DbKey
 from redraft.node.base.state import NodeState, ShardState
@@ -72,7 +73,10 @@ class ClaimTimers:
         stream = value_of_type(context, db_key[1], Stream.type_name)
         if not isinstance(stream, Stream):
             return None
-        times = [(stream.maybe_oldest_delivery_ms(name), idle_ms) for name, idle_ms in min_idle_ms.items()]
+        try:
+            times = [(stream.maybe_oldest_delivery_ms(name), idle_ms) for name, idle_ms in min_idle_ms.items()]
+        except ColdReadError:
+            return None
         return min((oldest_ms + idle_ms for oldest_ms, idle_ms in times if oldest_ms is not None), default=None)
 
     def _schedule(self, db_key: DbKey, due_ms: int, earliest_ms: int) -> None:

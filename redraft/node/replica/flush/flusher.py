@@ -33,6 +33,7 @@ from redraft.errors import CorruptDataError, DiskFullError
 from redraft.ids import Index, NodeId
 from redraft.keyspace.cold.store import ColdReadError
 from redraft.keyspace.flush import Flush, large_unflushed_keys
+from redraft.keyspace.page_flush import UnreadableBranchError
 from redraft.node.base.events import Event
 from redraft.node.base.jobs import Jobs
 from redraft.node.base.state import NodeState, ShardState
@@ -441,7 +442,8 @@ class Flusher:
             return
         if self._is_rewriting:
             self._shard.keyspace.rewrite_all()
-        self._point = self._shard.begin_flush(self.writer)
+        is_new_image = self._is_rebuilding or self._is_rewriting or self._source is not None
+        self._point = self._shard.begin_flush(self.writer, is_new_image=is_new_image)
         self.phase = Phase.WRITING
 
     def _maybe_checkpoint(self) -> ImageWriter | None:
@@ -449,7 +451,7 @@ class Flusher:
         source, self._source, self._next_source = self._next_source, None, None
         if source is None or not source._shard.flushed or source.repair.needs_rebuild:
             return None
-        if any(database.cold_bytes() for database in self._shard.keyspace.parts()):
+        if any(database.cold_bytes() or database.footprint.paged for database in self._shard.keyspace.parts()):
             return None  # the shard has been flushing all along, and would have to read its values back
         try:
             writer = self._storage.new_image(source._storage)
@@ -495,6 +497,8 @@ class Flusher:
             self._write_records(waits_for_users=waits_for_users)
         except DiskFullError:
             self._on_disk_full()
+        except UnreadableBranchError as error:
+            self.repair.on_corrupt(error)
 
     def _write_records(self, *, waits_for_users: bool) -> None:
         flush = self._shard.flush

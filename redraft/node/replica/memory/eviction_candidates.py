@@ -108,7 +108,7 @@ class EvictionCandidates:
         because the earlier ones might just have expired (`commands.slot_moves`)."""
         database, key = self._shard.keyspace.database(db_key[0]), db_key[1]
         return key_slot(key) in hidden and (
-            key in database.field_deadlines or type(database.stored(key)) is ExpiringHash
+            key in database.field_deadlines or isinstance(database.stored(key), ExpiringHash)
         )
 
     def _by_deadline(self) -> Iterator[tuple[DbKey, int]]:

@@ -6,9 +6,13 @@ deleted keys and unloaded values free, so that memory counts as available until 
 
 from __future__ import annotations
 
+from redraft.commands.page_growth import PageGrowth
+from redraft.commands.table import CommandTable
 from redraft.config.settings import Settings
 from redraft.keyspace.cache.value_cache import ValueCache, budget_bytes
+from redraft.levels import PAGES
 from redraft.node.clients.memory_limits import MemoryLimits
+from redraft.values.pages.cache import NO_LIMIT
 
 SHRINK_DIVISOR = 4
 """The cache shrinks to keep this fraction of the capacity available."""
@@ -18,19 +22,28 @@ FULL_DIVISOR, RECOVERED_DIVISOR = 8, 7
 """Writes are refused when less than the first fraction would be available even then, until the second is."""
 EXHAUSTED_DIVISOR = 32
 """They are also refused while the operating system has less than this fraction left, whatever the allocator holds."""
+MAX_EXPANSION = 16
+"""The members of a paged value take up to this multiple of its size when they are read at once."""
 
 
 class MemoryGuard:
     """Sets the value cache's budget, and tracks whether the node is out of memory."""
 
-    def __init__(self, settings: Settings, limits: MemoryLimits, cache: ValueCache) -> None:
+    def __init__(self, settings: Settings, limits: MemoryLimits, cache: ValueCache, table: CommandTable) -> None:
         self._settings = settings
         self._limits = limits
         self._cache = cache
+        self._table = table
+        self._page_growth: PageGrowth | None = None
         self.is_full = False
         self._budget_bytes = 0
         self._peak: tuple[int, int] | None = None
         """The free memory and the resident size of the keys when the process was at its largest."""
+
+    @property
+    def limits_pages(self) -> bool:
+        """Whether a paged value may be too large for some writes."""
+        return self._page_growth is not None and self._page_growth.is_attached
 
     def reset(self) -> None:
         """Apply a new capacity or `value-cache-size`."""
@@ -48,8 +61,19 @@ class MemoryGuard:
         if budget != self._budget_bytes:
             self._budget_bytes = budget
             self._cache.set_limit(budget)
+        self._configure_pages()
         reserve = capacity // (RECOVERED_DIVISOR if self.is_full else FULL_DIVISOR)
         self.is_full = available + max(0, resident - minimum) < reserve or free < capacity // EXHAUSTED_DIVISOR
+
+    def _configure_pages(self) -> None:
+        pages, settings = self._cache.pages, self._settings
+        pages.page_bytes = settings.page_size
+        pages.paged_value_bytes = settings.paged_value_size if self._table.level >= PAGES else NO_LIMIT
+        paged_bytes = self._cache.paged_bytes
+        if paged_bytes or self._page_growth is not None:
+            self._page_growth = self._page_growth or PageGrowth(self._table)
+            may_exceed = paged_bytes > 0 and MAX_EXPANSION * paged_bytes > self._limits.write_limit_bytes()
+            self._page_growth.set_attached(is_attached=may_exceed)
 
     def _available_bytes(self, free: int, capacity: int) -> int:
         """The free memory, plus what the allocator can reuse."""

@@ -118,6 +118,10 @@ class WriteQuota:
             self._limits.committing[owner] = size
         return None
 
+    def unseen_refusal(self, calls: Iterable[Call]) -> str | None:
+        """The refusal of a transaction's part whose coordinator did not expect growth (`commands.page_growth`)."""
+        return self._refusal_beside_unapplied(sum([self._estimate(*call) for call in calls if call[0].growth]))
+
     def release_commit(self, owner: object) -> None:
         """End a reservation of `admit_commit`, if there is one."""
         self._limits.committing.pop(owner, None)

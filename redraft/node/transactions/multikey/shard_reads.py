@@ -17,6 +17,7 @@ from redraft.errors import CommandError
 from redraft.levels import TRANSACTIONS
 from redraft.node.transactions.multikey.scratch import ScratchContext
 from redraft.values import codec
+from redraft.values.paged.string import AnyString
 from redraft.values.value import AnyValue
 
 MAX_COPIED_BYTES = 128 << 20
@@ -64,7 +65,7 @@ class _RecordEncoder:
 
 
 def _members(value: AnyValue | None) -> int:
-    return 0 if value is None or isinstance(value, (bytes, bytearray)) else len(value)
+    return 0 if value is None or isinstance(value, AnyString) else len(value)
 
 
 @internal_read(
@@ -76,7 +77,7 @@ def fetch(context: Context, argv: list[bytes]) -> Reply:
     reply: list[bytes | int] = [fingerprint(argv)]
     for key in argv[3:]:
         value = context.get(key)
-        size = len(value) // STRING_BYTES_PER_MEMBER if isinstance(value, (bytes, bytearray)) else _members(value)
+        size = len(value) // STRING_BYTES_PER_MEMBER if isinstance(value, AnyString) else _members(value)
         reply.append(size if 0 < limit < size else encoder.encode(value, context.db.deadline(key)))
     return reply
 

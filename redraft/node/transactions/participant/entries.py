@@ -60,9 +60,13 @@ def admit(
     """Reserve disk space and memory for submitted writes, or return their refusal."""
     if not shard_ctx.shard.admit_entry(logged_bytes):
         return NO_DISK
-    if not submit.was_speculated:
-        return None
-    return shard_ctx.quota.admit_commit(branch, calls_of(node.table, submit.sections))
+    if submit.was_speculated:
+        return shard_ctx.quota.admit_commit(branch, calls_of(node.table, submit.sections))
+    return (
+        shard_ctx.quota.unseen_refusal(calls_of(node.table, submit.sections))
+        if node.memory.guard.limits_pages
+        else None
+    )
 
 
 def propose(shard_ctx: ShardContext, batch: Batch) -> bool:

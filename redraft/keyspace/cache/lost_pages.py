@@ -1,0 +1,38 @@
+"""Treats an unreadable page like an unreadable cold value (`cold.lost_values`).
+
+A command may have changed the value before it needed the page. So the whole value is withdrawn: either the replica is
+repaired from another, or the value is lost.
+"""
+
+from __future__ import annotations
+
+from redraft.keyspace.cache.interfaces import CachedKeyspace
+from redraft.keyspace.cache.paging import replace
+from redraft.keyspace.cold.marker import marker_of
+from redraft.keyspace.cold.store import ColdReadError
+from redraft.values.pages.paged import Paged
+
+
+def on_unreadable(keyspace: CachedKeyspace, number: int, reason: str) -> ColdReadError:
+    """Report a page that a command needs, and return the command's error."""
+    error = _maybe_withdraw(keyspace, number, reason)
+    return error or ColdReadError(b"", is_lost=keyspace.cold_store.failures.report(0, b"", reason))
+
+
+def on_uncopied(keyspace: CachedKeyspace, number: int, reason: str) -> None:
+    """Report a page that a new image will lack, unless later writes have replaced it. Raises ColdReadError if the
+    replica has halted."""
+    if (error := _maybe_withdraw(keyspace, number, reason)) is not None and not error.is_lost:
+        raise error
+
+
+def _maybe_withdraw(keyspace: CachedKeyspace, number: int, reason: str) -> ColdReadError | None:
+    cold_store = keyspace.cold_store
+    for database in keyspace.parts():
+        for key in sorted({*database.footprint.paged, *database.footprint.uncounted}):
+            value = database.stored(key)
+            if isinstance(value, Paged) and cold_store.pages.has_page(value, number):
+                replace(database, key, marker_of(value, 0))
+                keyspace.cache_changes[database] = None
+                return ColdReadError(key, is_lost=cold_store.failures.report(database.generation, key, reason))
+    return None

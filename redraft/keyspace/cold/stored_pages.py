@@ -1,0 +1,79 @@
+"""What a shard's image holds of paged values (`values.pages`), as far as the next flush must know it.
+
+Invariant: each page in the image is below exactly one of `roots` and `released`, or is in `garbage`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+from redraft.errors import CorruptDataError
+from redraft.values.pages.page import Page, read_branch
+from redraft.values.pages.paged import Paged
+from redraft.values.pages.store import PageStore
+from redraft.values.pages.tree import Tree
+
+NUMBERS_PER_ENTRY = 1 << 20
+"""Page numbers also rise with the log index, so that a restart does not reuse those of deleted values."""
+
+
+class Subtree(NamedTuple):
+    """A stored page, with all below it."""
+
+    number: int
+    height: int
+
+
+class StoredPages:
+    """The pages of one keyspace."""
+
+    __slots__ = ("garbage", "is_used", "next_number", "released", "roots", "store")
+
+    def __init__(self) -> None:
+        self.store = PageStore()
+        self.is_used = False
+        """Whether the image has the format with pages. Not replicated."""
+        self.roots: dict[int, dict[bytes, list[Subtree]]] = {}
+        """The trees of each paged value in the image, by generation and key."""
+        self.released: list[Subtree] = []
+        """The trees of records that the running or next flush replaces. It deletes the pages that no value has kept."""
+        self.garbage: list[int] = []
+        """Pages that an unfinished flush may have left behind."""
+        self.next_number = 1
+
+    def add(self, generation: int, key: bytes, roots: list[Subtree]) -> None:
+        """Register a value of the image."""
+        self.roots.setdefault(generation, {})[key] = roots
+        self.next_number = max([self.next_number, *[root.number + 1 for root in roots]])  # roots are numbered last
+
+    def skip_to(self, log_index: int) -> None:
+        """Continue with numbers that no flush of an earlier entry has used."""
+        self.next_number = max(self.next_number, log_index * NUMBERS_PER_ENTRY)
+
+    def children_of(self, branch: Subtree) -> list[Subtree]:
+        """Read a branch, without caching it. Raises CorruptDataError, StorageError."""
+        return [Subtree(each.number, branch.height - 1) for each in read_branch(self.store.fetch(branch.number))[0]]
+
+    def has_page(self, value: Paged, number: int) -> bool:
+        """Whether a value has a page that is not below an unreadable one. Reads the value's cold branches."""
+        return any(number in self._numbers_below(tree.root, tree.height) for tree in value.trees())
+
+    def _numbers_below(self, page: Page, height: int) -> Iterator[int]:
+        if height and page.content is not None:
+            yield page.number
+            for child in page.content.children:
+                yield from self._numbers_below(child, height - 1)
+            return
+        unvisited = [Subtree(page.number, height)]
+        while unvisited:
+            yield (subtree := unvisited.pop()).number
+            if subtree.height:
+                with suppress(CorruptDataError):
+                    unvisited += self.children_of(subtree)
+
+
+def subtrees_of(trees: list[Tree[Any]]) -> list[Subtree]:
+    """The roots of those trees that are not empty."""
+    return [Subtree(tree.root.number, tree.height) for tree in trees if tree]

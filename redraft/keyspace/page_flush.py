@@ -1,0 +1,191 @@
+"""The part of a flush that concerns paged values (`values.pages`).
+
+While the keys are written, each paged value's new pages get numbers, and its header becomes its record. Pages sort
+after all records, and by number. So the flush then deletes the garbage, and last writes the new pages.
+
+The garbage is what the replaced records had and no written value has kept. It is found from the top, which reads only
+the branches that have changed, or those of a deleted value. A value thus keeps its pages through RENAME and MOVE.
+
+A flush into a new image copies all other pages too, under their numbers.
+"""
+
+from __future__ import annotations
+
+from array import array
+from collections.abc import Callable, Generator, Iterable, Iterator
+from heapq import merge
+from itertools import repeat
+from typing import Any, Protocol
+
+from redraft.errors import CorruptDataError
+from redraft.keyspace.cold.stored_pages import StoredPages, Subtree, subtrees_of
+from redraft.values.paged import header
+from redraft.values.pages.kinds import Kind
+from redraft.values.pages.page import Page
+from redraft.values.pages.paged import Paged
+from redraft.values.pages.store import page_key
+
+BYTES_PER_UNIT = 512
+"""Writing this much of a page costs about as much as a small record."""
+READ_UNITS = 16
+
+
+class UnreadableBranchError(CorruptDataError):
+    """The flush cannot find the garbage, so the image must be rebuilt."""
+
+
+class PageWriter(Protocol):
+    """The methods of `flush.RecordWriter` that pages need."""
+
+    def put(self, key: bytes, value: bytes) -> None: ...
+    def delete(self, key: bytes) -> None: ...
+
+
+class PageFlush:
+    """The pages of one flush. Its generators yield costs as in `DatabaseFlush.work`."""
+
+    def __init__(
+        self, stored: StoredPages, generations: Iterable[int], on_lost: Callable[[int, str], None] | None
+    ) -> None:
+        """`generations` are the live ones. `on_lost` is given for a flush into a new image, and is called with the
+        first unreadable page of a value and the cause."""
+        self._stored, self._cache, self._on_lost = stored, stored.store.cache, on_lost
+        self._new: list[tuple[Page, Kind[Any] | None]] = []
+        """The pages that this flush has numbered, in that order, each leaf with its kind."""
+        self._kept: dict[int, int] = {}
+        """The height of each stored subtree that a written value still has."""
+        self._copied: list[array[int]] = []
+        """For a new image, the stored pages of each value."""
+        self._resident: dict[int, tuple[Page, Kind[Any] | None]] = {}
+        """Those of them that were in memory."""
+        self._written: list[tuple[int, bytes, list[Subtree]]] = []
+        for generation in sorted(stored.roots.keys() - generations):
+            self.release(generation, lambda _: True)
+
+    def release(
+        self, generation: int, is_replaced: Callable[[bytes], object], among: Iterable[bytes] | None = None
+    ) -> None:
+        """Note the keys of a generation whose records this flush replaces or deletes."""
+        roots = self._stored.roots.get(generation, {})
+        for key in [key for key in (roots if among is None else among) if key in roots and is_replaced(key)]:
+            self._stored.released += roots.pop(key, ())
+        if not roots:
+            self._stored.roots.pop(generation, None)
+
+    def count_values(self, generation: int) -> int:
+        """The number of a generation's paged values in the image that were not released."""
+        return len(self._stored.roots.get(generation, ()))
+
+    def record_of(
+        self, generation: int, key: bytes, value: Paged, deadline_ms: int | None
+    ) -> Generator[int, None, bytes]:
+        """Take on the pages of a value's snapshot, and return its record."""
+        if self._on_lost is not None:
+            self._copied.append(array("Q"))
+        for tree in filter(None, trees := value.trees()):
+            yield from self._visit(tree.root, tree.height, tree.kind)
+        self._written.append((generation, key, subtrees_of(trees)))
+        return header.encode(value, deadline_ms)
+
+    def _visit(self, page: Page, height: int, kind: Kind[Any]) -> Iterator[int]:
+        if page.number and self._on_lost is None:
+            self._kept[page.number] = height
+        elif page.content is None:
+            yield from self._copy_cold(Subtree(page.number, height))
+        else:
+            for child in page.content.children if height else ():
+                yield from self._visit(child, height - 1, kind)
+            if page.number:
+                self._copied[-1].append(page.number)
+                self._resident[page.number] = page, None if height else kind
+            else:
+                page.number, self._stored.next_number = self._stored.next_number, self._stored.next_number + 1
+                self._new.append((page, None if height else kind))
+            yield 1
+
+    def _copy_cold(self, subtree: Subtree) -> Iterator[int]:
+        unvisited = [subtree]
+        while unvisited:
+            self._copied[-1].append((subtree := unvisited.pop()).number)
+            if subtree.height:
+                try:
+                    unvisited += self._stored.children_of(subtree)
+                except CorruptDataError:
+                    continue  # reported when it is copied
+                yield READ_UNITS
+
+    def work(self, writer: PageWriter) -> Iterator[int]:
+        """Write all pages, after the last record. Raises UnreadableBranchError."""
+        if self._on_lost is None:
+            yield from self._delete_garbage(writer)
+        else:
+            yield from self._copy_stored(writer, self._on_lost)
+        for page, kind in self._new:
+            yield self._put(writer, page.number, self._record(page, kind))
+
+    def _delete_garbage(self, writer: PageWriter) -> Iterator[int]:
+        stored, garbage = self._stored, self._stored.garbage.copy()
+        unvisited = stored.released.copy()
+        while unvisited:
+            if (subtree := unvisited.pop()).number not in self._kept:
+                garbage.append(subtree.number)
+                if subtree.height:
+                    try:
+                        unvisited += stored.children_of(subtree)
+                    except CorruptDataError as error:
+                        raise UnreadableBranchError(str(error)) from None
+                    yield READ_UNITS
+        garbage.sort()
+        # An ingestion that fails may still take effect, so the next flush must not need any of these pages.
+        stored.released = [Subtree(*each) for each in self._kept.items()]
+        stored.garbage = garbage + [page.number for page, _ in self._new]
+        for number in garbage:
+            writer.delete(page_key(number))
+            yield 1
+
+    def _copy_stored(self, writer: PageWriter, on_lost: Callable[[int, str], None]) -> Iterator[int]:
+        for place, numbers in enumerate(self._copied):
+            self._copied[place] = array("Q", sorted(numbers))
+            yield len(numbers)
+        lost: set[int] = set()
+        for number, place in merge(*[zip(numbers, repeat(place)) for place, numbers in enumerate(self._copied)]):
+            page, kind = self._resident.get(number, (None, None))
+            if page is not None and page.content is not None:
+                yield self._put(writer, number, self._record(page, kind))
+                continue
+            try:
+                record = self._stored.store.fetch(number)
+            except CorruptDataError as error:
+                reason = str(error)
+            else:
+                yield READ_UNITS + self._put(writer, number, record)
+                continue
+            if place not in lost:
+                lost.add(place)
+                on_lost(number, reason)
+
+    def _record(self, page: Page, kind: Kind[Any] | None) -> bytes:
+        return bytes(page.content.record()) if kind is None else self._cache.pack(page, kind)
+
+    def _put(self, writer: PageWriter, number: int, record: bytes) -> int:
+        writer.put(page_key(number), record)
+        self._cache.writes += 1
+        return 1 + len(record) // BYTES_PER_UNIT
+
+    def undo(self) -> None:
+        """End a flush that will not be ingested. All its keys must be flushed again."""
+        for page, _ in self._new:
+            page.number = 0
+        self._new, self._resident, self._written = [], {}, []
+
+    def on_durable(self) -> None:
+        """End a flush that is part of the image."""
+        stored = self._stored
+        stored.released, stored.garbage = [], []
+        if self._on_lost is not None:
+            stored.roots = {}
+        for each in self._written:
+            stored.add(*each)
+        for page, _ in (*self._resident.values(), *self._new):
+            self._cache.on_stored(page)
+        self._new, self._resident, self._written = [], {}, []

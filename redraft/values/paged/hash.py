@@ -1,0 +1,117 @@
+"""A hash in pages. Its values are a tree of their own, so HKEYS and HEXISTS do not read them."""
+
+from __future__ import annotations
+
+from array import array
+from collections.abc import Iterator
+from itertools import islice
+from typing import Any, Self, cast
+
+from redraft.values import slices
+from redraft.values.expiring_hash import ExpiringHash
+from redraft.values.field_times import FieldTimes, little_endian
+from redraft.values.hash import Hash
+from redraft.values.paged.field_times import PagedFieldTimes
+from redraft.values.paged.members import PagedMembers, column, tree_of
+from redraft.values.pages.kinds import STRINGS
+from redraft.values.pages.paged import TreeOpener
+from redraft.values.pages.store import PageStore
+from redraft.values.pages.tree import Tree
+from redraft.values.value import Frozen
+
+ENCODED_TIMES = 4096
+
+
+class PagedHash(PagedMembers, Hash):
+    """The paged form of a `Hash`."""
+
+    __slots__ = ("index",)
+
+    plain_member_bytes = 160
+
+    def enable_ttls(self) -> PagedExpiringHash:
+        """Convert the hash in place, in constant time."""
+        self.ttls = cast(FieldTimes, PagedFieldTimes.empty(self.index.store, len(self)))
+        self.__class__ = PagedExpiringHash
+        return cast(PagedExpiringHash, self)
+
+    def freeze(self) -> Frozen:
+        return slices.StreamedRows(len(self), tree_of(self.members).share(), tree_of(self.values).share())
+
+    def copy(self) -> Self:
+        clone = super().copy()
+        clone.values = cast("list[bytes]", tree_of(self.values).share())
+        return clone
+
+    @classmethod
+    def of_plain(cls, value: Hash, store: PageStore) -> Self:
+        paged = super().of_plain(value, store)
+        paged.values = column(store, STRINGS, value.values)
+        return paged
+
+    def to_plain(self) -> Hash:
+        return self.portion(0, len(self))
+
+    def trees(self) -> list[Tree[Any]]:
+        return [*super().trees(), tree_of(self.values)]
+
+    @classmethod
+    def restore(cls, state: list[Any], open_tree: TreeOpener) -> Self:
+        value = super().restore(state, open_tree)
+        value.values = cast("list[bytes]", open_tree(Tree, STRINGS))
+        return value
+
+    def check(self) -> None:
+        super().check()
+        assert len(self.values) == len(self)
+
+
+class PagedExpiringHash(PagedHash, ExpiringHash):
+    """The paged form of an `ExpiringHash`."""
+
+    __slots__ = ()
+
+    @property
+    def _paged_ttls(self) -> PagedFieldTimes:
+        return cast(PagedFieldTimes, self.ttls)
+
+    def freeze(self) -> Frozen:
+        return _FrozenExpiringHash(super().freeze(), self._paged_ttls.copy())
+
+    def copy(self) -> Self:
+        clone = super().copy()
+        clone.ttls = self.ttls.copy()
+        return clone
+
+    @classmethod
+    def of_plain(cls, value: Hash, store: PageStore) -> Self:
+        paged = super().of_plain(value, store)
+        paged.ttls = cast(FieldTimes, PagedFieldTimes.of_plain(value.ttls, store))
+        return paged
+
+    def trees(self) -> list[Tree[Any]]:
+        return [*super().trees(), *self._paged_ttls.trees()]
+
+    def state(self) -> list[Any]:
+        return [*super().state(), *self._paged_ttls.ends_ms]
+
+    @classmethod
+    def restore(cls, state: list[Any], open_tree: TreeOpener) -> Self:
+        value = super().restore(state, open_tree)
+        value.ttls = cast(FieldTimes, PagedFieldTimes.restore(len(value), (state[1], state[2]), open_tree))
+        return value
+
+    def check(self) -> None:
+        super().check()
+        self._paged_ttls.check(len(self))
+
+
+class _FrozenExpiringHash:
+    def __init__(self, rows: Frozen, ttls: PagedFieldTimes) -> None:
+        self._rows, self._ttls = rows, ttls
+
+    def pieces(self) -> Iterator[bytes]:
+        yield from self._rows.pieces()
+        times = iter(self._ttls.times)
+        while some := array("q", islice(times, ENCODED_TIMES)):
+            yield little_endian(some).tobytes()

@@ -1,0 +1,74 @@
+"""The image record of a paged value, and the conversion of plain values.
+
+The record has the tag `TAG_PAGED` and an optional deadline (`values.codec`). Its payload is a msgpack array: the tag of
+the plain type, the value's `state`, and the root of each tree, or nil for an empty one. It is valid only in its image,
+so it is never sent to another node or logged.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, cast
+
+import msgspec
+
+from redraft.errors import CorruptDataError
+from redraft.values import codec
+from redraft.values.paged.hash import PagedExpiringHash, PagedHash
+from redraft.values.paged.list import PagedList
+from redraft.values.paged.set import PagedSet
+from redraft.values.paged.sorted_set import PagedSortedSet
+from redraft.values.paged.stream import PagedStream
+from redraft.values.paged.string import PagedString
+from redraft.values.pages.kinds import Kind
+from redraft.values.pages.paged import Paged, T
+from redraft.values.pages.store import PageStore
+from redraft.values.pages.tree import Root
+from redraft.values.value import AnyValue, Value
+
+_TYPES = PagedString, PagedList, PagedHash, PagedExpiringHash, PagedSet, PagedSortedSet, PagedStream
+_CLASSES: dict[int, type[Paged]] = {each.tag: each for each in _TYPES}
+_decode = msgspec.msgpack.Decoder(tuple[int, Any, list[Root | None]]).decode
+
+
+def maybe_paged(value: AnyValue, store: PageStore) -> Value | None:
+    """The paged form of a plain value, or None if its type has none."""
+    cls = _CLASSES.get(codec.TAG_STRING if isinstance(value, (bytes, bytearray)) else value.tag)
+    return None if cls is None else cast(Value, cls.of_plain(value, store))
+
+
+def roots_of(value: Paged) -> list[Root | None]:
+    """The roots of a value's trees. All its pages must have numbers."""
+    return [Root(tree.height, tree.root.reference()) if tree else None for tree in value.trees()]
+
+
+def encode(value: Paged, deadline_ms: int | None) -> bytes:
+    """A value's record. All its pages must have numbers."""
+    payload = msgspec.msgpack.encode((cast(Value, value).tag, value.state(), roots_of(value)))
+    return codec.header(codec.TAG_PAGED, deadline_ms) + payload
+
+
+def is_header(record: bytes) -> bool:
+    """Whether an image record is that of a paged value."""
+    return bool(record) and record[0] & codec.TYPE_MASK == codec.TAG_PAGED
+
+
+def decode(record: bytes, store: PageStore) -> tuple[AnyValue, int | None]:
+    """Like `codec.decode`, for any record of the image that `store` reads. Raises CorruptDataError."""
+    if not is_header(record):
+        return codec.decode(record)
+    try:
+        tag, state, roots = _decode(codec.with_deadline(record, None)[1:])
+
+        def open_tree(cls: Callable[..., T], kind: Kind[Any]) -> T:
+            return cls(store, kind, roots.pop(0))
+
+        return cast(Value, _CLASSES[tag].restore(state, open_tree)), codec.deadline_of(record)
+    except (msgspec.DecodeError, LookupError, TypeError) as error:
+        raise CorruptDataError(f"the header of a large value is corrupt: {error}") from error
+
+
+def verify(record: bytes, store: PageStore) -> None:
+    """Read all pages of a header. Raises CorruptDataError, StorageError."""
+    for tree in cast(Paged, decode(record, store)[0]).trees():
+        tree.verify()

@@ -1,0 +1,221 @@
+"""A consumer group whose pending entries are in pages. Each entry is in three trees:
+
+```
+by id           id, delivery time, order, deliveries, consumer
+by consumer     consumer, id
+by delivery     delivery time, order, id
+```
+
+Numbers are big endian and offset, so that they sort as bytes. A consumer is its name's length plus one and the name, or
+zero for none.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Iterator
+from itertools import takewhile
+from typing import Any, Self, cast
+
+from redraft.values.pages.kinds import SORTED_STRINGS
+from redraft.values.pages.paged import TreeOpener
+from redraft.values.pages.sorted_tree import SortedTree
+from redraft.values.pages.store import PageStore
+from redraft.values.pages.tree import Tree
+from redraft.values.pending import Chunk, Pending, PendingEntries
+from redraft.values.stream_groups import FrozenGroup, Group
+from redraft.values.stream_node import ID_BYTES, MAX_ID
+
+_STATE = struct.Struct(">QQqI")
+_OFFSET = 1 << 63
+_DELIVERY = slice(ID_BYTES, ID_BYTES + 16)
+_CONSUMER = ID_BYTES + _STATE.size - 4
+_NAME = ID_BYTES + _STATE.size
+
+
+def _consumer_key(consumer: bytes | None) -> bytes:
+    return bytes(4) if consumer is None else (len(consumer) + 1).to_bytes(4) + consumer
+
+
+def _record_of(number: int, state: Pending) -> bytes:
+    consumer, delivered_ms, deliveries, order = state
+    length = 0 if consumer is None else len(consumer) + 1
+    packed = _STATE.pack(delivered_ms + _OFFSET, order + _OFFSET, deliveries, length)
+    return number.to_bytes(ID_BYTES) + packed + (consumer or b"")
+
+
+def _state_of(record: bytes) -> Pending:
+    delivered_ms, order, deliveries, length = _STATE.unpack_from(record, ID_BYTES)
+    return Pending(record[_NAME:] if length else None, delivered_ms - _OFFSET, deliveries, order - _OFFSET)
+
+
+def _id_of(record: bytes) -> int:
+    return int.from_bytes(record[:ID_BYTES])
+
+
+def _ids(tree: SortedTree[bytes], prefix: bytes, minimum: int, maximum: int) -> Iterator[int]:
+    """The ids within a range that follow a prefix in a tree's items."""
+    if minimum > maximum:
+        return iter(())
+    end = len(prefix) + ID_BYTES
+    last = prefix + maximum.to_bytes(ID_BYTES)
+    items = takewhile(lambda item: item[:end] <= last, tree.items_from(prefix + minimum.to_bytes(ID_BYTES)))
+    return (int.from_bytes(item[len(prefix) : end]) for item in items)
+
+
+class OwnedIds:
+    """The ids of one consumer's pending entries, with the methods of a `SortedList` that commands use."""
+
+    __slots__ = ("_prefix", "_tree")
+
+    def __init__(self, tree: SortedTree[bytes], consumer: bytes | None) -> None:
+        self._tree, self._prefix = tree, _consumer_key(consumer)
+
+    def __len__(self) -> int:
+        return self._tree.rank(self._prefix + b"\xff" * (ID_BYTES + 1)) - self._tree.rank(self._prefix)
+
+    def __iter__(self) -> Iterator[int]:
+        return self.irange(0)
+
+    def irange(self, minimum: int, maximum: int = MAX_ID) -> Iterator[int]:
+        return _ids(self._tree, self._prefix, minimum, maximum)
+
+
+class PagedPending:
+    """Has the methods of `PendingEntries`."""
+
+    __slots__ = ("by_consumer", "by_delivery", "by_id")
+
+    def __init__(self, trees: list[SortedTree[bytes]]) -> None:
+        self.by_id, self.by_consumer, self.by_delivery = trees
+
+    def trees(self) -> list[SortedTree[bytes]]:
+        return [self.by_id, self.by_consumer, self.by_delivery]
+
+    def copy(self) -> Self:
+        return type(self)([tree.share() for tree in self.trees()])
+
+    def __len__(self) -> int:
+        return len(self.by_id)
+
+    def __iter__(self) -> Iterator[int]:
+        return map(_id_of, self.by_id)
+
+    def items(self) -> Iterator[tuple[int, Pending]]:
+        return ((_id_of(record), _state_of(record)) for record in self.by_id)
+
+    def _maybe_record(self, number: int) -> bytes | None:
+        record = self.by_id.maybe_first_from(key := number.to_bytes(ID_BYTES))
+        return record if record is not None and record.startswith(key) else None
+
+    def __contains__(self, number: int) -> bool:
+        return self._maybe_record(number) is not None
+
+    def get(self, number: int) -> Pending | None:
+        return None if (record := self._maybe_record(number)) is None else _state_of(record)
+
+    def __getitem__(self, number: int) -> Pending:
+        if (state := self.get(number)) is None:
+            raise KeyError(number)
+        return state
+
+    def irange(self, minimum: int, maximum: int) -> Iterator[int]:
+        return _ids(self.by_id, b"", minimum, maximum)
+
+    def delivered_by(self, time_ms: int, min_id: int) -> Iterator[int]:
+        for item in self.by_delivery.items_from(b""):
+            if int.from_bytes(item[:8]) - _OFFSET > time_ms:
+                return
+            if (number := int.from_bytes(item[-ID_BYTES:])) >= min_id:
+                yield number
+
+    @property
+    def ends(self) -> tuple[int, int]:
+        return _id_of(self.by_id[0]), _id_of(self.by_id[-1])
+
+    def put(self, number: int, state: Pending) -> None:
+        self.discard(number)
+        for tree, item in zip(self.trees(), _items_of(_record_of(number, state)), strict=True):
+            tree.add(item)
+
+    def discard(self, number: int) -> bool:
+        """Remove an id, and return whether it was pending."""
+        if (record := self._maybe_record(number)) is None:
+            return False
+        for tree, item in zip(self.trees(), _items_of(record), strict=True):
+            tree.remove(item)
+        return True
+
+    def portion(self, start: int, end: int) -> PendingEntries:
+        """The entries at the positions [`start`, `end`), which may reach beyond either end."""
+        plain = PendingEntries()
+        for record in self.by_id[max(0, start) : max(0, end)]:
+            plain.put(_id_of(record), _state_of(record))
+        return plain
+
+
+def _items_of(record: bytes) -> tuple[bytes, bytes, bytes]:
+    """An entry's item in each tree."""
+    return record, record[_CONSUMER:] + record[:ID_BYTES], record[_DELIVERY] + record[:ID_BYTES]
+
+
+class PagedGroup(Group):
+    """The paged form of a `Group`. Its consumers stay in the stream's header."""
+
+    __slots__ = ()
+
+    @classmethod
+    def _of(cls, group: Group, pending: PagedPending) -> Self:
+        paged = group.without_pending()
+        paged.__class__, paged.pending = cls, cast(PendingEntries, pending)
+        return cast(Self, paged)
+
+    @classmethod
+    def of_plain(cls, group: Group, store: PageStore) -> Self:
+        """Convert a plain group, which stays unchanged."""
+        pending = PagedPending([SortedTree(store, SORTED_STRINGS) for _ in range(3)])
+        items = [_items_of(_record_of(*each)) for each in group.pending.items()]
+        for tree, some in zip(pending.trees(), zip(*items, strict=True), strict=False):
+            tree.extend(sorted(some))
+        return cls._of(group, pending)
+
+    @classmethod
+    def restore(cls, group: Group, open_tree: TreeOpener) -> Self:
+        """Give the stored pending entries to a group that has none."""
+        return cls._of(group, PagedPending([open_tree(SortedTree, SORTED_STRINGS) for _ in range(3)]))
+
+    def to_plain(self) -> Group:
+        return self.portion(0, len(self), is_first=True)
+
+    @property
+    def _paged(self) -> PagedPending:
+        return cast(PagedPending, self.pending)
+
+    def trees(self) -> list[Tree[Any]]:
+        return [*self._paged.trees()]
+
+    def owned_by(self, consumer: bytes | None) -> Any:
+        return OwnedIds(self._paged.by_consumer, consumer)
+
+    def _remove_owned(self, consumer: bytes) -> int:
+        return sum(map(self._paged.discard, OwnedIds(self._paged.by_consumer.share(), consumer)))
+
+    def assign(self, number: int, pending: Pending) -> None:
+        self._paged.put(number, pending)
+
+    def forget(self, number: int) -> bool:
+        return self._paged.discard(number)
+
+    def copy(self) -> Group:
+        return self._of(self, self._paged.copy())
+
+    def freeze(self) -> FrozenGroup:
+        return FrozenGroup(self.without_pending(), [cast(Chunk, self._paged.copy())])
+
+    def memory_bytes(self) -> int:
+        """The memory of the consumers."""
+        return self._consumers_bytes()
+
+    def check(self) -> None:
+        assert len({len(tree) for tree in self.trees()}) == 1
+        assert not self.owned

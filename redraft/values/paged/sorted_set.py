@@ -1,0 +1,79 @@
+"""A sorted set in pages: its members with their scores, and a tree of its sort keys."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import islice
+from typing import Any, Self, cast
+
+from redraft.values import slices
+from redraft.values.large_order import LargeOrder
+from redraft.values.paged.members import PagedMembers, column, tree_of
+from redraft.values.pages.kinds import FLOATS, SORTED_STRINGS
+from redraft.values.pages.paged import TreeOpener
+from redraft.values.pages.sorted_tree import SortedTree
+from redraft.values.pages.store import PageStore
+from redraft.values.pages.tree import Tree
+from redraft.values.sorted_set import SortedSet, encoded_pairs
+from redraft.values.value import Frozen
+
+
+class PagedSortedSet(PagedMembers, SortedSet):
+    """The paged form of a `SortedSet`."""
+
+    __slots__ = ("index",)
+
+    plain_member_bytes = 220
+
+    @property
+    def _sort_keys(self) -> SortedTree[bytes]:
+        return cast("SortedTree[bytes]", self._order)
+
+    def _set_trees(self, scores: Any, sort_keys: SortedTree[bytes], longest: int) -> Self:
+        self.scores, self._order, self._longest = scores, cast(LargeOrder, sort_keys), longest
+        return self
+
+    def freeze(self) -> Frozen:
+        return _FrozenSortKeys(self._sort_keys.share())
+
+    def copy(self) -> Self:
+        return super().copy()._set_trees(tree_of(self.scores).share(), self._sort_keys.share(), self._longest)
+
+    def subset_bytes(self, count: int) -> int:
+        size = self.plain_bytes()
+        return min(size, count * max(size // max(1, len(self)), 2 * self._longest))
+
+    @classmethod
+    def of_plain(cls, value: SortedSet, store: PageStore) -> Self:
+        sort_keys = SortedTree(store, SORTED_STRINGS)
+        sort_keys.extend(value._order)
+        return super().of_plain(value, store)._set_trees(column(store, FLOATS, value.scores), sort_keys, value._longest)
+
+    def to_plain(self) -> SortedSet:
+        return self.portion(0, len(self))
+
+    def trees(self) -> list[Tree[Any]]:
+        return [*super().trees(), tree_of(self.scores), self._sort_keys]
+
+    def state(self) -> list[Any]:
+        return [*super().state(), self._longest]
+
+    @classmethod
+    def restore(cls, state: list[Any], open_tree: TreeOpener) -> Self:
+        value = super().restore(state, open_tree)
+        return value._set_trees(open_tree(Tree, FLOATS), open_tree(SortedTree, SORTED_STRINGS), state[1])
+
+    def check(self) -> None:
+        super().check()
+        assert len(self.scores) == len(self._order) == len(self)
+
+
+class _FrozenSortKeys:
+    def __init__(self, sort_keys: Tree[bytes]) -> None:
+        self._sort_keys = sort_keys
+
+    def pieces(self) -> Iterator[bytes]:
+        yield slices.header(len(self._sort_keys))
+        sort_keys = iter(self._sort_keys)
+        while part := list(islice(sort_keys, slices.SLICE_MEMBERS)):
+            yield from encoded_pairs(part)

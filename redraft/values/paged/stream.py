@@ -1,0 +1,189 @@
+"""A stream whose nodes are in pages.
+
+The header has all else, in the plain format (`values.stream`). A group's pending entries move to pages of their own
+only once they are many, since a large stream usually has few.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from itertools import chain
+from typing import Any, Self, cast
+
+from redraft.values.paged.pending import PagedGroup
+from redraft.values.paged.stream_nodes import NODES
+from redraft.values.pages.paged import Paged, TreeOpener
+from redraft.values.pages.sorted_tree import SortedTree
+from redraft.values.pages.store import PageStore
+from redraft.values.pages.tree import Tree
+from redraft.values.stream import Stream
+from redraft.values.stream_groups import Group
+from redraft.values.stream_node import ID_BYTES, MAX_ID, Fields, Node
+from redraft.values.thresholds import Thresholds
+
+BYTES_PER_PENDING = 16
+"""A group is paged above one pending entry for this many bytes of the page size, and plain below a quarter of that."""
+SKIPPED_ENTRIES = 256
+"""A trim that may delete more entries than this finds its last node through the tree."""
+
+
+class PagedStream(Paged, Stream):
+    """The paged form of a `Stream`. Its nodes are immutable: a write replaces one with a changed copy."""
+
+    __slots__ = ("_first_id", "_has_overlap", "_top_id")
+
+    plain_member_bytes = 220
+
+    @classmethod
+    def _of(cls, rest: Stream, nodes: SortedTree[Node], top_id: int, *, has_overlap: bool) -> Self:
+        """Takes the groups and producers of `rest`."""
+        value = cls()
+        value.last_id, value.max_deleted_id, value.entries_added = rest.last_id, rest.max_deleted_id, rest.entries_added
+        value.groups, value.producers = rest.groups, rest.producers
+        value.nodes, value.size = cast("list[Node]", nodes), nodes.root.weight
+        value._top_id, value._has_overlap = top_id, has_overlap
+        return value
+
+    def __init__(self) -> None:
+        Stream.__init__(self)
+        self._first_id = 0
+        """Cached, or 0."""
+        self._top_id = 0
+        """Part of the header, so that blocked readers are checked without a read."""
+        self._has_overlap = False
+        """Whether XSETID has ever let a node begin at or below an id that was deleted from the one before."""
+
+    @property
+    def _tree(self) -> SortedTree[Node]:
+        return cast("SortedTree[Node]", self.nodes)
+
+    def __len__(self) -> int:
+        return Stream.__len__(self)
+
+    @property
+    def first_id(self) -> int:
+        self._first_id = self._first_id or super().first_id
+        return self._first_id
+
+    @property
+    def top_id(self) -> int:
+        return self._top_id
+
+    # Nodes.
+
+    def append(self, number: int, fields: Fields, limits: Thresholds) -> None:
+        nodes = self._tree
+        if self.size and (last := nodes[-1]).has_room(sum(map(len, fields)), limits):
+            last = last.copy(None)
+            last.add(number, fields)
+            nodes[-1] = last
+            self.size += 1
+        else:
+            self.add_nodes([Node(None, number, fields)])
+        self.last_id = self._top_id = number
+        self.entries_added += 1
+
+    def add_nodes(self, nodes: list[Node]) -> None:
+        last_id = self.nodes[-1].last if self.size else 0
+        for node in nodes:
+            self._has_overlap, last_id = self._has_overlap or node.first <= last_id, node.last
+        self._tree.extend(nodes)
+        self.size, self._top_id = self._tree.root.weight, nodes[-1].ids[-1] if nodes else self._top_id
+
+    def _node_index(self, number: int) -> int:
+        return (len(self.nodes) if number >= MAX_ID else self._tree.rank((number + 1).to_bytes(ID_BYTES))) - 1
+
+    def _remove(self, index: int, start: int, end: int) -> None:
+        node = self.nodes[index]
+        if end - start == len(node.ids):
+            self.nodes.pop(index)
+        else:
+            node = node.copy(None)
+            node.remove(start, end)
+            self.nodes[index] = node
+        self.size, self._first_id = self.size - (end - start), 0
+        if index >= len(self.nodes) - 1:
+            self._top_id = super().top_id
+
+    def _remove_first(self, nodes: int) -> None:
+        self._tree.delete(0, nodes)
+        self.size, self._first_id = self._tree.root.weight, 0
+        self._top_id = self._top_id if self.size else 0
+
+    def _surely_trimmed(self, max_length: int | None, min_id: int | None, limit: int) -> tuple[int, int]:
+        entries = min(self.size - (max_length or 0), limit or self.size)
+        if entries <= SKIPPED_ENTRIES:
+            return 0, 0
+        if max_length is None:
+            if self._has_overlap or not min_id or min_id <= self.first_id:
+                return 0, 0
+            entries = min(entries, self._tree.weight_before(max(0, self._node_index(min_id - 1))))
+        return self._tree.locate_weight(entries)
+
+    def _shared_nodes(self) -> Iterable[Node]:
+        return self._tree.share()
+
+    def _nodes_within(self, start: int, end: int) -> list[Node]:
+        first, stop = (
+            min(len(self.nodes), self._tree.locate_weight(at - 1)[0] + 1) if at else 0 for at in (start, end)
+        )
+        return [node.measured() for node in self.nodes[first:stop]]
+
+    # The form.
+
+    def copy(self) -> Self:
+        return self._of(self.without_nodes(), self._tree.share(), self._top_id, has_overlap=self._has_overlap)
+
+    @classmethod
+    def of_plain(cls, value: Stream, store: PageStore) -> Self:
+        paged = cls._of(value.without_nodes(), SortedTree(store, NODES), 0, has_overlap=False)
+        paged.add_nodes(list(value._shared_nodes()))
+        paged.repage()
+        return paged
+
+    def to_plain(self) -> Stream:
+        plain = self.without_nodes()
+        plain.add_nodes([node.measured() for node in self.nodes])
+        plain.groups.update({name: group.to_plain() for name, group in self._paged_groups().items()})
+        return plain
+
+    def _paged_groups(self) -> dict[bytes, PagedGroup]:
+        return {name: group for name, group in sorted(self.groups.items()) if type(group) is PagedGroup}
+
+    def _has_wrong_form(self, group: Group) -> bool:
+        max_pending = self._tree.store.cache.page_bytes // BYTES_PER_PENDING
+        return 4 * len(group) < max_pending if type(group) is PagedGroup else len(group) > max_pending
+
+    def needs_repaging(self) -> bool:
+        return any(map(self._has_wrong_form, self.groups.values()))
+
+    def repage(self) -> None:
+        for name, group in self.groups.items():
+            if self._has_wrong_form(group):
+                is_paged = isinstance(group, PagedGroup)
+                self.groups[name] = group.to_plain() if is_paged else PagedGroup.of_plain(group, self._tree.store)  # type: ignore[attr-defined]
+
+    def trees(self) -> list[Tree[Any]]:
+        return [self._tree, *chain.from_iterable(group.trees() for group in self._paged_groups().values())]
+
+    def state(self) -> list[Any]:
+        rest, paged = self.without_nodes(), self._paged_groups()
+        rest.groups.update({name: group.without_pending() for name, group in paged.items()})
+        return [b"".join(rest.freeze().pieces()), [*paged], self._has_overlap, self._top_id.to_bytes(ID_BYTES)]
+
+    @classmethod
+    def restore(cls, state: list[Any], open_tree: TreeOpener) -> Self:
+        nodes = open_tree(SortedTree, NODES)
+        value = cls._of(Stream.decode(state[0]), nodes, int.from_bytes(state[3]), has_overlap=state[2])
+        for name in state[1]:
+            value.groups[name] = PagedGroup.restore(value.groups[name], open_tree)
+        return value
+
+    def memory_bytes(self) -> int:
+        return Paged.memory_bytes(self) + Stream.memory_bytes(self)
+
+    def check(self) -> None:
+        Paged.check(self)
+        assert self.size == self._tree.root.weight
+        for group in self.groups.values():
+            group.check()

@@ -1,0 +1,123 @@
+"""Stream nodes as the items of a tree, sorted by their first id and weighed by their entries.
+
+A leaf's record holds one string for each node (`pages.kinds`), so a read decodes only the node that it needs. The
+string is a msgpack array: the node's header, its ids relative to the first, and its entries. If these all have the
+node's field names, only their values are stored, field by field.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from itertools import repeat
+from typing import Any
+
+import msgspec
+
+from redraft.errors import CorruptDataError
+from redraft.values.pages.kinds import Kind, PackedStrings, pack_strings
+from redraft.values.stream_node import ID_BYTES, MASK64, Fields, Node
+
+
+class _StoredNode(msgspec.Struct, array_like=True):
+    first: bytes
+    last: bytes
+    deleted: int
+    size_bytes: int
+    names: Fields
+    milliseconds: list[int]
+    sequences: list[int]
+    columns: list[list[bytes]]
+    entries: list[Fields]
+
+
+_encode, _decode = msgspec.msgpack.Encoder().encode, msgspec.msgpack.Decoder(_StoredNode).decode
+
+
+def _encoded(node: Node) -> bytes:
+    names, entries, first_ms = node.names, node.entries, node.first >> 64
+    is_uniform = all(fields[::2] == names for fields in entries)
+    return _encode(
+        _StoredNode(
+            node.first.to_bytes(ID_BYTES), node.last.to_bytes(ID_BYTES), node.deleted, node.size_bytes, names,
+            [(number >> 64) - first_ms for number in node.ids], [number & MASK64 for number in node.ids],
+            [*map(list, [*zip(*entries, strict=True)][1::2])] if is_uniform else [], [] if is_uniform else entries,
+        )
+    )  # fmt: skip
+
+
+def _decoded(data: bytes) -> Node:
+    """The node's `memory_bytes` is not measured."""
+    try:
+        stored = _decode(data)
+    except msgspec.DecodeError as error:
+        raise CorruptDataError(f"a page has a corrupt stream node: {error}") from error
+    node = Node.__new__(Node)
+    node.epoch, node.names, node.memory_bytes = None, stored.names, 0
+    node.first, node.last = int.from_bytes(stored.first), int.from_bytes(stored.last)
+    node.deleted, node.size_bytes, first_ms = stored.deleted, stored.size_bytes, node.first >> 64
+    node.ids = [first_ms + ms << 64 | sequence for ms, sequence in zip(stored.milliseconds, stored.sequences)]  # noqa: B905
+    fields = [each for name, values in zip(node.names, stored.columns, strict=False) for each in (repeat(name), values)]
+    node.entries = list(zip(*fields, strict=False)) if fields else stored.entries
+    return node
+
+
+class _PackedNodes(Sequence[Node]):
+    __slots__ = ("strings",)
+
+    def __init__(self, strings: PackedStrings) -> None:
+        self.strings = strings
+
+    def __len__(self) -> int:
+        return len(self.strings)
+
+    def __getitem__(self, at: Any) -> Any:
+        return (
+            _recently_decoded(self.strings[at]) if type(at) is int else list(map(_recently_decoded, self.strings[at]))
+        )
+
+    def __iter__(self) -> Iterator[Node]:
+        return iter(self[:])
+
+
+_recent: list[tuple[bytes, Node]] = []
+RECENT_NODES, MAX_RECENT_BYTES = 8, 64 << 10
+
+
+def _recently_decoded(data: bytes) -> Node:
+    """A command, and a consumer's next ones, look up many entries of the same few nodes."""
+    for known, node in _recent:
+        if known == data:
+            return node
+    node = _decoded(data)
+    if len(data) <= MAX_RECENT_BYTES:
+        _recent[:] = [(data, node), *_recent[: RECENT_NODES - 1]]
+    return node
+
+
+class _Nodes(Kind[Node]):
+    is_sorted = True
+    page_factor = 2
+    live_factor, live_item_bytes = 2, 160
+
+    def __init__(self) -> None:
+        self.key = lambda node: node.first.to_bytes(ID_BYTES)
+        self.weight = lambda node: len(node.ids)
+
+    def size(self, item: Node) -> int:
+        return item.size_bytes
+
+    def pack(self, items: Sequence[Node]) -> bytes:
+        return items.strings.record if type(items) is _PackedNodes else pack_strings(list(map(_encoded, items)))
+
+    def view(self, record: bytes, count: int) -> Sequence[Node]:
+        return _PackedNodes(PackedStrings(record, count))
+
+    def offset_of(self, items: Sequence[Node], key: bytes) -> int:
+        if type(items) is not _PackedNodes:
+            return super().offset_of(items, key)
+        return sum([data[_FIRST_ID] < key for data in items.strings])
+
+
+_FIRST_ID = slice(3, 3 + ID_BYTES)
+"""Where a node's string has its first id: after the marks of the array and of a short binary string."""
+NODES = _Nodes()

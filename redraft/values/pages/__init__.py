@@ -1,0 +1,17 @@
+"""The one mechanism by which large values are stored in parts: a copy-on-write B+ tree of pages.
+
+A `Tree` is a sequence of items. Its leaves hold some kilobytes of them, and its branches count what is below them, so
+an operation by position or by key visits one page per level. `values.paged` builds the data types from trees.
+
+| State of a page | Held as |
+|---|---|
+| live | A list that its tree may change in place |
+| packed | Its record, from which single items are read directly |
+| cold | Only its number and counts; the record is in the image |
+
+A page is never changed once it is shared. A write copies the path to its leaf instead, so a snapshot for a flush or a
+rollback is just the root. A flush gives each new page a number that is never reused, and finds the garbage by comparing
+the old roots with the new ones (`keyspace.page_flush`).
+
+Page boundaries and numbers are local to a replica. Nothing that clients or other replicas see may depend on them.
+"""

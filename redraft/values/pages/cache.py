@@ -1,0 +1,126 @@
+"""The resident pages of a node: their memory, and which are packed or unloaded next.
+
+Live leaves are packed in the order in which they became live. Pages that the image has are unloaded by the CLOCK
+policy. Both are safe during a command, since a reader keeps the contents that it holds and a writer changes a leaf
+right after it has made it live.
+
+The queues hold weak references, so a page leaves them as soon as no tree has it.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from typing import Any, Protocol, cast
+from weakref import ref
+
+from redraft.values.pages.kinds import Kind
+from redraft.values.pages.page import Page
+
+DEFAULT_PAGE_BYTES = 8 << 10
+MAX_LIVE_BYTES = 16 << 20
+PAGE_OVERHEAD_BYTES = 320
+"""The memory of a resident page beyond its contents and its `Page`."""
+CHILD_BYTES = 256
+"""The memory that a resident branch takes for each child."""
+NO_LIMIT = 1 << 62
+
+
+class _Store(Protocol):
+    resident_bytes: int
+
+
+class PageCache:
+    """Shared by the shards of a node, within the budget of its value cache."""
+
+    def __init__(self) -> None:
+        self.page_bytes = DEFAULT_PAGE_BYTES
+        """The size at which a leaf is split."""
+        self.paged_value_bytes = NO_LIMIT
+        """The memory above which a value is converted to pages."""
+        self.size_bytes = self.live_bytes = 0
+        self.max_live_bytes = MAX_LIVE_BYTES
+        self.ceiling_bytes = NO_LIMIT
+        """Above this size, each page that is read displaces others at once."""
+        self.has_grown = False
+        """Whether a page became resident since the owner reset this."""
+        self.reads = self.writes = 0
+        """The number of pages read from, and written to, images."""
+        self._live: OrderedDict[int, tuple[ref[Page], Kind[Any]]] = OrderedDict()
+        self._stored: OrderedDict[int, ref[Page]] = OrderedDict()
+
+    def charge(self, page: Page, added_bytes: int) -> None:
+        """Count a change in a page's memory."""
+        page.charged_bytes += added_bytes
+        cast(_Store, page.account).resident_bytes += added_bytes
+        self.size_bytes += added_bytes
+
+    def forget(self, page: Page) -> None:
+        """Stop counting a page that is unloaded or freed."""
+        if self._live.pop(id(page), None) is not None:
+            self.live_bytes -= page.charged_bytes
+        self._stored.pop(id(page), None)
+        self.charge(page, -page.charged_bytes)
+
+    # Packing.
+
+    def add_live(self, page: Page, kind: Kind[Any]) -> None:
+        """Count a new live leaf, and pack older ones to make room."""
+        while self.live_bytes > self.max_live_bytes:
+            self.pack_oldest(1)
+        self.charge(page, PAGE_OVERHEAD_BYTES + kind.live_factor * page.size_bytes + kind.live_item_bytes * page.weight)
+        self.live_bytes += page.charged_bytes
+        self._live[id(page)] = ref(page), kind
+        self.has_grown = True
+
+    def pack_oldest(self, count: int) -> None:
+        """Pack up to `count` live leaves."""
+        for _ in range(min(count, len(self._live))):
+            reference, kind = next(iter(self._live.values()))
+            self.pack(cast(Page, reference()), kind)
+
+    def pack(self, page: Page, kind: Kind[Any]) -> bytes:
+        """Pack a resident leaf if it is live, and return its record."""
+        record = kind.pack(page.content)
+        if self._live.pop(id(page), None) is not None:
+            self.live_bytes -= page.charged_bytes
+            page.content, page.owner = kind.view(record, page.count) if page.count else (), None
+            self.charge(page, PAGE_OVERHEAD_BYTES + len(record) - page.charged_bytes)
+        return record
+
+    # Unloading.
+
+    @property
+    def can_unload(self) -> bool:
+        """Whether the images have any resident page."""
+        return bool(self._stored)
+
+    def add_loaded(self, page: Page, size_bytes: int) -> None:
+        """Count a page that was read from its image."""
+        if self.size_bytes > self.ceiling_bytes:
+            self.unload(min(2 * size_bytes, self.size_bytes - self.ceiling_bytes))
+        self.charge(page, PAGE_OVERHEAD_BYTES + size_bytes)
+        self._stored[id(page)] = ref(page)
+        self.has_grown = True
+
+    def on_stored(self, page: Page) -> None:
+        """Allow a page to be unloaded, since the image has it."""
+        if page.content is not None:
+            self._stored[id(page)] = ref(page)
+
+    def retain(self, account: object) -> None:
+        """Keep the resident pages of an image that is corrupt, until `on_stored` is called for them again."""
+        for key, reference in list(self._stored.items()):
+            if (page := reference()) is not None and page.account is account:
+                del self._stored[key]
+
+    def unload(self, wanted_bytes: int) -> None:
+        """Unload about `wanted_bytes`, if there are that many."""
+        stored, goal_bytes = self._stored, self.size_bytes - wanted_bytes
+        while stored and self.size_bytes > goal_bytes:
+            key, reference = stored.popitem(last=False)
+            page = cast(Page, reference())
+            if page.is_used:
+                page.is_used, stored[key] = False, reference
+            else:
+                self.forget(page)
+                page.content = None

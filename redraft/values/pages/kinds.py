@@ -1,0 +1,167 @@
+"""The kinds of items that a leaf can hold, and the format of its record.
+
+```
+strings     0x01, the offset of each string and of the end (4 bytes each, little endian), the strings
+numbers     0x01, 8 bytes each, little endian
+```
+"""
+
+from __future__ import annotations
+
+import struct
+import sys
+from array import array
+from bisect import bisect_left
+from collections.abc import Callable, Iterator, MutableSequence, Sequence
+from itertools import accumulate, pairwise
+from os.path import commonprefix
+from typing import Any, Generic, TypeVar
+
+from redraft.errors import CorruptDataError
+
+Item = TypeVar("Item")
+
+LEAF_MARK = b"\1"
+OFFSET_BYTES = 4
+NUMBER_BYTES = 8
+
+_span_at = struct.Struct("<xII").unpack_from
+
+
+class Kind(Generic[Item]):
+    """How a tree measures, orders and encodes its items. Items are immutable."""
+
+    is_sorted = False
+    key: Callable[[Item], Any] | None = None
+    """Returns an item's sort key; None if items are their own keys."""
+    page_factor = 1
+    """Leaves are this multiple of the page size."""
+    live_factor, live_item_bytes = 1, 0
+    """The memory of a live leaf, per byte of its size and per unit of its weight."""
+    weight: Callable[[Item], int] | None = None
+    """Returns a second measure by which items can be located; None if each weighs 1."""
+
+    def size(self, item: Item) -> int:
+        """About the bytes that an item takes in a record."""
+        raise NotImplementedError
+
+    def sizes(self, items: Sequence[Item]) -> list[int]:
+        """Batch version of `size`."""
+        return list(map(self.size, items))
+
+    def pack(self, items: Sequence[Item]) -> bytes:
+        """The record of a live or packed leaf."""
+        raise NotImplementedError
+
+    def view(self, record: bytes, count: int) -> Sequence[Item]:
+        """The items of a record, read-only. A slice of them is a live leaf. Raises CorruptDataError."""
+        raise NotImplementedError
+
+    def live(self, items: Sequence[Item]) -> MutableSequence[Item]:
+        """A new live leaf."""
+        return list(items)
+
+    def offset_of(self, items: Sequence[Item], key: Any) -> int:
+        """The number of a sorted leaf's items that are below a key."""
+        return bisect_left(items, key, key=self.key)
+
+    def separator(self, before: Item, after: Item) -> Any:
+        """A key above that of one item, and at most that of the next."""
+        return after if self.key is None else self.key(after)
+
+
+class PackedStrings(Sequence[bytes]):
+    """The strings of a record."""
+
+    __slots__ = ("_count", "record")
+
+    def __init__(self, record: bytes, count: int) -> None:
+        self.record, self._count = record, count
+        start = len(LEAF_MARK) + OFFSET_BYTES * (count + 1)
+        if not (
+            len(record) >= start
+            and record.startswith(LEAF_MARK)
+            and _span_at(record)[0] == start
+            and _span_at(record, OFFSET_BYTES * (count - 1))[1] == len(record)
+        ):
+            raise CorruptDataError(f"a page does not have its {count} strings")
+
+    def __len__(self) -> int:
+        return self._count
+
+    def __getitem__(self, at: Any) -> Any:
+        record = self.record
+        if type(at) is int:
+            start, end = _span_at(record, OFFSET_BYTES * at)
+            return record[start:end]
+        first, stop, _ = at.indices(self._count)
+        offsets = struct.unpack_from(f"<x{max(0, stop - first) + 1}I", record, OFFSET_BYTES * first)
+        return [record[start:end] for start, end in pairwise(offsets)]
+
+    def __iter__(self) -> Iterator[bytes]:
+        return iter(self[:])
+
+
+def pack_strings(strings: Sequence[bytes]) -> bytes:
+    """The record that `PackedStrings` reads."""
+    offsets = accumulate(map(len, strings), initial=len(LEAF_MARK) + OFFSET_BYTES * (len(strings) + 1))
+    return b"".join([LEAF_MARK, struct.pack(f"<{len(strings) + 1}I", *offsets), *strings])
+
+
+class Strings(Kind[bytes]):
+    """Byte strings."""
+
+    live_item_bytes = 48
+
+    def __init__(self, *, is_sorted: bool) -> None:
+        self.is_sorted = is_sorted
+
+    def size(self, item: bytes) -> int:
+        return len(item) + OFFSET_BYTES
+
+    def sizes(self, items: Sequence[bytes]) -> list[int]:
+        return [len(item) + OFFSET_BYTES for item in items]
+
+    def pack(self, items: Sequence[bytes]) -> bytes:
+        return items.record if type(items) is PackedStrings else pack_strings(items)
+
+    def view(self, record: bytes, count: int) -> Sequence[bytes]:
+        return PackedStrings(record, count)
+
+    def separator(self, before: bytes, after: bytes) -> bytes:
+        """The shortest separator, since a member of a sorted set can be very long."""
+        return after[: len(commonprefix([before, after])) + 1]  # noqa: RUF071 (these are no paths)
+
+
+class Numbers(Kind[Any]):
+    """Integers or floats of 8 bytes. They are an `array` in every resident state."""
+
+    def __init__(self, typecode: str, *, is_sorted: bool) -> None:
+        self._typecode, self.is_sorted = typecode, is_sorted
+
+    def size(self, item: Any) -> int:
+        return NUMBER_BYTES
+
+    def sizes(self, items: Sequence[Any]) -> list[int]:
+        return [NUMBER_BYTES] * len(items)
+
+    def pack(self, items: Sequence[Any]) -> bytes:
+        return LEAF_MARK + _little_endian(self.live(items)).tobytes()
+
+    def view(self, record: bytes, count: int) -> Sequence[Any]:
+        if len(record) != len(LEAF_MARK) + NUMBER_BYTES * count or not record.startswith(LEAF_MARK):
+            raise CorruptDataError(f"a page does not have its {count} numbers")
+        return _little_endian(array(self._typecode, record[len(LEAF_MARK) :]))
+
+    def live(self, items: Sequence[Any]) -> array[Any]:
+        return array(self._typecode, items)
+
+
+def _little_endian(numbers: array[Any]) -> array[Any]:
+    if sys.byteorder == "big":
+        numbers.byteswap()
+    return numbers
+
+
+STRINGS, SORTED_STRINGS = Strings(is_sorted=False), Strings(is_sorted=True)
+FLOATS, SORTED_INTEGERS = Numbers("d", is_sorted=False), Numbers("Q", is_sorted=True)

@@ -1,0 +1,92 @@
+"""What all paged values have in common. The classes are in `values.paged`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, ClassVar, Protocol, Self, TypeVar
+
+from redraft.values.pages.kinds import Kind
+from redraft.values.pages.store import PageStore
+from redraft.values.pages.tree import Tree
+from redraft.values.value import AnyValue
+
+HEADER_BYTES = 256
+"""The memory of a header for each of its trees."""
+
+T = TypeVar("T", bound=Tree[Any])
+
+
+class TreeOpener(Protocol):
+    """Opens the stored trees of a header, in the order of `Paged.trees`."""
+
+    def __call__(self, cls: Callable[..., T], kind: Kind[Any]) -> T: ...
+
+
+class Paged:
+    """A value in trees. Its `copy` is a snapshot that shares all pages, and takes constant time."""
+
+    __slots__ = ()
+
+    plain_member_bytes: ClassVar[int]
+    """The memory that a member takes in the plain form, beyond what it takes in pages."""
+
+    @classmethod
+    def of_plain(cls, value: Any, store: PageStore) -> Self:
+        """Convert a plain value, which stays unchanged."""
+        raise NotImplementedError
+
+    def to_plain(self) -> AnyValue:
+        """Convert back."""
+        raise NotImplementedError
+
+    def trees(self) -> list[Tree[Any]]:
+        """The trees, in a fixed order."""
+        raise NotImplementedError
+
+    def state(self) -> Any:
+        """All else, in types that msgpack can encode."""
+        raise NotImplementedError
+
+    @classmethod
+    def restore(cls, state: Any, open_tree: TreeOpener) -> Self:
+        """Rebuild a value from its stored header, without reading a page."""
+        raise NotImplementedError
+
+    def __len__(self) -> int:
+        raise NotImplementedError
+
+    def copy(self) -> Self:
+        """A snapshot. Only one of the two may be stored under a key; see `duplicate`."""
+        raise NotImplementedError
+
+    def duplicate(self) -> Self:
+        """A copy with pages of its own, all of which are resident until they are flushed."""
+        clone = self.copy()
+        for tree in clone.trees():
+            tree.detach()
+        return clone
+
+    def needs_repaging(self) -> bool:
+        """Whether `repage` has work."""
+        return False
+
+    def repage(self) -> None:
+        """Convert those parts that have a form of their own."""
+
+    def memory_bytes(self) -> int:
+        """The memory usage with all pages packed."""
+        return sum([HEADER_BYTES + tree.size_bytes for tree in self.trees()])
+
+    def plain_bytes(self, members: int | None = None) -> int:
+        """About the memory usage of the plain form, or of a reply with some members of average size."""
+        size = self.memory_bytes() + self.plain_member_bytes * (count := len(self))
+        return size if members is None or members >= count else size * max(0, members) // max(1, count)
+
+    def release(self, count: int) -> int:
+        """Never called, since snapshots may share the pages (`pages.release`)."""
+        raise AssertionError("a paged value is freed through its pages")
+
+    def check(self) -> None:
+        """Assert the invariants that need no cold page."""
+        for tree in self.trees():
+            tree.check()

@@ -1,0 +1,119 @@
+"""A tree of distinct items in the order of their keys.
+
+Invariant (`check`): a child's keys are at or above the separator before it, and below the one after it.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterator, Sequence
+from itertools import pairwise
+from typing import Any
+
+from redraft.values.pages.kinds import Item
+from redraft.values.pages.page import Page
+from redraft.values.pages.tree import KEPT_LEAVES, Path, Tree
+
+FIRST_RUN_ITEMS = 8
+"""An iteration copies this many items first, since most end early."""
+
+
+class SortedTree(Tree[Item]):
+    """Has the methods of `LargeOrder`. Items may be added by position only at the end."""
+
+    __slots__ = ()
+
+    def _leaf_for(self, key: Any, keeps: bool = True) -> tuple[Sequence[Item], Any]:
+        """The items of the leaf in which a key belongs, and the key at which the next leaf begins, if any."""
+        page, following = self.root, None
+        for _ in range(self.height):
+            page.is_used = True
+            branch = page.content or self.store.load(page, None)
+            index = bisect_right(branch.bounds, key)
+            if index < len(branch.bounds):
+                following = branch.bounds[index]
+            page = branch.children[index]
+        return self._items_of(page, keeps), following
+
+    def maybe_first_from(self, key: Any) -> Item | None:
+        """The first item at or above a key."""
+        while key is not None:
+            items, following = self._leaf_for(key)
+            if (offset := self.kind.offset_of(items, key)) < len(items):
+                return items[offset]
+            key = following
+        return None
+
+    def items_from(self, key: Any) -> Iterator[Item]:
+        """Iterate over the items at or above a key. Any change invalidates the iterator."""
+        leaves = 0
+        while key is not None:
+            leaves += 1
+            items, following = self._leaf_for(key, leaves <= KEPT_LEAVES)
+            offset = self.kind.offset_of(items, key)
+            yield from items[offset : offset + FIRST_RUN_ITEMS]
+            yield from items[offset + FIRST_RUN_ITEMS :]
+            key = following
+
+    def rank(self, key: Any) -> int:
+        """The number of items below a key."""
+        page, rank = self.root, 0
+        for _ in range(self.height):
+            branch = self.branch_of(page)
+            index = bisect_right(branch.bounds, key)
+            page, rank = branch.children[index], rank + branch.start_of(index)
+        return rank + self.kind.offset_of(self._items_of(page), key)
+
+    def between(self, start: int, stop: int) -> list[Item]:
+        """The items with the ranks [`start`, `stop`)."""
+        return self[start:stop]
+
+    def take(self, start: int, stop: int) -> list[Item]:
+        """Remove and return the items with the ranks [`start`, `stop`)."""
+        if stop == start + 1:
+            return [self.pop(start)]
+        items = self[start:stop]
+        self.delete(start, start + len(items))
+        return items
+
+    def add(self, item: Item) -> None:
+        """Insert a new item that is its own key."""
+        path, leaf = self._own_path_to(item)
+        leaf.content.insert(bisect_left(leaf.content, item), item)
+        self._on_changed(path, leaf, 1, self.kind.size(item), 1)
+
+    def remove(self, item: Item) -> None:
+        """Remove an existing item that is its own key."""
+        path, leaf = self._own_path_to(item)
+        removed = leaf.content.pop(bisect_left(leaf.content, item))
+        assert removed == item
+        self._on_changed(path, leaf, -1, -self.kind.size(item), -1)
+
+    def _own_path_to(self, key: Any) -> tuple[Path, Page]:
+        path, page, epoch = [], self.root, self._epoch
+        if page.owner is not epoch:
+            page = self.root = self._copy_of(page, self.height)
+        for height in range(self.height - 1, -1, -1):
+            branch = page.content
+            path.append((page, index := bisect_right(branch.bounds, key)))
+            page = branch.children[index]
+            if page.owner is not epoch:
+                page = branch.children[index] = self._copy_of(page, height)
+        return path, page
+
+    def check(self) -> None:
+        """Assert the invariants of the resident pages."""
+        super().check()
+        self._check_order(self.root, self.height, None, None)
+
+    def _check_order(self, page: Page, height: int, low: Any, high: Any) -> None:
+        if not page.content:
+            return
+        if height:
+            for child, span in zip(page.content.children, pairwise([low, *page.content.bounds, high]), strict=True):
+                self._check_order(child, height - 1, *span)
+            return
+        keys = list(page.content if self.kind.key is None else map(self.kind.key, page.content))
+        assert all(before < after for before, after in pairwise(keys))
+        assert low is None or low <= keys[0]
+        assert high is None or keys[-1] < high
