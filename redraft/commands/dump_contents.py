@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 from itertools import chain, pairwise
+
 from redraft.rdb import contents
 from redraft.rdb.contents import (
     Content,

@@ -6,7 +6,6 @@ from collections.abc import Iterable, Iterator
 from functools import partial
 from typing import cast
 
-from redraft.values.pages.paged import Paged
 from redraft.commands.dump_contents import content_of, node_contents, owned_pending, stream_summary
 from redraft.rdb import encode, field_ttls, stream
 from redraft.rdb.contents import HashRow, StreamContent, has_expired
@@ -18,6 +17,7 @@ from redraft.values.paged.members import PagedMembers
 from redraft.values.paged.set import PagedSet
 from redraft.values.paged.sorted_set import PagedSortedSet
 from redraft.values.paged.stream import PagedStream
+from redraft.values.pages.paged import Paged
 from redraft.values.stream_groups import Group
 from redraft.values.value import AnyValue
 

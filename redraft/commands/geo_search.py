@@ -79,7 +79,7 @@ class _Search:
 
     def run(self, context: Context) -> Any:
         """Run the search, and return or store the results."""
-        found = self._found()
+        found = self._found(context)
         if self.target is None:
             return [self._format(each) for each in found]
         assert self.area is not None or not found
@@ -89,18 +89,19 @@ class _Search:
         ]
         return store(context, self.target, sorted(pairs))
 
-    def _found(self) -> list[_Found]:
+    def _found(self, context: Context) -> list[_Found]:
         if self.held is None:
             return []
         assert self.area is not None
         if self.count and not self.has_any and not self.descending:
+            context.require_room(self.held, 2 * self.count)
             return self._nearest(self.held, self.area)
         found: list[_Found] = []
         enough = self.count if self.has_any else 0
         for cell in self.area.cells():
             if enough and len(found) >= enough:
                 break
-            self._search_cell(cell, enough, found)
+            self._search_cell(context, cell, enough, found)
         if self.descending is not None:
             found.sort(key=lambda each: each.distance_m, reverse=self.descending)
         return found[: self.count] if self.count else found
@@ -134,7 +135,7 @@ class _Search:
         found.sort()
         return [each for _, _, each in found[: self.count]]
 
-    def _search_cell(self, cell: geohash.Cell, enough: int, found: list[_Found]) -> None:
+    def _search_cell(self, context: Context, cell: geohash.Cell, enough: int, found: list[_Found]) -> None:
         """Collect a cell's members that are inside the area, in score order. A dense cell is subdivided, skipping
         subcells outside the area."""
         held, area = self.held, self.area
@@ -144,10 +145,11 @@ class _Search:
         if len(span) > FEW_MEMBERS and cell.step < geohash.FINEST_STEP:
             for part in cell.parts():
                 if not area.misses(part):
-                    self._search_cell(part, enough, found)
+                    self._search_cell(context, part, enough, found)
                     if enough and len(found) >= enough:
                         return
             return
+        context.require_room(held, 2 * (len(found) + min(len(span), enough or len(span))))  # with their positions
         for each in area.inside(held.walk(span)):
             found.append(_Found(*each))
             if enough and len(found) >= enough:

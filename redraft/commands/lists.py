@@ -18,6 +18,7 @@ from redraft.commands.table import command
 from redraft.common.integers import INT64_MAX
 from redraft.errors import CommandError
 from redraft.levels import REDIS_8
+from redraft.resp.budget import collect
 from redraft.resp.reply import NIL_ARRAY, OK
 from redraft.values.list import List
 
@@ -396,7 +397,4 @@ def lpos(context: Context, argv: list[bytes]) -> Any:
     if held is None:
         return None if count is None else []
     from_rank = islice(held.positions(argv[2], max_count or held.size, left=rank > 0), abs(rank) - 1, None)
-    found = list(islice(from_rank, 1 if count is None else count or None))
-    if count is None:
-        return found[0] if found else None
-    return found
+    return next(from_rank, None) if count is None else collect(context.replies, islice(from_rank, count or None))

@@ -31,7 +31,8 @@ def _changed_bytes(context: Context, value: Paged, pages: int) -> int:
 
 
 def _removed_bytes(context: Context, key: bytes, count: int) -> int:
-    if not isinstance(value := context.get(key), Paged):
+    value: object = context.get(key)
+    if not isinstance(value, Paged):
         return 0
     changed_bytes = 0 if isinstance(value, PagedList) else _changed_bytes(context, value, PAGES_PER_MEMBER * count)
     return value.plain_bytes(count) + changed_bytes

@@ -280,8 +280,10 @@ def _computed(context: Context, keys: list[bytes], operation: Callable[[list[Set
     """The result of a set operation, sorted if it is a small set of integers."""
     sets, limits = _sets(context, keys), context.keyspace.thresholds
     present = [held for held in sets if held is not None]
-    copied = {_union: present, _difference: sets[:1], _intersection: sorted(present, key=len)[:1]}
-    context.require_room_for(copied[operation])
+    if operation is _intersection:
+        context.require_room(min(present, key=len, default=None))
+    else:
+        context.require_room_for(present if operation is _union else sets[:1])
     members = operation(sets)
     if len(members) <= limits.set_max_intset_entries and all(held is None or held.compact for held in sets):
         return SetReply(sorted(members, key=int))  # known to be integers without parsing each twice

@@ -299,7 +299,7 @@ def _add(database: Database, key: bytes, record: bytes, now_ms: int) -> bool:
     """
     value, portion = database.mutable(key, now_ms), codec.decode(record)[0]
     if is_raw(value) and isinstance(portion, bytearray):
-        value += portion
+        value.extend(portion)
     elif is_divisible(value) and is_divisible(portion) and value.tag == portion.tag:
         value.join(portion)
     if isinstance(value, ExpiringHash):

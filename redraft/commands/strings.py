@@ -281,7 +281,7 @@ def append(context: Context, argv: list[bytes]) -> Any:
         return len(tail)
     _check_length(len(value) + len(tail))
     buffer = mutable_buffer(context, key, value)
-    buffer += tail
+    buffer.extend(tail)
     return len(buffer)
 
 

@@ -301,7 +301,7 @@ class Footprint:
         assert self.paged == {
             key: counted_bytes(value)
             for key, value in held.items()
-            if isinstance(value, Paged) and (key in outdated or key not in uncounted)
+            if issubclass(type(value), Paged) and (key in outdated or key not in uncounted)
         }
         assert uncounted.isdisjoint(self.records)
         for key in (*uncounted, *self.records):

@@ -9,7 +9,7 @@ Valkey              count; per field: field, value, -1 or deadline (8 bytes)
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 
 from redraft.common.integers import INT64_MAX, parse_int64
 from redraft.rdb import listpack, types

@@ -22,13 +22,12 @@ XSETID can move the last ID below a deleted entry. `strict` rejects such streams
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
-
-from collections.abc import Callable, Iterable, Mapping
 from heapq import merge
 from operator import attrgetter
 from typing import NamedTuple
+
 from redraft.common.integers import INT64_MAX
 from redraft.rdb import stream_node
 from redraft.rdb.contents import Content, StreamContent, StreamGroup, StreamNode, StreamPending, StreamProducers
@@ -228,7 +227,9 @@ _NO_PENDING = OwnedPending(0, (), lambda _: (0, ()))
 def entries_of(content: StreamContent) -> Entries:
     """The nodes of a stream that is in memory."""
     nodes = content.nodes
-    return Entries(len(nodes), nodes, sum([len(node.entries) for node in nodes]), nodes[0].entries[0][0] if nodes else 0)
+    return Entries(
+        len(nodes), nodes, sum([len(node.entries) for node in nodes]), nodes[0].entries[0][0] if nodes else 0
+    )
 
 
 def write(content: StreamContent, version: int = WITH_COUNTERS) -> bytes:

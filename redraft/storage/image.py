@@ -48,12 +48,12 @@ from redraft.storage.image_records import (
     SPLIT_MARK,
     SPLIT_TAG,
     ImageMeta,
+    after_records,
     assemble_record,
     decode_meta,
     find,
     part_key,
     records,
-    after_records,
 )
 from redraft.storage.manifest_edits import manifest_path, without_tables
 from redraft.storage.mirror import Mirror

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from itertools import chain
 from pathlib import Path
 
 from rocksdict import ReadOptions
 
-from redraft.storage.image_records import META_KEY, ImageMeta, decode_meta, records, after_records
+from redraft.storage.image_records import META_KEY, ImageMeta, after_records, decode_meta, records
 from redraft.storage.mirror import Mirror
 
 

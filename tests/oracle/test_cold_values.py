@@ -1,4 +1,5 @@
-"""The differential tests against redis-server with a one-byte value cache, so that commands find their values cold."""
+"""The differential tests against redis-server with a one-byte value cache, so that commands find their values cold.
+They also run with tiny pages."""
 
 from __future__ import annotations
 
@@ -21,13 +22,18 @@ from support.tries import tries
 pytestmark = pytest.mark.redis_server
 
 MAX_COMMANDS = 80
+TINY_PAGES = ("--paged-value-size", "1", "--page-size", "64")
+LAYOUTS = {
+    "one shard": (),
+    "three shards": ("--initial-shards", "3"),
+    "one shard with pages": TINY_PAGES,
+    "three shards with pages": ("--initial-shards", "3", *TINY_PAGES),
+}
 
 
-@pytest.fixture(scope="module", params=[1, 3], ids=["one shard", "three shards"])
+@pytest.fixture(scope="module", params=LAYOUTS)
 def cold_server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
-    server = Server(
-        tmp_path_factory.mktemp("redraft"), "--value-cache-size", "1", "--initial-shards", str(request.param)
-    )
+    server = Server(tmp_path_factory.mktemp("redraft"), "--value-cache-size", "1", *LAYOUTS[request.param])
     try:
         with closing(Connection(server.wait_ready().port)) as connection:
             eventually(lambda: connection("SWAPDB", 0, 1) == b"OK")  # it needs the newest feature level
@@ -40,9 +46,13 @@ def cold_server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPat
 def port(cold_server: Server) -> Iterator[int]:
     """The server's port. The test must cause cold reads."""
     with cold_server.client() as client:
-        before = client.info("memory")["value_cache_misses"]
+        before = cold_reads(client.info("memory"))
         yield cold_server.port
-        assert client.info("memory")["value_cache_misses"] > before
+        assert cold_reads(client.info("memory")) > before
+
+
+def cold_reads(info: dict[str, int]) -> int:
+    return info["value_cache_misses"] + info["page_reads"]
 
 
 def between_flushes(port: int, commands: list[Command]) -> Iterator[list[Command]]:

@@ -42,7 +42,10 @@ class CacheBudgets(RecurringEvents):
     def draw_page_sizes(self) -> dict[str, int]:
         """Return values for `paged-value-size` and `page-size`."""
         choice = self._page_random.choice
-        return {"paged_value_size": choice(parameter("paged_value_sizes", PAGED_VALUE_SIZES)), "page_size": choice(PAGE_SIZES)}
+        return {
+            "paged_value_size": choice(parameter("paged_value_sizes", PAGED_VALUE_SIZES)),
+            "page_size": choice(PAGE_SIZES),
+        }
 
     def draw_read_speed(self, machine: Machine) -> None:
         """Choose between prefetching and reading on the event loop."""

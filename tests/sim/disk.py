@@ -15,8 +15,6 @@ from typing import NamedTuple
 
 import msgspec
 
-from redraft.values.pages.store import PAGE_PREFIX
-from support.pages import check_pages
 from redraft.cluster.placement import first_members
 from redraft.errors import CorruptDataError, DiskFullError, StorageError
 from redraft.ids import FIRST_SHARD_GROUP, METADATA_GROUP, GroupId, Index, NodeId
@@ -27,10 +25,12 @@ from redraft.node.replica.flush.storage import ImageDigest
 from redraft.raft.messages import NON_MEMBER, ConfState, Entry, HardState, SnapshotMeta
 from redraft.shard.shard import AppliedPoint, FlushPoint
 from redraft.storage.image_records import DISCARDED, WAS_DISCARDED
+from redraft.values.pages.store import PAGE_PREFIX
 from sim.full_disks import DiskSpace
 from sim.log_store import SimGroupLog
 from sim.stored_values import records_of
 from support.memory_log import MemoryStorage
+from support.pages import check_pages
 
 Operation = Callable[[dict[GroupId, MemoryStorage]], None]
 

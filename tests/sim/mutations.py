@@ -28,6 +28,7 @@ from sim.field_mutations import FIELD_MUTATIONS
 from sim.lock_mutations import LOCK_MUTATIONS
 from sim.move_mutations import MIGRATION_MUTATIONS
 from sim.mutation import Mutation
+from sim.page_mutations import PAGE_MUTATIONS
 from sim.quiescence_mutations import QUIESCENCE_MUTATIONS
 from sim.shard_mutations import SHARD_MUTATIONS
 from sim.transaction_mutations import TRANSACTION_MUTATIONS
@@ -56,6 +57,7 @@ MUTATIONS = (
     *LOCK_MUTATIONS,
     *FAILOVER_MUTATIONS,
     *CACHE_MUTATIONS,
+    *PAGE_MUTATIONS,
     *FIELD_MUTATIONS,
     Mutation("vote-not-synced", "a vote is sent before it is durable", (
         ("raft/member.py", "must_sync = bool(entries) or changes_vote or snapshot is not None",

@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
-from redraft.values.paged import header
-from redraft.values.pages.page import Branch, Page
-from redraft.values.pages.paged import Paged
-from redraft.values.pages.store import PageStore
 from redraft.keyspace.cold.marker import Cold
 from redraft.keyspace.database import Database
 from redraft.keyspace.image_keys import image_key
 from redraft.keyspace.keyspace import Keyspace
 from redraft.values import codec
 from redraft.values.packed import Packed, unpack
+from redraft.values.paged import header
+from redraft.values.pages.page import Branch, Page
+from redraft.values.pages.paged import Paged
+from redraft.values.pages.store import PageStore
 from redraft.values.value import AnyValue
 
 if TYPE_CHECKING:
@@ -47,10 +47,12 @@ def _mirror(value: Paged, store: PageStore) -> Paged:
         clone = Page(store, *page.reference())
         clone.content = page.content
         if height and page.content is not None:
-            clone.content = Branch([mirror_page(each, height - 1) for each in page.content.children], page.content.bounds)
+            clone.content = Branch(
+                [mirror_page(each, height - 1) for each in page.content.children], page.content.bounds
+            )
         return clone
 
-    def open_tree(cls, kind):
+    def open_tree(cls: Any, kind: Any) -> Any:
         tree, original = cls(store, kind), next(trees)
         tree.root, tree.height = mirror_page(original.root, original.height), original.height
         return tree

@@ -288,11 +288,11 @@ class WatchedShard(Shard):
             self._machine.cluster.invariants.read(self._machine, self.group)
         super().read_exclusive(batch, time_ms)
 
-    def begin_flush(self, writer: Any) -> Any:
+    def begin_flush(self, writer: Any, *, is_new_image: bool = False) -> Any:
         """Start a flush. If it writes imported keys, have the image checked: few such images are ever loaded."""
         if any(database.dirty_slots for database in self.keyspace.databases.values()):
             writer.expected = records_of(self._machine.disk.images[self.group], self.keyspace)
-        return super().begin_flush(writer)
+        return super().begin_flush(writer, is_new_image=is_new_image)
 
     def clear(self) -> None:
         """Drop all state."""

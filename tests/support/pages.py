@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from typing import Any
 
+from redraft.commands.all import TABLE
+from redraft.commands.context import Context
+from redraft.errors import CommandError
 from redraft.keyspace.cache.value_cache import NO_LIMIT, ValueCache
 from redraft.keyspace.cold.stored_pages import StoredPages, subtrees_of
 from redraft.keyspace.flush import RecordWriter
 from redraft.keyspace.keyspace import Keyspace
 from redraft.values.paged import header
 from redraft.values.pages.store import PAGE_PREFIX, page_key
+from support.shell import Shell, as_bytes, assert_immutable
 
 TINY_PAGES = {"paged_value_size": 1, "page_size": 64}
 """Settings with which every collection is paged, and a few members fill a page."""
@@ -48,7 +53,7 @@ class MemoryImage(RecordWriter):
     def put(self, key: bytes, value: bytes | None) -> None:
         assert key > next(reversed(self._changes), b""), "keys must be strictly ascending"
         self._changes[key] = value
-        self.written_bytes += len(key) + len(value or b"")
+        self.written_bytes += len(value or b"")
 
     def delete(self, key: bytes) -> None:
         self.put(key, None)
@@ -57,7 +62,9 @@ class MemoryImage(RecordWriter):
         """Measure, convert and unload values as a node does between commands."""
         self.cache.on_applied(self.keyspace, 0, True)
         self.cache.trim()
-        while self.cache.has_work() or any(each.footprint.resized and not each.flushing for each in self.keyspace.parts()):
+        while self.cache.has_work() or any(
+            each.footprint.resized and not each.flushing for each in self.keyspace.parts()
+        ):
             self.cache.on_applied(self.keyspace, 0, True)
 
     def begin_flush(self, *, is_new_image: bool = False):
@@ -89,3 +96,42 @@ class MemoryImage(RecordWriter):
         self.keyspace.inherit(old)
         self.keyspace.free_some(NO_LIMIT)
         return self.keyspace
+
+
+class BareShell(Shell):
+    """A shell without the checks around each command, which would read all pages."""
+
+    def __call__(self, *words: Any) -> Any:
+        argv = [as_bytes(word) for word in words]
+        self.entries += 1
+        self.context.begin(self.now_ms, self.entries, self.level)
+        self.context.select(0)
+        try:
+            reply = TABLE.lookup_logged(argv).handler(self.context, argv)
+        except CommandError as error:
+            return error.text
+        assert_immutable(reply)
+        return reply
+
+
+class PagedShell(BareShell):
+    """A shell on a `MemoryImage`."""
+
+    def __init__(self, **sizes: int) -> None:
+        super().__init__()
+        self.image = MemoryImage(**sizes)
+        self._use(self.image.keyspace)
+
+    def _use(self, keyspace: Keyspace) -> None:
+        self.keyspace, self.context = keyspace, Context(keyspace)
+
+    def restart(self) -> None:
+        """Flush, and continue with cold pages."""
+        self.image.flush()
+        self.load()
+
+    def load(self) -> None:
+        self._use(self.image.reload())
+
+    def stored(self, key: bytes) -> Any:
+        return self.keyspace.database(0).stored(key)

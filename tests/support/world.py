@@ -29,6 +29,9 @@ from redraft.node.shards.context import Stored
 from redraft.node.shards.ready_loop import Persist
 from redraft.raft.messages import NON_MEMBER, ConfState, SnapshotMeta
 from redraft.shard.shard import AppliedPoint, FlushPoint
+from redraft.values import codec
+from redraft.values.paged import header
+from redraft.values.pages.store import PAGE_PREFIX, PageStore
 from support.memory_log import MemoryStorage
 from support.newer import commands_of
 from support.processes import NOTHING, ReplyError, as_bytes
@@ -97,8 +100,13 @@ class DictStorage:
         self.log.drop_entries(first)
 
     def digest(self) -> Callable[[], ImageDigest]:
-        records, point = sorted(self.records.items()), self.point
+        store, point = PageStore(self.records.get), self.point
         assert point is not None
+        records = [
+            (key, codec.encode(*header.decode(record, store)) if header.is_header(record) else record)
+            for key, record in sorted(self.records.items())
+            if key < PAGE_PREFIX
+        ]
 
         def compute() -> ImageDigest:
             whole = hashlib.sha256(b"".join(key + record for key, record in records)).hexdigest()
@@ -173,7 +181,7 @@ class DictWriter(RecordWriter):
                 self._storage.records.pop(key, None)
             else:
                 self._storage.records[key] = value
-        named = point.keyspace.prefixes()
+        named = {*point.keyspace.prefixes(), PAGE_PREFIX}
         for key in [key for key in self._storage.records if key[:4] not in named]:
             del self._storage.records[key]
         self._storage.point = point

@@ -19,6 +19,7 @@ SUBCOMMANDS = {
     "forwarding": "CPU cost of a forwarded command, compared with a local one",
     "heavy": "expensive commands on large collections",
     "cold": "more data than the value cache: random GETs, memory, load and restart time",
+    "large-values": "memory, bytes written and cold reads for collections of a million elements",
     "field-expiry": "latency while a million expired hash fields are reclaimed",
     "channels": "Pub/Sub fan-out",
     "transactions": "cross-shard transactions and ordered pipelines, against their single-shard forms",

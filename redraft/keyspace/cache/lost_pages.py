@@ -6,6 +6,8 @@ repaired from another, or the value is lost.
 
 from __future__ import annotations
 
+from typing import Any
+
 from redraft.keyspace.cache.interfaces import CachedKeyspace
 from redraft.keyspace.cache.paging import replace
 from redraft.keyspace.cold.marker import marker_of
@@ -30,7 +32,7 @@ def _maybe_withdraw(keyspace: CachedKeyspace, number: int, reason: str) -> ColdR
     cold_store = keyspace.cold_store
     for database in keyspace.parts():
         for key in sorted({*database.footprint.paged, *database.footprint.uncounted}):
-            value = database.stored(key)
+            value: Any = database.stored(key)
             if isinstance(value, Paged) and cold_store.pages.has_page(value, number):
                 replace(database, key, marker_of(value, 0))
                 keyspace.cache_changes[database] = None

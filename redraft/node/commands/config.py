@@ -79,7 +79,7 @@ def resetstat(context: SessionContext, argv: list[bytes]) -> Any:
 def _reset_statistics(node: Node, request: None) -> None:
     node.stats.recorder.reset_statistics()
     cache = node.memory.value_cache
-    cache.lookups = cache.misses = cache.unloads = 0
+    cache.lookups = cache.misses = cache.unloads = cache.pages.reads = cache.pages.writes = 0
 
 
 @_sub("CONFIG REWRITE", 2, since="2.8.0", summary="Save the current settings to the configuration file")

@@ -309,7 +309,7 @@ def _digest_value(context: SessionContext, key: bytes) -> Status:
 
 def _record(database: Database, key: bytes, now_ms: int) -> Iterator[bytes]:
     """A key's record in pieces, as it is on every replica."""
-    value = database.stored(key)
+    value: Any = database.stored(key)
     if isinstance(value, PagedExpiringHash):
         value = value.copy()
         value.remove_expired(now_ms, len(value))

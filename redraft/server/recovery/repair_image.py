@@ -19,13 +19,12 @@ from pathlib import Path
 from typing import NamedTuple
 
 from msgspec.structs import replace
-from redraft.server.recovery.repair_pages import PageSalvage
-from redraft.values.paged import header
-from redraft.values.pages.store import page_key
+
 from redraft.errors import CorruptDataError, StorageError
 from redraft.ids import Index
 from redraft.keyspace.cold.lost_values import is_loss_record
 from redraft.keyspace.keyspace import KeyspaceMeta
+from redraft.server.recovery.repair_pages import PageSalvage
 from redraft.server.store.image_state import point_of
 from redraft.server.store.shard_storage import DiskShardStorage
 from redraft.shard.shard import FlushPoint
@@ -36,6 +35,8 @@ from redraft.storage.sst.file_order import FileOrder, order_files
 from redraft.storage.sst.merged import Doubt, MergedImage, Record
 from redraft.storage.sst.table import Gap, Table
 from redraft.values import codec
+from redraft.values.paged import header
+from redraft.values.pages.store import page_key
 
 LogCheck = Callable[[Index, FlushPoint | None], bool]
 """Whether the log is intact from after an index up to a flush point, or up to its own end if that is None."""

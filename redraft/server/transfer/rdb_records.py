@@ -8,11 +8,8 @@ from collections.abc import Collection, Iterable, Iterator
 from contextlib import closing
 from pathlib import Path
 
-from redraft.commands.dump_pieces import features_in, pieces_of
-from redraft.values.paged import header
-from redraft.values.pages.paged import Paged
-from redraft.values.pages.store import scanning_store
 from redraft.commands.dump_contents import content_of
+from redraft.commands.dump_pieces import features_in, pieces_of
 from redraft.errors import StorageError
 from redraft.keyspace.cold.lost_values import is_loss_record, loss_message
 from redraft.keyspace.image_keys import key_of, slot_of
@@ -28,6 +25,9 @@ from redraft.shard.shard import FlushPoint
 from redraft.slots import key_slot
 from redraft.storage.image import Image
 from redraft.values import codec
+from redraft.values.paged import header
+from redraft.values.pages.paged import Paged
+from redraft.values.pages.store import scanning_store
 from redraft.values.value import AnyValue
 
 YIELD_EVERY = 100

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from itertools import groupby
-from typing import Any, Self, cast
+from typing import TYPE_CHECKING, Any, Self, cast
 
 from redraft.values.members import Members
 from redraft.values.pages.kinds import SORTED_INTEGERS, STRINGS, Kind
@@ -42,7 +42,8 @@ def _entry(member: bytes, position: int) -> int:
 class PagedMembers(Paged, Members):
     """Subclasses declare the slot `index`, and add the trees that are parallel to `members`."""
 
-    __slots__ = ()
+    if not TYPE_CHECKING:
+        __slots__ = ()
 
     index: SortedTree[int]
 

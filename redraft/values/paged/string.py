@@ -65,10 +65,6 @@ class PagedString(Paged):
         """Append data."""
         self[self._length :] = data
 
-    def __iadd__(self, data: StringValue) -> Self:
-        self.extend(data)
-        return self
-
     # The `Value` protocol.
 
     def freeze(self) -> Self:

@@ -54,7 +54,7 @@ class PageStore:
         """Read the contents of a cold leaf of this kind, or of a branch. A scan does not keep them."""
         try:
             record = self.fetch(page.number)
-            content = self._branch_of(page, record) if kind is None else kind.view(record, page.count)
+            content: Any = self._branch_of(page, record) if kind is None else kind.view(record, page.count)
         except CorruptDataError as error:
             reason = str(error)  # only the text, because the traceback would keep the image open
         else:

@@ -1,0 +1,162 @@
+"""Large values at a node: what requests cost in pages, what is refused, and when values change their form."""
+
+from __future__ import annotations
+
+import pytest
+
+from redraft.levels import PAGES
+from redraft.resp.budget import TOO_LARGE
+from redraft.values.pages.paged import Paged
+from redraft.values.pages.store import PAGE_PREFIX
+from support.cross_shard import LAYOUTS, A, B, C, D, run, sharded_fleet
+from support.fleet import RAFT_TICK_MS, Fleet
+from support.pages import check_pages
+from support.processes import ReplyError
+from support.shards import know_each_other
+from support.world import World
+
+SETTINGS = {"paged_value_size": 10_000, "page_size": 1024}
+MOST_PAGES = 20
+
+
+def save(fleet: Fleet) -> None:
+    fleet.pass_time(2 * RAFT_TICK_MS)
+    for node in fleet.worlds:
+        assert run(fleet, "SAVE", node=node) == [b"OK"]
+
+
+def members(first: int, count: int = 500, template: str = "m{0}") -> str:
+    return " ".join(map(template.format, range(first, first + count)))
+
+
+def stored(world: World, key: str) -> object:
+    found = (each.shard.keyspace.database(0).stored(key.encode()) for each in world.node.shards)
+    return next(each for each in found if each is not None)
+
+
+def page_counts(fleet: Fleet) -> list[int]:
+    caches = [world.node.memory.value_cache.pages for world in fleet.worlds.values()]
+    return [count for cache in caches for count in (cache.reads, cache.writes)]
+
+
+REQUESTS = {
+    "script": [f"EVAL \"redis.call('sadd', KEYS[1], redis.call('lpop', KEYS[2])) return 1\" 2 {B} {A}"],
+    "failed script": [f"EVAL \"redis.call('hdel', KEYS[1], 'm7') return redis.pcall('incr', KEYS[1]) and 1\" 1 {C}"],
+    "transaction": ["MULTI", f"RPUSH {A} x", f"SPOP {B}", f"HINCRBY {C} m9 1", f"ZINCRBY {D} 5 m9", "EXEC"],
+    "list move": [f"LMOVE {A} {{{B}}}other LEFT RIGHT", f"LMOVE {{{B}}}other {A} LEFT RIGHT"],
+    "set move": [f"SMOVE {B} {{{A}}}other m5", f"SMOVE {{{A}}}other {B} m5"],
+    "blocking pop": [f"BLPOP {{{B}}}none {A} 0", f"BZPOPMIN {{{A}}}none {D} 0"],
+    "range store": [f"ZRANGESTORE {{{A}}}other {D} 50 52"],
+    "expiry": [f"EXPIRE {key} 999" for key in (A, B, C, D)],
+}
+
+
+@pytest.mark.parametrize("layout", LAYOUTS)
+def test_requests_across_shards_touch_a_few_pages_at_any_size(layout: str) -> None:
+    fleet, size, costs = sharded_fleet(layout, **SETTINGS, value_cache_size=1), 0, []
+    for new_size in (1500, 15_000):
+        for first in range(size, size := new_size, 1500):
+            plain, pairs = members(first, 1500), members(first, 1500, "m{0} {0}")
+            for line in (f"RPUSH {A} {plain}", f"SADD {B} {plain}", f"HSET {C} {pairs}"):
+                run(fleet, line)
+            run(fleet, f"ZADD {D} {members(first, 1500, '{0} m{0}')}")
+        costs.append({name: cost_of(fleet, lines) for name, lines in REQUESTS.items()})
+    assert [each["expiry"] for each in costs] == [0, 0]
+    for name, lines in REQUESTS.items():
+        assert costs[1][name] <= min(2 * costs[0][name], 3 * MOST_PAGES * len(lines)), name
+
+
+def cost_of(fleet: Fleet, lines: list[str]) -> int:
+    """The most pages that any node reads or writes for a request and its flush."""
+    save(fleet)
+    before = page_counts(fleet)
+    replies = run(fleet, *lines, node=2)
+    assert len(replies) == len(lines)
+    assert not any(isinstance(each, ReplyError) for each in replies), replies
+    save(fleet)
+    return max(after - earlier for earlier, after in zip(before, page_counts(fleet), strict=True))
+
+
+def test_a_value_is_paged_while_it_is_large() -> None:
+    fleet = sharded_fleet("one node", **SETTINGS)
+    run(fleet, f"RPUSH {A} {members(0)}")
+    save(fleet)
+    assert isinstance(stored(fleet[1], A), Paged)
+    run(fleet, f"LTRIM {A} 7 8")
+    save(fleet)
+    assert not isinstance(stored(fleet[1], A), Paged)
+    assert max(fleet[1].image.records) < PAGE_PREFIX
+    assert run(fleet, f"LRANGE {A} 0 -1") == [[b"m7", b"m8"]]
+
+
+def test_an_older_cluster_converts_its_values_after_the_upgrade() -> None:
+    class OlderWorld(World):
+        def _open(self) -> None:
+            self.level = self.level if hasattr(self, "node") else PAGES - 1
+            super()._open()
+
+    fleet = Fleet(world=OlderWorld, **SETTINGS)
+    fleet.elect()
+    run(fleet, f"SADD k {members(0)}")
+    for node, world in fleet.worlds.items():
+        save(fleet)
+        assert not any(each.image.point.keyspace.has_pages for each in fleet.worlds.values())
+        fleet.kill(node)
+        world.level = PAGES
+        fleet.start(node)
+        fleet.elect(node)
+    know_each_other(fleet)
+    assert run(fleet, "SREM k m1") == [1]
+    fleet.pass_time(2 * RAFT_TICK_MS)
+    fleet.kill(1)  # before the flush
+    fleet.start(1)
+    save(fleet)
+    for world in fleet.worlds.values():
+        assert isinstance(stored(world, "k"), Paged)
+        check_pages(world.image.records)
+    assert len({world.image.digest()().digest for world in fleet.worlds.values()}) == 1
+    assert run(fleet, "SCARD k") == [499]
+
+
+@pytest.fixture(scope="module")
+def small_node() -> Fleet:
+    """A node with values whose members together take more memory than one request may."""
+    fleet, text = sharded_fleet("one node", **SETTINGS), "x" * 20_000
+    for first in range(0, 1000, 2):
+        some = members(first, 2, "{0}" + text)
+        scored = members(first, 2, "3471579339700058 {0}" + text)
+        run(
+            fleet, f"RPUSH l {some}", f"SADD s {some}", f"HSET h {members(first, 2, '{0} ' + text)}", f"ZADD z {scored}"
+        )
+        run(fleet, *[f"XADD x * f {text}"] * 2)
+    run(fleet, "XGROUP CREATE x g 0")
+    save(fleet)
+    assert run(fleet, "CONFIG SET value-cache-size 1mb memory-capacity 32mb") == [b"OK"]
+    fleet.pass_time(5 * RAFT_TICK_MS)
+    return fleet
+
+
+SIZES = ["LLEN l", "SCARD s", "HLEN h", "ZCARD z", "XLEN x", "XPENDING x g", "DBSIZE"]
+LARGE_READS = (
+    "LRANGE l 0 -1 | SORT_RO l ALPHA LIMIT 0 1 | SMEMBERS s | SRANDMEMBER s 999 | SSCAN s 0 COUNT 999"
+    " | SUNION s | HGETALL h | HVALS h | ZRANGE z 0 -1 | ZUNION 1 z | XRANGE x - + | XREAD STREAMS x 0 | DUMP l"
+    " | GEOSEARCH z FROMLONLAT 0 0 BYRADIUS 20000 km"
+)
+LARGE_WRITES = (
+    "LPOP l 999 | LMPOP 1 l LEFT COUNT 999 | SPOP s 999 | ZPOPMIN z 999 | ZREMRANGEBYRANK z 0 998 | COPY l {l}2"
+    " | SUNIONSTORE {s}2 s | XREADGROUP GROUP g c STREAMS x >"
+)
+
+
+@pytest.mark.parametrize("line", [*LARGE_READS.split(" | "), *LARGE_WRITES.split(" | ")])
+def test_a_command_that_needs_too_much_at_once_changes_nothing(small_node: Fleet, line: str) -> None:
+    before = run(small_node, *SIZES)
+    (reply,) = run(small_node, line)
+    assert isinstance(reply, ReplyError)
+    assert str(reply) == TOO_LARGE if line in LARGE_READS else str(reply).startswith("OOM")
+    assert run(small_node, *SIZES) == before
+
+
+def test_the_same_values_can_be_used_in_parts(small_node: Fleet) -> None:
+    lines = ["LRANGE l 500 502", "SRANDMEMBER s 3", "HRANDFIELD h 3", "ZRANGE z 500 502", "XREVRANGE x + - COUNT 3"]
+    assert list(map(len, run(small_node, *lines))) == [3] * 5

@@ -1,0 +1,28 @@
+"""Seeded bugs in the paged values (see `sim.mutations`)."""
+
+from __future__ import annotations
+
+from sim.mutation import Mutation
+
+PAGE_FLUSH, TREE = "keyspace/page_flush.py", "values/pages/tree.py"
+
+
+def _bug(name: str, description: str, change: tuple[str, str, str], *, aim: str = "", only: str = "") -> Mutation:
+    profiles = f"cold pages light idle busy-values {aim}"
+    return Mutation(name, description, (change,), only=f"resize_cache flush {only}", profiles=profiles)
+
+
+PAGE_MUTATIONS = (
+    _bug("shared-page-changed", "a write changes a page that a snapshot has",
+         (TREE, "self._epoch, clone._epoch = object(), object()", "clone._epoch = object()")),
+    _bug("kept-page-deleted", "a flush deletes the unchanged pages of a value that it rewrites",
+         (PAGE_FLUSH, "self._kept[page.number] = height", "pass")),
+    _bug("garbage-kept", "a flush keeps the pages that a value has replaced",
+         (PAGE_FLUSH, "garbage.append(subtree.number)", "pass")),
+    _bug("failed-flush-keeps-numbers", "the pages of a flush that filled the disk count as stored",
+         (PAGE_FLUSH, "page.number = 0", "pass"), aim="full-disks"),
+    _bug("converted-not-dirty", "a converted value is not flushed",
+         ("keyspace/cache/paging.py", "database.dirty.add(key)", "pass")),
+    _bug("stale-index-position", "the index keeps the old position of the member that fills a gap",
+         ("values/paged/members.py", "index.add(_entry(last, position))", "index.add(_entry(last, end))")),
+)  # fmt: skip
