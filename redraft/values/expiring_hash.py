@@ -121,7 +121,7 @@ class ExpiringHash(Hash):
         return snapshot
 
     def _preserve(self, first: int, end: int) -> None:
-        for reference in self.ttls.snapshots.copy():
+        for reference in tuple(self.ttls.snapshots):
             if (snapshot := reference()) is not None:
                 snapshot.preserve(first, end)
 

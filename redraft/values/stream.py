@@ -423,7 +423,7 @@ class Stream:
         """Memory usage. Linear in the number of groups."""
         size = STREAM_BYTES + self._nodes_bytes + table_bytes(self.groups)
         if self.groups:
-            size += strings_bytes(self.groups) + sum(map(Group.memory_bytes, self.groups.values()))
+            size += strings_bytes(self.groups) + sum([each.memory_bytes() for each in self.groups.values()])
         return size if self.producers is None else size + self.producers.memory_bytes()
 
     def check(self) -> None:

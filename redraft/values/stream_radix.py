@@ -7,12 +7,12 @@ from itertools import groupby
 from redraft.values.stream import Stream
 from redraft.values.stream_node import ID_BYTES
 
-SAMPLE_NODES = 128
+EXACT_NODES, SAMPLE_NODES = 128, 8
 
 
 def radix_tree_nodes(stream: Stream) -> int:
-    """Count the tree's nodes. Beyond `SAMPLE_NODES` stream nodes this extrapolates, to take constant time."""
-    ids = [node.first for node in stream.nodes[:SAMPLE_NODES]]
+    """Count the tree's nodes. Beyond `EXACT_NODES` stream nodes this extrapolates, to read only a few pages."""
+    ids = [node.first for node in stream.nodes[: EXACT_NODES if len(stream.nodes) <= EXACT_NODES else SAMPLE_NODES]]
     return _subtree_nodes(ids, ID_BYTES) * len(stream.nodes) // len(ids) if ids else 1
 
 

@@ -61,11 +61,13 @@ class MemoryImage(RecordWriter):
     def settle(self) -> None:
         """Measure, convert and unload values as a node does between commands."""
         self.cache.on_applied(self.keyspace, 0, True)
-        self.cache.trim()
-        while self.cache.has_work() or any(
-            each.footprint.resized and not each.flushing for each in self.keyspace.parts()
-        ):
-            self.cache.on_applied(self.keyspace, 0, True)
+        for _ in range(1000):
+            self.cache.trim()
+            resized = [each for each in self.keyspace.parts() if each.footprint.resized and each.flushing is None]
+            if not (resized or self.cache.has_work()):
+                return
+            self.cache.tick()
+        raise AssertionError("the cache never comes to rest")
 
     def begin_flush(self, *, is_new_image: bool = False):
         if is_new_image:

@@ -6,13 +6,14 @@ repaired from another, or the value is lost.
 
 from __future__ import annotations
 
-from typing import Any
+from typing import cast
 
 from redraft.keyspace.cache.interfaces import CachedKeyspace
 from redraft.keyspace.cache.paging import replace
 from redraft.keyspace.cold.marker import marker_of
 from redraft.keyspace.cold.store import ColdReadError
 from redraft.values.pages.paged import Paged
+from redraft.values.value import Value
 
 
 def on_unreadable(keyspace: CachedKeyspace, number: int, reason: str) -> ColdReadError:
@@ -32,9 +33,9 @@ def _maybe_withdraw(keyspace: CachedKeyspace, number: int, reason: str) -> ColdR
     cold_store = keyspace.cold_store
     for database in keyspace.parts():
         for key in sorted({*database.footprint.paged, *database.footprint.uncounted}):
-            value: Any = database.stored(key)
+            value: object = database.stored(key)
             if isinstance(value, Paged) and cold_store.pages.has_page(value, number):
-                replace(database, key, marker_of(value, 0))
+                replace(database, key, marker_of(cast(Value, value), 0))
                 keyspace.cache_changes[database] = None
                 return ColdReadError(key, is_lost=cold_store.failures.report(database.generation, key, reason))
     return None

@@ -55,6 +55,8 @@ class Replacement:
         self._sweep = self._sweeps()
         self.awaits_flush = False
         """Whether no value can be unloaded until a flush completes."""
+        self.is_exhausted = False
+        """Whether the last sweep found nothing to unload. If no flush is pending, the surplus is pages of snapshots."""
 
     def admit(self, database: CachedDatabase, key: bytes, size_bytes: int) -> None:
         """Register a value that was read from disk into a full cache."""
@@ -80,7 +82,7 @@ class Replacement:
 
     def restart(self) -> None:
         """Abandon the current sweep, because a keyspace was replaced."""
-        self._sweep, self.awaits_flush = self._sweeps(), False
+        self._sweep, self.awaits_flush, self.is_exhausted = self._sweeps(), False, False
 
     def free(self, wanted_bytes: int, limit_bytes: int, max_keys: int) -> Iterator[CachedDatabase]:
         """Unload about `wanted_bytes`, examining at most about `max_keys` keys. Yields each database that shrank."""
@@ -94,7 +96,7 @@ class Replacement:
                 yield database
             else:
                 self._epoch_bytes += size
-        while wanted_bytes > 0 and max_keys > 0 and not self.awaits_flush:
+        while wanted_bytes > 0 and max_keys > 0 and not (self.awaits_flush or self.is_exhausted):
             step = next(self._sweep)
             if isinstance(step, int):
                 max_keys -= step
@@ -124,7 +126,8 @@ class Replacement:
                         if database.in_flight is None:
                             request_flush()
                 yield len(keys) + 1
-            self.awaits_flush = includes_all and has_unflushed and not has_victims and self._request_flushes()
+            self.is_exhausted = includes_all and not has_victims
+            self.awaits_flush = self.is_exhausted and has_unflushed and self._request_flushes()
             recency.cutoff = 0 if self.awaits_flush else min(oldest, recency.epoch)
             yield SWEPT_KEYS
 

@@ -235,6 +235,7 @@ class ValueCache:
             if keyspace.cold_store.staged:
                 keyspace.cold_store.drop_outdated()
         if self._replacement is not None:
+            self._replacement.is_exhausted = False
             self._replacement.awaits_flush = False
 
     def tick(self) -> None:
@@ -256,7 +257,12 @@ class ValueCache:
 
     def has_work(self) -> bool:
         """Whether `trim` can reduce a surplus."""
-        return self._trimmed_bytes > self.limit_bytes and not self.awaits_flush
+        if self._trimmed_bytes <= self.limit_bytes:
+            return False
+        replacement = self._replacement
+        return (
+            replacement is None or self.pages.can_unload or not (replacement.awaits_flush or replacement.is_exhausted)
+        )
 
     def trim(self) -> None:
         """Pack and unload values as the budget requires. Must not be called while a handler holds a value."""
@@ -271,6 +277,8 @@ class ValueCache:
         if (decoded_bytes := self._decoded.size_bytes) > self._decoded_limit_bytes:
             self._decoded.pack_oldest(max(self._decoded_limit_bytes, decoded_bytes * 15 // 16 - STEP_BYTES))
         self._measure(changed)
+        if changed and self._replacement is not None:
+            self._replacement.is_exhausted = False
         if self._replacement is not None or self.resident_bytes > self.limit_bytes // 2:
             self._unload_surplus()
         self._trimmed_bytes = self.resident_bytes
@@ -297,9 +305,8 @@ class ValueCache:
         replacement.on_growth(growth, limit)
         if resident > limit and self.pages.can_unload:
             # Pages and whole values may each keep half of the budget, and more if the others do not need theirs.
-            share_bytes = limit - min(
-                resident - self.pages.size_bytes, limit if replacement.awaits_flush else limit // 2
-            )
+            is_stuck = replacement.awaits_flush or replacement.is_exhausted
+            share_bytes = limit - min(resident - self.pages.size_bytes, limit if is_stuck else limit // 2)
             self.pages.unload(min(resident - limit, growth + PAGE_STEP_BYTES, self.pages.size_bytes - share_bytes))
             resident = self.resident_bytes
         if resident > limit:

@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
 from types import NoneType
-from typing import Any
+from typing import Any, cast
 
 from redraft.commands import errors, objects, parse
 from redraft.commands.strings import MAX_STRING_BYTES
@@ -314,7 +314,7 @@ def _record(database: Database, key: bytes, now_ms: int) -> Iterator[bytes]:
         value = value.copy()
         value.remove_expired(now_ms, len(value))
     if isinstance(value, Paged):
-        pieces = codec.frozen_pieces(codec.freeze(value), database.deadline(key))
+        pieces = codec.frozen_pieces(codec.freeze(cast(AnyValue, value)), database.deadline(key))
     else:
         pieces = iter([without_expired_fields(canonical(database.record(key)), now_ms)])
     first = next(pieces)

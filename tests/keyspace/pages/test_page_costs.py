@@ -41,7 +41,7 @@ OPERATIONS = {
     " | ZRANGEBYSCORE k 7000 +inf LIMIT 0 1 | ZCOUNT k 100 19000 | ZRANDMEMBER k | ZREMRANGEBYRANK k 7 7",
     "stream": "XADD k * f v | XRANGE k 1000 + COUNT 2 | XDEL k 1000 | XTRIM k MAXLEN 500 | XTRIM k MINID ~ 1500"
     " | XREADGROUP GROUP g d COUNT 2 STREAMS k > | XREADGROUP GROUP g c COUNT 2 STREAMS k 1000 | XACK k g 1000"
-    " | XCLAIM k g d 0 1000 | XAUTOCLAIM k g d 0 1000 COUNT 2 | XPENDING k g | XPENDING k g 1000 + 2 c | XINFO STREAM k"
+    " | XCLAIM k g d 0 1000 | XAUTOCLAIM k g d 0 1000 COUNT 2 | XPENDING k g | XPENDING k g 1000 + 2 c"
     " | XINFO GROUPS k | XINFO CONSUMERS k g | XREADGROUP GROUP g d COUNT 2 CLAIM 0 STREAMS k >",
     "string": "APPEND k x | SETRANGE k 50000 x | SETBIT k 400000 1 | GETRANGE k 50000 50009 | BITCOUNT k 9 99"
     " | BITFIELD k SET u8 400000 1",
@@ -86,6 +86,12 @@ def test_a_small_operation_touches_a_few_pages(kind: str, line: str) -> None:
         costs.append((read_bytes, shell.image.written_bytes))
     for small, large in zip(*costs, strict=True):
         assert large <= min(2 * small + 2 * PAGE_BYTES, MAX_PAGES * PAGE_BYTES), costs
+
+
+def test_stream_information_reads_a_sample() -> None:
+    shell = cold_copy("stream", SIZES[1])
+    assert dict(shell.run("XINFO STREAM k"))[b"length"] == SIZES[1]
+    assert shell.image.read_bytes <= MAX_PAGES * PAGE_BYTES
 
 
 @pytest.mark.parametrize("line", ["EXPIRE k 900", "RENAME k other", "MOVE k 1", "TYPE k"])

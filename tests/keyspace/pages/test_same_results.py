@@ -39,7 +39,7 @@ class Twins:
         self.random, self.plain = random, BareShell()
         self.paged = PagedShell(
             page_bytes=random.choice((64, 200)),
-            paged_value_bytes=random.choice((1, 1, 3000)),
+            paged_value_bytes=random.choice((1, 1, 800)),
             budget_bytes=random.choice((1, 20_000, 1 << 30)),
         )
         self.paged_keys = 0

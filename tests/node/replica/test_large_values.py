@@ -8,21 +8,25 @@ from redraft.levels import PAGES
 from redraft.resp.budget import TOO_LARGE
 from redraft.values.pages.paged import Paged
 from redraft.values.pages.store import PAGE_PREFIX
-from support.cross_shard import LAYOUTS, A, B, C, D, run, sharded_fleet
+from support.cross_shard import LAYOUTS, A, B, C, D, run, sharded_fleet, start
 from support.fleet import RAFT_TICK_MS, Fleet
 from support.pages import check_pages
 from support.processes import ReplyError
 from support.shards import know_each_other
 from support.world import World
 
-SETTINGS = {"paged_value_size": 10_000, "page_size": 1024}
+SETTINGS = {"paged_value_size": 5000, "page_size": 512}
 MOST_PAGES = 20
 
 
 def save(fleet: Fleet) -> None:
     fleet.pass_time(2 * RAFT_TICK_MS)
-    for node in fleet.worlds:
-        assert run(fleet, "SAVE", node=node) == [b"OK"]
+    for node, world in fleet.worlds.items():
+        client = start(fleet, "SAVE", node=node)
+        fleet.settle()
+        world.finish()
+        fleet.settle()
+        assert client.replies() == [b"OK"]
 
 
 def members(first: int, count: int = 500, template: str = "m{0}") -> str:
@@ -46,7 +50,7 @@ REQUESTS = {
     "list move": [f"LMOVE {A} {{{B}}}other LEFT RIGHT", f"LMOVE {{{B}}}other {A} LEFT RIGHT"],
     "set move": [f"SMOVE {B} {{{A}}}other m5", f"SMOVE {{{A}}}other {B} m5"],
     "blocking pop": [f"BLPOP {{{B}}}none {A} 0", f"BZPOPMIN {{{A}}}none {D} 0"],
-    "range store": [f"ZRANGESTORE {{{A}}}other {D} 50 52"],
+    "range store": [f"ZRANGESTORE {{{A}}}range {D} 50 52"],
     "expiry": [f"EXPIRE {key} 999" for key in (A, B, C, D)],
 }
 
@@ -54,12 +58,13 @@ REQUESTS = {
 @pytest.mark.parametrize("layout", LAYOUTS)
 def test_requests_across_shards_touch_a_few_pages_at_any_size(layout: str) -> None:
     fleet, size, costs = sharded_fleet(layout, **SETTINGS, value_cache_size=1), 0, []
-    for new_size in (1500, 15_000):
-        for first in range(size, size := new_size, 1500):
-            plain, pairs = members(first, 1500), members(first, 1500, "m{0} {0}")
+    for new_size in (600, 6000):
+        for first in range(size, size := new_size, 600):
+            plain, pairs = members(first, 600), members(first, 600, "m{0} {0}")
             for line in (f"RPUSH {A} {plain}", f"SADD {B} {plain}", f"HSET {C} {pairs}"):
                 run(fleet, line)
-            run(fleet, f"ZADD {D} {members(first, 1500, '{0} m{0}')}")
+            run(fleet, f"ZADD {D} {members(first, 600, '{0} m{0}')}")
+            save(fleet)
         costs.append({name: cost_of(fleet, lines) for name, lines in REQUESTS.items()})
     assert [each["expiry"] for each in costs] == [0, 0]
     for name, lines in REQUESTS.items():
@@ -104,12 +109,13 @@ def test_an_older_cluster_converts_its_values_after_the_upgrade() -> None:
         fleet.kill(node)
         world.level = PAGES
         fleet.start(node)
-        fleet.elect(node)
+        fleet.pass_time(3000)
     know_each_other(fleet)
     assert run(fleet, "SREM k m1") == [1]
     fleet.pass_time(2 * RAFT_TICK_MS)
     fleet.kill(1)  # before the flush
     fleet.start(1)
+    fleet.pass_time(3000)
     save(fleet)
     for world in fleet.worlds.values():
         assert isinstance(stored(world, "k"), Paged)
@@ -122,13 +128,10 @@ def test_an_older_cluster_converts_its_values_after_the_upgrade() -> None:
 def small_node() -> Fleet:
     """A node with values whose members together take more memory than one request may."""
     fleet, text = sharded_fleet("one node", **SETTINGS), "x" * 20_000
-    for first in range(0, 1000, 2):
-        some = members(first, 2, "{0}" + text)
-        scored = members(first, 2, "3471579339700058 {0}" + text)
-        run(
-            fleet, f"RPUSH l {some}", f"SADD s {some}", f"HSET h {members(first, 2, '{0} ' + text)}", f"ZADD z {scored}"
-        )
-        run(fleet, *[f"XADD x * f {text}"] * 2)
+    some, scored = members(0, 1000, "{0}" + text), members(0, 1000, "3471579339700058 {0}" + text)
+    lines = [f"RPUSH l {some}", f"SADD s {some}", f"HSET h {members(0, 1000, '{0} ' + text)}", f"ZADD z {scored}"]
+    fleet[1].connect().ask(*lines, *[f"XADD x * f {text}"] * 1000)
+    fleet[1].finish()
     run(fleet, "XGROUP CREATE x g 0")
     save(fleet)
     assert run(fleet, "CONFIG SET value-cache-size 1mb memory-capacity 32mb") == [b"OK"]
