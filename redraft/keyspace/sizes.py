@@ -15,7 +15,7 @@ from collections.abc import Iterable
 
 from redraft.keyspace.cold.marker import Cold, Stored
 from redraft.values.packed import Packed
-from redraft.values.pages.cache import NO_LIMIT, PageCache
+from redraft.values.pages.cache import PageCache
 from redraft.values.pages.paged import Paged
 from redraft.values.sizes import NUMBER_BYTES, SLOT_BYTES, STRING_BYTES, allocated, list_bytes, string_bytes
 from redraft.values.string import EMBSTR_MAX_BYTES
@@ -62,7 +62,7 @@ def plain_bytes(value: AnyValue) -> int:
 def needs_other_form(value: AnyValue, size: int, pages: PageCache) -> bool:
     """Whether a live value of `size` bytes is to be converted to or from pages, in whole or in part."""
     if isinstance(value, Paged):
-        is_small = value.plain_bytes() * UNPAGED_DIVISOR < pages.paged_value_bytes < NO_LIMIT
+        is_small = value.plain_bytes() * UNPAGED_DIVISOR < pages.paged_value_bytes
         return is_small or value.needs_repaging()
     is_short = isinstance(value, (bytes, bytearray)) and len(value) <= EMBSTR_MAX_BYTES  # its encoding would change
     return size > pages.paged_value_bytes and not is_short

@@ -41,6 +41,7 @@ class MemoryImage(RecordWriter):
         self.cache = ValueCache()
         self.cache.pages.page_bytes, self.cache.pages.paged_value_bytes = page_bytes, paged_value_bytes
         self.cache.set_limit(budget_bytes)
+        self.cache.begin_converting()
         self.keyspace = Keyspace()
         self.cache.add(self.keyspace, self.read, lambda: None)
         self.meta = self.keyspace.meta()

@@ -58,6 +58,11 @@ class Replacement:
         self.is_exhausted = False
         """Whether the last sweep found nothing to unload. If no flush is pending, the surplus is pages of snapshots."""
 
+    @property
+    def is_stuck(self) -> bool:
+        """Whether another sweep would be useless."""
+        return self.awaits_flush or self.is_exhausted
+
     def admit(self, database: CachedDatabase, key: bytes, size_bytes: int) -> None:
         """Register a value that was read from disk into a full cache."""
         if not self.recency.record_miss(key) or self.awaits_flush:
@@ -96,7 +101,7 @@ class Replacement:
                 yield database
             else:
                 self._epoch_bytes += size
-        while wanted_bytes > 0 and max_keys > 0 and not (self.awaits_flush or self.is_exhausted):
+        while wanted_bytes > 0 and max_keys > 0 and not self.is_stuck:
             step = next(self._sweep)
             if isinstance(step, int):
                 max_keys -= step

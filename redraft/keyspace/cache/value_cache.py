@@ -72,6 +72,8 @@ class ValueCache:
         self.cold_databases: set[CachedDatabase] = set()
         """The databases that had cold values at the last `trim`. Always the same object."""
         self.pages = PageCache()
+        self.converts = False
+        """Whether values may be converted to and from pages. Until then, those that need it are only noted."""
         self.latency = ReadLatency()
         self.is_urgent = False
         """Whether `trim` must run before the next command instead of at the end of the tick."""
@@ -128,6 +130,11 @@ class ValueCache:
         self._limit_pages()
         if self.resident_bytes <= limit_bytes // 2:
             self.recency = self._replacement = None
+
+    def begin_converting(self) -> None:
+        """Set `converts`."""
+        self.converts = True
+        self.changed.update(dict.fromkeys(each for keyspace in self._keyspaces for each in keyspace.parts()))
 
     def _limit_pages(self) -> None:
         room_bytes = max(0, self.limit_bytes - self.resident_bytes) + self.limit_bytes // SLACK_DIVISOR
@@ -259,10 +266,7 @@ class ValueCache:
         """Whether `trim` can reduce a surplus."""
         if self._trimmed_bytes <= self.limit_bytes:
             return False
-        replacement = self._replacement
-        return (
-            replacement is None or self.pages.can_unload or not (replacement.awaits_flush or replacement.is_exhausted)
-        )
+        return self._replacement is None or self.pages.can_unload or not self._replacement.is_stuck
 
     def trim(self) -> None:
         """Pack and unload values as the budget requires. Must not be called while a handler holds a value."""
@@ -290,7 +294,7 @@ class ValueCache:
         footprint = database.footprint
         if database.generation == idempotency.GENERATION:
             footprint.resized.clear()
-        elif self.pages.paged_value_bytes < NO_LIMIT:
+        elif self.converts:
             if database.flushing is None:
                 convert_resized(database)
             if footprint.resized:
@@ -305,8 +309,7 @@ class ValueCache:
         replacement.on_growth(growth, limit)
         if resident > limit and self.pages.can_unload:
             # Pages and whole values may each keep half of the budget, and more if the others do not need theirs.
-            is_stuck = replacement.awaits_flush or replacement.is_exhausted
-            share_bytes = limit - min(resident - self.pages.size_bytes, limit if is_stuck else limit // 2)
+            share_bytes = limit - min(resident - self.pages.size_bytes, limit if replacement.is_stuck else limit // 2)
             self.pages.unload(min(resident - limit, growth + PAGE_STEP_BYTES, self.pages.size_bytes - share_bytes))
             resident = self.resident_bytes
         if resident > limit:

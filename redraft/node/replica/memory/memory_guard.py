@@ -12,7 +12,6 @@ from redraft.config.settings import Settings
 from redraft.keyspace.cache.value_cache import ValueCache, budget_bytes
 from redraft.levels import PAGES
 from redraft.node.clients.memory_limits import MemoryLimits
-from redraft.values.pages.cache import NO_LIMIT
 
 SHRINK_DIVISOR = 4
 """The cache shrinks to keep this fraction of the capacity available."""
@@ -67,8 +66,9 @@ class MemoryGuard:
 
     def _configure_pages(self) -> None:
         pages, settings = self._cache.pages, self._settings
-        pages.page_bytes = settings.page_size
-        pages.paged_value_bytes = settings.paged_value_size if self._table.level >= PAGES else NO_LIMIT
+        pages.page_bytes, pages.paged_value_bytes = settings.page_size, settings.paged_value_size
+        if not self._cache.converts and self._table.level >= PAGES:
+            self._cache.begin_converting()
         paged_bytes = self._cache.paged_bytes
         if paged_bytes or self._page_growth is not None:
             self._page_growth = self._page_growth or PageGrowth(self._table)
