@@ -212,17 +212,20 @@ class Context:
             return value
         raise CommandError(errors.WRONG_TYPE)
 
-    def require_room(self, value: object, members: int | None = None) -> None:
-        """Raise CommandError if a read cannot hold all of a paged value at once, or this many of its members. A write
-        is checked before it is logged instead (`commands.page_growth`)."""
-        if isinstance(value, Paged) and not self.writes and self.replies.exceeds_limit(value.plain_bytes(members)):
+    def require_bytes(self, size: int) -> None:
+        """Raise CommandError if a read cannot hold this much of its paged values at once. A write is checked before it
+        is logged instead (`commands.page_growth`)."""
+        if not self.writes and self.replies.exceeds_limit(size):
             raise CommandError(TOO_LARGE)
+
+    def require_room(self, value: object, members: int | None = None) -> None:
+        """`require_bytes` for all of a value if it is paged, or for this many of its members."""
+        if isinstance(value, Paged):
+            self.require_bytes(value.plain_bytes(members))
 
     def require_room_for(self, values: Iterable[object]) -> None:
         """Like `require_room`, for several whole values."""
-        size = sum([value.plain_bytes() for value in values if isinstance(value, Paged)])
-        if not self.writes and self.replies.exceeds_limit(size):
-            raise CommandError(TOO_LARGE)
+        self.require_bytes(sum([value.plain_bytes() for value in values if isinstance(value, Paged)]))
 
     def mutable(self, key: bytes, cls: type[V], *, notify: bool = True) -> V | None:
         """The collection at `key` for in-place modification, or None if it is missing. Raises WRONGTYPE before any

@@ -268,6 +268,19 @@ def geosearchstore(context: Context, argv: list[bytes]) -> Any:
 
 def _georadius(context: Context, argv: list[bytes], *, by_member: bool, may_store: bool) -> Any:
     """Execute GEORADIUS or one of its variants."""
+    return _parse_georadius(context, argv, by_member=by_member, may_store=may_store).run(context)
+
+
+def count_candidates(context: Context, argv: list[bytes]) -> int:
+    """The most members that a GEORADIUS or GEORADIUSBYMEMBER would hold. Raises CommandError."""
+    search = _parse_georadius(context, argv, by_member=argv[0].lower() == b"georadiusbymember", may_store=True)
+    if search.held is None or search.area is None:
+        return 0
+    near = sum([len(_span(search.held, cell)) for cell in search.area.cells()])
+    return min(near, search.count) if search.count and (search.has_any or not search.descending) else near
+
+
+def _parse_georadius(context: Context, argv: list[bytes], *, by_member: bool, may_store: bool) -> _Search:
     held = context.collection(argv[1], SortedSet)
     search = _Search(held, "STORE option in GEORADIUS")
     at = 5 if by_member else 6
@@ -282,7 +295,7 @@ def _georadius(context: Context, argv: list[bytes], *, by_member: bool, may_stor
     search.target, search.store_distances = options.get(b"store", (None, False))
     search.set_options(options)
     search.check_any()
-    return search.run(context)
+    return search
 
 
 _around_read = partial(_read, since="3.2.10", flags="readonly", complexity=_SEARCH)

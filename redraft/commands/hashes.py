@@ -17,6 +17,7 @@ from redraft.resp.reply import OK, Map, Pairs
 from redraft.values import long_double
 from redraft.values.hash import Hash
 from redraft.values.hash_view import HashView
+from redraft.values.paged.hash import PagedHash
 
 _NOT_AN_INTEGER = "ERR hash value is not an integer"
 _NOT_A_FLOAT = "ERR hash value is not a float"
@@ -218,7 +219,8 @@ def hgetall(context: Context, argv: list[bytes]) -> Any:
 )  # fmt: skip
 def hkeys(context: Context, argv: list[bytes]) -> Any:
     held = find_hash(context, argv[1])
-    _require_room(context, held)
+    if isinstance(value := held.value if isinstance(held, HashView) else held, PagedHash):
+        context.require_bytes(value.fields_bytes(len(held or ())))
     return [] if held is None else held.members.copy()
 
 

@@ -87,7 +87,8 @@ def _is_read_only(peek: Callable[[bytes], Any], argv: list[bytes]) -> bool:
     """Whether a PFCOUNT writes nothing, as with several keys or a valid cached cardinality."""
     if len(argv) > 2:
         return True
-    held = bytes(value) if isinstance(value := peek(argv[1]), PagedString) else value
+    if isinstance(held := peek(argv[1]), PagedString):
+        held = bytes(held) if held[:4] == b"HYLL" else None
     is_valid = isinstance(held, (bytes, bytearray)) and hyperloglog.is_hyperloglog(held)
     return not is_valid or hyperloglog.maybe_cached_count(held) is not None
 

@@ -21,6 +21,7 @@ from redraft.levels import REDIS_8
 from redraft.resp.budget import collect
 from redraft.resp.reply import NIL_ARRAY, OK
 from redraft.values.list import List
+from redraft.values.paged.list import PagedList
 
 _NUMKEYS_NOT_POSITIVE = "ERR numkeys should be greater than 0"
 _COUNT_NOT_POSITIVE = "ERR count should be greater than 0"
@@ -152,7 +153,8 @@ def move(context: Context, source: bytes, target: bytes, *, from_left: bool, to_
     if held.size == 1 and source == target and context.level >= REDIS_8:
         context.db.begin_change(source, held)  # popping would delete the key and its TTL
         return held.get(0)
-    context.collection(target, List)
+    if isinstance(other := context.collection(target, List), PagedList):
+        other.get(0 if to_left else other.size - 1)  # an unreadable page must fail the command before the pop
     (element,) = take(context, source, 1, left=from_left)
     _push(context, target, [element], left=to_left)
     return element

@@ -9,21 +9,24 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
-from redraft.commands import lists, parse, sorted_set_pops, sorted_set_ranges
-from redraft.commands.command import Basis, Growth, Kind
+from redraft.commands import geo_search, lists, parse, sorted_set_pops, sorted_set_ranges
+from redraft.commands.command import Basis, Command, Growth
 from redraft.commands.context import Context
 from redraft.commands.growth import Estimate
+from redraft.commands.stream_arguments import DELREF, KEEPREF, parse_add_options
 from redraft.commands.table import CommandTable
 from redraft.values.paged.list import PagedList
 from redraft.values.paged.sorted_set import PagedSortedSet
 from redraft.values.paged.stream import PagedStream
+from redraft.values.paged.stream_nodes import NODES
 from redraft.values.pages.paged import Paged
 
 UNCHECKED_BYTES = 8 << 20
 """A full node must still accept the removals that free its memory."""
 PAGES_PER_MEMBER = 4
 """Removing a member of a set or sorted set changes about this many pages."""
-KEYED_GROUPS = ("hash", "set", "sorted-set", "geo")
+DELIVERY_BYTES = 40
+"""The size of a pending entry in the tree that orders them by delivery."""
 
 
 def _changed_bytes(context: Context, value: Paged, pages: int) -> int:
@@ -59,8 +62,34 @@ def _remove_range(context: Context, argv: list[bytes]) -> int:
 def _lrem(context: Context, argv: list[bytes]) -> int:
     if not isinstance(value := context.get(argv[1]), PagedList):
         return 0
-    most_bytes = _changed_bytes(context, value, abs(parse.integer(argv[2])) or len(value))
-    return _changed_bytes(context, value, value.count_pages_with(argv[3])) if most_bytes > UNCHECKED_BYTES else 0
+    count = parse.integer(argv[2])
+    if _changed_bytes(context, value, max_count := abs(count) or len(value)) <= UNCHECKED_BYTES:
+        return 0
+    return _changed_bytes(context, value, value.count_changed_pages(argv[3], max_count, left=count >= 0))
+
+
+def _trim(context: Context, argv: list[bytes]) -> int:
+    trim = parse_add_options(context, argv, adds=argv[0].lower() == b"xadd").trim
+    if trim is None or trim.policy == KEEPREF or not isinstance(stream := context.get(argv[1]), PagedStream):
+        return 0
+    pending = sum(map(len, stream.groups.values()))
+    if trim.policy == DELREF:  # only the order of delivery is unrelated to the ids
+        entries = min(pending, trim.limit or pending, stream.size - (trim.max_length or 0))
+        return min(DELIVERY_BYTES * pending, _changed_bytes(context, stream, entries))
+    if _changed_bytes(context, stream, NODES.page_factor * pending) <= UNCHECKED_BYTES:
+        return 0
+    nodes = stream.count_partly_acked(trim.max_length, trim.min_id, trim.limit)
+    return _changed_bytes(context, stream, NODES.page_factor * nodes)
+
+
+def _sort(context: Context, argv: list[bytes]) -> int:
+    return value.plain_bytes() if isinstance(value := context.get(argv[1]), Paged) else 0
+
+
+def _georadius(context: Context, argv: list[bytes]) -> int:
+    if not isinstance(value := context.get(argv[1]), PagedSortedSet):
+        return 0
+    return value.plain_bytes(geo_search.count_candidates(context, argv))
 
 
 def _xautoclaim(context: Context, argv: list[bytes]) -> int:
@@ -79,9 +108,9 @@ def _delconsumer(context: Context, argv: list[bytes]) -> int:
     return min(pending_bytes, _changed_bytes(context, stream, 2 * min(owned, len(group) - owned)))
 
 
-def _by_arguments(context: Context, argv: list[bytes]) -> int:
+def _by_arguments(pages_each: float, context: Context, argv: list[bytes]) -> int:
     value = context.get(argv[1])
-    return _changed_bytes(context, value, len(argv) // 2) if isinstance(value, Paged) else 0
+    return _changed_bytes(context, value, int(pages_each * len(argv))) if isinstance(value, Paged) else 0
 
 
 _ESTIMATES: dict[str, Estimate] = {
@@ -92,30 +121,39 @@ _ESTIMATES: dict[str, Estimate] = {
     "lrem": _lrem,
     "xautoclaim": _xautoclaim,
     "xgroup|delconsumer": _delconsumer,
-    "xack xdel xclaim xnack xdelex xackdel": _by_arguments,
+    "xadd xtrim": _trim,
+    "sort": _sort,
+    "georadius georadiusbymember": _georadius,
+    "hset hmset": partial(_by_arguments, 0.5),
+    "sadd xack xdel xclaim xnack xdelex xackdel": partial(_by_arguments, 1),
+    "zadd geoadd hsetex hgetex hpersist hexpire hpexpire hexpireat hpexpireat": partial(_by_arguments, 2),
+    "hdel hgetdel srem zrem": partial(_by_arguments, PAGES_PER_MEMBER),
 }
 
 
-def _if_large(estimate: Estimate, context: Context, argv: list[bytes]) -> int:
-    return size if (size := estimate(context, argv)) > UNCHECKED_BYTES else 0
+def _if_large(estimate: Estimate, declared: Growth | None, context: Context, argv: list[bytes]) -> int:
+    if (size := estimate(context, argv)) > UNCHECKED_BYTES:
+        return size
+    return 0 if declared is None else declared.bytes_for(context, argv)
 
 
 class PageGrowth:
     """Attaches the estimates to one node's commands, and detaches them again."""
 
     def __init__(self, table: CommandTable) -> None:
-        named = {table.find(name.encode()): each for names, each in _ESTIMATES.items() for name in names.split()}
-        self._growth = {
-            command: Growth(Basis.TARGET, partial(_if_large, named.get(command, _by_arguments)))
-            for command in dict.fromkeys([*table, *filter(None, named)])
-            if command.growth is None and command.kind is Kind.DATA_WRITE
-            if command in named or (command.group in KEYED_GROUPS and command.arity < 0 and command.last_key == 1)
-        }
+        self._growth: list[tuple[Command, Growth | None, Growth]] = []
+        """Each command with its declared estimate, and the one that replaces it."""
+        for names, estimate in _ESTIMATES.items():
+            for command in filter(None, map(table.find, names.encode().split())):
+                basis = Basis.TARGET if command.growth is None else command.growth.basis
+                self._growth.append(
+                    (command, command.growth, Growth(basis, partial(_if_large, estimate, command.growth)))
+                )
         self.is_attached = False
 
     def set_attached(self, *, is_attached: bool) -> None:
         """Have writes estimated, or not. This affects only their admission."""
         if is_attached != self.is_attached:
             self.is_attached = is_attached
-            for command, growth in self._growth.items():
-                command.growth = growth if is_attached else None
+            for command, declared, growth in self._growth:
+                command.growth = growth if is_attached else declared

@@ -23,7 +23,7 @@ from redraft.common.integers import INT64_MAX
 from redraft.errors import CommandError
 from redraft.levels import REDIS_8
 from redraft.resp.reply import SetReply
-from redraft.values.pages.paged import Paged
+from redraft.values.paged.set import PagedSet
 from redraft.values.set import Set, sorted_if_intset
 
 REBUILD_FACTOR = 5
@@ -101,10 +101,12 @@ def smove(context: Context, argv: list[bytes]) -> Any:
     held = context.collection(source, Set)
     if held is None:
         return 0
-    context.collection(target, Set)
+    other = context.collection(target, Set)
     if member not in held:
         return 0
     if source != target:
+        if isinstance(other, PagedSet) and member not in other:
+            other.copy().append(member)  # an unreadable page must fail the command before the removal
         _remove(context, source, [member])
         _add(context, target, [member])
     return 1
@@ -281,7 +283,7 @@ def _computed(context: Context, keys: list[bytes], operation: Callable[[list[Set
     sets, limits = _sets(context, keys), context.keyspace.thresholds
     present = [held for held in sets if held is not None]
     if operation is _intersection:
-        context.require_room(min(present, key=len, default=None))
+        context.require_room(min(present, key=len) if len(present) == len(sets) else None)
     else:
         context.require_room_for(present if operation is _union else sets[:1])
     members = operation(sets)
@@ -330,7 +332,7 @@ def sintercard(context: Context, argv: list[bytes]) -> Any:
     present = [held for held in sets if held is not None]
     if len(present) < count:
         return 0
-    if not limit and not isinstance(min(present, key=len), Paged):
+    if not limit and not isinstance(min(present, key=len), PagedSet):
         return len(_intersection(sets))
     smallest, *others = sorted(present, key=len)
     found = (None for member in smallest.members if all(member in held for held in others))

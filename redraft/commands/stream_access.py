@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 from redraft.commands.context import Context
-from redraft.errors import CommandError
 from redraft.levels import REDIS_8
-from redraft.resp.budget import TOO_LARGE
 from redraft.values.paged.pending import PagedGroup
 from redraft.values.pending import PENDING_ENTRY_BYTES, Pending
 from redraft.values.stream import Stream
@@ -72,5 +70,5 @@ def next_delivery_count(context: Context, pending: Pending) -> int:
 
 def require_pending_room(context: Context, group: Group, count: int) -> None:
     """Like `Context.require_room`, for a read of up to `count` of a group's pending entries."""
-    if isinstance(group, PagedGroup) and context.replies.exceeds_limit(PENDING_ENTRY_BYTES * min(count, len(group))):
-        raise CommandError(TOO_LARGE)
+    if isinstance(group, PagedGroup):
+        context.require_bytes(PENDING_ENTRY_BYTES * min(count, len(group)))

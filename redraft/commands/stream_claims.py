@@ -66,11 +66,11 @@ def xpending(context: Context, argv: list[bytes]) -> Any:
     consumer = argv[first + 3] if first + 3 < len(argv) else None
     _, group = group_of(context, argv[1], argv[2])
     numbers = group.pending if consumer is None else group.owned_by(consumer)
-    require_pending_room(context, group, min(count, len(numbers)))
     found: list[Any] = []
     for number in numbers.irange(start, end):
         if len(found) >= count:
             break
+        require_pending_room(context, group, len(found))
         pending = group.pending[number]
         idle_ms = context.clock_ms - pending.delivered_ms
         if pending.consumer is None:

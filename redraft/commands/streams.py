@@ -54,8 +54,7 @@ def _while_there_is_room(context: Context, entries: Iterable[Entry]) -> Iterator
     size = 0
     for entry in entries:
         size += PagedStream.plain_member_bytes + sum(map(len, entry[1]))
-        if context.replies.exceeds_limit(size):
-            raise CommandError(TOO_LARGE)
+        context.require_bytes(size)
         yield entry
 
 

@@ -30,8 +30,8 @@ BYTES_PER_UNIT = 512
 READ_UNITS = 16
 
 
-class UnreadableBranchError(CorruptDataError):
-    """The flush cannot find the garbage, so the image must be rebuilt."""
+class UnreadablePageError(CorruptDataError):
+    """The flush cannot find the garbage or copy a page. It must be discarded, and the image rebuilt."""
 
 
 class PageWriter(Protocol):
@@ -115,7 +115,7 @@ class PageFlush:
                 yield READ_UNITS
 
     def work(self, writer: PageWriter) -> Iterator[int]:
-        """Write all pages, after the last record. Raises UnreadableBranchError."""
+        """Write all pages, after the last record. Raises UnreadablePageError."""
         if self._on_lost is None:
             yield from self._delete_garbage(writer)
         else:
@@ -133,7 +133,7 @@ class PageFlush:
                     try:
                         unvisited += stored.children_of(subtree)
                     except CorruptDataError as error:
-                        raise UnreadableBranchError(str(error)) from None
+                        raise UnreadablePageError(str(error)) from None
                     yield READ_UNITS
         garbage.sort()
         # An ingestion that fails may still take effect, so the next flush must not need any of these pages.
@@ -163,6 +163,8 @@ class PageFlush:
             if place not in lost:
                 lost.add(place)
                 on_lost(number, reason)
+        if lost:  # their headers are written, even if later writes have replaced the pages
+            raise UnreadablePageError(reason)
 
     def _record(self, page: Page, kind: Kind[Any] | None) -> bytes:
         return bytes(page.content.record()) if kind is None else self._cache.pack(page, kind)

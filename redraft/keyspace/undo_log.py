@@ -16,6 +16,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from redraft.keyspace.cache.lost_pages import on_rolled_back
 from redraft.keyspace.cold.marker import ChangeSet, Cold, Stored
 from redraft.keyspace.database import Database
 from redraft.keyspace.key_order import RUN_KEYS
@@ -96,7 +97,11 @@ class DatabaseUndoLog:
             if value is None:
                 database.take(key)
                 continue
-            database.put(key, value if isinstance(value, _IMMUTABLE) else self._originals[id(value)][1])
+            if isinstance(value, _IMMUTABLE):
+                database.put(key, value)
+            else:
+                database.put(key, self._originals[id(value)][1])
+                self.saved[key] = None, None  # `has_touched` needs only the key, and the changed value may hold pages
             if database.deadlines.get(key) != deadline_ms:
                 database.set_deadline(key, deadline_ms)
         database.on_change = on_change
@@ -191,3 +196,5 @@ class KeyspaceUndoLog:
         keyspace._next_generation, keyspace._abandoned = self._next_generation, self._abandoned
         keyspace.lazy_free, keyspace.undo_log = self._lazy_free, None
         keyspace.adopt_waiters(self._waiters)
+        if keyspace.cold_store.pages.unreadable:
+            on_rolled_back(keyspace)

@@ -232,11 +232,6 @@ def entries_of(content: StreamContent) -> Entries:
     )
 
 
-def write(content: StreamContent, version: int = WITH_COUNTERS) -> bytes:
-    """Encode a stream, without the type byte, in a format version from 2 on that can hold it."""
-    return b"".join(pieces(content, entries_of(content), {}, version))
-
-
 def pieces(
     content: StreamContent, entries: Entries, pending: Mapping[bytes, OwnedPending], version: int
 ) -> Iterator[bytes]:

@@ -12,18 +12,30 @@ from redraft.keyspace.cache.interfaces import CachedKeyspace
 from redraft.keyspace.cache.paging import replace
 from redraft.keyspace.cold.marker import marker_of
 from redraft.keyspace.cold.store import ColdReadError
+from redraft.keyspace.segments import segment_of
 from redraft.values.pages.paged import Paged
 from redraft.values.value import Value
+
+NO_GENERATION = -1
+"""Reported for a page that only a snapshot has."""
 
 
 def on_unreadable(keyspace: CachedKeyspace, number: int, reason: str) -> ColdReadError:
     """Report a page that a command needs, and return the command's error."""
+    keyspace.cold_store.pages.unreadable[number] = reason
     error = _maybe_withdraw(keyspace, number, reason)
-    return error or ColdReadError(b"", is_lost=keyspace.cold_store.failures.report(0, b"", reason))
+    return error or ColdReadError(b"", is_lost=keyspace.cold_store.failures.report(NO_GENERATION, b"", reason))
+
+
+def on_rolled_back(keyspace: CachedKeyspace) -> None:
+    """Withdraw the values that a rollback has restored with an unreadable page."""
+    unreadable = keyspace.cold_store.pages.unreadable
+    while unreadable:
+        _maybe_withdraw(keyspace, *unreadable.popitem())
 
 
 def on_uncopied(keyspace: CachedKeyspace, number: int, reason: str) -> None:
-    """Report a page that a new image will lack, unless later writes have replaced it. Raises ColdReadError if the
+    """Report a page that a flush cannot copy, unless later writes have replaced it. Raises ColdReadError if the
     replica has halted."""
     if (error := _maybe_withdraw(keyspace, number, reason)) is not None and not error.is_lost:
         raise error
@@ -33,9 +45,12 @@ def _maybe_withdraw(keyspace: CachedKeyspace, number: int, reason: str) -> ColdR
     cold_store = keyspace.cold_store
     for database in keyspace.parts():
         for key in sorted({*database.footprint.paged, *database.footprint.uncounted}):
-            value: object = database.stored(key)
+            value: object = database.segments[segment_of(key)].get(key)
             if isinstance(value, Paged) and cold_store.pages.has_page(value, number):
                 replace(database, key, marker_of(cast(Value, value), 0))
                 keyspace.cache_changes[database] = None
-                return ColdReadError(key, is_lost=cold_store.failures.report(database.generation, key, reason))
+                name = database.generation, key
+                if not (is_lost := name in cold_store.failures.lost or cold_store.failures.report(*name, reason)):
+                    cold_store.withdrawn.add(name)
+                return ColdReadError(key, is_lost=is_lost)
     return None

@@ -137,8 +137,9 @@ class ValueCache:
         self.changed.update(dict.fromkeys(each for keyspace in self._keyspaces for each in keyspace.parts()))
 
     def _limit_pages(self) -> None:
-        room_bytes = max(0, self.limit_bytes - self.resident_bytes) + self.limit_bytes // SLACK_DIVISOR
-        self.pages.ceiling_bytes = self.pages.size_bytes + room_bytes
+        pages, slack_bytes = self.pages, self.limit_bytes // SLACK_DIVISOR
+        pages.share_bytes = pages.size_bytes + self.limit_bytes - self.resident_bytes - slack_bytes
+        pages.ceiling_bytes = max(pages.size_bytes, pages.share_bytes + slack_bytes) + slack_bytes
 
     # Lookups.
 
@@ -286,7 +287,7 @@ class ValueCache:
         if self._replacement is not None or self.resident_bytes > self.limit_bytes // 2:
             self._unload_surplus()
         self._trimmed_bytes = self.resident_bytes
-        if self.pages.size_bytes:
+        if self._paged or self.pages.size_bytes:
             self._limit_pages()
         self.pages.has_grown = False
 

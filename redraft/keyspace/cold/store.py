@@ -56,7 +56,7 @@ class ColdKey(msgspec.Struct, eq=False):
 class ColdStore:
     """Reads the records of one keyspace's cold keys."""
 
-    __slots__ = ("batch_source", "failures", "has_slots", "latency", "pages", "source", "staged")
+    __slots__ = ("batch_source", "failures", "has_slots", "latency", "pages", "source", "staged", "withdrawn")
 
     def __init__(self) -> None:
         self.source: Callable[[bytes], bytes | None] = lambda _: None
@@ -69,6 +69,8 @@ class ColdStore:
         """Whether the image's keys included the slot after the last completed flush."""
         self.failures = ReadFailures()
         self.pages = StoredPages()
+        self.withdrawn: set[tuple[int, bytes]] = set()
+        """In a halted replica, the paged values that had an unreadable page. Their records must not be used."""
 
     def read_for_flush(self, generation: int, key: bytes, marker: Cold) -> bytes:
         """Like `read`, but returns a loss record for a lost value."""
@@ -86,6 +88,8 @@ class ColdStore:
         failures = self.failures
         if failures.lost and (generation, key) in failures.lost:
             raise ColdReadError(key, is_lost=True)
+        if self.withdrawn and (generation, key) in self.withdrawn:
+            raise ColdReadError(key, is_lost=False)
         try:
             record = self._fetch(generation, key)
         except CorruptDataError as error:
@@ -122,7 +126,7 @@ class ColdStore:
 
     def read_for_lookup(self, generation: int, keys: list[bytes]) -> list[tuple[bytes, bytes | None]]:
         """Like `read_all`, on the node's thread: uses staged records and measures latency."""
-        if self.failures.lost or self.failures.readable is not None:
+        if self.failures.lost or self.withdrawn or self.failures.readable is not None:
             return []  # during a repair, every lookup must go through `read`
         found: list[tuple[bytes, bytes | None]] = []
         if self.staged:

@@ -29,7 +29,7 @@ class Subtree(NamedTuple):
 class StoredPages:
     """The pages of one keyspace."""
 
-    __slots__ = ("garbage", "is_used", "next_number", "released", "roots", "store")
+    __slots__ = ("garbage", "is_used", "next_number", "released", "roots", "store", "unreadable")
 
     def __init__(self) -> None:
         self.store = PageStore()
@@ -42,6 +42,8 @@ class StoredPages:
         self.garbage: list[int] = []
         """Pages that an unfinished flush may have left behind."""
         self.next_number = 1
+        self.unreadable: dict[int, str] = {}
+        """The pages that commands could not read since the last rollback, each with the cause."""
 
     def add(self, generation: int, key: bytes, roots: list[Subtree]) -> None:
         """Register a value of the image."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator
 from itertools import islice
+from typing import Any, cast
 
 from msgspec import structs
 
@@ -159,7 +160,7 @@ def _portions(database: Database, named: NamedKey, changed: Collection[NamedKey]
     """Yield a large value in portions, stopping if it changes. A cold value is read once, bypassing the cache.
 
     All portions must come from one object, since a reloaded value can have its members at other positions. So if the
-    value is unloaded midway, the transfer starts again from a private copy.
+    value is unloaded midway, the transfer starts again from a private copy. A paged value is read from a snapshot.
     """
     key = named[1]
 
@@ -169,10 +170,8 @@ def _portions(database: Database, named: NamedKey, changed: Collection[NamedKey]
             yield portion, found
             if portion.end >= length or key not in database or named in changed:
                 return
-            if is_shared and database.stored(key) is not value:
-                yield from (
-                    _portions(database, named, changed) if isinstance(database.stored(key), Paged) else split_copy()
-                )
+            if is_shared and not _is_same(current := database.stored(key), value):
+                yield from _portions(database, named, changed) if isinstance(current, Paged) else split_copy()
                 return
 
     def split_copy() -> Iterator[tuple[Portion, Bulk]]:
@@ -180,5 +179,15 @@ def _portions(database: Database, named: NamedKey, changed: Collection[NamedKey]
         yield from split(copy, is_shared=False)
         database.lazy_free.retire(copy, objects=0)
 
-    if (stored := database.stored(key)) is not None:
-        yield from split_copy() if isinstance(stored, (Cold, Packed)) else split(stored, is_shared=True)
+    stored: Any = database.stored(key)
+    if isinstance(stored, (Cold, Packed)):
+        yield from split_copy()
+    elif stored is not None:
+        yield from split(cast(AnyValue, stored.copy()) if isinstance(stored, Paged) else stored, is_shared=True)
+
+
+def _is_same(current: object, value: object) -> bool:
+    """A rollback replaces a paged value with a snapshot that has the same pages."""
+    if isinstance(current, Paged) and isinstance(value, Paged):
+        return [tree.root for tree in current.trees()] == [tree.root for tree in value.trees()]
+    return current is value

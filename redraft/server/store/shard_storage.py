@@ -360,7 +360,7 @@ class DiskShardStorage:
             if meta is None:
                 raise
             point = point_of(self.image.path, meta)
-            # Loading reads some pages with the records, and their corruption is repaired whenever it is found.
+            # A block can hold both records and pages, so at this format any corruption is repaired from a replica.
             has_copies = point.keyspace.has_pages and len(point.applied.conf.voters) > 1
             if not (has_copies or (self.image.path / CORRUPT_MARKER).exists()):
                 raise

@@ -13,6 +13,7 @@ from typing import NamedTuple
 from redraft.storage.image_records import FIRST_PART, META_KEY, decode_meta
 from redraft.storage.sst.manifest import ListedFile, read_manifest
 from redraft.storage.sst.table import Table
+from redraft.values.pages.store import PAGE_PREFIX
 
 
 class FileOrder(NamedTuple):
@@ -52,7 +53,8 @@ class FileOrder(NamedTuple):
 
 
 def _newest_flush(files: list[ListedFile]) -> list[ListedFile]:
-    """The leading files of level 0 if they are a whole flush: one file, or one of records and one of parts."""
+    """The leading files of level 0 if they are a whole flush: one file, or one of records and one of parts. A flush
+    can also consist of pages alone."""
     files = [each for each in files if each.level == 0]
     if files and files[0].largest == META_KEY and not FIRST_PART <= files[0].smallest < META_KEY:
         return files[:1]
@@ -60,7 +62,7 @@ def _newest_flush(files: list[ListedFile]) -> list[ListedFile]:
         records, parts = sorted(files)
         if parts.number == records.number + 1 and records.largest < FIRST_PART <= parts.smallest < parts.largest:
             return files
-    return []
+    return files[:1] if files and files[0].largest == META_KEY and files[0].smallest.startswith(PAGE_PREFIX) else []
 
 
 def order_files(directory: Path, *, is_usable: bool = False) -> FileOrder:

@@ -31,6 +31,8 @@ from redraft.values.pages.store import PageStore
 from redraft.values.pages.tree import Tree
 
 _ENTRY = struct.Struct(">IQ")
+SEARCH_COST = 200
+"""Finding a field without a deadline takes about as long as passing over this many fields."""
 
 
 class SparseTimes:
@@ -157,6 +159,8 @@ class PagedFieldTimes(FieldOrder):
         return TtlSummary(*self.ends_ms, count, count == self.times.count) if count else None
 
     def persistent_positions(self) -> list[int]:
+        if (count := self.times.count - len(self._order)) * SEARCH_COST < self.times.count:
+            return self.persistent_at(list(range(count)))
         return [position for position, time_ms in enumerate(self.times) if not time_ms]
 
     def persistent_at(self, ranks: list[int]) -> list[int]:

@@ -17,6 +17,7 @@ from redraft.values.pages.kinds import STRINGS
 from redraft.values.pages.paged import TreeOpener
 from redraft.values.pages.store import PageStore
 from redraft.values.pages.tree import Tree
+from redraft.values.sizes import STRING_BYTES
 from redraft.values.value import Frozen
 
 ENCODED_TIMES = 4096
@@ -34,6 +35,10 @@ class PagedHash(PagedMembers, Hash):
         self.ttls = cast(FieldTimes, PagedFieldTimes.empty(self.index.store, len(self)))
         self.__class__ = PagedExpiringHash
         return cast(PagedExpiringHash, self)
+
+    def fields_bytes(self, count: int) -> int:
+        """About the memory usage of a reply with this many fields, without their values."""
+        return count * (STRING_BYTES + tree_of(self.members).size_bytes // max(1, len(self)))
 
     def freeze(self) -> Frozen:
         return slices.StreamedRows(len(self), tree_of(self.members).share(), tree_of(self.values).share())

@@ -85,9 +85,14 @@ class PagedList(Paged, List):
         self.size -= removed
         return removed
 
-    def count_pages_with(self, element: bytes) -> int:
-        """The number of leaves that have an element."""
-        return sum(element in run for run in self._blocks_from(left=True))
+    def count_changed_pages(self, element: bytes, max_count: int, *, left: bool) -> int:
+        """The number of leaves that `remove` would change and not empty."""
+        pages = 0
+        for run in self._blocks_from(left=left):
+            pages += 0 < (found := min(run.count(element), max_count)) < len(run)
+            if not (max_count := max_count - found):
+                break
+        return pages
 
     def freeze(self) -> slices.StreamedRows:
         return slices.StreamedRows(self.size, self._elements.share())

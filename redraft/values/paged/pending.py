@@ -84,16 +84,18 @@ class OwnedIds:
 class PagedPending:
     """Has the methods of `PendingEntries`."""
 
-    __slots__ = ("by_consumer", "by_delivery", "by_id")
+    __slots__ = ("_trimmed", "by_consumer", "by_delivery", "by_id")
 
-    def __init__(self, trees: list[SortedTree[bytes]]) -> None:
+    def __init__(self, trees: list[SortedTree[bytes]], trimmed: tuple[bytes, int] = (b"", 0)) -> None:
         self.by_id, self.by_consumer, self.by_delivery = trees
+        self._trimmed = trimmed
+        """A key of `by_delivery`, and an id that is above those of all items before that key."""
 
     def trees(self) -> list[SortedTree[bytes]]:
         return [self.by_id, self.by_consumer, self.by_delivery]
 
     def copy(self) -> Self:
-        return type(self)([tree.share() for tree in self.trees()])
+        return type(self)([tree.share() for tree in self.trees()], self._trimmed)
 
     def __len__(self) -> int:
         return len(self.by_id)
@@ -123,10 +125,14 @@ class PagedPending:
         return _ids(self.by_id, b"", minimum, maximum)
 
     def delivered_by(self, time_ms: int, min_id: int) -> Iterator[int]:
-        for item in self.by_delivery.items_from(b""):
+        is_first = True
+        for item in self.by_delivery.items_from(self._trimmed[0] if min_id >= self._trimmed[1] else b""):
+            if is_first:
+                self._trimmed = item, min_id
             if int.from_bytes(item[:8]) - _OFFSET > time_ms:
                 return
             if (number := int.from_bytes(item[-ID_BYTES:])) >= min_id:
+                is_first = False
                 yield number
 
     @property
@@ -135,8 +141,9 @@ class PagedPending:
 
     def put(self, number: int, state: Pending) -> None:
         self.discard(number)
-        for tree, item in zip(self.trees(), _items_of(_record_of(number, state)), strict=True):
+        for tree, item in zip(self.trees(), items := _items_of(_record_of(number, state)), strict=True):
             tree.add(item)
+        self._trimmed = min(self._trimmed[0], items[-1]), self._trimmed[1]
 
     def discard(self, number: int) -> bool:
         """Remove an id, and return whether it was pending."""

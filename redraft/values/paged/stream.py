@@ -120,6 +120,16 @@ class PagedStream(Paged, Stream):
             entries = min(entries, self._tree.weight_before(max(0, self._node_index(min_id - 1))))
         return self._tree.locate_weight(entries)
 
+    def count_partly_acked(self, max_length: int | None, min_id: int | None, limit: int) -> int:
+        """An upper bound on the nodes that `trim_entries` would change and not empty, with `only_acked`."""
+        excess, last_id, count = min(self.size - (max_length or 0), limit or self.size), self._read_by_all(), 0
+        for node in self._tree:
+            if excess <= 0 or node.first > last_id or (min_id is not None and node.first >= min_id):
+                break
+            excess -= (deleted := len(self.unreferenced(node.ids)))
+            count += 0 < deleted < len(node.ids)
+        return count
+
     def _shared_nodes(self) -> Iterable[Node]:
         return self._tree.share()
 

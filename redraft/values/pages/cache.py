@@ -22,6 +22,8 @@ PAGE_OVERHEAD_BYTES = 320
 """The memory of a resident page beyond its contents and its `Page`."""
 CHILD_BYTES = 256
 """The memory that a resident branch takes for each child."""
+KEPT_LEAVES = 4
+"""A full cache keeps only the first leaves of a scan, so that it does not displace the working set."""
 NO_LIMIT = 1 << 62
 
 
@@ -41,6 +43,8 @@ class PageCache:
         self.max_live_bytes = MAX_LIVE_BYTES
         self.ceiling_bytes = NO_LIMIT
         """Above this size, each page that is read displaces others at once."""
+        self.share_bytes = NO_LIMIT
+        """Below this size, the node's budget has room."""
         self.has_grown = False
         """Whether a page became resident since the owner reset this."""
         self.reads = self.writes = 0
@@ -93,6 +97,10 @@ class PageCache:
     def can_unload(self) -> bool:
         """Whether the images have any resident page."""
         return bool(self._stored)
+
+    def keeps_scanned(self, leaves: int) -> bool:
+        """Whether to keep the leaf that a scan reads as this one in number."""
+        return leaves <= KEPT_LEAVES or self.size_bytes < self.share_bytes
 
     def add_loaded(self, page: Page, size_bytes: int) -> None:
         """Count a page that was read from its image."""

@@ -23,7 +23,7 @@ class TreeOpener(Protocol):
 
 
 class Paged:
-    """A value in trees. Its `copy` is a snapshot that shares all pages, and takes constant time."""
+    """A value in trees. Its `copy` is a snapshot that shares all pages, and copies only the header."""
 
     __slots__ = ()
 

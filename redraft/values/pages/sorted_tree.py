@@ -12,7 +12,7 @@ from typing import Any
 
 from redraft.values.pages.kinds import Item
 from redraft.values.pages.page import Page
-from redraft.values.pages.tree import KEPT_LEAVES, Path, Tree
+from redraft.values.pages.tree import Path, Tree
 
 FIRST_RUN_ITEMS = 8
 """An iteration copies this many items first, since most end early."""
@@ -49,7 +49,7 @@ class SortedTree(Tree[Item]):
         leaves = 0
         while key is not None:
             leaves += 1
-            items, following = self._leaf_for(key, leaves <= KEPT_LEAVES)
+            items, following = self._leaf_for(key, self.store.cache.keeps_scanned(leaves))
             offset = self.kind.offset_of(items, key)
             yield from items[offset : offset + FIRST_RUN_ITEMS]
             yield from items[offset + FIRST_RUN_ITEMS :]

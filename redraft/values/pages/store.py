@@ -51,7 +51,7 @@ class PageStore:
         return record
 
     def load(self, page: Page, kind: Kind[Any] | None, *, keeps: bool = True) -> Any:
-        """Read the contents of a cold leaf of this kind, or of a branch. A scan does not keep them."""
+        """Read the contents of a cold leaf of this kind, or of a branch. `keeps` makes it resident."""
         try:
             record = self.fetch(page.number)
             content: Any = self._branch_of(page, record) if kind is None else kind.view(record, page.count)
@@ -75,4 +75,5 @@ def scanning_store(source: PageSource) -> PageStore:
     """A store for reading an image apart from a node, with a small cache of its own."""
     store = PageStore(source)
     store.cache.ceiling_bytes = store.cache.max_live_bytes = 4 << 20
+    store.cache.share_bytes = 0
     return store

@@ -24,8 +24,6 @@ from redraft.values.pages.store import PageStore
 
 MIN_CHILDREN, BYTES_PER_CHILD = 4, 64
 """A branch has at most one child for this many bytes of the page size."""
-KEPT_LEAVES = 4
-"""A scan caches only its first leaves, so that it does not displace the working set."""
 EXTENDED_ITEMS = 1 << 14
 
 Path = list[tuple[Page, int]]
@@ -121,7 +119,7 @@ class Tree(Generic[Item]):
         while start < stop:
             leaf, offset = self._find(stop - 1 if backwards else start)
             leaves += 1
-            items = self._items_of(leaf, leaves <= KEPT_LEAVES)
+            items = self._items_of(leaf, self.store.cache.keeps_scanned(leaves))
             if backwards:
                 run = items[max(0, offset + 1 - stop + start) : offset + 1]
                 stop -= len(run)
@@ -294,6 +292,8 @@ class Tree(Generic[Item]):
         if leaf.size_bytes > max_bytes:
             if leaf.count > 1:
                 self._split(path, leaf, max_bytes)
+        elif not (leaf.count or path):
+            self._clear()  # a flush skips an empty tree, so this leaf could never be unloaded
         elif count < 0 and path and 4 * leaf.size_bytes < max_bytes:
             self._merge(path, leaf, max_bytes)
 
@@ -391,7 +391,7 @@ def _is_first(path: Path) -> bool:
 
 
 def _is_last(path: Path) -> bool:
-    """Whether the path ends in the last child, or in the one before it, which is where a split leaves it."""
+    """Whether the path leads to the last page of its level, or to the sibling before that."""
     return all(index + 1 + (page is path[-1][0]) >= len(page.content.children) for page, index in path)
 
 

@@ -8,6 +8,7 @@ from functools import cache
 import pytest
 
 from redraft.keyspace.undo_log import KeyspaceUndoLog
+from redraft.node.migration.chunks import _portions
 from redraft.values.pages.paged import Paged
 from redraft.values.pages.store import PAGE_PREFIX
 from support.pages import PagedShell
@@ -122,3 +123,34 @@ def test_a_value_is_read_within_a_budget_below_its_size(kind: str) -> None:
     for _ in shell.stored(b"k").freeze().pieces():
         assert pages.size_bytes < 2 * budget_bytes
     assert shell.image.read_bytes > 4 * budget_bytes or kind == "set"
+
+
+@pytest.mark.parametrize(("kind", "line"), [("string", "GET k"), ("list", "LRANGE k 0 -1"), ("hash", "HGETALL k")])
+def test_a_value_that_fits_the_budget_is_read_once(kind: str, line: str) -> None:
+    shell = cold_copy(kind, SIZES[0])
+    reply, read_bytes = shell.run(line), shell.image.read_bytes
+    assert (shell.run(line), shell.image.read_bytes) == (reply, read_bytes)
+
+
+def test_claims_pass_the_pending_entries_of_trimmed_ones_only_once() -> None:
+    shell = cold_copy("stream", SIZES[1])
+    shell.image.cache.set_limit(1)
+    shell.run("XTRIM k MAXLEN 1000")
+    for _ in range(2):
+        shell.image.flush()
+        shell.image.settle()
+        before = shell.image.read_bytes
+        assert shell.run("XREADGROUP GROUP g d COUNT 1 CLAIM 0 STREAMS k >")
+    assert shell.image.read_bytes - before <= MAX_PAGES * PAGE_BYTES
+
+
+def test_rollbacks_do_not_restart_a_migration() -> None:
+    shell = cold_copy("list", SIZES[0])
+    starts = []
+    for portion, _ in _portions(shell.keyspace.database(0), (0, b"k"), ()):
+        assert portion.start not in starts
+        starts.append(portion.start)
+        undo_log = KeyspaceUndoLog(shell.keyspace)
+        shell.run("LPOP k")
+        undo_log.undo()
+    assert (len(starts) > 1, portion.end) == (True, SIZES[0])

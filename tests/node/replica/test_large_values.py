@@ -66,7 +66,7 @@ def test_requests_across_shards_touch_a_few_pages_at_any_size(layout: str) -> No
             save(fleet)
         costs.append({name: cost_of(fleet, lines) for name, lines in REQUESTS.items()})
     assert [each["expiry"] for each in costs] == [0, 0]
-    for name, lines in REQUESTS.items():
+    for name in REQUESTS:
         assert costs[1][name] <= 3 * costs[0][name], name
 
 
@@ -145,7 +145,8 @@ LARGE_READS = (
 )
 LARGE_WRITES = (
     "LPOP l 999 | LMPOP 1 l LEFT COUNT 999 | SPOP s 999 | ZPOPMIN z 999 | ZREMRANGEBYRANK z 0 998 | COPY l {l}2"
-    " | SUNIONSTORE {s}2 s | XREADGROUP GROUP g c STREAMS x >"
+    " | SUNIONSTORE {s}2 s | XREADGROUP GROUP g c STREAMS x > | SORT l ALPHA LIMIT 0 1"
+    " | SORT l ALPHA STORE {l}2 | SORT l ALPHA LIMIT 0 1 STORE {l}2 | GEORADIUS z 0 0 20000 km"
 )
 
 
@@ -161,3 +162,5 @@ def test_a_command_that_needs_too_much_at_once_changes_nothing(small_node: Fleet
 def test_the_same_values_can_be_used_in_parts(small_node: Fleet) -> None:
     lines = ["LRANGE l 500 502", "SRANDMEMBER s 3", "HRANDFIELD h 3", "ZRANGE z 500 502", "XREVRANGE x + - COUNT 3"]
     assert list(map(len, run(small_node, *lines))) == [3] * 5
+    lines = ["HKEYS h", "SINTER s {s}none", "GEORADIUS z -100 0 10 km", "GEORADIUS z 0 0 20000 km COUNT 3 ANY"]
+    assert list(map(len, run(small_node, *lines))) == [1000, 0, 0, 3]

@@ -33,7 +33,7 @@ from redraft.errors import CorruptDataError, DiskFullError
 from redraft.ids import Index, NodeId
 from redraft.keyspace.cold.store import ColdReadError
 from redraft.keyspace.flush import Flush, large_unflushed_keys
-from redraft.keyspace.page_flush import UnreadableBranchError
+from redraft.keyspace.page_flush import UnreadablePageError
 from redraft.node.base.events import Event
 from redraft.node.base.jobs import Jobs
 from redraft.node.base.state import NodeState, ShardState
@@ -497,7 +497,9 @@ class Flusher:
             self._write_records(waits_for_users=waits_for_users)
         except DiskFullError:
             self._on_disk_full()
-        except UnreadableBranchError as error:
+        except UnreadablePageError as error:
+            if self.repair.needs_rebuild:
+                self.repair.stop_using_image()  # the rebuild starts again
             self.repair.on_corrupt(error)
 
     def _write_records(self, *, waits_for_users: bool) -> None:

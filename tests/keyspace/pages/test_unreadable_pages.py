@@ -1,0 +1,76 @@
+"""An unreadable page withdraws its whole value, and no other."""
+
+from __future__ import annotations
+
+import pytest
+
+from redraft.keyspace.cold.store import ColdReadError
+from redraft.keyspace.page_flush import UnreadablePageError
+from redraft.keyspace.undo_log import KeyspaceUndoLog
+from redraft.values.pages.kinds import LEAF_MARK
+from redraft.values.pages.store import PAGE_PREFIX
+from support.pages import PagedShell
+
+MEMBERS = [f"{number:04}" for number in range(300)]
+
+
+def damaged_shell(add: str = "RPUSH", *, is_alone: bool = True, missing: bytes = b"bad0299") -> PagedShell:
+    """The keys `good` and `bad`. The image lacks the page with one member."""
+    shell = PagedShell()
+    for key in ("good", "bad"):
+        shell(add, key, *[key + each for each in MEMBERS])
+    shell.restart()
+    shell.reports = []
+    shell.keyspace.cold_store.failures.handler = lambda _, key, _reason: shell.reports.append(key) or is_alone
+    records = shell.image.records
+    (name,) = (key for key, record in records.items() if record.startswith(LEAF_MARK) and missing in record)
+    assert name.startswith(PAGE_PREFIX)
+    del records[name]
+    return shell
+
+
+def assert_unreadable(shell: PagedShell, line: str, *, is_lost: bool = True) -> None:
+    with pytest.raises(ColdReadError) as raised:
+        shell.run(line)
+    assert raised.value.is_lost == is_lost
+
+
+@pytest.mark.parametrize("is_alone", [False, True])
+def test_the_value_stays_unreadable(is_alone: bool) -> None:
+    shell = damaged_shell(is_alone=is_alone)
+    assert shell.run("LINDEX bad 0") == b"bad0000"
+    for line in ("LINDEX bad -1", "LINDEX bad 0", "LLEN bad"):
+        assert_unreadable(shell, line, is_lost=is_alone)
+    assert (shell.reports, shell.run("LINDEX good -1")) == ([b"bad"], b"good0299")
+
+
+@pytest.mark.parametrize(
+    ("add", "move", "count"),
+    [("RPUSH", "LMOVE good bad LEFT RIGHT", "LLEN"), ("SADD", "SMOVE good bad good0007", "SCARD")],
+)
+def test_a_move_to_it_keeps_the_element(add: str, move: str, count: str) -> None:
+    shell = damaged_shell(add)
+    assert_unreadable(shell, move)
+    assert shell(count, "good") == len(MEMBERS)
+
+
+def test_a_rollback_does_not_bring_it_back() -> None:
+    shell = damaged_shell()
+    undo_log = KeyspaceUndoLog(shell.keyspace)
+    shell.run("LPOP bad")
+    assert_unreadable(shell, "RPOP bad")
+    undo_log.undo()
+    assert_unreadable(shell, "LPUSH bad x")
+    assert shell.reports == [b"bad"]
+
+
+def test_a_new_image_is_not_completed_without_a_page_that_was_trimmed_meanwhile() -> None:
+    shell = damaged_shell()
+    flush = shell.image.begin_flush(is_new_image=True)
+    shell.run("LTRIM bad 0 9")
+    with pytest.raises(UnreadablePageError):
+        shell.image.flush(flush)
+    flush.undo()
+    shell.image.flush(is_new_image=True)
+    shell.load()
+    assert (shell.reports, shell.run("LRANGE bad 9 -1")) == ([], [b"bad0009"])
