@@ -55,13 +55,19 @@ class Replacement:
         self._sweep = self._sweeps()
         self.awaits_flush = False
         """Whether no value can be unloaded until a flush completes."""
-        self.is_exhausted = False
-        """Whether the last sweep found nothing to unload. If no flush is pending, the surplus is pages of snapshots."""
+        self._is_exhausted = False
+        """Whether all resident values are flushed and paged, so that the surplus is the pages of snapshots."""
+        self._has_changed = False
+        """Whether `on_changed` was called during the sweep."""
 
     @property
     def is_stuck(self) -> bool:
         """Whether another sweep would be useless."""
-        return self.awaits_flush or self.is_exhausted
+        return self.awaits_flush or self._is_exhausted
+
+    def on_changed(self) -> None:
+        """Note that values have changed, or were flushed."""
+        self._is_exhausted, self._has_changed = False, True
 
     def admit(self, database: CachedDatabase, key: bytes, size_bytes: int) -> None:
         """Register a value that was read from disk into a full cache."""
@@ -87,7 +93,7 @@ class Replacement:
 
     def restart(self) -> None:
         """Abandon the current sweep, because a keyspace was replaced."""
-        self._sweep, self.awaits_flush, self.is_exhausted = self._sweeps(), False, False
+        self._sweep, self.awaits_flush, self._is_exhausted = self._sweeps(), False, False
 
     def free(self, wanted_bytes: int, limit_bytes: int, max_keys: int) -> Iterator[CachedDatabase]:
         """Unload about `wanted_bytes`, examining at most about `max_keys` keys. Yields each database that shrank."""
@@ -115,7 +121,7 @@ class Replacement:
         while True:
             if includes_all := recency.cutoff >= recency.epoch:
                 recency.advance()
-            oldest, has_victims, has_unflushed = LAST_EPOCH, False, False
+            oldest, has_victims, has_unflushed, self._has_changed = LAST_EPOCH, False, False, False
             for database, keys, request_flush in self._resident_keys():
                 stamps = [recency.stamps[number & recency.mask] for number in map(hash, keys)]
                 oldest = min([oldest, *filter(recency.cutoff.__lt__, set(stamps))])
@@ -131,8 +137,8 @@ class Replacement:
                         if database.in_flight is None:
                             request_flush()
                 yield len(keys) + 1
-            self.is_exhausted = includes_all and not has_victims
-            self.awaits_flush = self.is_exhausted and has_unflushed and self._request_flushes()
+            self.awaits_flush = includes_all and has_unflushed and not has_victims and self._request_flushes()
+            self._is_exhausted = oldest == LAST_EPOCH and not (has_victims or has_unflushed or self._has_changed)
             recency.cutoff = 0 if self.awaits_flush else min(oldest, recency.epoch)
             yield SWEPT_KEYS
 

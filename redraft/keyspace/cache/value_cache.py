@@ -243,7 +243,7 @@ class ValueCache:
             if keyspace.cold_store.staged:
                 keyspace.cold_store.drop_outdated()
         if self._replacement is not None:
-            self._replacement.is_exhausted = False
+            self._replacement.on_changed()
             self._replacement.awaits_flush = False
 
     def tick(self) -> None:
@@ -283,7 +283,7 @@ class ValueCache:
             self._decoded.pack_oldest(max(self._decoded_limit_bytes, decoded_bytes * 15 // 16 - STEP_BYTES))
         self._measure(changed)
         if changed and self._replacement is not None:
-            self._replacement.is_exhausted = False
+            self._replacement.on_changed()
         if self._replacement is not None or self.resident_bytes > self.limit_bytes // 2:
             self._unload_surplus()
         self._trimmed_bytes = self.resident_bytes

@@ -147,7 +147,7 @@ def test_claims_pass_the_pending_entries_of_trimmed_ones_only_once() -> None:
 def test_rollbacks_do_not_restart_a_migration() -> None:
     shell = cold_copy("list", SIZES[0])
     starts = []
-    for portion, _ in _portions(shell.keyspace.database(0), (0, b"k"), ()):
+    for portion, _ in _portions(shell.keyspace.database(0), (b"0", b"k"), ()):
         assert portion.start not in starts
         starts.append(portion.start)
         undo_log = KeyspaceUndoLog(shell.keyspace)

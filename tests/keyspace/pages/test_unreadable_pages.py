@@ -30,9 +30,7 @@ def damaged_shell(add: str = "RPUSH", *, is_alone: bool = True, missing: bytes =
 
 
 def assert_unreadable(shell: PagedShell, line: str, *, is_lost: bool = True) -> None:
-    with pytest.raises(ColdReadError) as raised:
-        shell.run(line)
-    assert raised.value.is_lost == is_lost
+    assert shell.run(line) == ColdReadError(b"bad", is_lost=is_lost).text
 
 
 @pytest.mark.parametrize("is_alone", [False, True])
