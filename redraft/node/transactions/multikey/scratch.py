@@ -76,6 +76,11 @@ class ScratchContext(Context):
         finally:
             emitter.leave()
 
+    def close(self) -> None:
+        """Drop the values now, since they may hold pages and a keyspace is freed only by the garbage collector."""
+        for database in self.keyspace.databases.values():
+            database.segments.clear()
+
     def written_keys(self) -> list[DbKey]:
         """The keys that `run` changed or deleted."""
         databases = self.keyspace.databases.items()

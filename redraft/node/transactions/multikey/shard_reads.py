@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import closing
 from functools import partial
 from zlib import crc32
 
@@ -97,12 +98,12 @@ def evaluate(context: Context, argv: list[bytes]) -> Reply:
         inputs = msgspec.msgpack.decode(argv[2], type=Inputs)
     except msgspec.DecodeError as error:
         raise CommandError(errors.SYNTAX) from error
-    scratch = _load(context, inputs)
-    reply = scratch.run(TABLE.lookup_forwarded(argv[3:]), argv[3:])
-    if scratch.unknown_keys:
-        return [fingerprint(argv), list(scratch.unknown_keys), None, []]
-    context.tally.add_lookups(*scratch.tally.lookups())
-    return [fingerprint(argv), [], reply, _writes(scratch)]
+    with closing(_load(context, inputs)) as scratch:
+        reply = scratch.run(TABLE.lookup_forwarded(argv[3:]), argv[3:])
+        if scratch.unknown_keys:
+            return [fingerprint(argv), list(scratch.unknown_keys), None, []]
+        context.tally.add_lookups(*scratch.tally.lookups())
+        return [fingerprint(argv), [], reply, _writes(scratch)]
 
 
 def _load(context: Context, inputs: Inputs) -> ScratchContext:
