@@ -30,7 +30,7 @@ from benchmarks.common import (
     temporary_directory,
     write_json,
 )
-from benchmarks.load import LoadError, bulk_load, check_replies
+from benchmarks.load import LoadError, check_replies
 from benchmarks.systems import System, running
 from benchmarks.workloads import Command
 from support.processes import Connection
@@ -87,14 +87,14 @@ def measure(name: str, kind: str, elements: int, directory: Path) -> dict[str, f
     """Measure one type on one server."""
     with running(name, directory) as system:
         empty_kb = status(system, "status", "VmRSS")
-        batches = (ADDS[kind](range(first, first + BATCH)) for first in range(0, elements, BATCH))
-        bulk_load(system.port, (command for batch in batches for command in batch))
+        for first in range(0, elements, BATCH):
+            check_replies(system.port, ADDS[kind](range(first, min(elements, first + BATCH))))
         check_replies(system.port, FLUSHES[name])
         wait_quiet(system)
         changes = []
         for number in range(elements, elements + CHANGES):
             before = status(system, "io", "wchar")
-            check_replies(system.port, [*ADDS[kind](range(number + BATCH, number + BATCH + 1)), *FLUSHES[name]])
+            check_replies(system.port, [*ADDS[kind](range(number, number + 1)), *FLUSHES[name]])
             changes.append(status(system, "io", "wchar") - before)
         system.wait_idle()
         loaded_kb = status(system, "status", "VmRSS")
