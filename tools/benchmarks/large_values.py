@@ -1,11 +1,11 @@
-"""Measure what one large collection costs in memory, bytes written and CPU time. Takes about six minutes.
+"""Measure what one large collection costs in memory, bytes written and CPU time. Takes about ten minutes.
 
 Each server gets one key of 50-byte elements.
 
     memory      growth of the RSS per element, once the load is flushed
     change      bytes written for one small change and the next flush; for Redis, only its append-only file
     read        CPU time of a small read at a random position
-    cold read   the same in redraft with a value cache of one byte, so that each read loads its whole path
+    cold read   the same in redraft with a value cache of 5 bytes per element, which is under a tenth of the value
 """
 
 from __future__ import annotations
@@ -101,7 +101,7 @@ def measure(name: str, kind: str, elements: int, directory: Path) -> dict[str, f
         found = {"memory": (loaded_kb - empty_kb) * 1024 / elements, "change": median(changes) / 1000}
         found["read"] = read_us(system, kind, elements)
         if name == "node":
-            check_replies(system.port, [("CONFIG", "SET", "value-cache-size", 1)])
+            check_replies(system.port, [("CONFIG", "SET", "value-cache-size", 5 * elements)])
             read_us(system, kind, elements)
             found["cold read"] = read_us(system, kind, elements)
     return found

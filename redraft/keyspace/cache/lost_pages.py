@@ -49,6 +49,7 @@ def _maybe_withdraw(keyspace: CachedKeyspace, number: int, reason: str) -> ColdR
             if isinstance(value, Paged) and cold_store.pages.has_page(value, number):
                 replace(database, key, marker_of(cast(Value, value), 0))
                 keyspace.cache_changes[database] = None
+                del value  # a traceback from `report` would keep its pages
                 name = database.generation, key
                 if not (is_lost := name in cold_store.failures.lost or cold_store.failures.report(*name, reason)):
                     cold_store.withdrawn.add(name)
