@@ -17,6 +17,7 @@ never decreases; each batch gets exactly one outcome: executed, not executed, or
 
 from __future__ import annotations
 
+import traceback
 from collections import deque
 from collections.abc import Callable
 from collections.abc import Set as AbstractSet
@@ -497,7 +498,8 @@ class Shard:
         self._is_applying = True
         try:
             self._apply(ready, outcomes)
-        except _EntryAbortedError:
+        except _EntryAbortedError as error:
+            traceback.clear_frames(error.__traceback__)  # they hold values until the next garbage collection
             self.executor.abort_entry()
             for observer in self.log_observers:
                 observer.on_discontinuity(self)

@@ -96,7 +96,7 @@ def measure(name: str, kind: str, elements: int, directory: Path) -> dict[str, f
             before = status(system, "io", "wchar")
             check_replies(system.port, [*ADDS[kind](range(number, number + 1)), *FLUSHES[name]])
             changes.append(status(system, "io", "wchar") - before)
-        system.wait_idle()
+        wait_quiet(system)
         loaded_kb = status(system, "status", "VmRSS")
         found = {"memory": (loaded_kb - empty_kb) * 1024 / elements, "change": median(changes) / 1000}
         found["read"] = read_us(system, kind, elements)
