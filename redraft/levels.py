@@ -54,6 +54,7 @@ with an error if restarted on their data directory. A new cluster starts at the 
 | 27    | Transactions forwarded as mixed calls                      | node.forwarding.write_batcher      |
 | 27    | Transactions that commit in several shards without PREPARE | node.transactions.participant      |
 | 28    | Images store large values in pages (image format 3)        | values.pages                       |
+| 28    | A migration sends patches for large values that change     | commands.slot_patches              |
 """
 
 FIRST = 1

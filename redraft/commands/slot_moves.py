@@ -10,8 +10,9 @@
   (`node.replica.flush.flusher`).
 
 Keys are transferred as image records (`values.codec`), and an empty record is a deletion. A large value is sent in
-portions; after the first, a `+` follows the database number and the data is appended. Each shard has its own clock, so
-RECEIVE, BULK and BRING return the destination's time, from which the source computes an offset for deadlines.
+portions; after the first, a `+` follows the database number and the data is appended. Later changes of it can be
+patches (`commands.slot_patches`). Each shard has its own clock, so RECEIVE, BULK and BRING return the destination's
+time, from which the source computes an offset for deadlines.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ from functools import partial
 from redraft.commands import parse
 from redraft.commands.command import Reply
 from redraft.commands.context import Context
+from redraft.commands.slot_patches import PATCH_SUFFIX, MissingCopyError, apply_patch
 from redraft.commands.table import command
 from redraft.error_codes import STALE_MIGRATION
 from redraft.errors import CommandError
@@ -186,9 +188,15 @@ def adopt_generations(context: Context, argv: list[bytes]) -> Reply:
 )  # fmt: skip
 def bring(context: Context, argv: list[bytes]) -> Reply:
     move, attempt, number = map(parse.positive, argv[2:5])
-    context.keyspace.ownership = _require_ownership(context).bring(move, attempt, number)
+    before = _require_ownership(context)
+    context.keyspace.ownership = before.bring(move, attempt, number)
     with _accounted(context, move):
-        _import(context, argv[6:], parse.integer(argv[5]))
+        try:
+            _import(context, argv[6:], parse.integer(argv[5]))
+        except MissingCopyError:
+            context.keyspace.ownership = before  # so that all later chunks are refused too
+    if context.keyspace.ownership is before:
+        raise CommandError(STALE_MIGRATION)
     return context.now_ms
 
 
@@ -260,7 +268,11 @@ def _import_records(
 ) -> None:
     now_ms = -NEVER_MS if context.level >= OWNER_EXPIRY else context.now_ms  # a copy does not expire
     for number, key, record in zip(numbers, keys, records, strict=True):
-        database = _database(context, number.removesuffix(CONTINUATION_SUFFIX))
+        database = _database(context, number.removesuffix(CONTINUATION_SUFFIX).removesuffix(PATCH_SUFFIX))
+        if number.endswith(PATCH_SUFFIX):
+            deadline_ms = apply_patch(context, database, key, record, offset_ms)
+            database.set_deadline(key, None if deadline_ms is None else min(deadline_ms + offset_ms, LAST_MS))
+            continue
         if not record:
             database.delete(key)
             continue

@@ -435,7 +435,7 @@ class Keyspace:
         keyspace.thresholds = meta.thresholds
         keyspace.library = Library(meta.library)
         keyspace.has_slots = keyspace.cold_store.has_slots = meta.has_slots
-        keyspace.cold_store.pages.is_used = meta.has_pages
+        keyspace.cold_store.pages.is_used, keyspace.cold_store.pages.knows_garbage = meta.has_pages, not meta.has_pages
         keyspace.ownership = meta.ownership
         keyspace.ledger = meta.ledger
         keyspace.replies = ReplyCache(meta.replies)

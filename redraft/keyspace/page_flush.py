@@ -18,9 +18,9 @@ from itertools import repeat
 from typing import Any, Protocol
 
 from redraft.errors import CorruptDataError
-from redraft.keyspace.cold.stored_pages import StoredPages, Subtree, subtrees_of
+from redraft.keyspace.cold.stored_pages import GARBAGE_LIST, StoredPages, Subtree, subtrees_of
 from redraft.values.paged import header
-from redraft.values.pages.kinds import Kind
+from redraft.values.pages.kinds import SORTED_INTEGERS, Kind
 from redraft.values.pages.page import Page
 from redraft.values.pages.paged import Paged
 from redraft.values.pages.store import page_key
@@ -59,6 +59,9 @@ class PageFlush:
         self._resident: dict[int, tuple[Page, Kind[Any] | None]] = {}
         """Those of them that were in memory."""
         self._written: list[tuple[int, bytes, list[Subtree]]] = []
+        self._listed: list[int] = []
+        """The garbage that stays in the image."""
+        stored.rewrites += on_lost is not None
         for generation in sorted(stored.roots.keys() - generations):
             self.release(generation, lambda _: True)
 
@@ -124,22 +127,27 @@ class PageFlush:
             yield self._put(writer, page.number, self._record(page, kind))
 
     def _delete_garbage(self, writer: PageWriter) -> Iterator[int]:
-        stored, garbage = self._stored, self._stored.garbage.copy()
-        unvisited = stored.released.copy()
-        while unvisited:
-            if (subtree := unvisited.pop()).number not in self._kept:
-                garbage.append(subtree.number)
-                if subtree.height:
-                    try:
+        stored = self._stored
+        try:
+            stored.load_garbage()
+            garbage, unvisited = set(stored.garbage), stored.released.copy()
+            while unvisited:
+                if (subtree := unvisited.pop()).number not in self._kept:
+                    garbage.add(subtree.number)
+                    if subtree.height:
                         unvisited += stored.children_of(subtree)
-                    except CorruptDataError as error:
-                        raise UnreadablePageError(str(error)) from None
-                    yield READ_UNITS
-        garbage.sort()
+                        yield READ_UNITS
+        except CorruptDataError as error:
+            raise UnreadablePageError(str(error)) from None
+        if stored.pins and garbage:
+            self._listed = sorted(garbage := garbage | {GARBAGE_LIST})
         # An ingestion that fails may still take effect, so the next flush must not need any of these pages.
         stored.released = [Subtree(*each) for each in self._kept.items()]
-        stored.garbage = garbage + [page.number for page, _ in self._new]
-        for number in garbage:
+        stored.garbage = [*garbage, *[page.number for page, _ in self._new]]
+        if self._listed:
+            writer.put(page_key(GARBAGE_LIST), SORTED_INTEGERS.pack(self._listed[1:]))
+            return
+        for number in sorted(garbage):
             writer.delete(page_key(number))
             yield 1
 
@@ -183,7 +191,7 @@ class PageFlush:
     def on_durable(self) -> None:
         """End a flush that is part of the image."""
         stored = self._stored
-        stored.released, stored.garbage = [], []
+        stored.released, stored.garbage, stored.knows_garbage = [], self._listed, True
         if self._on_lost is not None:
             stored.roots = {}
         for each in self._written:

@@ -192,9 +192,12 @@ def without_expired_fields(record: bytes, now_ms: int) -> bytes:
 
 def with_shifted_fields(record: bytes, offset_ms: int) -> bytes:
     """A record of any type with an offset added to its field deadlines. Raises CorruptDataError."""
-    return (
-        _map_times(record, lambda time_ms: max(1, min(time_ms + offset_ms, MAX_DEADLINE_MS))) if offset_ms else record
-    )
+    return _map_times(record, lambda time_ms: shifted_deadline(time_ms, offset_ms)) if offset_ms else record
+
+
+def shifted_deadline(time_ms: int, offset_ms: int) -> int:
+    """A field's deadline by another clock."""
+    return max(1, min(time_ms + offset_ms, MAX_DEADLINE_MS))
 
 
 def with_backdated_fields(record: bytes, now_ms: int, past_ms: int) -> bytes:

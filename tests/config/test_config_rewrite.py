@@ -166,6 +166,8 @@ def samples(kind: Any) -> list[str]:
     """Valid values for an option type."""
     if isinstance(kind, Int):
         return [str(kind.low), str(kind.high)]
+    if type(kind) is Memory and kind.high < 5_000_000:
+        return [str(kind.low), str(kind.high)]
     return list(kind.words) if isinstance(kind, Enum) else SAMPLES[type(kind)]
 
 

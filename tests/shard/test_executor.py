@@ -15,8 +15,10 @@ from redraft.commands.command import Command
 from redraft.commands.context import Context
 from redraft.commands.table import CommandTable
 from redraft.errors import CommandError, CorruptDataError, DiskFullError, StorageError
+from redraft.keyspace.cold.stored_pages import StoredPages
 from redraft.keyspace.flush import Flush, RecordWriter
 from redraft.keyspace.keyspace import Keyspace
+from redraft.keyspace.page_flush import PageFlush
 from redraft.resp.reply import OK
 from redraft.shard.batch import Batch, Transaction, TransactionStep
 from redraft.shard.entry import EntryHeader, LoggedRun
@@ -391,7 +393,11 @@ def test_a_run_of_counter_commands_matches_single_execution(
         changed: list[bytes] = []
         database.on_change = lambda _, key, reported, changed=changed: changed.append(key)
         records: dict[bytes, bytes] = {}
-        flush = Flush([database], Records(records), has_slots=False) if flushing else None
+        flush = (
+            Flush([database], Records(records), PageFlush(StoredPages(), (), None), has_slots=False)
+            if flushing
+            else None
+        )
         replies = [
             str(reply) if isinstance(reply, CommandError) else reply
             for replies in bench.executor.apply_batch(bench.batch(*commands), HEADER)
@@ -424,7 +430,11 @@ def test_a_run_of_pushes_or_hsets_matches_single_execution(words: str, keys: str
         changed: set[bytes] = set()
         database.on_change = lambda _, key, reported, changed=changed: changed.add(key)
         records: dict[bytes, bytes] = {}
-        flush = Flush([database], Records(records), has_slots=False) if flushing else None
+        flush = (
+            Flush([database], Records(records), PageFlush(StoredPages(), (), None), has_slots=False)
+            if flushing
+            else None
+        )
         batch = bench.batch(*[words.format(key, number) for number, key in enumerate(keys)])
         (replies,) = bench.executor.apply_batch(batch, HEADER)
         while flush is not None and not flush.step(1 << 20):

@@ -7,9 +7,9 @@ from sim.mutation import Mutation
 PAGE_FLUSH, TREE = "keyspace/page_flush.py", "values/pages/tree.py"
 
 
-def _bug(name: str, description: str, change: tuple[str, str, str], *, aim: str = "", only: str = "") -> Mutation:
+def _bug(name: str, description: str, change: tuple[str, str, str], *, aim: str = "", shards: int = 1) -> Mutation:
     profiles = f"cold pages light idle busy-values {aim}"
-    return Mutation(name, description, (change,), only=f"resize_cache flush {only}", profiles=profiles)
+    return Mutation(name, description, (change,), only="resize_cache flush", shards=shards, profiles=profiles)
 
 
 PAGE_MUTATIONS = (
@@ -21,6 +21,8 @@ PAGE_MUTATIONS = (
          (PAGE_FLUSH, "garbage.append(subtree.number)", "pass")),
     _bug("failed-flush-keeps-numbers", "the pages of a flush that filled the disk count as stored",
          (PAGE_FLUSH, "page.number = 0", "pass"), aim="full-disks"),
+    _bug("pinned-page-deleted", "a flush deletes a page of a migration's snapshot",
+         (PAGE_FLUSH, "if stored.pins and garbage:", "if False:"), aim="migrations frequent-migrations", shards=2),
     _bug("converted-not-dirty", "a converted value is not flushed",
          ("keyspace/cache/paging.py", "database.dirty.add(key)", "pass")),
     _bug("stale-index-position", "the index keeps the old position of the member that fills a gap",

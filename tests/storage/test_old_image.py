@@ -15,7 +15,7 @@ from redraft.keyspace.image_keys import key_of, prefix_of
 from redraft.levels import SLOTS_IN_IMAGES
 from redraft.slots import key_slot
 from redraft.storage.image import Image
-from redraft.storage.image_records import FORMAT, PART_BYTES, ImageMeta
+from redraft.storage.image_records import FORMAT_WITHOUT_PAGES, PART_BYTES, ImageMeta
 from redraft.values import codec
 
 IMAGE = Path(f"shard-{FIRST_SHARD_GROUP}") / "image"
@@ -97,7 +97,7 @@ def test_the_first_flush_at_the_new_level_rewrites_the_image_with_slots(
     node.node.table.allow(SLOTS_IN_IMAGES)
     node.flush()
     form, records = image_of(node)
-    assert form == FORMAT
+    assert form == FORMAT_WITHOUT_PAGES
     assert len(records) == len(KEYS) + OTHERS
     assert records[prefix_of(0, has_slots=True) + key_slot(KEYS[0]).to_bytes(2, "big") + KEYS[0]]
     assert {key_of(key, has_slots=True)[-4:] for key in node.image.split()} == {b"arge", b"long"}
@@ -126,4 +126,4 @@ def test_a_power_failure_before_the_old_records_are_dropped_is_safe(
     again.call(b"SET", b"new", b"1")
     again.flush()
     form, records = image_of(again)
-    assert (form, len(records)) == (FORMAT, len(KEYS) + OTHERS + 1)
+    assert (form, len(records)) == (FORMAT_WITHOUT_PAGES, len(KEYS) + OTHERS + 1)

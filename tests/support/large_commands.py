@@ -7,7 +7,12 @@ from random import Random
 
 from support.shell import NOW_MS
 
-SETUP = {"stream": ["XGROUP CREATE a g 0 MKSTREAM", "XGROUP CREATE a h 0", "XGROUP CREATE b g 0 MKSTREAM"]}
+_NOT_COMPACT = [f"HSET {key} {'f' * 70} 1" for key in "ab"]
+SETUP = {
+    "stream": ["XGROUP CREATE a g 0 MKSTREAM", "XGROUP CREATE a h 0", "XGROUP CREATE b g 0 MKSTREAM"],
+    "hash": _NOT_COMPACT,
+    "expiring hash": _NOT_COMPACT,
+}
 _ANY_TYPE = (
     "COPY {key} {key} REPLACE | RENAME {key} {key} | DUMP {key} | OBJECT ENCODING {key} | PEXPIRE {key} 99999999"
     " | PERSIST {key} | TYPE {key}"

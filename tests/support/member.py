@@ -176,7 +176,7 @@ class Member:
 
 def state(keyspace: Keyspace) -> Any:
     """Serialize the replicated state: all keys in order, including expired ones, and the image metadata."""
-    meta = msgspec.structs.replace(keyspace.meta(), has_slots=False)
+    meta = msgspec.structs.replace(keyspace.meta(), has_slots=False, has_pages=False)
     return meta, [list(_records(keyspace, number)) for number in range(len(keyspace.generations))]
 
 

@@ -21,14 +21,17 @@ TINY_PAGES = {"paged_value_size": 1, "page_size": 64}
 
 
 def check_pages(records: Mapping[bytes, bytes]) -> None:
-    """Assert that an image has each page of its values, that no two values share one, and that it has no others."""
+    """Assert that an image has each page of its values, that no two values share one, and that it lists all others as
+    garbage."""
     stored = StoredPages()
     stored.store.source = records.get
     headers = [each for key, each in records.items() if key < PAGE_PREFIX and header.is_header(each)]
     reached = [root for each in headers for root in subtrees_of(header.decode(each, stored.store)[0].trees())]
     for subtree in reached:
         reached += stored.children_of(subtree) if subtree.height else []
-    pages = sorted(key for key in records if key.startswith(PAGE_PREFIX))
+    stored.knows_garbage = False
+    stored.load_garbage()
+    pages = sorted({key for key in records if key.startswith(PAGE_PREFIX)} - {*map(page_key, stored.garbage)})
     assert sorted(page_key(each.number) for each in reached) == pages, "an image lacks, shares or leaks pages"
 
 
@@ -43,6 +46,7 @@ class MemoryImage(RecordWriter):
         self.cache.set_limit(budget_bytes)
         self.cache.begin_converting()
         self.keyspace = Keyspace()
+        self.keyspace.cold_store.pages.is_used = True
         self.cache.add(self.keyspace, self.read, lambda: None)
         self.meta = self.keyspace.meta()
         self._changes: dict[bytes, bytes | None] = {}

@@ -10,13 +10,16 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from redraft.errors import CorruptDataError
+from redraft.values.pages.kinds import NUMBER_BYTES, SORTED_INTEGERS
 from redraft.values.pages.page import Page, read_branch
 from redraft.values.pages.paged import Paged
-from redraft.values.pages.store import PageStore
+from redraft.values.pages.store import PageStore, page_key
 from redraft.values.pages.tree import Tree
 
 NUMBERS_PER_ENTRY = 1 << 20
 """Page numbers also rise with the log index, so that a restart does not reuse those of deleted values."""
+GARBAGE_LIST = 0
+"""The page that lists the garbage which flushes have kept: 0x01 and 8 bytes for each number (`pages.kinds`)."""
 
 
 class Subtree(NamedTuple):
@@ -29,7 +32,10 @@ class Subtree(NamedTuple):
 class StoredPages:
     """The pages of one keyspace."""
 
-    __slots__ = ("garbage", "is_used", "next_number", "released", "roots", "store", "unreadable")
+    __slots__ = (
+        "garbage", "is_used", "knows_garbage", "next_number", "pins", "released", "rewrites", "roots", "store",
+        "unreadable",
+    )  # fmt: skip
 
     def __init__(self) -> None:
         self.store = PageStore()
@@ -40,7 +46,13 @@ class StoredPages:
         self.released: list[Subtree] = []
         """The trees of records that the running or next flush replaces. It deletes the pages that no value has kept."""
         self.garbage: list[int] = []
-        """Pages that an unfinished flush may have left behind."""
+        """Pages that an unfinished flush may have left behind, or that were kept for `pins`."""
+        self.knows_garbage = True
+        """Whether `garbage` includes the image's `GARBAGE_LIST`."""
+        self.pins: set[object] = set()
+        """The owners of snapshots that must stay readable. While there are any, a flush only lists its garbage."""
+        self.rewrites = 0
+        """The number of flushes into a new image, which has no page for `pins`."""
         self.next_number = 1
         self.unreadable: dict[int, str] = {}
         """The pages that commands could not read since the last rollback, each with the cause."""
@@ -53,6 +65,12 @@ class StoredPages:
     def skip_to(self, log_index: int) -> None:
         """Continue with numbers that no flush of an earlier entry has used."""
         self.next_number = max(self.next_number, log_index * NUMBERS_PER_ENTRY)
+
+    def load_garbage(self) -> None:
+        """Set `knows_garbage`. Raises CorruptDataError, StorageError."""
+        if not self.knows_garbage and (record := self.store.source(page_key(GARBAGE_LIST))):
+            self.garbage += [GARBAGE_LIST, *SORTED_INTEGERS.view(record, len(record) // NUMBER_BYTES)]
+        self.knows_garbage = True
 
     def children_of(self, branch: Subtree) -> list[Subtree]:
         """Read a branch, without caching it. Raises CorruptDataError, StorageError."""

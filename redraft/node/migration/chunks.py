@@ -2,17 +2,18 @@
 
 All keys are first sent in scan order (`InitialCopy`), then those that changed behind the cursor (`record_chunks`). A
 large value is sent in portions of one record each; idempotency records are never split. If a value changes between
-portions, the rest is skipped and the migration task (`task`) resends it.
+portions, the rest is skipped and the migration task (`task`) resends it, unless it is paged (`paged_copies`).
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator
 from itertools import islice
-from typing import Any, cast
+from typing import Any
 
 from msgspec import structs
 
+from redraft.commands.slot_patches import PATCH_SUFFIX
 from redraft.keyspace import bulk
 from redraft.keyspace.bulk import IDEMPOTENCY_DB, Bulk, Portion, Recipe, Span
 from redraft.keyspace.cache.staging import cold_among
@@ -22,6 +23,7 @@ from redraft.keyspace.database import Database
 from redraft.keyspace.expiry_index import NEVER_MS
 from redraft.keyspace.keyspace import Keyspace
 from redraft.keyspace.scan_index import CRC_BITS, POSITIONS, scan_position
+from redraft.node.migration.paged_copies import NamedKey, PagedCopies
 from redraft.slots import SlotRanges
 from redraft.values import codec
 from redraft.values.expiring_hash import with_backdated_fields
@@ -41,19 +43,17 @@ BACKDATE_MS = 24 * 3600 * 1000
 """An expired key or field that the source has not removed is sent with a deadline this long ago. So the destination
 reports its expiry, and does not serve it even if its clock is behind."""
 
-NamedKey = tuple[bytes, bytes]
-"""A database number and a key."""
-
 
 class InitialCopy:
     """Iterates over all keys in the given slots, reading each chunk on demand."""
 
     def __init__(
-        self, keyspace: Keyspace, slots: SlotRanges, changed: Collection[NamedKey], *, is_quiet: Callable[[], bool]
-    ) -> None:
+        self, keyspace: Keyspace, slots: SlotRanges, changed: Collection[NamedKey], paged: PagedCopies, *,
+        is_quiet: Callable[[], bool],
+    ) -> None:  # fmt: skip
         """`slots` must be ascending, since one cursor covers them all. `changed` holds the keys to be resent."""
         self._ranges = [(first << CRC_BITS, last + 1 << CRC_BITS) for first, last in slots]
-        self._changed, self._is_quiet = changed, is_quiet
+        self._changed, self._paged, self._is_quiet = changed, paged, is_quiet
         numbered = keyspace.by_label().items()
         self._sized = [(number, database, database.size) for number, database in numbered if database.size]
         self._cursors = {number: 0 for number, *_ in self._sized}
@@ -107,7 +107,7 @@ class InitialCopy:
                 yield structs.replace(span, skipped=large), found
             for key in large:
                 if (number, key) not in self._changed:
-                    yield from _portions(database, (number, key), self._changed)
+                    yield from _portions(database, (number, key), self._changed, self._paged)
 
 
 def cold_keys(keyspace: Keyspace, keys: Iterable[NamedKey]) -> Iterator[ColdKey]:
@@ -121,7 +121,7 @@ def _database(keyspace: Keyspace, number: bytes) -> Database:
 
 
 def record_chunks(
-    keyspace: Keyspace, keys: Iterable[NamedKey], changed: Collection[NamedKey], now_ms: int, *,
+    keyspace: Keyspace, keys: Iterable[NamedKey], changed: Collection[NamedKey], paged: PagedCopies, now_ms: int, *,
     is_quiet: Callable[[], bool],
 ) -> Iterator[list[bytes]]:  # fmt: skip
     """Yield chunks of flattened (database, key, record) triples, read on demand. See `InitialCopy` for the other
@@ -129,7 +129,7 @@ def record_chunks(
     chunk: list[bytes] = []
     size, factor = 0, 1
     for named in keys:
-        for number, key, record in _records(keyspace, named, changed, now_ms):
+        for number, key, record in _records(keyspace, named, changed, paged, now_ms):
             chunk += number, key, record
             size += len(key) + len(record)
             if size >= factor * CHUNK_BYTES or len(chunk) >= 3 * factor * CHUNK_KEYS or number != named[0]:
@@ -140,27 +140,36 @@ def record_chunks(
 
 
 def _records(
-    keyspace: Keyspace, named: NamedKey, changed: Collection[NamedKey], now_ms: int
+    keyspace: Keyspace, named: NamedKey, changed: Collection[NamedKey], paged: PagedCopies, now_ms: int
 ) -> Iterator[tuple[bytes, bytes, bytes]]:
     number, key = named
     database = _database(keyspace, number)
     past_ms = max(1, now_ms - BACKDATE_MS)
-    if key not in database:
+    stored: object = database.stored(key)
+    is_expired = database.deadlines.get(key, NEVER_MS) <= now_ms
+    if isinstance(stored, Paged) and not is_expired and paged.can_patch(named, stored):
+        patches = paged.patches(named, stored, database.deadline(key), (now_ms, past_ms), (CHUNK_KEYS, CHUNK_BYTES))
+        yield from ((number + PATCH_SUFFIX, key, patch) for patch in patches)
+        return
+    paged.forget(named)
+    if stored is None:
         yield number, key, b""
-    elif database.deadlines.get(key, NEVER_MS) <= now_ms:
+    elif is_expired:
         yield number, key, codec.encode(b"", past_ms)
     elif number == IDEMPOTENCY_DB or bulk.estimated_bytes(database, key) <= CHUNK_BYTES:
         yield number, key, with_backdated_fields(database.record(key), now_ms, past_ms)
     else:
-        for _, each in _portions(database, named, changed):
+        for _, each in _portions(database, named, changed, paged):
             yield each.database, key, with_backdated_fields(each.records[0], now_ms, past_ms)
 
 
-def _portions(database: Database, named: NamedKey, changed: Collection[NamedKey]) -> Iterator[tuple[Portion, Bulk]]:
+def _portions(
+    database: Database, named: NamedKey, changed: Collection[NamedKey], paged: PagedCopies
+) -> Iterator[tuple[Portion, Bulk]]:
     """Yield a large value in portions, stopping if it changes. A cold value is read once, bypassing the cache.
 
     All portions must come from one object, since a reloaded value can have its members at other positions. So if the
-    value is unloaded midway, the transfer starts again from a private copy. A paged value is read from a snapshot.
+    value is unloaded midway, the transfer starts again from a private copy.
     """
     key = named[1]
 
@@ -170,8 +179,9 @@ def _portions(database: Database, named: NamedKey, changed: Collection[NamedKey]
             yield portion, found
             if portion.end >= length or key not in database or named in changed:
                 return
-            if is_shared and not _is_same(current := database.stored(key), value):
-                yield from _portions(database, named, changed) if isinstance(current, Paged) else split_copy()
+            if is_shared and (current := database.stored(key)) is not value:
+                is_paged = issubclass(type(current), Paged)
+                yield from _portions(database, named, changed, paged) if is_paged else split_copy()
                 return
 
     def split_copy() -> Iterator[tuple[Portion, Bulk]]:
@@ -182,12 +192,7 @@ def _portions(database: Database, named: NamedKey, changed: Collection[NamedKey]
     stored: Any = database.stored(key)
     if isinstance(stored, (Cold, Packed)):
         yield from split_copy()
+    elif isinstance(stored, Paged):
+        yield from paged.portions(database, named, stored, CHUNK_KEYS, CHUNK_BYTES)
     elif stored is not None:
-        yield from split(cast(AnyValue, stored.copy()) if isinstance(stored, Paged) else stored, is_shared=True)
-
-
-def _is_same(current: object, value: object) -> bool:
-    """A rollback replaces a paged value with a snapshot that has the same pages."""
-    if isinstance(current, Paged) and isinstance(value, Paged):
-        return [tree.root for tree in current.trees()] == [tree.root for tree in value.trees()]
-    return current is value
+        yield from split(stored, is_shared=True)

@@ -40,6 +40,7 @@ from collections.abc import Generator, Iterable, Iterator, Sized
 from redraft.cluster.slot_moves import EndMove, SlotMove
 from redraft.commands import errors
 from redraft.commands.slot_moves import DECLINED, MISSED, MORE, OWNED, pack_slots
+from redraft.commands.slot_patches import PATCH_SUFFIX
 from redraft.error_codes import NO_DISK, NODE_FULL, STALE_MIGRATION
 from redraft.errors import CommandError
 from redraft.ids import GroupId
@@ -55,6 +56,7 @@ from redraft.levels import TRANSACTIONS, USAGE_HISTORY
 from redraft.node.base.slot_map import SlotMap, shard_index_of
 from redraft.node.migration.chunks import InitialCopy, cold_keys, record_chunks
 from redraft.node.migration.internal_client import InternalCommand, OperationFailedError, Steps, Wait, expect
+from redraft.node.migration.paged_copies import PagedCopies
 from redraft.node.migration.payload_elision import PayloadElision
 from redraft.node.migration.throttle import MAX_URGENCY, MigrationThrottle
 from redraft.node.migration.usage_transfer import UsageTransfer
@@ -64,6 +66,7 @@ from redraft.node.shards.context import ShardContext
 from redraft.node.shards.services import NodeServices
 from redraft.resp.encoder import encode
 from redraft.slots import in_ranges, key_slot
+from redraft.values.pages.paged import Paged
 
 log = logging.getLogger("redraft.cluster")
 
@@ -75,6 +78,8 @@ MAX_ROUNDS = 20
 """After this many rounds of sending changes, the slots are sealed however many remain."""
 THROTTLED_CHANGES = 1000
 """Catch-up rounds with fewer changed keys than this are not throttled."""
+FEW_PAGED_CHUNKS, THROTTLED_CHUNKS = 8, 64
+"""Changed paged values get more rounds until one took at most this many chunks; and the same for the throttle."""
 PREFETCHED_CHANGES = 1000
 """The number of changed keys whose cold values are prefetched together."""
 MAX_MISSES = 4
@@ -163,6 +168,7 @@ class MigrationTask:
         """Ordered set of (database, key) pairs changed since they were copied."""
         progress.changed = self._changed
         self._usage = UsageTransfer(self._keyspace, self._slots, self._uses_to_send)
+        self._paged = PagedCopies(self._keyspace.cold_store.pages, self._changed)
         self._copy: InitialCopy | None = None
         self._misses = 0
         """Number of consecutive elision misses (`payload_elision`)."""
@@ -348,6 +354,7 @@ class MigrationTask:
             yield None
         finally:
             self._usage.close()
+            self._paged.close()
             keyspace.stop_observing(self)
             keyspace.idempotency_records.on_change = None
 
@@ -372,7 +379,7 @@ class MigrationTask:
         progress.phase, progress.percent, progress.keys, progress.size_bytes = COPIES, 0, 0, 0
         progress.is_stuck, progress.urgency = False, 0
         self._copy = copy = InitialCopy(
-            self._keyspace, self._move.slots, self._changed, is_quiet=self._throttle.is_quiet
+            self._keyspace, self._move.slots, self._changed, self._paged, is_quiet=self._throttle.is_quiet
         )
         yield from self._prefetch(copy.cold_keys_ahead())
         for recipe, found in copy:
@@ -393,25 +400,33 @@ class MigrationTask:
         """Copy changed keys in rounds until few remain."""
         self.progress.phase, self.progress.percent = "follows", 100
         yield from self._send_usage(self._usage.outdated())
-        before = FINAL_ATTEMPT
+        before = paged_chunks = FINAL_ATTEMPT
         for _ in range(MAX_ROUNDS):
-            if len(self._changed) <= FEWEST_CHANGES or before // 2 < len(self._changed) <= FEW_CHANGES:
+            has_much_paged = paged_chunks > FEW_PAGED_CHUNKS and self._has_paged_changes()
+            has_few = len(self._changed) <= FEWEST_CHANGES or before // 2 < len(self._changed) <= FEW_CHANGES
+            if has_few and not has_much_paged:
                 break
-            if len(self._changed) < THROTTLED_CHANGES:
+            if len(self._changed) < THROTTLED_CHANGES and not (has_much_paged and paged_chunks >= THROTTLED_CHUNKS):
                 self.progress.urgency = MAX_URGENCY
             elif len(self._changed) > before // 2:
                 self.progress.urgency += 1
-            before = len(self._changed)
+            before, self._paged.chunks = len(self._changed), 0
             changes = self._take_changes()
             for first in range(0, len(changes), PREFETCHED_CHANGES):
                 batch = changes[first : first + PREFETCHED_CHANGES]
                 yield from self._prefetch(cold_keys(self._keyspace, batch))
                 for chunk in self._chunks(batch):
                     yield self._bring(chunk)
+            if paged_chunks := self._paged.chunks:
+                yield None  # the next round then has the changes that were made while this one was in flight
             if before > FEW_CHANGES:  # the last rounds must stay short
                 yield from self._send_usage(self._usage.outdated())
         self.progress.urgency = MAX_URGENCY
         yield None
+
+    def _has_paged_changes(self) -> bool:
+        databases = self._keyspace.by_label()
+        return any(issubclass(type(databases[number].stored(key)), Paged) for number, key in self._changed)
 
     def _cut_over(self) -> Steps:
         """Seal the slots, copy the remaining changes and transfer ownership."""
@@ -468,6 +483,8 @@ class MigrationTask:
                 if self._misses >= MAX_MISSES:
                     self._unelided_until = self._next_chunk + UNELIDED_CHUNKS
                 self._changed.update({(recipe.database, key): None for key in keys})
+                if type(recipe) is Portion:
+                    self._paged.on_missed((recipe.database, recipe.key))
                 return
             if origin:
                 self._misses = 0
@@ -495,6 +512,8 @@ class MigrationTask:
             return False  # the other replicas would have to read from disk too
         if type(recipe) is Portion and type(self._keyspace.database(int(recipe.database)).stored(recipe.key)) is Cold:
             return False  # probably cold on the other replicas too
+        if type(recipe) is Portion and (recipe.database, recipe.key) in self._changed:
+            return False  # it is of an earlier state
         source, to = (self._node.config.metadata.shards[group].replicas for group in (self._move.source, self._move.to))
         return self._next_chunk >= self._unelided_until and not {*source}.isdisjoint(to)
 
@@ -543,7 +562,7 @@ class MigrationTask:
 
     def _chunks(self, keys: Iterable[tuple[bytes, bytes]]) -> Iterator[list[bytes]]:
         now_ms = self._shard_ctx.shard.applied.time_ms
-        return record_chunks(self._keyspace, keys, self._changed, now_ms, is_quiet=self._throttle.is_quiet)
+        return record_chunks(self._keyspace, keys, self._changed, self._paged, now_ms, is_quiet=self._throttle.is_quiet)
 
     def _take_changes(self) -> list[tuple[bytes, bytes]]:
         changed = [*self._changed]
@@ -562,7 +581,7 @@ class MigrationTask:
 
 def _counts_of(chunk: list[bytes]) -> tuple[int, int]:
     """Return a chunk's key count, excluding continuations of large values, and its size in bytes."""
-    return sum(not number.endswith(CONTINUATION_SUFFIX) for number in chunk[::3]), sum(map(len, chunk))
+    return sum(not number.endswith((CONTINUATION_SUFFIX, PATCH_SUFFIX)) for number in chunk[::3]), sum(map(len, chunk))
 
 
 def is_sealed(shard_ctx: ShardContext, number: int) -> bool:

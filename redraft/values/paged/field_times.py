@@ -76,9 +76,14 @@ class SparseTimes:
             self.entries.add(_ENTRY.pack(position, time_ms))
         return int(old_ms)
 
+    @staticmethod
+    def position_of(entry: bytes) -> int:
+        """The position that an item of `entries` is for."""
+        return int(_ENTRY.unpack(entry)[0])
+
     def persistent_before(self, rank: int) -> int:
         """The number of fields without a deadline before the one of this rank among those with a deadline."""
-        return int(_ENTRY.unpack(self.entries[rank])[0]) - rank
+        return self.position_of(self.entries[rank]) - rank
 
 
 class PagedFieldTimes(FieldOrder):

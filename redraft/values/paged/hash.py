@@ -77,11 +77,11 @@ class PagedExpiringHash(PagedHash, ExpiringHash):
     __slots__ = ()
 
     @property
-    def _paged_ttls(self) -> PagedFieldTimes:
+    def paged_ttls(self) -> PagedFieldTimes:
         return cast(PagedFieldTimes, self.ttls)
 
     def freeze(self) -> Frozen:
-        return _FrozenExpiringHash(super().freeze(), self._paged_ttls.copy())
+        return _FrozenExpiringHash(super().freeze(), self.paged_ttls.copy())
 
     def copy(self) -> Self:
         clone = super().copy()
@@ -95,10 +95,10 @@ class PagedExpiringHash(PagedHash, ExpiringHash):
         return paged
 
     def trees(self) -> list[Tree[Any]]:
-        return [*super().trees(), *self._paged_ttls.trees()]
+        return [*super().trees(), *self.paged_ttls.trees()]
 
     def state(self) -> list[Any]:
-        return [*super().state(), *self._paged_ttls.ends_ms]
+        return [*super().state(), *self.paged_ttls.ends_ms]
 
     @classmethod
     def restore(cls, state: list[Any], open_tree: TreeOpener) -> Self:
@@ -108,7 +108,7 @@ class PagedExpiringHash(PagedHash, ExpiringHash):
 
     def check(self) -> None:
         super().check()
-        self._paged_ttls.check(len(self))
+        self.paged_ttls.check(len(self))
 
 
 class _FrozenExpiringHash:

@@ -59,6 +59,14 @@ class PagedList(Paged, List):
         self._elements.insert(position, element)
         self.size += 1
 
+    def insert_all(self, position: int, elements: list[bytes]) -> None:
+        self._elements.insert_all(position, elements)
+        self.size += len(elements)
+
+    def delete(self, start: int, stop: int) -> None:
+        self._elements.delete(start, stop)
+        self.size -= stop - start
+
     def slice(self, start: int, end: int) -> list[bytes]:
         return self._elements[start:end]
 

@@ -37,14 +37,16 @@ def _consumer_key(consumer: bytes | None) -> bytes:
     return bytes(4) if consumer is None else (len(consumer) + 1).to_bytes(4) + consumer
 
 
-def _record_of(number: int, state: Pending) -> bytes:
+def record_of(number: int, state: Pending) -> bytes:
+    """An entry's item in the tree by id."""
     consumer, delivered_ms, deliveries, order = state
     length = 0 if consumer is None else len(consumer) + 1
     packed = _STATE.pack(delivered_ms + _OFFSET, order + _OFFSET, deliveries, length)
     return number.to_bytes(ID_BYTES) + packed + (consumer or b"")
 
 
-def _state_of(record: bytes) -> Pending:
+def state_of(record: bytes) -> Pending:
+    """The state in such an item."""
     delivered_ms, order, deliveries, length = _STATE.unpack_from(record, ID_BYTES)
     return Pending(record[_NAME:] if length else None, delivered_ms - _OFFSET, deliveries, order - _OFFSET)
 
@@ -104,7 +106,7 @@ class PagedPending:
         return map(_id_of, self.by_id)
 
     def items(self) -> Iterator[tuple[int, Pending]]:
-        return ((_id_of(record), _state_of(record)) for record in self.by_id)
+        return ((_id_of(record), state_of(record)) for record in self.by_id)
 
     def _maybe_record(self, number: int) -> bytes | None:
         record = self.by_id.maybe_first_from(key := number.to_bytes(ID_BYTES))
@@ -114,7 +116,7 @@ class PagedPending:
         return self._maybe_record(number) is not None
 
     def get(self, number: int) -> Pending | None:
-        return None if (record := self._maybe_record(number)) is None else _state_of(record)
+        return None if (record := self._maybe_record(number)) is None else state_of(record)
 
     def __getitem__(self, number: int) -> Pending:
         if (state := self.get(number)) is None:
@@ -141,7 +143,7 @@ class PagedPending:
 
     def put(self, number: int, state: Pending) -> None:
         self.discard(number)
-        for tree, item in zip(self.trees(), items := _items_of(_record_of(number, state)), strict=True):
+        for tree, item in zip(self.trees(), items := _items_of(record_of(number, state)), strict=True):
             tree.add(item)
         self._trimmed = min(self._trimmed[0], items[-1]), self._trimmed[1]
 
@@ -157,7 +159,7 @@ class PagedPending:
         """The entries at the positions [`start`, `end`), which may reach beyond either end."""
         plain = PendingEntries()
         for record in self.by_id[max(0, start) : max(0, end)]:
-            plain.put(_id_of(record), _state_of(record))
+            plain.put(_id_of(record), state_of(record))
         return plain
 
 
@@ -181,7 +183,7 @@ class PagedGroup(Group):
     def of_plain(cls, group: Group, store: PageStore) -> Self:
         """Convert a plain group, which stays unchanged."""
         pending = PagedPending([SortedTree(store, SORTED_STRINGS) for _ in range(3)])
-        items = [_items_of(_record_of(*each)) for each in group.pending.items()]
+        items = [_items_of(record_of(*each)) for each in group.pending.items()]
         for tree, some in zip(pending.trees(), zip(*items, strict=True), strict=False):
             tree.extend(sorted(some))
         return cls._of(group, pending)
@@ -197,6 +199,14 @@ class PagedGroup(Group):
     @property
     def _paged(self) -> PagedPending:
         return cast(PagedPending, self.pending)
+
+    @property
+    def by_id(self) -> SortedTree[bytes]:
+        return self._paged.by_id
+
+    def with_state_of(self, group: Group) -> Self:
+        """A group with these pending entries, and all else of one that has none."""
+        return self._of(group, self._paged)
 
     def trees(self) -> list[Tree[Any]]:
         return [*self._paged.trees()]

@@ -30,7 +30,7 @@ SKIPPED_ENTRIES = 256
 class PagedStream(Paged, Stream):
     """The paged form of a `Stream`. Its nodes are immutable: a write replaces one with a changed copy."""
 
-    __slots__ = ("_first_id", "_has_overlap", "_top_id")
+    __slots__ = ("_first_id", "_top_id", "has_overlap")
 
     plain_member_bytes = 220
 
@@ -41,7 +41,7 @@ class PagedStream(Paged, Stream):
         value.last_id, value.max_deleted_id, value.entries_added = rest.last_id, rest.max_deleted_id, rest.entries_added
         value.groups, value.producers = rest.groups, rest.producers
         value.nodes, value.size = cast("list[Node]", nodes), nodes.root.weight
-        value._top_id, value._has_overlap = top_id, has_overlap
+        value._top_id, value.has_overlap = top_id, has_overlap
         return value
 
     def __init__(self) -> None:
@@ -50,7 +50,7 @@ class PagedStream(Paged, Stream):
         """Cached, or 0."""
         self._top_id = 0
         """Part of the header, so that blocked readers are checked without a read."""
-        self._has_overlap = False
+        self.has_overlap = False
         """Whether XSETID has ever let a node begin at or below an id that was deleted from the one before."""
 
     @property
@@ -86,7 +86,7 @@ class PagedStream(Paged, Stream):
     def add_nodes(self, nodes: list[Node]) -> None:
         last_id = self.nodes[-1].last if self.size else 0
         for node in nodes:
-            self._has_overlap, last_id = self._has_overlap or node.first <= last_id, node.last
+            self.has_overlap, last_id = self.has_overlap or node.first <= last_id, node.last
         self._tree.extend(nodes)
         self.size, self._top_id = self._tree.root.weight, nodes[-1].ids[-1] if nodes else self._top_id
 
@@ -110,12 +110,26 @@ class PagedStream(Paged, Stream):
         self.size, self._first_id = self._tree.root.weight, 0
         self._top_id = self._top_id if self.size else 0
 
+    def delete_nodes(self, start: int, stop: int) -> None:
+        """Remove nodes, leaving the counters as they are."""
+        self._tree.delete(start, stop)
+        self._on_nodes_changed()
+
+    def insert_node(self, node: Node) -> None:
+        """Add a node at any position, leaving the counters as they are."""
+        self._tree.add_by_key(node)
+        self._on_nodes_changed()
+
+    def _on_nodes_changed(self) -> None:
+        self.size, self._first_id = self._tree.root.weight, 0
+        self._top_id = super().top_id
+
     def _surely_trimmed(self, max_length: int | None, min_id: int | None, limit: int) -> tuple[int, int]:
         entries = min(self.size - (max_length or 0), limit or self.size)
         if entries <= SKIPPED_ENTRIES:
             return 0, 0
         if max_length is None:
-            if self._has_overlap or not min_id or min_id <= self.first_id:
+            if self.has_overlap or not min_id or min_id <= self.first_id:
                 return 0, 0
             entries = min(entries, self._tree.weight_before(max(0, self._node_index(min_id - 1))))
         return self._tree.locate_weight(entries)
@@ -142,7 +156,7 @@ class PagedStream(Paged, Stream):
     # The form.
 
     def copy(self) -> Self:
-        return self._of(self.without_nodes(), self._tree.share(), self._top_id, has_overlap=self._has_overlap)
+        return self._of(self.without_nodes(), self._tree.share(), self._top_id, has_overlap=self.has_overlap)
 
     @classmethod
     def of_plain(cls, value: Stream, store: PageStore) -> Self:
@@ -176,10 +190,31 @@ class PagedStream(Paged, Stream):
     def trees(self) -> list[Tree[Any]]:
         return [self._tree, *chain.from_iterable(group.trees() for group in self._paged_groups().values())]
 
+    def bare_payload(self) -> bytes:
+        """The plain payload without entries and pending entries."""
+        rest = Stream()
+        rest.last_id, rest.max_deleted_id, rest.entries_added = self.last_id, self.max_deleted_id, self.entries_added
+        rest.groups, rest.producers = (
+            {name: each.without_pending() for name, each in self.groups.items()},
+            self.producers,
+        )
+        return b"".join(rest.freeze().pieces())
+
+    def replace_header(self, bare: Stream, *, has_overlap: bool) -> None:
+        """Take on all of a stream without entries and pending entries. Groups that it has too keep theirs."""
+        for name in bare.groups.keys() & self.groups.keys():
+            if isinstance(old := self.groups[name], PagedGroup):
+                bare.groups[name] = old.with_state_of(bare.groups[name])
+            else:
+                for number, pending in old.pending.items():
+                    bare.groups[name].assign(number, pending)
+        self.last_id, self.max_deleted_id, self.entries_added = bare.last_id, bare.max_deleted_id, bare.entries_added
+        self.groups, self.producers, self.has_overlap = bare.groups, bare.producers, self.has_overlap or has_overlap
+
     def state(self) -> list[Any]:
         rest, paged = self.without_nodes(), self._paged_groups()
         rest.groups.update({name: group.without_pending() for name, group in paged.items()})
-        return [b"".join(rest.freeze().pieces()), [*paged], self._has_overlap, self._top_id.to_bytes(ID_BYTES)]
+        return [b"".join(rest.freeze().pieces()), [*paged], self.has_overlap, self._top_id.to_bytes(ID_BYTES)]
 
     @classmethod
     def restore(cls, state: list[Any], open_tree: TreeOpener) -> Self:

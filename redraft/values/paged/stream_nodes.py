@@ -33,7 +33,8 @@ class _StoredNode(msgspec.Struct, array_like=True):
 _encode, _decode = msgspec.msgpack.Encoder().encode, msgspec.msgpack.Decoder(_StoredNode).decode
 
 
-def _encoded(node: Node) -> bytes:
+def encode_node(node: Node) -> bytes:
+    """A node's string."""
     names, entries, first_ms = node.names, node.entries, node.first >> 64
     is_uniform = all(fields[::2] == names for fields in entries)
     return _encode(
@@ -45,7 +46,7 @@ def _encoded(node: Node) -> bytes:
     )  # fmt: skip
 
 
-def _decoded(data: bytes) -> Node:
+def decode_node(data: bytes) -> Node:
     """The node's `memory_bytes` is not measured."""
     try:
         stored = _decode(data)
@@ -88,7 +89,7 @@ def _recently_decoded(data: bytes) -> Node:
     for known, node in _recent:
         if known == data:
             return node
-    node = _decoded(data)
+    node = decode_node(data)
     if len(data) <= MAX_RECENT_BYTES:
         _recent[:] = [(data, node), *_recent[: RECENT_NODES - 1]]
     return node
@@ -107,7 +108,7 @@ class _Nodes(Kind[Node]):
         return item.size_bytes
 
     def pack(self, items: Sequence[Node]) -> bytes:
-        return items.strings.record if type(items) is _PackedNodes else pack_strings(list(map(_encoded, items)))
+        return items.strings.record if type(items) is _PackedNodes else pack_strings(list(map(encode_node, items)))
 
     def view(self, record: bytes, count: int) -> Sequence[Node]:
         return _PackedNodes(PackedStrings(record, count))

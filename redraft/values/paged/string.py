@@ -19,14 +19,14 @@ PAGES_PER_CHUNK = 4
 class PagedString(Paged):
     """Has the methods of a `bytearray` that the commands on parts of a string use, and those of a `Value`."""
 
-    __slots__ = ("_chunk_bytes", "_chunks", "_length", "counted_bytes", "is_raw")
+    __slots__ = ("_chunks", "_length", "chunk_bytes", "counted_bytes", "is_raw")
 
     type_name: ClassVar[bytes] = b"string"
     tag: ClassVar[int] = codec.TAG_STRING
     plain_member_bytes = 0
 
     def __init__(self, chunks: Tree[bytes], chunk_bytes: int, length: int, *, is_raw: bool) -> None:
-        self._chunks, self._chunk_bytes, self._length = chunks, chunk_bytes, length
+        self._chunks, self.chunk_bytes, self._length = chunks, chunk_bytes, length
         self.is_raw = is_raw
         """Whether its plain form is a `bytearray`."""
         self.counted_bytes = 0
@@ -38,7 +38,7 @@ class PagedString(Paged):
         return b"".join(self._chunks)
 
     def __getitem__(self, at: Any) -> Any:
-        size = self._chunk_bytes
+        size = self.chunk_bytes
         if type(at) is int:
             return self._chunks[at // size][at % size]
         start, stop, _ = at.indices(self._length)
@@ -49,7 +49,7 @@ class PagedString(Paged):
     def __setitem__(self, at: Any, data: Any) -> None:
         """Overwrite from a position up to the length. Data beyond the end is appended."""
         start, data = (at, bytes((data,))) if type(at) is int else (at.start, data)
-        chunks, size, rest = self._chunks, self._chunk_bytes, memoryview(data)
+        chunks, size, rest = self._chunks, self.chunk_bytes, memoryview(data)
         self._length = max(self._length, start + len(data))
         number, offset = divmod(start, size)
         while rest:
@@ -74,7 +74,7 @@ class PagedString(Paged):
         return iter(self._chunks)
 
     def copy(self) -> Self:
-        return type(self)(self._chunks.share(), self._chunk_bytes, self._length, is_raw=self.is_raw)
+        return type(self)(self._chunks.share(), self.chunk_bytes, self._length, is_raw=self.is_raw)
 
     @classmethod
     def decode(cls, payload: Payload) -> Self:
@@ -101,7 +101,7 @@ class PagedString(Paged):
         return [self._chunks]
 
     def state(self) -> list[Any]:
-        return [self._chunk_bytes, self._length, self.is_raw]
+        return [self.chunk_bytes, self._length, self.is_raw]
 
     @classmethod
     def restore(cls, state: list[Any], open_tree: TreeOpener) -> Self:
@@ -109,7 +109,7 @@ class PagedString(Paged):
 
     def check(self) -> None:
         super().check()
-        assert len(self._chunks) == -(-self._length // self._chunk_bytes)
+        assert len(self._chunks) == -(-self._length // self.chunk_bytes)
 
 
 AnyString: TypeAlias = bytes | bytearray | PagedString

@@ -82,6 +82,13 @@ class SortedTree(Tree[Item]):
         leaf.content.insert(bisect_left(leaf.content, item), item)
         self._on_changed(path, leaf, 1, self.kind.size(item), 1)
 
+    def add_by_key(self, item: Item) -> None:
+        """Insert a new item that has a `Kind.key`."""
+        assert self.kind.key is not None
+        path, leaf = self._own_path_to(key := self.kind.key(item))
+        leaf.content.insert(self.kind.offset_of(leaf.content, key), item)
+        self._on_changed(path, leaf, 1, self.kind.size(item), self._weigh([item]))
+
     def remove(self, item: Item) -> None:
         """Remove an existing item that is its own key."""
         path, leaf = self._own_path_to(item)

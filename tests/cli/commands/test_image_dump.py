@@ -76,7 +76,7 @@ def test_keys_are_shown_with_their_values(node: Path, redraft: Callable[..., Any
         == f"""\
 node 1 of cluster c1, {node}
 group 1: as of entry 13 of term 1, 2023-11-14T22:13:20.000Z
-  format 2; voters 1; {INITIAL_DATABASES} databases
+  format 3; voters 1; {INITIAL_DATABASES} databases
 [0] "hash"  hash, N bytes
     "field" "value"
 [0] "set"  set, N bytes
@@ -202,7 +202,7 @@ def test_an_unreadable_state_record_is_reported(node: Path, redraft: Callable[..
 
 def test_an_unsupported_image_format_is_reported(node: Path, redraft: Callable[..., Any]) -> None:
     rewritten(node, meta=ImageMeta(9, 13, b""))
-    assert "has the format 9; this version reads up to 2" in redraft("image", "dump", node).out
+    assert "has the format 9; this version reads up to 3" in redraft("image", "dump", node).out
 
 
 def test_an_image_that_was_never_opened_is_not_reported_as_corrupt(path: Path, redraft: Callable[..., Any]) -> None:

@@ -8,7 +8,6 @@ from functools import cache
 import pytest
 
 from redraft.keyspace.undo_log import KeyspaceUndoLog
-from redraft.node.migration.chunks import _portions
 from redraft.values.pages.paged import Paged
 from redraft.values.pages.store import PAGE_PREFIX
 from support.pages import PagedShell
@@ -142,15 +141,3 @@ def test_claims_pass_the_pending_entries_of_trimmed_ones_only_once() -> None:
         before = shell.image.read_bytes
         assert shell.run("XREADGROUP GROUP g d COUNT 1 CLAIM 0 STREAMS k >")
     assert shell.image.read_bytes - before <= MAX_PAGES * PAGE_BYTES
-
-
-def test_rollbacks_do_not_restart_a_migration() -> None:
-    shell = cold_copy("list", SIZES[0])
-    starts = []
-    for portion, _ in _portions(shell.keyspace.database(0), (b"0", b"k"), ()):
-        assert portion.start not in starts
-        starts.append(portion.start)
-        undo_log = KeyspaceUndoLog(shell.keyspace)
-        shell.run("LPOP k")
-        undo_log.undo()
-    assert (len(starts) > 1, portion.end) == (True, SIZES[0])

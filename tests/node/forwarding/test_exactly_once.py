@@ -281,11 +281,11 @@ def test_the_image_digest_is_that_of_versions_without_records():
     point = shard.FlushPoint(replica.applied, replica.keyspace.meta())
     older = msgspec.msgpack.encode((point.applied, msgspec.structs.astuple(point.keyspace)[:8]))
     assert point.keyspace.replies.records
-    assert digest_of(point, iter(()))[-1] == sha256(older).hexdigest()
+    assert digest_of(point, iter(()), {}.get)[-1] == sha256(older).hexdigest()
     replica.keyspace.ledger = Ledger(*(ledger := (None, {2: (7, 1)}, {1: 7})))
     point = shard.FlushPoint(replica.applied, replica.keyspace.meta())
     older = msgspec.msgpack.encode((point.applied, (*msgspec.structs.astuple(point.keyspace)[:8], ledger)))
-    assert digest_of(point, iter(()))[-1] == sha256(older).hexdigest()
+    assert digest_of(point, iter(()), {}.get)[-1] == sha256(older).hexdigest()
 
 
 def test_a_follower_bounds_the_memory_for_repeated_reads():

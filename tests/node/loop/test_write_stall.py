@@ -103,7 +103,7 @@ def test_small_flushes_are_rate_limited() -> None:
 
 
 def test_a_value_larger_than_the_budget_does_not_stall_each_write() -> None:
-    world = World(**SMALL)
+    world = World(**SMALL, paged_value_size=2_000_000)
     client = world.connect()
     client("SETRANGE large 1000000 x")
     assert [client("APPEND large x") for _ in range(5)][-1] == 1_000_006

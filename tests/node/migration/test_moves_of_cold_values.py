@@ -11,6 +11,7 @@ from redraft.keyspace.cache.replacement import unload
 from redraft.keyspace.database import Database
 from redraft.keyspace.scan_index import POSITIONS
 from redraft.node.migration import chunks
+from redraft.node.migration.paged_copies import PagedCopies
 from redraft.values import codec
 from redraft.values.sorted_set import SortedSet
 from support.fleet import RAFT_TICK_MS, Fleet, say
@@ -68,7 +69,10 @@ def test_a_large_value_is_read_once_and_arrives_whole_whenever_it_is_unloaded(
 ) -> None:
     database, received = database_of(world), SortedSet([])
     expected = database.record(LARGE)
-    sending = chunks.record_chunks(world.node.shards[0].shard.keyspace, [(b"0", LARGE)], (), 0, is_quiet=lambda: False)
+    keyspace = world.node.shards[0].shard.keyspace
+    sending = chunks.record_chunks(
+        keyspace, [(b"0", LARGE)], (), PagedCopies(keyspace.cold_store.pages, ()), 0, is_quiet=lambda: False
+    )
     sent = [next(sending) for _ in range(unloaded_after)]
     unload_all(world)
     with mock.patch.object(Database, "record", autospec=True, side_effect=Database.record) as read:

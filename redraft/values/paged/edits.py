@@ -1,0 +1,127 @@
+"""The edits that turn a copy of a paged value into a later state of it. A slot migration logs them, in msgpack.
+
+They name members, ids and positions, never pages, so they have the same result on every replica. The value is valid
+after each of them. `values.paged.comparison` produces them.
+"""
+
+from __future__ import annotations
+
+from typing import Any, TypeAlias
+
+import msgspec
+
+from redraft.values.expiring_hash import ExpiringHash, shifted_deadline
+from redraft.values.paged.list import PagedList
+from redraft.values.paged.pending import state_of
+from redraft.values.paged.stream import PagedStream
+from redraft.values.paged.stream_nodes import decode_node
+from redraft.values.stream import Stream
+from redraft.values.stream_node import ID_BYTES
+from redraft.values.thresholds import Thresholds
+
+
+class _Edit(msgspec.Struct, array_like=True):
+    pass
+
+
+class Write(_Edit, tag=1):
+    """Overwrite or extend a string."""
+
+    offset: int
+    data: bytes
+
+
+class Insert(_Edit, tag=2):
+    """Insert a list's elements before a position."""
+
+    position: int
+    elements: list[bytes]
+
+
+class Delete(_Edit, tag=3):
+    """Delete a list's elements, or a stream's nodes."""
+
+    start: int
+    stop: int
+
+
+class SetField(_Edit, tag=4):
+    """Set a hash's field, with a deadline unless that is 0."""
+
+    field: bytes
+    value: bytes
+    deadline_ms: int
+
+
+class AddMember(_Edit, tag=5):
+    """Add to a set, or with a score to a sorted set."""
+
+    member: bytes
+    score: float | None = None
+
+
+class RemoveMember(_Edit, tag=6):
+    """Remove from a hash, set or sorted set."""
+
+    member: bytes
+
+
+class SetHeader(_Edit, tag=7):
+    """Replace all of a stream but its entries and pending entries (`PagedStream.bare_payload`)."""
+
+    payload: bytes
+    has_overlap: bool
+
+
+class AddNode(_Edit, tag=8):
+    """Add a node to a stream (`stream_nodes`)."""
+
+    node: bytes
+
+
+class AddPending(_Edit, tag=9):
+    """Add a pending entry to a group (`values.paged.pending`)."""
+
+    group: bytes
+    record: bytes
+
+
+class RemovePending(_Edit, tag=10):
+    """Remove a pending entry from a group."""
+
+    group: bytes
+    id: bytes
+
+
+Edit: TypeAlias = (
+    Write | Insert | Delete | SetField | AddMember | RemoveMember | SetHeader | AddNode | AddPending | RemovePending
+)
+
+
+def apply(value: Any, edit: Edit, limits: Thresholds, offset_ms: int) -> None:
+    """Change a paged value of the type that the edit was made for. `offset_ms` is added to a field's deadline."""
+    match edit:
+        case Write(offset, data):
+            value[offset:] = data
+        case Insert(position, elements):
+            value.insert_all(position, elements)
+        case Delete(start, stop):
+            (PagedList.delete if isinstance(value, PagedList) else PagedStream.delete_nodes)(value, start, stop)
+        case SetField(field, data, deadline_ms):
+            value.set(field, data, limits)
+            if deadline_ms and isinstance(value, ExpiringHash):
+                value.set_deadline(field, shifted_deadline(deadline_ms, offset_ms))
+        case AddMember(member, None):
+            value.add(member, limits)
+        case AddMember(member, score):
+            value.put(member, score, limits)
+        case RemoveMember(member):
+            value.remove(member)
+        case SetHeader(payload, has_overlap):
+            value.replace_header(Stream.decode(payload), has_overlap=has_overlap)
+        case AddNode(node):
+            value.insert_node(decode_node(node))
+        case AddPending(group, record):
+            value.groups[group].assign(int.from_bytes(record[:ID_BYTES]), state_of(record))
+        case RemovePending(group, number):
+            value.groups[group].forget(int.from_bytes(number))
