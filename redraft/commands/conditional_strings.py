@@ -15,7 +15,7 @@ from redraft.commands.strings import store_string
 from redraft.commands.table import command
 from redraft.errors import CommandError
 from redraft.levels import REDIS_8
-from redraft.values.value import StringValue
+from redraft.values.paged.string import AnyString
 
 _MAX_NUMKEYS = 2**31 - 1
 _MSETEX_OPTIONS = {
@@ -48,11 +48,11 @@ def delex(context: Context, argv: list[bytes]) -> Any:
     value, name = context.get(argv[1]), argv[2].lower()
     if value is None:
         return 0
-    if not isinstance(value, StringValue):
+    if not isinstance(value, AnyString):
         raise CommandError("ERR Key should be of string type if conditions are specified")
     if name not in CONDITIONS:
         raise CommandError("ERR Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE")
-    return int(Condition(name, argv[3]).holds(value) and context.delete(argv[1]))
+    return int(Condition(name, argv[3]).holds(bytes(value)) and context.delete(argv[1]))
 
 
 @_comparing(

@@ -6,9 +6,11 @@ from collections.abc import Iterable
 from random import Random
 
 import pytest
+from hypothesis import strategies as st
 
-from oracle import hash_expiry_commands, newer_stream_commands
+from oracle import conditional_commands, hash_expiry_commands, newer_stream_commands, option_commands
 from oracle.drawing import draw, long_lists
+from oracle.families import PLAIN
 from oracle.test_shards_against_redis import SEQUENCES
 from redraft.commands.dump_contents import content_of
 from redraft.commands.dump_pieces import features_in, pieces_of
@@ -26,9 +28,13 @@ from support.shell import words
 from support.tries import tries
 
 FORMATS = [each for each in vars(formats).values() if isinstance(each, formats.Format)]
+LONG_STRING = st.tuples(st.just(b"SET"), conditional_commands.key, st.sampled_from([b"x" * 900, b"1." + b"0" * 900]))
 SMALL_SEQUENCES = SEQUENCES | {
     "field TTLs": lambda most: long_lists(hash_expiry_commands.command, most // 2, most),
     "newer streams": newer_stream_commands.sequence,
+    "newer options": lambda most: long_lists(option_commands.command, most // 2, most),
+    "strings": lambda most: long_lists(st.one_of(LONG_STRING, PLAIN), 2 * most, 4 * most),
+    "conditions": lambda most: long_lists(st.one_of(LONG_STRING, conditional_commands.command), 2 * most, 4 * most),
 }
 
 

@@ -18,6 +18,7 @@ from redraft.values import codec
 from redraft.values.members import Members
 from redraft.values.pages.store import PAGE_PREFIX
 from redraft.values.sorted_set import SortedSet
+from redraft.values.thresholds import Thresholds
 from support.cross_shard import B, run, sharded_fleet, start
 from support.fleet import RAFT_TICK_MS
 from support.large_commands import SETUP, TYPES, LargeCommands
@@ -75,6 +76,8 @@ def test_patches_give_the_value_whatever_happens_between_chunks(kind: str, seed:
     commands, source = LargeCommands(kind, random), PagedShell(budget_bytes=1)
     destination = PagedShell(page_bytes=100, paged_value_bytes=random.choice((1, 1 << 20)), budget_bytes=1)
     transfer = Transfer(source, destination)
+    for shell in (source, destination):
+        shell.keyspace.thresholds = Thresholds(hash_max_listpack_entries=8, zset_max_listpack_entries=8)
     for line in SETUP.get(kind, ()):
         source.run(line)
 
