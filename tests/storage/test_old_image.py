@@ -58,7 +58,7 @@ def node(open_node: Callable[..., Any]) -> Any:
     state = msgspec.msgpack.encode([[index, term, 1_700_000_000_000, [[1]], 0], keyspace])
     writer.finish(ImageMeta(1, index, state))
     image.close()
-    opened = open_node()
+    opened = open_node(paged_value_size=2 * len(LARGE))  # it starts at the newest level, which the tests then lower
     assert opened.loaded_index == index
     return opened
 
