@@ -29,16 +29,20 @@ class MissingCopyError(Exception):
     """The copy that a patch is for was evicted."""
 
 
-def patches_of(edits: Iterable[Edit], deadline_ms: int | None, max_edits: int, max_bytes: int) -> Iterator[bytes]:
-    """Encode edits as one or more patches."""
+def patches_of(
+    edits: Iterable[Edit | None], deadline_ms: int | None, max_edits: int, max_bytes: int
+) -> Iterator[bytes]:
+    """Encode edits as one or more patches. None stands for work without a result, and counts as an edit."""
     some: list[msgspec.Raw] = []
-    size = 0
+    size = count = 0
     for edit in edits:
-        if size >= max_bytes or len(some) >= max_edits:
+        if size >= max_bytes or count >= max_edits:
             yield _encode((deadline_ms, some))
-            some, size = [], 0
-        some.append(msgspec.Raw(data := _encode(edit)))
-        size += len(data)
+            some, size, count = [], 0, 0
+        count += 1
+        if edit is not None:
+            some.append(msgspec.Raw(data := _encode(edit)))
+            size += len(data)
     yield _encode((deadline_ms, some))
 
 

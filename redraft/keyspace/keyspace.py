@@ -507,6 +507,7 @@ class Keyspace:
         for database in (*old.parts(), *old._abandoned):
             database.abandon()
         self.lazy_free.inherit(old.lazy_free)
+        old.cold_store.pages.rewrites += 1
 
     def free_some(self, members: int) -> None:
         """Free about `members` elements of discarded objects."""

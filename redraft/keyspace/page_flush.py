@@ -137,19 +137,40 @@ class PageFlush:
                     if subtree.height:
                         unvisited += stored.children_of(subtree)
                         yield READ_UNITS
+            pinned = yield from self._find_pinned(garbage)
         except CorruptDataError as error:
             raise UnreadablePageError(str(error)) from None
-        if stored.pins and garbage:
-            self._listed = sorted(garbage := garbage | {GARBAGE_LIST})
+        if pinned:
+            self._listed = [GARBAGE_LIST, *sorted(pinned)]
+            garbage.add(GARBAGE_LIST)
         # An ingestion that fails may still take effect, so the next flush must not need any of these pages.
         stored.released = [Subtree(*each) for each in self._kept.items()]
         stored.garbage = [*garbage, *[page.number for page, _ in self._new]]
         if self._listed:
             writer.put(page_key(GARBAGE_LIST), SORTED_INTEGERS.pack(self._listed[1:]))
-            return
-        for number in sorted(garbage):
+        for number in sorted(garbage.difference(self._listed)):
             writer.delete(page_key(number))
             yield 1
+
+    def _find_pinned(self, garbage: set[int]) -> Generator[int, None, set[int]]:
+        """The garbage that a pinned snapshot has. There is none below a stored page that is still in use."""
+        stored, pinned = self._stored, set()
+        trees = [tree for snapshots in stored.pins.values() for each in snapshots for tree in each.trees() if tree]
+        unstored, unvisited = [(tree.root, tree.height) for tree in trees], []
+        while unstored:
+            page, height = unstored.pop()
+            if page.number:
+                unvisited.append(Subtree(page.number, height))
+            elif height:
+                unstored += zip(page.content.children, repeat(height - 1))
+                yield 1
+        while unvisited:
+            if (subtree := unvisited.pop()).number in garbage and subtree.number not in pinned:
+                pinned.add(subtree.number)
+                if subtree.height:
+                    unvisited += stored.children_of(subtree)
+                    yield READ_UNITS
+        return pinned
 
     def _copy_stored(self, writer: PageWriter, on_lost: Callable[[int, str], None]) -> Iterator[int]:
         for place, numbers in enumerate(self._copied):

@@ -33,7 +33,10 @@ def value_of(image: Image, database: Database, key: bytes) -> AnyValue:
     stored = database.stored(key)
     assert stored is not None
     if isinstance(stored, Cold):
-        return codec.decode(image_record(image, database, key))[0]
+        record = image_record(image, database, key)
+        if (database.generation, key) in database.cold_store.withdrawn:
+            record = flushed_record(image, database, key)
+        return codec.decode(record)[0]
     if isinstance(stored, Paged):
         return _mirror(stored, PageStore(image.records.get)).to_plain()
     return unpack(stored) if type(stored) is Packed else stored

@@ -49,10 +49,10 @@ class StoredPages:
         """Pages that an unfinished flush may have left behind, or that were kept for `pins`."""
         self.knows_garbage = True
         """Whether `garbage` includes the image's `GARBAGE_LIST`."""
-        self.pins: set[object] = set()
-        """The owners of snapshots that must stay readable. While there are any, a flush only lists its garbage."""
+        self.pins: dict[tuple[object, object], list[Paged]] = {}
+        """Snapshots that must stay readable, by owner and key. A flush lists their garbage and keeps it."""
         self.rewrites = 0
-        """The number of flushes into a new image, which has no page for `pins`."""
+        """How often the pages of `pins` were given up: for a new image, or another keyspace."""
         self.next_number = 1
         self.unreadable: dict[int, str] = {}
         """The pages that commands could not read since the last rollback, each with the cause."""

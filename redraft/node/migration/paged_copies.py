@@ -40,11 +40,12 @@ class PagedCopies:
 
     def close(self) -> None:
         self._sent.clear()
-        self._pages.pins.discard(self)
+        self._pages.pins = {owner: each for owner, each in self._pages.pins.items() if owner[0] is not self}
 
     def forget(self, named: NamedKey) -> None:
         """Note that the destination gets another value for a key."""
         self._sent.pop(named, None)
+        self._pages.pins.pop((self, named), None)
 
     def on_missed(self, named: NamedKey) -> None:
         """Note that the destination has missed a portion."""
@@ -57,7 +58,7 @@ class PagedCopies:
         """Yield a value's present state. Ends early only if the key will be sent again."""
         self.forget(named)
         self._missed.discard(named)
-        snapshot, deadline_ms = self._snapshot(value), database.deadline(named[1])
+        snapshot, deadline_ms = self._snapshot(named, value), database.deadline(named[1])
         for each in self._counted(bulk.portions(*named, cast(AnyValue, snapshot), deadline_ms, max_members, max_bytes)):
             yield each
             current: object = database.stored(named[1])
@@ -73,17 +74,17 @@ class PagedCopies:
     ) -> Iterator[bytes]:
         """Yield the changes since a value was sent. See `edits_between` for the times, and `patches_of` for the
         limits."""
-        snapshot = self._snapshot(value)
+        snapshot = self._snapshot(named, value)
         edits = edits_between(self._sent.pop(named), snapshot, *times_ms)
         yield from self._counted(patches_of(edits, deadline_ms, *limits))
-        self._sent[named] = snapshot
+        self._sent[named], self._pages.pins[self, named] = snapshot, [snapshot]
 
-    def _snapshot(self, value: Paged) -> Paged:
+    def _snapshot(self, named: NamedKey, value: Paged) -> Paged:
         if self._rewrites is None:
             self._rewrites = self._pages.rewrites
-            self._pages.pins.add(self)
         self._require_pages()
-        return value.copy()
+        self._pages.pins.setdefault((self, named), []).append(snapshot := value.copy())
+        return snapshot
 
     def _counted(self, chunks: Iterable[T]) -> Iterator[T]:
         for chunk in chunks:

@@ -402,7 +402,7 @@ class MigrationTask:
         yield from self._send_usage(self._usage.outdated())
         before = paged_chunks = FINAL_ATTEMPT
         for _ in range(MAX_ROUNDS):
-            has_much_paged = paged_chunks > FEW_PAGED_CHUNKS and self._has_paged_changes()
+            has_much_paged = self._has_paged_changes(are_patches_long=paged_chunks > FEW_PAGED_CHUNKS)
             has_few = len(self._changed) <= FEWEST_CHANGES or before // 2 < len(self._changed) <= FEW_CHANGES
             if has_few and not has_much_paged:
                 break
@@ -424,9 +424,14 @@ class MigrationTask:
         self.progress.urgency = MAX_URGENCY
         yield None
 
-    def _has_paged_changes(self) -> bool:
+    def _has_paged_changes(self, *, are_patches_long: bool) -> bool:
+        """Whether sending the changed paged values may take many chunks."""
         databases = self._keyspace.by_label()
-        return any(issubclass(type(databases[number].stored(key)), Paged) for number, key in self._changed)
+        for named in self._changed:
+            stored: object = databases[named[0]].stored(named[1])
+            if isinstance(stored, Paged) and (are_patches_long or not self._paged.can_patch(named, stored)):
+                return True
+        return False
 
     def _cut_over(self) -> Steps:
         """Seal the slots, copy the remaining changes and transfer ownership."""

@@ -1,9 +1,12 @@
-"""Compares two snapshots of a paged value, in time proportional to the pages that they do not share."""
+"""Compares two snapshots of a paged value, in time proportional to the pages that they do not share.
+
+The generators yield None after a few items that needed no edit, so that their consumer can pause.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from itertools import chain, zip_longest
+from itertools import chain, count, zip_longest
 from typing import Any
 
 from redraft.values.field_times import NO_DEADLINE
@@ -24,6 +27,10 @@ from redraft.values.pages.tree import Tree
 from redraft.values.stream_groups import Group
 from redraft.values.stream_node import ID_BYTES
 
+ITEMS_PER_PAUSE = 64
+BLOCK_BYTES = 256
+"""The unit in which strings are compared."""
+
 
 def are_comparable(old: Paged, new: Paged) -> bool:
     """Whether `edits_between` takes these values."""
@@ -34,7 +41,7 @@ def are_comparable(old: Paged, new: Paged) -> bool:
     return not any(isinstance(each, PagedMembers) and each.compact for each in (old, new))  # their order matters
 
 
-def edits_between(old: Any, new: Any, now_ms: int, past_ms: int) -> Iterator[Edit]:
+def edits_between(old: Any, new: Any, now_ms: int, past_ms: int) -> Iterator[Edit | None]:
     """The edits that give a copy of `old` the contents of `new`. Fields that have expired by `now_ms` get the deadline
     `past_ms`."""
     if isinstance(new, PagedString):
@@ -50,29 +57,40 @@ def _items(tree: Tree[Any], positions: range) -> Iterator[Any]:
     return chain.from_iterable(tree.runs(positions.start, min(positions.stop, len(tree))))
 
 
-def _changed(old: Tree[Any], new: Tree[Any]) -> Iterator[tuple[int, Any]]:
-    """For trees whose items never shift: the positions and items of `new` that `old` does not have there."""
+def _changed(old: Tree[Any], new: Tree[Any]) -> Iterator[int | None]:
+    """For trees whose items never shift: the positions at which `new` has an item that `old` does not have there."""
     for _, positions in differences(old, new):
         for position, before, after in zip_longest(positions, _items(old, positions), _items(new, positions)):
             if before != after:
-                yield position, after
+                yield position
+            elif not position % ITEMS_PER_PAUSE:
+                yield None
 
 
-def _lacking(other: SortedTree[bytes], tree: SortedTree[bytes]) -> Iterator[bytes]:
+def _lacking(other: SortedTree[bytes], tree: SortedTree[bytes]) -> Iterator[bytes | None]:
     """The items of a sorted tree that the other does not have."""
+    steps = count()
     for others, positions in differences(other, tree):
         candidates = _items(other, others)
         found = next(candidates, None)
         for item in _items(tree, positions):
             while found is not None and found < item:
                 found = next(candidates, None)
+                if not next(steps) % ITEMS_PER_PAUSE:
+                    yield None
             if found != item:
                 yield item
 
 
-def _of_string(old: PagedString, new: PagedString) -> Iterator[Edit]:
-    for position, chunk in _changed(*old.trees(), *new.trees()):
-        yield edits.Write(position * new.chunk_bytes, chunk)
+def _of_string(old: PagedString, new: PagedString) -> Iterator[Edit | None]:
+    (old_chunks,), (chunks,) = old.trees(), new.trees()
+    for _, positions in differences(old_chunks, chunks):
+        pairs = zip_longest(_items(old_chunks, positions), _items(chunks, positions), fillvalue=b"")
+        for position, (before, after) in enumerate(pairs, positions.start):
+            for start in range(0, len(after), BLOCK_BYTES):
+                if (block := after[start : start + BLOCK_BYTES]) != before[start : start + BLOCK_BYTES]:
+                    yield edits.Write(position * new.chunk_bytes + start, block)
+            yield None
 
 
 def _of_list(old: PagedList, new: PagedList) -> Iterator[Edit]:
@@ -86,28 +104,29 @@ def _of_list(old: PagedList, new: PagedList) -> Iterator[Edit]:
             yield edits.Delete(position, position + len(removed))
 
 
-def _of_members(old: Any, new: Any, now_ms: int, past_ms: int) -> Iterator[Edit]:
+def _of_members(old: Any, new: Any, now_ms: int, past_ms: int) -> Iterator[Edit | None]:
     old_members, members = tree_of(old.members), tree_of(new.members)
-    for position, _ in _changed(old_members, members):
-        yield _row(new, position, now_ms, past_ms)
+    for position in _changed(old_members, members):
+        yield None if position is None else _row(new, position, now_ms, past_ms)
     for position in _changed_data(old, new, now_ms):
-        if position < len(old_members) and old_members[position] == members[position]:
+        if position is not None and position < len(old_members) and old_members[position] == members[position]:
             yield _row(new, position, now_ms, past_ms)
-    for _, member in _changed(members, old_members):  # last, so that the value is never empty
-        if member not in new:
-            yield edits.RemoveMember(member)
+        else:
+            yield None
+    for position in _changed(members, old_members):  # last, so that the value is never empty
+        yield None if position is None or old_members[position] in new else edits.RemoveMember(old_members[position])
 
 
-def _changed_data(old: Any, new: Any, now_ms: int) -> Iterator[int]:
+def _changed_data(old: Any, new: Any, now_ms: int) -> Iterator[int | None]:
     """The positions of `new` with another score, value or deadline, or with a deadline that has passed."""
     if isinstance(new, PagedSortedSet):
-        yield from (position for position, _ in _changed(old.scores, tree_of(new.scores)))
+        yield from _changed(old.scores, tree_of(new.scores))
     if isinstance(new, PagedHash):
-        yield from (position for position, _ in _changed(old.values, tree_of(new.values)))
+        yield from _changed(old.values, tree_of(new.values))
     if isinstance(new, PagedExpiringHash):
         before, after = old.paged_ttls.times, new.paged_ttls.times
-        entries = chain(_lacking(before.entries, after.entries), _lacking(after.entries, before.entries))
-        yield from filter(len(new).__gt__, map(after.position_of, entries))
+        for entry in chain(_lacking(before.entries, after.entries), _lacking(after.entries, before.entries)):
+            yield position if entry is not None and (position := after.position_of(entry)) < len(new) else None
         for rank in range(new.ttls.count_due(now_ms)):
             yield new.position(*new.ttls.fields_between(rank, rank + 1))
 
@@ -120,7 +139,7 @@ def _row(value: Any, position: int, now_ms: int, past_ms: int) -> Edit:
     return edits.SetField(member, value.values[position], past_ms if NO_DEADLINE < time_ms <= now_ms else time_ms)
 
 
-def _of_stream(old: PagedStream, new: PagedStream) -> Iterator[Edit]:
+def _of_stream(old: PagedStream, new: PagedStream) -> Iterator[Edit | None]:
     """Removals come before the new header and additions after it, since the rest is valid with either header."""
     nodes = new.trees()[0]
     changes = differences(old.trees()[0], nodes)
@@ -129,16 +148,16 @@ def _of_stream(old: PagedStream, new: PagedStream) -> Iterator[Edit]:
             yield edits.Delete(removed.start, removed.stop)
     for name in sorted(old.groups.keys() & new.groups.keys()):
         for record in _pending_beyond(new.groups[name], old.groups[name]):
-            yield edits.RemovePending(name, record[:ID_BYTES])
-    yield edits.SetHeader(new.bare_payload(), new.has_overlap)
+            yield None if record is None else edits.RemovePending(name, record[:ID_BYTES])
+    yield edits.SetHeader(new.bare_payload())
     for _, added in changes:
         yield from (edits.AddNode(encode_node(node)) for node in _items(nodes, added))
     for name, group in sorted(new.groups.items()):
         for record in _pending_beyond(old.groups.get(name, Group(0)), group):
-            yield edits.AddPending(name, record)
+            yield None if record is None else edits.AddPending(name, record)
 
 
-def _pending_beyond(other: Group, group: Group) -> Iterable[bytes]:
+def _pending_beyond(other: Group, group: Group) -> Iterable[bytes | None]:
     """The records of a group's pending entries that the other does not have in that state."""
     if isinstance(other, PagedGroup) and isinstance(group, PagedGroup):
         return _lacking(other.by_id, group.by_id)

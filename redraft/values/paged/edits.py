@@ -70,7 +70,6 @@ class SetHeader(_Edit, tag=7):
     """Replace all of a stream but its entries and pending entries (`PagedStream.bare_payload`)."""
 
     payload: bytes
-    has_overlap: bool
 
 
 class AddNode(_Edit, tag=8):
@@ -117,8 +116,8 @@ def apply(value: Any, edit: Edit, limits: Thresholds, offset_ms: int) -> None:
             value.put(member, score, limits)
         case RemoveMember(member):
             value.remove(member)
-        case SetHeader(payload, has_overlap):
-            value.replace_header(Stream.decode(payload), has_overlap=has_overlap)
+        case SetHeader(payload):
+            value.replace_header(Stream.decode(payload))
         case AddNode(node):
             value.insert_node(decode_node(node))
         case AddPending(group, record):

@@ -7,7 +7,7 @@ only once they are many, since a large stream usually has few.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from itertools import chain
+from itertools import chain, pairwise
 from typing import Any, Self, cast
 
 from redraft.values.paged.pending import PagedGroup
@@ -118,6 +118,9 @@ class PagedStream(Paged, Stream):
     def insert_node(self, node: Node) -> None:
         """Add a node at any position, leaving the counters as they are."""
         self._tree.add_by_key(node)
+        index = self._node_index(node.ids[0])
+        around = self.nodes[max(0, index - 1) : index + 2]
+        self.has_overlap |= any(later.first <= earlier.last for earlier, later in pairwise(around))
         self._on_nodes_changed()
 
     def _on_nodes_changed(self) -> None:
@@ -200,7 +203,7 @@ class PagedStream(Paged, Stream):
         )
         return b"".join(rest.freeze().pieces())
 
-    def replace_header(self, bare: Stream, *, has_overlap: bool) -> None:
+    def replace_header(self, bare: Stream) -> None:
         """Take on all of a stream without entries and pending entries. Groups that it has too keep theirs."""
         for name in bare.groups.keys() & self.groups.keys():
             if isinstance(old := self.groups[name], PagedGroup):
@@ -209,7 +212,7 @@ class PagedStream(Paged, Stream):
                 for number, pending in old.pending.items():
                     bare.groups[name].assign(number, pending)
         self.last_id, self.max_deleted_id, self.entries_added = bare.last_id, bare.max_deleted_id, bare.entries_added
-        self.groups, self.producers, self.has_overlap = bare.groups, bare.producers, self.has_overlap or has_overlap
+        self.groups, self.producers = bare.groups, bare.producers
 
     def state(self) -> list[Any]:
         rest, paged = self.without_nodes(), self._paged_groups()

@@ -10,6 +10,7 @@ from redraft.cluster.slot_moves import MoveSlots
 from redraft.commands import slot_moves
 from redraft.commands.slot_patches import PATCH_SUFFIX, MissingCopyError
 from redraft.ids import GroupId
+from redraft.keyspace.keyspace import Keyspace
 from redraft.keyspace.undo_log import KeyspaceUndoLog
 from redraft.node.migration import chunks, task
 from redraft.node.migration.internal_client import OperationFailedError
@@ -177,3 +178,68 @@ def test_the_slots_are_frozen_only_for_the_last_changes(
     assert [len(each.replies()) for each in clients] == [2] * len(clients)
     (elements,) = run(fleet, f"LRANGE {B} 0 -1")
     assert sorted(map(int, elements)) == list(range(len(clients), pushed + len(clients)))
+
+
+def test_a_snapshot_keeps_no_other_garbage() -> None:
+    source = PagedShell()
+    source("RPUSH", "a", *range(2000))
+    source("RPUSH", "other", *range(2000))
+    source.image.flush()
+    (transfer := Transfer(source, PagedShell())).send()
+    before = len(source.image.records)
+    for number in range(30):
+        for key in ("a", "other"):
+            source("LSET", key, 1000, number)
+        source.image.flush()
+    assert len(source.image.records) <= before + source.stored(b"a").trees()[0].height + 2
+    transfer.send()
+    assert contents(transfer.destination) == contents(source)
+
+
+def test_a_comparison_without_differences_is_done_in_steps() -> None:
+    source, members = PagedShell(), [f"member:{number}" for number in range(5000)]
+    source("SADD", "a", *members)
+    source.image.settle()
+    (transfer := Transfer(source, PagedShell())).send()
+    source("SADD", "rebuilt", *members)
+    source("RENAME", "rebuilt", "a")
+    source.image.settle()
+    assert transfer.send() < 100
+    assert transfer.patches >= 3
+
+
+def test_a_changed_bit_costs_one_block() -> None:
+    source = PagedShell(page_bytes=8192)
+    source("SETBIT", "a", 8_000_000, 1)
+    source.image.settle()
+    (transfer := Transfer(source, PagedShell())).send()
+    source("SETBIT", "a", 4_000_000, 1)
+    assert transfer.send() < 300
+    assert contents(transfer.destination) == contents(source)
+
+
+def test_a_replica_that_unpages_between_patches_still_knows_of_overlapping_nodes() -> None:
+    source, destination = PagedShell(), PagedShell(paged_value_bytes=1 << 20)
+    source.keyspace.thresholds = Thresholds(stream_node_max_entries=4)
+    for number in range(1, 201):
+        source("XADD", "a", f"{number}-0", "f", "v")
+    source.image.settle()
+    (transfer := Transfer(source, destination)).send()
+    for number in (*range(201, 404), 9000):
+        source("XADD", "a", f"{number}-0", "f", "v")
+    source("XDEL", "a", "9000-0")
+    source("XSETID", "a", "403-0", "MAXDELETEDID", "1-0")
+    for number in range(404, 410):
+        source("XADD", "a", f"{number}-0", "f", "v")
+    transfer.send(lambda: transfer.patches > 1 or destination.image.settle())
+    assert transfer.patches > 1
+    assert source.stored(b"a").has_overlap
+    assert getattr(destination.stored(b"a"), "has_overlap", True)
+
+
+def test_a_reload_ends_the_attempt() -> None:
+    source = PagedShell()
+    source("RPUSH", "a", *range(2000))
+    source.image.settle()
+    with pytest.raises(OperationFailedError):
+        Transfer(source, PagedShell()).send(lambda: Keyspace().inherit(source.keyspace))
