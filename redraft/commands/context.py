@@ -176,8 +176,13 @@ class Context:
         if value is None or type(value) is bytes or isinstance(value, (bytes, bytearray)):
             return value
         if isinstance(value, PagedString):
-            return bytes(value)
+            return self.whole_string(value)
         raise CommandError(errors.WRONG_TYPE)
+
+    def whole_string(self, value: AnyString) -> bytes:
+        """A string in any form as `bytes`. See `require_room`."""
+        self.require_room(value)
+        return bytes(value)
 
     def string_parts(self, key: bytes) -> AnyString | None:
         """Like `string`, for a command that uses only parts of it, so that a paged one is not read whole."""
@@ -199,7 +204,7 @@ class Context:
         if type(value) is bytes or type(value) is bytearray:
             return value
         if isinstance(value, PagedString):
-            return bytes(value)
+            return self.whole_string(value)
         if value is not None:
             raise CommandError(errors.WRONG_TYPE)
         self.db.delete_if_expired(key, self.now_ms)

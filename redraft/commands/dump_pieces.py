@@ -17,6 +17,7 @@ from redraft.values.paged.members import PagedMembers
 from redraft.values.paged.set import PagedSet
 from redraft.values.paged.sorted_set import PagedSortedSet
 from redraft.values.paged.stream import PagedStream
+from redraft.values.paged.string import PagedString
 from redraft.values.pages.paged import Paged
 from redraft.values.stream_groups import Group
 from redraft.values.value import AnyValue
@@ -35,6 +36,8 @@ def pieces_of(value: AnyValue, rdb_format: Format, now_ms: int) -> Iterator[byte
     """The encoding of a value. The first piece begins with the type byte. There is none if all fields have expired."""
     if isinstance(value, PagedMembers) and not value.compact:
         return _members(value, rdb_format, now_ms)
+    if isinstance(value, PagedString):
+        return encode.string_pieces(len(value), value.pieces())
     if isinstance(value, PagedList):
         return encode.list_pieces(value)
     if isinstance(value, PagedStream):

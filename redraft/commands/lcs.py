@@ -12,6 +12,7 @@ from redraft.errors import CommandError, UncatchableError
 from redraft.resp.reply import Map
 from redraft.values.subsequence import LcsTable, Match
 
+ROW_BYTES = 40
 TABLE_BYTES_MAX = 512 * 1024 * 1024
 """Redis limits its table, at four bytes per cell, to proto-max-bulk-len. This is that option's default."""
 
@@ -31,7 +32,7 @@ _OPTIONS = Grammar(Option(b"len idx withmatchlen"), Option(b"minmatchlen", parse
 )  # fmt: skip
 def lcs(context: Context, argv: list[bytes]) -> Any:
     try:
-        first, second = (bytes(context.string(key) or b"") for key in argv[1:3])
+        strings = [context.string_parts(key) or b"" for key in argv[1:3]]
     except UncatchableError:
         raise
     except CommandError:
@@ -40,9 +41,13 @@ def lcs(context: Context, argv: list[bytes]) -> Any:
     least = options.get(b"minmatchlen", 0)
     if {b"len", b"idx"} <= options.keys():
         raise CommandError(_BOTH)
-    if (len(first) + 1) * (len(second) + 1) * 4 > TABLE_BYTES_MAX:
+    rows, columns = map(len, strings)
+    if (rows + 1) * (columns + 1) * 4 > TABLE_BYTES_MAX:
         raise CommandError(_TOO_LARGE)
-    table = LcsTable(first, second)
+    if not (rows and columns):
+        strings, rows = [b"", b""], 0
+    context.require_bytes(rows * (ROW_BYTES + columns // 8))
+    table = LcsTable(*map(context.whole_string, strings))
     if b"len" in options:
         return table.length()
     common, matches = table.walk()

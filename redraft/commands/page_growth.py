@@ -11,6 +11,7 @@ from functools import partial
 
 from redraft.commands import geo_search, lists, parse, sorted_set_pops, sorted_set_ranges
 from redraft.commands.command import Basis, Command, Growth
+from redraft.commands.conditions import CONDITIONS
 from redraft.commands.context import Context
 from redraft.commands.growth import Estimate
 from redraft.commands.stream_arguments import DELREF, KEEPREF, parse_add_options
@@ -19,6 +20,7 @@ from redraft.values.paged.list import PagedList
 from redraft.values.paged.sorted_set import PagedSortedSet
 from redraft.values.paged.stream import PagedStream
 from redraft.values.paged.stream_nodes import NODES
+from redraft.values.paged.string import PagedString
 from redraft.values.pages.paged import Paged
 
 UNCHECKED_BYTES = 8 << 20
@@ -113,7 +115,25 @@ def _by_arguments(pages_each: float, context: Context, argv: list[bytes]) -> int
     return _changed_bytes(context, value, int(pages_each * len(argv))) if isinstance(value, Paged) else 0
 
 
-_ESTIMATES: dict[str, Estimate] = {
+def _whole_strings(start: int, stop: int | None, context: Context, argv: list[bytes]) -> int:
+    return sum([len(value) for value in map(context.get, argv[start:stop]) if isinstance(value, PagedString)])
+
+
+def _set(context: Context, argv: list[bytes]) -> int:
+    reads_old = not {b"get", *CONDITIONS}.isdisjoint(map(bytes.lower, argv[3:]))
+    return _whole_strings(1, 2, context, argv) if reads_old else 0
+
+
+STRING_ESTIMATES: dict[str, Estimate] = {
+    "getdel getex getset delifeq incr incrby decr decrby incrbyfloat increx pfadd": partial(_whole_strings, 1, 2),
+    "delex": lambda context, argv: _whole_strings(1, 2, context, argv) if len(argv) > 2 else 0,
+    "pfcount pfmerge": partial(_whole_strings, 1, None),
+    "pfdebug": partial(_whole_strings, 2, 3),
+    "bitop": partial(_whole_strings, 3, None),
+    "set": _set,
+}
+"""Apart from the others, since most of these commands are frequent and few nodes have such a string."""
+COLLECTION_ESTIMATES: dict[str, Estimate] = {
     "lpop rpop spop zpopmin zpopmax": _pop,
     "lmpop blmpop": partial(_pop_first, lists.parse_mpop),
     "zmpop bzmpop": partial(_pop_first, sorted_set_pops.parse_mpop),
@@ -140,12 +160,14 @@ def _if_large(estimate: Estimate, declared: Growth | None, context: Context, arg
 class PageGrowth:
     """Attaches the estimates to one node's commands, and detaches them again."""
 
-    def __init__(self, table: CommandTable) -> None:
+    def __init__(self, table: CommandTable, estimates: dict[str, Estimate]) -> None:
         self._growth: list[tuple[Command, Growth | None, Growth]] = []
         """Each command with its declared estimate, and the one that replaces it."""
-        for names, estimate in _ESTIMATES.items():
+        for names, estimate in estimates.items():
             for command in filter(None, map(table.find, names.encode().split())):
-                basis = Basis.TARGET if command.growth is None else command.growth.basis
+                basis = Basis.TARGET
+                if command.growth is not None and command.growth.basis is not Basis.RELOCATION:
+                    basis = command.growth.basis
                 self._growth.append(
                     (command, command.growth, Growth(basis, partial(_if_large, estimate, command.growth)))
                 )

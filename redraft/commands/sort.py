@@ -139,7 +139,7 @@ def _lookup_pattern(context: Context, request: _SortOptions, pattern: bytes, ele
     if arrow:
         return visible(value, context.now_ms).get(name) if isinstance(value, Hash) else None
     if isinstance(value, (bytearray, PagedString)):
-        return request.copies.get(id(value)) or request.copies.setdefault(id(value), bytes(value))
+        return request.copies.get(id(value)) or request.copies.setdefault(id(value), context.whole_string(value))
     return value if isinstance(value, bytes) else None
 
 

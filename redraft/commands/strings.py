@@ -230,7 +230,8 @@ def mget(context: Context, argv: list[bytes]) -> Any:
     context.tally.add_lookups(len(values) - misses, misses)
     if _PLAIN.issuperset(map(type, values)):
         return values
-    return collect(context.replies, (bytes(each) if isinstance(each, AnyString) else None for each in values))
+    strings = (context.whole_string(each) if isinstance(each, AnyString) else None for each in values)
+    return collect(context.replies, strings)
 
 
 def _mset_events(call: Call) -> None:
@@ -306,6 +307,7 @@ def getrange(context: Context, argv: list[bytes]) -> Any:
         return b""
     start = max(start + size, 0) if start < 0 else start
     end = max(end + size, 0) if end < 0 else min(end, size - 1)
+    context.require_room(value, end + 1 - start)
     return bytes(value[start : end + 1]) if start <= end else b""
 
 

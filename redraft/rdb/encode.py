@@ -54,6 +54,11 @@ def encode(content: Content, rdb_format: Format = REDIS_8_8) -> bytes:
             return b"".join(stream_pieces(content, stream.entries_of(content), {}))
 
 
+def string_pieces(size: int, pieces: Iterable[bytes]) -> Iterator[bytes]:
+    """Encode a string that is too long for an integer in pieces."""
+    return _counted(types.STRING, size, pieces)
+
+
 def list_pieces(elements: Iterable[bytes]) -> Iterator[bytes]:
     """Encode a list in pieces. Iterates twice, since the number of nodes comes first."""
     return _quicklist(sum(1 for _ in _list_nodes(elements)), _list_nodes(elements))

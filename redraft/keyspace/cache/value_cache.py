@@ -23,6 +23,7 @@ from redraft.keyspace.cold.store import BatchSource
 from redraft.keyspace.segments import HASH_SHIFT, SEGMENT_MASK
 from redraft.keyspace.sizes import VALUE_BYTES
 from redraft.values.packed import Packed, from_record
+from redraft.values.paged.string import PagedString
 from redraft.values.pages.cache import MAX_LIVE_BYTES, PageCache
 from redraft.values.pages.cache import NO_LIMIT as NO_LIMIT
 from redraft.values.pages.store import as_corruption
@@ -346,6 +347,14 @@ class ValueCache:
     def paged_bytes(self) -> int:
         """The size of the paged values, resident or not, as of the last `trim`."""
         return sum(self._paged.values())
+
+    def has_paged_string(self, min_bytes: int) -> bool:
+        """Whether any paged string is larger than this."""
+        return any(
+            size > min_bytes and issubclass(type(database.stored(key)), PagedString)
+            for database in self._paged
+            for key, size in database.footprint.paged.items()
+        )
 
     @property
     def awaits_flush(self) -> bool:

@@ -125,9 +125,12 @@ def test_values_of_many_pages(kind: str, seed: int) -> None:
     assert twins.paged_keys
 
 
+NEED_A_SESSION = b"CONFIG", b"DEBUG", b"MEMORY", b"SELECT"
+
+
 @pytest.mark.parametrize("family", SMALL_SEQUENCES)
 def test_all_options_on_small_values(family: str) -> None:
     for seed in range(tries(3)):
         random = Random(f"{family}/{seed}")
         commands = draw(SMALL_SEQUENCES[family](100), random)
-        Twins(random).run(each for each in commands if each[0].upper() not in (b"CONFIG", b"DEBUG", b"MEMORY"))
+        Twins(random).run(each for each in commands if each[0].upper() not in NEED_A_SESSION)

@@ -129,7 +129,7 @@ def small_node() -> Fleet:
     fleet, text = sharded_fleet("one node", **SETTINGS), "x" * 20_000
     some, scored = members(0, 1000, "{0}" + text), members(0, 1000, "3471579339700058 {0}" + text)
     lines = [f"RPUSH l {some}", f"SADD s {some}", f"HSET h {members(0, 1000, '{0} ' + text)}", f"ZADD z {scored}"]
-    fleet[1].connect().ask(*lines, *[f"XADD x * f {text}"] * 1000, "XGROUP CREATE x g 0")
+    fleet[1].connect().ask(*lines, *[f"XADD x * f {text}"] * 1000, "XGROUP CREATE x g 0", "SETRANGE b 12000000 x")
     fleet[1].finish()
     save(fleet)
     assert run(fleet, "CONFIG SET value-cache-size 1mb memory-capacity 32mb") == [b"OK"]
@@ -137,16 +137,17 @@ def small_node() -> Fleet:
     return fleet
 
 
-SIZES = ["LLEN l", "SCARD s", "HLEN h", "ZCARD z", "XLEN x", "XPENDING x g", "DBSIZE"]
+SIZES = ["LLEN l", "SCARD s", "HLEN h", "ZCARD z", "XLEN x", "XPENDING x g", "STRLEN b", "DBSIZE"]
 LARGE_READS = (
     "LRANGE l 0 -1 | SORT_RO l ALPHA LIMIT 0 1 | SMEMBERS s | SRANDMEMBER s 999 | SSCAN s 0 COUNT 999"
     " | SUNION s | HGETALL h | HVALS h | ZRANGE z 0 -1 | ZUNION 1 z | XRANGE x - + | XREAD STREAMS x 0 | DUMP l"
-    " | GEOSEARCH z FROMLONLAT 0 0 BYRADIUS 20000 km"
+    " | GEOSEARCH z FROMLONLAT 0 0 BYRADIUS 20000 km | GET b | MGET b | GETRANGE b 0 -1 | DIGEST b"
 )
 LARGE_WRITES = (
     "LPOP l 999 | LMPOP 1 l LEFT COUNT 999 | SPOP s 999 | ZPOPMIN z 999 | ZREMRANGEBYRANK z 0 998 | COPY l {l}2"
     " | SUNIONSTORE {s}2 s | XREADGROUP GROUP g c STREAMS x > | SORT l ALPHA LIMIT 0 1"
     " | SORT l ALPHA STORE {l}2 | SORT l ALPHA LIMIT 0 1 STORE {l}2 | GEORADIUS z 0 0 20000 km"
+    " | GETDEL b | GETEX b | INCR b | SET b v GET | SET b v IFEQ w | DELEX b IFNE v | PFCOUNT b | BITOP NOT b b"
 )
 
 
@@ -157,6 +158,15 @@ def test_a_command_that_needs_too_much_at_once_changes_nothing(small_node: Fleet
     assert isinstance(reply, ReplyError)
     assert str(reply).startswith(TOO_LARGE if line in LARGE_READS else "OOM")
     assert run(small_node, *SIZES) == before
+
+
+def test_a_string_that_is_too_large_to_load_can_be_used_in_parts(small_node: Fleet) -> None:
+    assert run(small_node, "GETRANGE b -1 -1", "LCS b {b}none", "SET b v NX", "BITCOUNT b -1 -1") == [
+        b"x",
+        b"",
+        None,
+        4,
+    ]
 
 
 def test_the_same_values_can_be_used_in_parts(small_node: Fleet) -> None:

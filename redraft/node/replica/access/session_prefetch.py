@@ -10,7 +10,7 @@ from itertools import chain, islice
 
 from redraft.commands.command import Command
 from redraft.commands.table import CommandTable
-from redraft.commands.traits import EXECUTES_QUEUE
+from redraft.commands.traits import NOT_QUEUED
 from redraft.keyspace.cold.store import ColdKey
 from redraft.node.clients.blocked import Blocked
 from redraft.node.clients.registry import SessionRegistry
@@ -68,9 +68,11 @@ class SessionPrefetch:
         commands = commands[:MAX_LOOKAHEAD_CALLS]
         queued: list[list[bytes]] = []
         if session.multi is not None:
-            called = [cold_keys.command_of(self._table, argv) for argv in commands]
-            if any(each is not None and EXECUTES_QUEUE in each.traits for each in called):
-                queued = [argv for _, argv in session.multi]
+            called = (cold_keys.command_of(self._table, argv) for argv in commands)
+            ends = (at for at, each in enumerate(called) if each is not None and NOT_QUEUED in each.traits)
+            if queuing := next(ends, len(commands)):
+                return [], queuing  # their values are needed only at EXEC
+            queued = [argv for _, argv in session.multi]
         found = cold_keys.of_calls(self._shard.keyspace, self._table, queued + commands, session.database)
         keys = list(chain.from_iterable(islice(found, len(queued)))) if queued else []
         size = 0

@@ -6,7 +6,7 @@ deleted keys and unloaded values free, so that memory counts as available until 
 
 from __future__ import annotations
 
-from redraft.commands.page_growth import PageGrowth
+from redraft.commands.page_growth import COLLECTION_ESTIMATES, STRING_ESTIMATES, UNCHECKED_BYTES, PageGrowth
 from redraft.commands.table import CommandTable
 from redraft.config.settings import Settings
 from redraft.keyspace.cache.value_cache import ValueCache, budget_bytes
@@ -34,6 +34,7 @@ class MemoryGuard:
         self._cache = cache
         self._table = table
         self._page_growth: PageGrowth | None = None
+        self._string_growth: PageGrowth | None = None
         self.is_full = False
         self._budget_bytes = 0
         self._peak: tuple[int, int] | None = None
@@ -71,9 +72,11 @@ class MemoryGuard:
             self._cache.begin_converting()
         paged_bytes = self._cache.paged_bytes
         if paged_bytes or self._page_growth is not None:
-            self._page_growth = self._page_growth or PageGrowth(self._table)
+            self._page_growth = self._page_growth or PageGrowth(self._table, COLLECTION_ESTIMATES)
+            self._string_growth = self._string_growth or PageGrowth(self._table, STRING_ESTIMATES)
             may_exceed = paged_bytes > 0 and MAX_EXPANSION * paged_bytes > self._limits.write_limit_bytes()
             self._page_growth.set_attached(is_attached=may_exceed)
+            self._string_growth.set_attached(is_attached=may_exceed and self._cache.has_paged_string(UNCHECKED_BYTES))
 
     def _available_bytes(self, free: int, capacity: int) -> int:
         """The free memory, plus what the allocator can reuse."""

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from functools import cache
 
-from redraft.commands import errors
 from redraft.commands.command import Command, Reply
 from redraft.commands.context import Context
 from redraft.commands.events import Event
@@ -12,6 +11,7 @@ from redraft.errors import CommandError
 from redraft.keyspace.keyspace import Keyspace
 from redraft.keyspace.waiters import DbKey
 from redraft.levels import KEEPS_REDIS_7
+from redraft.node.replica.memory.write_quota import NO_MEMORY
 from redraft.node.transactions.calls import ShardCalls
 from redraft.shard.event_emitter import EventEmitter
 from redraft.shard.invocation import invoke
@@ -67,7 +67,7 @@ class ScratchContext(Context):
     def run(self, command: Command, argv: list[bytes]) -> Reply:
         """Return the command's reply or error. Raises CommandError if its result would not fit in memory."""
         if command.growth is not None and self.replies.exceeds_limit(command.growth.bytes_for(self, argv)):
-            raise CommandError(errors.OUT_OF_MEMORY)
+            raise CommandError(NO_MEMORY)
         for database in self.keyspace.databases.values():
             database.dirty.clear()
         emitter = EventEmitter(self.keyspace, self.events.extend)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextlib import closing
 from functools import partial
+from typing import cast
 from zlib import crc32
 
 import msgspec
@@ -19,6 +20,7 @@ from redraft.levels import TRANSACTIONS
 from redraft.node.transactions.multikey.scratch import ScratchContext
 from redraft.values import codec
 from redraft.values.paged.string import AnyString
+from redraft.values.pages.paged import Paged
 from redraft.values.value import AnyValue
 
 MAX_COPIED_BYTES = 128 << 20
@@ -52,10 +54,12 @@ def fingerprint(argv: list[bytes]) -> int:
 class _RecordEncoder:
     """Encodes records up to a total of `MAX_COPIED_BYTES`."""
 
-    def __init__(self) -> None:
-        self._size = 0
+    def __init__(self, context: Context) -> None:
+        self._context, self._size = context, 0
 
     def encode(self, value: AnyValue | None, deadline_ms: int | None) -> bytes:
+        if isinstance(held := cast(object, value), Paged):
+            self._context.require_bytes(self._size + held.memory_bytes())
         pieces = []
         for piece in () if value is None else codec.frozen_pieces(codec.freeze(value), deadline_ms):
             self._size += len(piece)
@@ -74,7 +78,7 @@ def _members(value: AnyValue | None) -> int:
     summary="Get each key's record, or its member count if that exceeds a nonzero limit: <limit> <key> [<key> ...]",
 )  # fmt: skip
 def fetch(context: Context, argv: list[bytes]) -> Reply:
-    limit, encoder = parse.positive(argv[2]), _RecordEncoder()
+    limit, encoder = parse.positive(argv[2]), _RecordEncoder(context)
     reply: list[bytes | int] = [fingerprint(argv)]
     for key in argv[3:]:
         value = context.get(key)
@@ -103,7 +107,7 @@ def evaluate(context: Context, argv: list[bytes]) -> Reply:
         if scratch.unknown_keys:
             return [fingerprint(argv), list(scratch.unknown_keys), None, []]
         context.tally.add_lookups(*scratch.tally.lookups())
-        return [fingerprint(argv), [], reply, _writes(scratch)]
+        return [fingerprint(argv), [], reply, _writes(scratch, _RecordEncoder(context))]
 
 
 def _load(context: Context, inputs: Inputs) -> ScratchContext:
@@ -123,9 +127,9 @@ def _load(context: Context, inputs: Inputs) -> ScratchContext:
     return scratch
 
 
-def _writes(scratch: ScratchContext) -> list[tuple[int, bytes, list[bytes]]]:
+def _writes(scratch: ScratchContext, encoder: _RecordEncoder) -> list[tuple[int, bytes, list[bytes]]]:
     """The database, key and REDRAFT STORE call of each change."""
-    encoder, writes = _RecordEncoder(), []
+    writes = []
     for number, key in scratch.written_keys():
         database = scratch.keyspace.database(number)
         value = database.peek(key)

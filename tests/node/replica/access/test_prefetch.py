@@ -14,6 +14,7 @@ from redraft.errors import StorageError
 from redraft.keyspace.cache.replacement import unload
 from redraft.keyspace.cold import read_latency
 from redraft.node.replica.access import prefetcher
+from redraft.shard import cold_keys
 from support.fleet import Fleet, say
 from support.shards import PartiallyReplicatedWorld, fleet_of_four, know_each_other
 from support.table_calls import EVERY, FIXTURES, drawn
@@ -286,3 +287,17 @@ def test_reads_are_inline_only_while_they_are_fast() -> None:
     clock.return_value = 1_000_000_000
     assert not is_slow_after(100, 10_000)
     assert is_slow_after(50, 200_000)
+
+
+def test_the_commands_of_a_long_transaction_are_looked_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    fleet, of_call = three_nodes(), mock.Mock(wraps=cold_keys.of_call)
+    client = fleet[1].connect()
+    say(fleet, client, "SET a 1")
+    with slow_disks(*fleet.worlds.values()):
+        say(fleet, client, "MULTI")
+        monkeypatch.setattr(cold_keys, "of_call", of_call)
+        say(fleet, client, *["STRLEN a"] * 3000)
+        assert not of_call.called
+        replies = say(fleet, client, "EXEC")
+        finish(fleet)
+    assert (replies + client.replies())[-1] == [1] * 3000
