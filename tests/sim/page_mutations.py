@@ -18,7 +18,7 @@ PAGE_MUTATIONS = (
     _bug("kept-page-deleted", "a flush deletes the unchanged pages of a value that it rewrites",
          (PAGE_FLUSH, "self._kept[page.number] = height", "pass")),
     _bug("garbage-kept", "a flush keeps the pages that a value has replaced",
-         (PAGE_FLUSH, "garbage.append(subtree.number)", "pass")),
+         (PAGE_FLUSH, "garbage.add(subtree.number)", "pass")),
     _bug("failed-flush-keeps-numbers", "the pages of a flush that filled the disk count as stored",
          (PAGE_FLUSH, "page.number = 0", "pass"), aim="full-disks"),
     _bug("pinned-page-deleted", "a flush deletes a page of a migration's snapshot",

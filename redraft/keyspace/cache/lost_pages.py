@@ -51,7 +51,8 @@ def _maybe_withdraw(keyspace: CachedKeyspace, number: int, reason: str) -> ColdR
                 keyspace.cache_changes[database] = None
                 del value  # a traceback from `report` would keep its pages
                 name = database.generation, key
-                if not (is_lost := name in cold_store.failures.lost or cold_store.failures.report(*name, reason)):
-                    cold_store.withdrawn.add(name)
+                cold_store.withdrawn.add(name)  # first, because `report` may not return
+                if is_lost := name in cold_store.failures.lost or cold_store.failures.report(*name, reason):
+                    cold_store.withdrawn.remove(name)
                 return ColdReadError(key, is_lost=is_lost)
     return None

@@ -42,6 +42,17 @@ def test_the_value_stays_unreadable(is_alone: bool) -> None:
     assert (shell.reports, shell.run("LINDEX good -1")) == ([b"bad"], b"good0299")
 
 
+def test_the_value_stays_unreadable_if_the_report_aborts_the_entry() -> None:
+    def abort(*_) -> bool:
+        raise KeyboardInterrupt
+
+    shell = damaged_shell()
+    shell.keyspace.cold_store.failures.handler = abort
+    with pytest.raises(KeyboardInterrupt):
+        shell.run("RPOP bad")
+    assert_unreadable(shell, "LINDEX bad 0", is_lost=False)
+
+
 @pytest.mark.parametrize(
     ("add", "move", "count"),
     [("RPUSH", "LMOVE good bad LEFT RIGHT", "LLEN"), ("SADD", "SMOVE good bad good0007", "SCARD")],
