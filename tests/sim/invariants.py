@@ -56,6 +56,7 @@ from sim.disk import has_entry
 from sim.granted_keys import GrantedKeys
 from sim.owners import Owners, slots_of
 from sim.state import digest_of, level_of, trace_of
+from sim.stored_values import check_pins
 from sim.transaction_invariants import TransactionInvariants
 
 if TYPE_CHECKING:
@@ -286,6 +287,9 @@ class Invariants:
             raise InvariantError(f"node {machine.id}: {machine.footprint_violations[0]}")
         for group, raft in machine.rafts():
             self._look(machine, group, raft)
+        for shard_ctx in machine.node.visited:
+            if (pages := shard_ctx.shard.keyspace.cold_store.pages).pins:
+                check_pins(machine.disk.images[shard_ctx.shard.group], pages)
         self._count += 1
         if self._count % self._check_every == 0:
             machine.node.check()

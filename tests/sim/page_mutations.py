@@ -22,7 +22,7 @@ PAGE_MUTATIONS = (
     _bug("failed-flush-keeps-numbers", "the pages of a flush that filled the disk count as stored",
          (PAGE_FLUSH, "page.number = 0", "pass"), aim="full-disks"),
     _bug("pinned-page-deleted", "a flush deletes a page of a migration's snapshot",
-         (PAGE_FLUSH, "if pinned:", "if False:"), aim="migrations frequent-migrations", shards=2),
+         (PAGE_FLUSH, "if pinned:", "if pinned := set():"), aim="migrations frequent-migrations", shards=2),
     _bug("converted-not-dirty", "a converted value is not flushed",
          ("keyspace/cache/paging.py", "database.dirty.add(key)", "pass")),
     _bug("stale-index-position", "the index keeps the old position of the member that fills a gap",

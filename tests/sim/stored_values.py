@@ -5,15 +5,17 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from redraft.keyspace.cold.marker import Cold
+from redraft.keyspace.cold.stored_pages import StoredPages
 from redraft.keyspace.database import Database
 from redraft.keyspace.image_keys import image_key
 from redraft.keyspace.keyspace import Keyspace
+from redraft.node.migration.paged_copies import PagedCopies
 from redraft.values import codec
 from redraft.values.packed import Packed, unpack
 from redraft.values.paged import header
 from redraft.values.pages.page import Branch, Page
 from redraft.values.pages.paged import Paged
-from redraft.values.pages.store import PageStore
+from redraft.values.pages.store import PageStore, page_key
 from redraft.values.value import AnyValue
 
 if TYPE_CHECKING:
@@ -61,6 +63,19 @@ def _mirror(value: Paged, store: PageStore) -> Paged:
         return tree
 
     return type(value).restore(value.state(), open_tree)
+
+
+def check_pins(image: Image, pages: StoredPages) -> None:
+    """Assert that an image has the stored pages of the migrations' snapshots."""
+    for (owner, key), snapshots in pages.pins.items():
+        is_abandoned = isinstance(owner, PagedCopies) and owner._rewrites != pages.rewrites
+        for tree in [] if is_abandoned else [tree for each in snapshots for tree in each.trees()]:
+            unvisited = [(tree.root, tree.height)]
+            for page, height in unvisited:
+                if page.number > 0 and page.content is None:
+                    assert page_key(page.number) in image.records, f"the image lacks a page of the pinned {key}"
+                elif height:
+                    unvisited += [(child, height - 1) for child in page.content.children]
 
 
 def flushed_record(image: Image, database: Database, key: bytes) -> bytes:
