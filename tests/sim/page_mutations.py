@@ -26,5 +26,6 @@ PAGE_MUTATIONS = (
     _bug("converted-not-dirty", "a converted value is not flushed",
          ("keyspace/cache/paging.py", "database.dirty.add(key)", "pass")),
     _bug("stale-index-position", "the index keeps the old position of the member that fills a gap",
-         ("values/paged/members.py", "index.add(_entry(last, position))", "index.add(_entry(last, end))")),
+         ("values/paged/members.py", "index.add(_entry(last, position))", "index.add(_entry(last, end))"),
+         aim="redis8"),
 )  # fmt: skip
