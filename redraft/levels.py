@@ -55,6 +55,7 @@ with an error if restarted on their data directory. A new cluster starts at the 
 | 27    | Transactions that commit in several shards without PREPARE | node.transactions.participant      |
 | 28    | Images store large values in pages (image format 3)        | values.pages                       |
 | 28    | A migration sends patches for large values that change     | commands.slot_patches              |
+| 29    | JSON documents and search indexes; entry format 5          | commands.json, node.search         |
 """
 
 FIRST = 1
@@ -103,7 +104,8 @@ REQUEST_STAGES = 26
 MIXED_TRANSACTIONS = 27
 ONE_PHASE_COMMIT = 27
 PAGES = 28
-NEWEST = 28
+JSON_AND_SEARCH = 29
+NEWEST = 29
 """The highest level this version supports."""
 
 KEEPS_REDIS_7 = 1 << 16

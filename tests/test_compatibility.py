@@ -40,7 +40,9 @@ def test_commands_without_a_row_are_named_in_the_introduction() -> None:
     introduction = " ".join(PAGE.partition("\n## ")[0].split())
     named = {name.lower().replace(" ", "|") for name in re.findall(r"[A-Z-]{2,}(?: [A-Z-]{2,})?", introduction)}
     assert {
-        name for name in IMPLEMENTED - DOCUMENTED - named if not name.startswith(("redraft|", "debug|", "sentinel|"))
+        name
+        for name in IMPLEMENTED - DOCUMENTED - named
+        if not name.startswith(("redraft|", "debug|", "sentinel|", "json.", "ft."))
     } == set()
 
 

@@ -6,7 +6,7 @@ The rules are compiled for each command at its first call. After that, most call
 from __future__ import annotations
 
 import enum
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from redraft.acl.requirements import Requirements, sort_lookup_option
@@ -151,6 +151,12 @@ class Permissions:
     def allows_key(self, key: bytes, access: int = 0) -> bool:
         """Whether any selector grants these access bits for a key."""
         return any(each.key_patterns[access].match(key) for each in self.selectors)
+
+    def denied_prefix(self, command: Command, prefixes: Sequence[bytes], access: int) -> bytes | None:
+        """None if one selector allows a command on all keys with these prefixes; otherwise one of the prefixes."""
+        allowed = [each.key_patterns[access].prefixes for each in self.selectors if each.first_args(command) is None]
+        denied = [[prefix for prefix in prefixes if not prefix.startswith(each)] for each in allowed or [()]]
+        return denied[0][0] if all(denied) else None
 
     def _compile(self, command: Command) -> _CommandCheck:
         compiled = self._checks[command.name] = _CommandCheck(command, self.selectors)

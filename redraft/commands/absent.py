@@ -20,20 +20,29 @@ _NAMES_BY_REASON = {
 REASONS = {name.encode(): reason for reason, names in _NAMES_BY_REASON.items() for name in names.split()}
 """By the command's full lower-case name (`replicaof`, `cluster|flushslot`)."""
 
+_SEARCH_NAMES_BY_REASON = {
+    "drop the index with FT.DROPINDEX, and create it again": "ft.alter ft.drop",
+    "redraft has no index aliases": "ft.aliasadd ft.aliasdel ft.aliasupdate",
+    "combine a filter with KNN in FT.SEARCH": "ft.hybrid",
+    "redraft has no synonyms, suggestions or spelling correction": "ft.dictadd ft.dictdel ft.dictdump ft.spellcheck "
+    "ft.sugadd ft.sugdel ft.sugget ft.suglen ft.syndump ft.synupdate",
+    "redraft has no query plans or search settings": "ft.config ft.explain ft.explaincli ft.profile",
+    "documents are ordinary keys: use the hash or JSON commands": "ft.add ft.del ft.get ft.mget",
+    "use FT.AGGREGATE with GROUPBY": "ft.tagvals",
+}
+_SEARCH_REASONS = {name.encode(): reason for reason, names in _SEARCH_NAMES_BY_REASON.items() for name in names.split()}
 _MODULE_REASONS = {
-    b"json": "redraft has no JSON type",
-    b"ft": "redraft has no search indexes",
     b"ts": "redraft has no time series type",
     **dict.fromkeys((b"bf", b"cf", b"cms", b"topk", b"tdigest"), "redraft has no Bloom filters or sketches"),
 }
 """By the prefix of the module's commands."""
 
-CATEGORIES = ("array", "json", "search", "timeseries", "bloom", "cuckoo", "cms", "topk", "tdigest")
+CATEGORIES = ("array", "timeseries", "bloom", "cuckoo", "cms", "topk", "tdigest")
 """The ACL categories of Redis 8 that contain only unsupported commands."""
 
 
 def explain(name: bytes) -> str | None:
     """The end of the error text for a full lower-case command name, or None if the name is simply unknown."""
     prefix, _, rest = name.partition(b".")
-    reason = _MODULE_REASONS.get(prefix) if rest else REASONS.get(name)
+    reason = _SEARCH_REASONS.get(name) or _MODULE_REASONS.get(prefix) if rest else REASONS.get(name)
     return reason and f"unsupported: {reason}"

@@ -23,6 +23,7 @@ from redraft.commands import (
     objects,
     placeholders,
     script_state,
+    search_indexes,
     sets,
     slot_moves,
     sort,
@@ -41,6 +42,7 @@ from redraft.commands import (
     transaction_log,
 )
 from redraft.commands.growth import declare_growth
+from redraft.commands.json import assignments, reads, updates
 from redraft.commands.table import TABLE
 
 FAMILIES = (
@@ -64,6 +66,7 @@ FAMILIES = (
     objects,
     placeholders,
     script_state,
+    search_indexes,
     sets,
     slot_moves,
     sort,
@@ -80,6 +83,9 @@ FAMILIES = (
     streams,
     strings,
     transaction_log,
+    assignments,
+    reads,
+    updates,
 )
 
 declare_growth(TABLE)

@@ -22,6 +22,7 @@ from redraft.commands.traits import (
     BEGINS_QUEUE,
     BLOCKS_BY_OPTION,
     BY_NODE,
+    COORDINATED,
     CROSS_DATABASE,
     EXECUTES_QUEUE,
     FOR_LEADER,
@@ -35,6 +36,7 @@ from redraft.commands.traits import (
     WALKS_VALUES,
 )
 from redraft.errors import CommandError
+from redraft.keyspace.key_set import KeySet
 from redraft.levels import FIRST
 
 Reply = Any
@@ -48,6 +50,7 @@ CrossSlotCheck = Callable[[list[bytes]], bool]
 FootprintRule = Callable[[Footprint, list[bytes], int], Footprint]
 """Takes the footprint that the key specs imply, the call and its database; returns the actual footprint. May raise
 CommandError if the handler would fail before it accesses any key."""
+LockRule = Callable[[list[bytes]], KeySet]
 NoopCheck = Callable[["Callable[[bytes], Any]", list[bytes]], bool]
 """Takes a function that returns a key's value, and a call; returns whether the call would change nothing now."""
 REDACTED = b"(redacted)"
@@ -102,6 +105,8 @@ REDIS_CATEGORIES = (
     "connection",
     "transaction",
     "scripting",
+    "json",
+    "search",
 )
 
 
@@ -221,6 +226,8 @@ class Command:
     """Rewrites a call whose result differs in scripts, given a function that returns the type of its key."""
     footprint_rule: FootprintRule | None = None
     """Set if the key specs do not describe what a call accesses (`commands.footprint`)."""
+    lock_rule: LockRule | None = None
+    """Set if a call needs other locks than its footprint implies (`commands.lock_keys`)."""
     subcommands: dict[bytes, Command] = field(default_factory=dict)
     growth: Growth | None = None
     """Set for writes whose size is not bounded by their request."""
@@ -256,6 +263,8 @@ class Command:
     """Whether the command can block on keys (see `blocks`)."""
     is_speculative: bool = field(init=False)
     """Whether the leader executes the command speculatively (`shard.speculation`)."""
+    is_coordinated: bool = field(init=False)
+    """Whether it has the trait `coordinated`."""
     needs_leader: bool = field(init=False)
     """True for data commands, and for session commands with the `for_leader` trait."""
     is_unbatched: bool = field(init=False)
@@ -312,6 +321,7 @@ class Command:
         self.may_be_noop = NEEDS_KEYS in self.traits or self.is_noop is not None
         self.blocking = "blocking" in self.flags and self.kind is not Kind.SESSION
         self.is_speculative = SPECULATIVE in self.traits
+        self.is_coordinated = COORDINATED in self.traits
         self.key_modes = self._key_modes()
         self.uses_first_key_only = self.has_keys and one_key and self.first_key == 1 and self.footprint_rule is None
         self.is_scripting = self.group == "scripting"
@@ -326,7 +336,7 @@ class Command:
         self.is_light = (self.run is not None and self.kind is Kind.DATA_WRITE and not self.is_speculative) or (
             "fast" in self.flags and not returns_data
         )
-        may_take_long = self.has_inner_calls or WALKS_VALUES in self.traits
+        may_take_long = self.has_inner_calls or self.is_coordinated or WALKS_VALUES in self.traits
         self.is_unbatched = self.kind is Kind.SESSION or self.blocking or may_take_long
         if self.has_keys and not (self.is_unbatched or self.internal):
             self.role = Role.READ if self.kind is Kind.DATA_READ else Role.WRITE

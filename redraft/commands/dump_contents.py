@@ -10,6 +10,7 @@ from redraft.rdb import contents
 from redraft.rdb.contents import (
     Content,
     HashContent,
+    JsonContent,
     ListContent,
     SetContent,
     SortedSetContent,
@@ -18,6 +19,8 @@ from redraft.rdb.contents import (
 )
 from redraft.values.expiring_hash import ExpiringHash
 from redraft.values.hash import Hash
+from redraft.values.json import text
+from redraft.values.json.document import Document
 from redraft.values.list import List
 from redraft.values.paged.members import PagedMembers
 from redraft.values.paged.string import PagedString
@@ -52,12 +55,15 @@ def content_of(value: AnyValue, now_ms: int = 0) -> Content:
             return SortedSetContent(list(value.walk(range(len(value)))), value.encoding() == b"listpack")
         case Stream():
             return _content_of_stream(value, now_ms)
+        case Document():
+            return JsonContent(value.text())
         case _:
             raise TypeError(f"cannot serialize a {value.type_name.decode()}")
 
 
 def value_of(content: Content, limits: Thresholds) -> AnyValue:
-    """Build a value from decoded contents, taking ownership of their lists. `limits` selects the encoding."""
+    """Build a value from decoded contents, taking ownership of their lists. `limits` selects the encoding.
+    Raises CommandError for invalid JSON."""
     match content:
         case StringContent(data):
             return data
@@ -72,6 +78,8 @@ def value_of(content: Content, limits: Thresholds) -> AnyValue:
             return SortedSet([(score + 0.0, member) for score, member in pairs], limits)
         case StreamContent():
             return _stream_of(content, limits)
+        case JsonContent():
+            return Document(text.parse(content.text).text)
 
 
 # Streams.

@@ -22,7 +22,7 @@ from typing import NamedTuple
 from redraft.keyspace.keyspace import Keyspace
 
 DELETED = ("g", b"del")
-REMOVALS = (b"del", b"evicted")
+REMOVALS = (b"del", b"evicted", b"json.del")
 """Events that already report a deletion, so no `del` is added."""
 
 
@@ -51,7 +51,7 @@ def read(text: str) -> tuple[DeclaredEvent, ...]:
     for part in text.split(", "):
         kind, _, names = part.partition(" ")
         name, bar, instead = names.partition("|")
-        if len(kind) != 1 or kind not in "g$lshztxe" or not name or (bar and instead != "del"):
+        if len(kind) != 1 or kind not in "g$lshztxed" or not name or (bar and instead != "del"):
             raise ValueError(f"invalid event declaration {part!r}")
         found.append(DeclaredEvent(kind, name.encode(), bool(bar)))
     return tuple(found)

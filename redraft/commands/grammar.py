@@ -67,6 +67,10 @@ class Grammar:
                 name = option.into or keyword
                 self._rules[keyword] = option, name, option.excludes | {name} if option.once else option.excludes
 
+    def has_keyword(self, word: bytes) -> bool:
+        """Whether a word names an option."""
+        return word.lower() in self._rules
+
     def parse(self, argv: list[bytes], at: int, state: Any = None) -> Found:
         """Parse all of `argv[at:]`. Raises CommandError."""
         if at == len(argv):

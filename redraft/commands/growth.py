@@ -13,6 +13,7 @@ from itertools import pairwise
 from redraft.commands import bitfields, bits, parse, sort, sorted_set_ranges, store_record
 from redraft.commands.command import Basis, Growth
 from redraft.commands.context import Context
+from redraft.commands.json.growth import GROWTH as JSON_GROWTH
 from redraft.commands.stream_arguments import NEW, parse_read
 from redraft.commands.strings import MAX_STRING_BYTES
 from redraft.commands.table import CommandTable
@@ -136,7 +137,7 @@ GROWTH = {
 
 def declare_growth(table: CommandTable) -> None:
     """Attach the estimates to their commands."""
-    for names, growth in GROWTH.items():
+    for names, growth in (GROWTH | JSON_GROWTH).items():
         for name in names.split():
             command = table.find(name.encode())
             assert command is not None

@@ -363,7 +363,7 @@ def _existing(context: Context, keys: list[bytes], wanted_type: bytes | None) ->
     keys = _visible(context, keys)
     db, now_ms = context.db, context.now_ms
     if wanted_type is not None:
-        return [key for key in keys if db.type_name(key, now_ms) == wanted_type]
+        return [key for key in keys if (name := db.type_name(key, now_ms)) and name.lower() == wanted_type]
     return db.existing(keys, now_ms)
 
 

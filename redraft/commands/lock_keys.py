@@ -3,6 +3,7 @@
 * A write needs its sources exclusively too, since it may delete an expired one.
 * A whole database counts as the whole shard.
 * A script needs its declared keys and the library. Its other keys are checked when it uses them.
+* A command may declare its own.
 """
 
 from __future__ import annotations
@@ -37,6 +38,8 @@ def keys_of(calls: Iterable[Call]) -> KeySet:
             continue
         elif command.uses_first_key_only:
             names.add((database, argv[1]))
+        elif command.lock_rule is not None:
+            keys.update(command.lock_rule(argv))
         elif command.is_speculative:  # REDRAFT ONCE
             names.add((RECEIPTS, argv[2]))
             with suppress(CommandError):

@@ -7,10 +7,12 @@ from functools import cache
 
 from redraft.commands import syntax
 from redraft.commands.command import Command, Kind
-from redraft.levels import FIRST, REDIS_8
+from redraft.levels import FIRST, JSON_AND_SEARCH, REDIS_8
 
 LEVELS = {(7, 2): REDIS_8}
 """The feature level that the options of a Redis version and later ones need."""
+DATA_LEVELS = (*LEVELS.values(), JSON_AND_SEARCH)
+"""The levels that an option, a script or a payload may need, in ascending order."""
 _MAX_TOKEN_BYTES = 32
 
 

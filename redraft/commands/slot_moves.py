@@ -233,7 +233,9 @@ def import_bulk(context: Context, argv: list[bytes]) -> Reply:
 )  # fmt: skip
 def own(context: Context, argv: list[bytes]) -> Reply:
     bring(context, [*argv[:6], *argv[7:]])
-    context.keyspace.library.merge(library.decode(argv[6]))
+    context.keyspace.library.merge(sources := library.decode(argv[6]))
+    if not _require_ownership(context).slots:  # it has missed the changes to the indexes
+        context.keyspace.define_indexes(sources.indexes)
     context.keyspace.ownership = _require_ownership(context).own(parse.positive(argv[2]))
     return OK
 

@@ -12,6 +12,7 @@ from redraft.commands.command import (
     FootprintRule,
     Handler,
     KeyFinder,
+    LockRule,
     NoopCheck,
     Reply,
     RunHandler,
@@ -273,6 +274,7 @@ def command(
     blind_argc: int = 0,
     in_script: ScriptRewrite | None = None,
     footprint: FootprintRule | None = None,
+    locks: LockRule | None = None,
 ) -> Callable[[Handler], Handler]:
     """Declare the decorated function as a command's handler.
 
@@ -290,7 +292,7 @@ def command(
             full, handler, arity, frozenset(flags.split()), group, since, summary, complexity, *keys, find_keys, access,
             frozenset(acl.split()), tuple(tips), run, level, internal, enabled_by, syntax, history,
             deprecated, frozenset(traits.split()), joined, events, secrets, is_noop, may_cross_slots, blind_argc,
-            in_script, footprint,
+            in_script, footprint, locks,
         )  # fmt: skip
         declared.looked_up = maybe_finder(declared) or declared.looked_up
         parent, _, sub = full.partition("|")

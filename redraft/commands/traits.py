@@ -36,6 +36,7 @@ BY_NODE = "by_node"
 WHILE_SUBSCRIBED = "while_subscribed"
 SUBSCRIBES = "subscribes"
 IN_ONE_SHARD = "in_one_shard"
+COORDINATED = "coordinated"
 NOT_TWICE = "not_twice"
 PICKS = "picks"
 SCANS = "scans"
@@ -109,6 +110,10 @@ TRAITS = {
     MISSES: "A write whose lookups count as keyspace hits and misses (for SET, only with GET).",
     NO_KEYMISS: "A read that emits no `keymiss` event.",
     IN_ONE_SHARD: "A keyless command that cannot span several shards.",
+    COORDINATED: (
+        "Its handler runs at the coordinator, even with one shard, and uses the shards through internal commands "
+        "(`node.search`). It declares `locks`."
+    ),
     NOT_TWICE: "A keyless command that fails if it is repeated.",
     PICKS: "Runs on all shards, and one of their replies is returned.",
     SCANS: "Routed by the slot encoded in its first argument, a cursor.",

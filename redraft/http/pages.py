@@ -41,6 +41,7 @@ PREVIEW_COMMANDS = {
     b"set": (b"SSCAN", b"0", b"COUNT", b"100"),
     b"zset": (b"ZRANGE", b"0", b"99", b"WITHSCORES"),
     b"stream": (b"XRANGE", b"-", b"+", b"COUNT", b"100"),
+    b"ReJSON-RL": (b"JSON.GET",),
 }
 """For each type, the command that previews a value and the arguments that follow the key."""
 
@@ -109,6 +110,8 @@ class Pages:
         if kind in (b"hash", b"set") and isinstance(value, list):
             _cursor, items = value
             value = dict(zip(items[::2], items[1::2], strict=True)) if kind == b"hash" else items
+        elif kind == b"ReJSON-RL" and isinstance(value, bytes):
+            value = value.decode()  # shown without quotes
         return {"type": kind, "ttl_ms": ttl_ms, "preview": format_reply(value)[:MAX_REPLY_CHARS]}
 
     async def command(self, request: Request) -> Response:

@@ -501,6 +501,12 @@ class Database:
         if type(value) is not bytes and key not in self.footprint.uncounted:
             self.footprint.on_change(key, value)
 
+    def measure_again(self, key: bytes, value: AnyValue) -> None:
+        """Call this before a live value changes its form, but not its contents."""
+        if key not in self.footprint.uncounted:
+            self.footprint.on_change(key, value)
+        self.cache.changed[self] = None
+
     def _release_old(self, key: bytes, old: Stored, new: Stored) -> None:
         """Account for the replacement of a value that is not `bytes`, and free it unless it is also the new value."""
         self.footprint.forget(key, old)

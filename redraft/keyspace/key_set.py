@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 import msgspec
 
 from redraft.keyspace.waiters import DbKey
@@ -11,10 +13,20 @@ WHOLE_SHARD: DbKey = (-1, b"shard")
 """Stands for every name."""
 SCRIPTS: DbKey = (-1, b"scripts")
 FUNCTIONS: DbKey = (-1, b"functions")
+INDEXES: DbKey = (-1, b"indexes")
+"""The definitions of all search indexes."""
 RECEIPTS = -2
 """The database of the names of idempotent writes."""
 REQUESTS = -3
 """The database of names that are private to one request, and so conflict only with `WHOLE_SHARD`."""
+DOCUMENTS = -4
+"""The database of index names. When a leader grants one, it adds the index's `PREFIXES` in the same mode."""
+PREFIXES = -5
+"""The database of names that stand for the keys of database 0 that start with them."""
+_READS_PREFIXES: DbKey = (-1, b"read prefixes")
+_WRITES_PREFIXES: DbKey = (-1, b"written prefixes")
+"""Prefixes count only in a set with one of these marks (`add_prefixes`), so that other sets need not be searched."""
+_MARKS = {_READS_PREFIXES, _WRITES_PREFIXES}
 
 
 class KeySet(msgspec.Struct, array_like=True, gc=False):
@@ -30,6 +42,16 @@ class KeySet(msgspec.Struct, array_like=True, gc=False):
     def is_whole(self) -> bool:
         """Whether it covers a whole shard, in either mode."""
         return WHOLE_SHARD in self.writes or WHOLE_SHARD in self.reads
+
+    @property
+    def has_prefixes(self) -> bool:
+        """Whether `add_prefixes` has added any."""
+        return _READS_PREFIXES in self.reads or _WRITES_PREFIXES in self.writes
+
+    def add_prefixes(self, prefixes: Iterable[bytes], *, writes: bool) -> None:
+        """Cover the keys of database 0 that start with any of these."""
+        if names := {(PREFIXES, each) for each in prefixes}:
+            (self.writes if writes else self.reads).update(names, [_WRITES_PREFIXES if writes else _READS_PREFIXES])
 
     def names(self) -> set[DbKey]:
         """The keys of both modes."""
@@ -60,12 +82,33 @@ class KeySet(msgspec.Struct, array_like=True, gc=False):
             return set()
         if self.is_whole or other.is_whole:
             return self.names()
-        return self.writes & other.writes | self.writes & other.reads | self.reads & other.writes
+        found = self.writes & other.writes | self.writes & other.reads | self.reads & other.writes
+        if self.has_prefixes or other.has_prefixes:
+            for own, others in ((self.writes, other.names()), (self.reads, other.writes)):
+                found.update(_under(prefixes_of(others), own))
+                if _under(prefixes_of(own), others):
+                    found |= {name for name in self.names() if name[0] in (DOCUMENTS, PREFIXES)}
+        return found
 
 
 def meet(some: set[DbKey], others: set[DbKey]) -> bool:
     """Whether two sets have a key in common."""
-    return bool(some and others) and (WHOLE_SHARD in some or WHOLE_SHARD in others or not some.isdisjoint(others))
+    if not (some and others):
+        return False
+    if WHOLE_SHARD in some or WHOLE_SHARD in others or not some.isdisjoint(others):
+        return True
+    if _MARKS.isdisjoint(some) and _MARKS.isdisjoint(others):
+        return False
+    return bool(_under(prefixes_of(some), others) or _under(prefixes_of(others), some))
+
+
+def prefixes_of(names: set[DbKey]) -> tuple[bytes, ...]:
+    """The prefixes that count in a set."""
+    return () if _MARKS.isdisjoint(names) else tuple([name for database, name in names if database == PREFIXES])
+
+
+def _under(prefixes: tuple[bytes, ...], names: set[DbKey]) -> list[DbKey]:
+    return [name for name in names if name[0] in (0, PREFIXES) and name[1].startswith(prefixes)] if prefixes else []
 
 
 def whole_shard(*, is_shared: bool = False) -> KeySet:

@@ -32,6 +32,7 @@ from redraft.keyspace.cold.store import ColdStore
 from redraft.keyspace.database import Database
 from redraft.keyspace.flush import DatabaseFlush, Flush, RecordWriter
 from redraft.keyspace.image_keys import in_image, prefix_of
+from redraft.keyspace.indexes import Contents, Definition, Indexes
 from redraft.keyspace.lazy_free import LazyFreeQueue
 from redraft.keyspace.library import Library, LibrarySnapshot
 from redraft.keyspace.loading import ImageLoader
@@ -101,8 +102,14 @@ class Observer(Protocol):
 class UndoLog(Protocol):
     """The undo log of a speculative execution (`keyspace.undo_log`)."""
 
+    touches: int
+    """The number of changes so far."""
+
     def on_created(self, database: Database) -> None:
         """Called when a database is created on first use."""
+
+    def keeps_index(self, definition: Definition, database: Database) -> bool:
+        """Whether an index on a database will exist after the rollback."""
 
 
 class Keyspace:
@@ -125,6 +132,7 @@ class Keyspace:
         "has_slots",
         "idempotency_records",
         "imported_bytes",
+        "indexes",
         "lazy_free",
         "ledger",
         "library",
@@ -161,7 +169,8 @@ class Keyspace:
         """The replicated size limits of the compact collection encodings."""
         self._next_generation = database_count
         self.library = Library()
-        """The replicated scripts and functions."""
+        """The replicated scripts, functions and index definitions."""
+        self.indexes = Indexes()
         self.has_slots = False
         """Whether image keys include the slot."""
         self.ownership: Ownership | None = None
@@ -219,6 +228,8 @@ class Keyspace:
         observers = [] if self.undo_log is not None else [observer.on_write for observer in self.observers]
         if self.waiters:
             observers.append(self._touch)
+        if self.indexes.contents:
+            observers.append(self.indexes.on_write)
 
         def notify_all(database: Database, key: bytes, notify: bool) -> None:
             for observer in observers:
@@ -230,6 +241,26 @@ class Keyspace:
 
     def _touch(self, database: Database, key: bytes, notify: bool) -> None:
         self.waiters.touch(self.number_of(database), key)
+
+    # Search indexes.
+
+    def define_indexes(self, definitions: dict[bytes, Definition]) -> None:
+        """Replace all definitions."""
+        self.library.indexes = definitions
+        if self.undo_log is not None:
+            self.undo_log.touches += 1
+        self.prune_indexes()
+
+    def add_index_contents(self, definition: Definition, contents: Contents) -> None:
+        """Start marking the changed keys of an index."""
+        self.indexes.contents[definition, contents.database] = contents
+        self._install_hooks()
+
+    def prune_indexes(self) -> None:
+        """Free the contents of the indexes that no longer exist, unless a rollback may need them."""
+        if self.indexes.contents and self.undo_log is None:
+            self.indexes.retain(self.library.indexes, self.databases[0], self.lazy_free)
+            self._install_hooks()
 
     # Whole databases.
 
@@ -289,6 +320,8 @@ class Keyspace:
     def flush_database(self, number: int) -> None:
         """Empty a database (FLUSHDB) in O(1). An empty database keeps its generation even if this replica has unflushed
         deletions, because generations must depend only on the log."""
+        if not number and self.library.indexes:
+            self.define_indexes({})
         old = self.databases.get(number)
         if old is None or not old.size:
             if self.on_empty_flush is not None and self.undo_log is None:
@@ -310,6 +343,7 @@ class Keyspace:
             old.abandon()
         else:
             self._abandoned.append(old)
+        self.prune_indexes()
 
     def adopt_generations(self, generations: list[int]) -> None:
         """Adopt another shard's generations, so that its keys keep the same image keys here. Does nothing unless all
@@ -339,6 +373,7 @@ class Keyspace:
         self._notify_replaced(second)
         self.databases[first], self.generations[first] = other, other.generation
         self.databases[second], self.generations[second] = one, one.generation
+        self.prune_indexes()
 
     def _notify_replaced(self, number: int) -> None:
         for observer in [] if self.undo_log is not None else self.observers:
@@ -506,6 +541,7 @@ class Keyspace:
         self.databases[0].expired_fields += old.expired_fields()
         for database in (*old.parts(), *old._abandoned):
             database.abandon()
+        old.define_indexes({})
         self.lazy_free.inherit(old.lazy_free)
         old.cold_store.pages.rewrites += 1
 
@@ -558,7 +594,7 @@ class Keyspace:
         for database in self.databases.values():  # called twice per tick; a generator would double the cost
             if database.size:
                 found += database.memory_bytes()
-        return found
+        return found + self.indexes.memory_bytes() if self.indexes.contents else found
 
     def resident_bytes(self) -> int:
         """The part of `memory_bytes` that counts against `value-cache-size`."""

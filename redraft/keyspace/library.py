@@ -1,4 +1,4 @@
-"""The replicated sources of scripts and functions.
+"""The replicated sources of scripts and functions, and the definitions of search indexes.
 
 Clients call a script by its SHA-1 once a server has seen it. Any replica may become the leader, so the sources are part
 of the shard's state. Scripts are a cache: the oldest are evicted, and clients resend them after NOSCRIPT. Those from
@@ -15,6 +15,8 @@ from collections import ChainMap, OrderedDict
 from collections.abc import Mapping
 
 import msgspec
+
+from redraft.keyspace.indexes import Definition
 
 MAX_SCRIPT_BYTES = 4 * 1024 * 1024
 """The limit for all sources of one cache. Each flush writes all scripts of its shard."""
@@ -53,6 +55,7 @@ class LibrarySnapshot(msgspec.Struct, frozen=True, array_like=True):
     flushes: int = 0
     functions: dict[str, bytes] = {}
     pinned: dict[str, bytes] = {}
+    indexes: dict[bytes, Definition] = {}
 
 
 EMPTY = LibrarySnapshot()
@@ -63,7 +66,7 @@ decode = msgspec.msgpack.Decoder(LibrarySnapshot).decode
 class Library:
     """The scripts and function libraries of one shard."""
 
-    __slots__ = ("_base", "_cache", "_overlay", "_pinned", "flushes", "functions", "scripts_version")
+    __slots__ = ("_base", "_cache", "_overlay", "_pinned", "flushes", "functions", "indexes", "scripts_version")
 
     def __init__(self, snapshot: LibrarySnapshot = EMPTY) -> None:
         self._cache = ScriptCache(snapshot.scripts)
@@ -77,6 +80,8 @@ class Library:
         """The number of SCRIPT FLUSH commands so far."""
         self.functions = snapshot.functions
         """The code of each function library, by name. Every change replaces the dict."""
+        self.indexes = snapshot.indexes
+        """By name. Only `Keyspace.define_indexes` replaces the dict."""
 
     @property
     def scripts(self) -> Mapping[str, bytes]:
@@ -98,15 +103,17 @@ class Library:
         The same view is returned until either of them changes."""
         overlay = self._overlay
         if overlay and overlay.scripts_version is self.scripts_version and overlay.functions is self.functions:
+            overlay.indexes = self.indexes
             return overlay
         overlay = self._overlay = Library()
         overlay._base, overlay.scripts_version = (self._cache.sources, self._pinned.sources), self.scripts_version
-        overlay.flushes, overlay.functions = self.flushes, self.functions
+        overlay.flushes, overlay.functions, overlay.indexes = self.flushes, self.functions, self.indexes
         return overlay
 
     def snapshot(self) -> LibrarySnapshot:
         """An immutable copy of a library that is not an overlay, in O(number of scripts)."""
-        return LibrarySnapshot(dict(self._cache.sources), self.flushes, self.functions, dict(self._pinned.sources))
+        scripts, pinned = dict(self._cache.sources), dict(self._pinned.sources)
+        return LibrarySnapshot(scripts, self.flushes, self.functions, pinned, self.indexes)
 
     def add_script(self, source: bytes) -> None:
         """Add a script, evicting the oldest ones if necessary."""

@@ -14,6 +14,7 @@ changed collections is measured again.
 
 from __future__ import annotations
 
+from itertools import chain
 from typing import TYPE_CHECKING
 
 from redraft.keyspace.cache.lost_pages import on_rolled_back
@@ -26,6 +27,7 @@ from redraft.values import change_tracking
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
+    from redraft.keyspace.indexes import Definition
     from redraft.keyspace.keyspace import Keyspace
     from redraft.keyspace.waiters import DbKey
     from redraft.values.value import AnyValue
@@ -82,6 +84,7 @@ class DatabaseUndoLog:
         if self.saved:
             self._restore_keys()
             database.cache.changed[database] = None
+            self._undo_log.indexes.on_rolled_back(database, self.saved)
         database.changes, database.expired, database.expired_fields = self._changes, self._expired, self._expired_fields
         database.dirty, database.dirty_strings = self._dirty, self._dirty_strings
         database.flushing, database.lazy_free = self._flushing, self._lazy_free
@@ -125,6 +128,7 @@ class KeyspaceUndoLog:
         "_unexecuted",
         "_waiters",
         "_was_reshaped",
+        "indexes",
         "lazy_free",
         "originals",
         "touches",
@@ -142,7 +146,7 @@ class KeyspaceUndoLog:
         self.unexecuted: Iterator[DbKey] = iter(())
         """The keys of writes that speculation skipped, evaluated lazily."""
         self._unexecuted: set[DbKey] = set()
-        self._keyspace = keyspace
+        self._keyspace, self.indexes = keyspace, keyspace.indexes
         self._was_reshaped = False
         self._databases, self._generations = keyspace.databases, keyspace.generations.copy()
         keyspace.databases = keyspace.databases.copy()
@@ -161,6 +165,10 @@ class KeyspaceUndoLog:
         """Start tracking a database created during speculation."""
         self._parts[database.generation] = DatabaseUndoLog(database, self)
 
+    def keeps_index(self, definition: Definition, database: Database) -> bool:
+        """Whether an index on a database will exist after `undo`."""
+        return database is self._databases[0] and definition in self._library.indexes.values()
+
     @property
     def is_reshaped(self) -> bool:
         """Whether a database was emptied or swapped. Changes to a replacement database are not tracked."""
@@ -175,6 +183,13 @@ class KeyspaceUndoLog:
         self._unexecuted.update(self.unexecuted)
         part = self._parts.get(self._generations[number])
         return (part is not None and key in part.saved) or db_key in self._unexecuted
+
+    def has_touched_any(self, prefixes: tuple[bytes, ...]) -> bool:
+        """Like `has_touched`, for the keys of database 0 with these prefixes."""
+        if self.has_touched((0, prefixes[0])):
+            return True
+        skipped = [key for number, key in self._unexecuted if not number]
+        return any(key.startswith(prefixes) for key in chain(self._parts[self._generations[0]].saved, skipped))
 
     def undo(self) -> None:
         """Roll back all changes to the keyspace."""
@@ -196,5 +211,7 @@ class KeyspaceUndoLog:
         keyspace._next_generation, keyspace._abandoned = self._next_generation, self._abandoned
         keyspace.lazy_free, keyspace.undo_log = self._lazy_free, None
         keyspace.adopt_waiters(self._waiters)
+        if self.indexes.contents:
+            keyspace.prune_indexes()
         if keyspace.cold_store.pages.unreadable:
             on_rolled_back(keyspace)

@@ -208,7 +208,24 @@ class StreamContent:
         return [entry for node in self.nodes for entry in node.entries], self.last_id, groups
 
 
-Content: TypeAlias = StringContent | ListContent | SetContent | HashContent | SortedSetContent | StreamContent
+@dataclass(frozen=True, slots=True)
+class JsonContent:
+    """The text of a JSON document, which may be invalid."""
+
+    text: bytes
+
+    def split(self) -> Iterator[JsonContent]:
+        """A document is one part."""
+        yield self
+
+    def canonical(self) -> object:
+        """The text."""
+        return self.text
+
+
+Content: TypeAlias = (
+    StringContent | ListContent | SetContent | HashContent | SortedSetContent | StreamContent | JsonContent
+)
 
 
 def has_expired(content: Content) -> bool:

@@ -6,10 +6,11 @@ import struct
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import chain
 
-from redraft.rdb import field_ttls, intset, listpack, stream, types
+from redraft.rdb import field_ttls, intset, json_module, listpack, stream, types
 from redraft.rdb.contents import (
     Content,
     HashContent,
+    JsonContent,
     ListContent,
     SetContent,
     SortedSetContent,
@@ -52,6 +53,8 @@ def encode(content: Content, rdb_format: Format = REDIS_8_8) -> bytes:
             return _sorted_set(pairs, compact)
         case StreamContent():
             return b"".join(stream_pieces(content, stream.entries_of(content), {}))
+        case JsonContent():
+            return json_module.write(content)
 
 
 def string_pieces(size: int, pieces: Iterable[bytes]) -> Iterator[bytes]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from redraft.rdb import extent, lzf, types
+from redraft.rdb import extent, json_module, lzf, types
 from redraft.rdb.errors import PayloadError
 from redraft.rdb.skipping import without_key_metadata
 from redraft.rdb.stream import TIME_BYTES
@@ -31,6 +31,8 @@ def expanded_bytes(payload: bytes) -> int:
         payload = without_key_metadata(payload)
         kind = payload[0]
         at = 1 + TIME_BYTES * (kind in (types.HASH_WITH_TTLS, types.HASH_LISTPACK_WITH_TTLS))
+        if payload.startswith(json_module.PREFIXES):
+            return min(_string_bytes(payload, json_module.PREFIX_BYTES + 1), lzf.MAX_EXPANSION * len(payload))
         if kind not in extent.MEMBERS and kind not in _STREAMS:
             size = _string_bytes(payload, at)
         else:

@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from redraft.rdb import types
+from redraft.rdb import json_module, types
 from redraft.rdb.contents import Content
 from redraft.rdb.crc64 import crc64
 from redraft.rdb.errors import PayloadError
@@ -195,7 +195,7 @@ class FileReader(Reader):
                     if isinstance(key, LargeKey):
                         self._skip_value(kind, key.parts)
                 elif kind in SKIPPABLE:
-                    yield UnsupportedKey(self.string(), deadline_ms, SKIPPABLE[kind](self))
+                    yield self._module_key(kind, deadline_ms)
                 elif kind == MODULE:
                     yield ModuleMetadata(skip_module_data(self))
                 elif kind == DATABASE:
@@ -267,6 +267,15 @@ class FileReader(Reader):
             return LargeKey(name, deadline_ms, kind, self._parts(kind))
         value, self._at = self._data[self._at : end], end
         return Key(name, deadline_ms, _KINDS[kind] + value)
+
+    def _module_key(self, kind: int, deadline_ms: int | None) -> Key | UnsupportedKey:
+        """A JSON document in its text form, or a key that is skipped."""
+        name = self.string()
+        if len(self._data) - self._at < json_module.PREFIX_BYTES:
+            self._fetch(json_module.PREFIX_BYTES)
+        if (_KINDS[kind] + self._data[self._at : self._at + json_module.PREFIX_BYTES]).startswith(json_module.PREFIXES):
+            return Key(name, deadline_ms, json_module.write(json_module.read(self)))
+        return UnsupportedKey(name, deadline_ms, SKIPPABLE[kind](self))
 
     def _skip_value(self, kind: int, parts: Iterator[Content]) -> None:
         """Skip the rest of a large value, which the caller may have partly consumed."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from redraft.rdb import decode, field_ttls, listpack, stream, types
+from redraft.rdb import decode, field_ttls, json_module, listpack, stream, types
 from redraft.rdb.contents import Content, SetContent
 from redraft.rdb.reader import Reader
 
@@ -17,6 +17,8 @@ def decode_any(body: bytes) -> Content:
         content = stream.read_version(reader, types.STREAM_VERSIONS[kind])
         stream.read_trailer(reader, content)
         return content
+    if kind == types.MODULE_2:
+        return json_module.read(reader)
     if kind == types.SET_LISTPACK:
         members = listpack.read(reader.string())
         decode.validate_members(members, distinct=True)

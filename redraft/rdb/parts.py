@@ -12,7 +12,7 @@ import math
 import struct
 from collections.abc import Callable, Iterator
 
-from redraft.rdb import field_ttls, listpack, newer, stream, types, writer, ziplist
+from redraft.rdb import field_ttls, json_module, listpack, newer, stream, types, writer, ziplist
 from redraft.rdb.contents import (
     Content,
     HashContent,
@@ -114,6 +114,7 @@ def _stream(version: int) -> Callable[[Reader], Iterator[Content]]:
 
 
 _PARTS: dict[int, Callable[[Reader], Iterator[Content]]] = {
+    types.MODULE_2: lambda reader: json_module.read(reader).split(),
     types.LIST: _list,
     types.SET: _set,
     types.ZSET: _sorted_set(read_score),

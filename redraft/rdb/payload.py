@@ -12,7 +12,7 @@ As in Redis, bytes between the value and the footer are ignored.
 
 from __future__ import annotations
 
-from redraft.rdb import stream, types
+from redraft.rdb import json_module, stream, types
 from redraft.rdb.contents import Content, StreamContent
 from redraft.rdb.crc64 import crc64
 from redraft.rdb.decode import decode
@@ -36,11 +36,15 @@ def dump(content: Content) -> bytes:
     return seal(body, rdb_format.version)
 
 
-def load(payload: bytes) -> Content:
+def load(payload: bytes, *, reads_json: bool = True) -> Content:
     """Decode a DUMP payload. Raises FooterError, UnsupportedTypeError, and PayloadError for a bad value."""
     body, version = without_key_metadata(unseal(payload)), version_of(payload)
+    if reads_json and body.startswith(json_module.PREFIXES):
+        return decode_any(body)
     if body[0] in SKIPPABLE and version > REDIS_7_0.version:
         raise UnsupportedTypeError(unsupported_type_name(body))
+    if body[0] == types.MODULE_2:
+        raise PayloadError("unknown value type")
     if body[0] >= types.HASH_VALKEY and (body[0] == types.HASH_VALKEY) != (version == VALKEY_9.version):
         raise PayloadError("unknown value type")  # from here on, Redis and Valkey number their types independently
     return decode_any(body)

@@ -56,5 +56,6 @@ NAMES = {
     **dict.fromkeys((HASH, HASH_ZIPMAP, HASH_ZIPLIST, HASH_LISTPACK), "hash"),
     **dict.fromkeys(WITH_FIELD_TTLS, "hash"),
     **dict.fromkeys(STREAM_VERSIONS, "stream"),
+    MODULE_2: "ReJSON-RL",
 }
-"""The TYPE reply for each type byte."""
+"""The TYPE reply for each type byte. JSON is the only module type that is read (`json_module`)."""

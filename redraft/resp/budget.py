@@ -12,7 +12,7 @@ from typing import Any
 
 from redraft.error_codes import REPLY_TOO_LARGE
 from redraft.errors import CommandError
-from redraft.resp.reply import Encoded, Map, Pairs, Status, Verbatim
+from redraft.resp.reply import ByProtocol, Encoded, Map, Pairs, Status, Verbatim
 
 UNLIMITED = 1 << 62
 ELEMENT_BYTES = 16
@@ -58,6 +58,8 @@ def reply_bytes(reply: Any, *, is_regular: bool = True) -> int:
         return size + _content_bytes(reply, is_regular)
     if isinstance(reply, _TEXTS):
         return len(reply.text)
+    if type(reply) is ByProtocol:
+        return reply_bytes(reply.resp2, is_regular=False)
     return len(reply.resp2) if type(reply) is Encoded else 0
 
 

@@ -16,6 +16,7 @@ from redraft.resp.reply import (
     OK,
     Attribute,
     BigNumber,
+    ByProtocol,
     DoubleText,
     Encoded,
     Map,
@@ -209,6 +210,10 @@ def _preceded(out: list[bytes], value: Preceded, protocol: int) -> None:
     _elements(out, (value.before, value.reply) if protocol == 3 else (value.reply,), protocol)
 
 
+def _by_protocol(out: list[bytes], value: ByProtocol, protocol: int) -> None:
+    _elements(out, (value.resp3 if protocol == 3 else value.resp2,), protocol)
+
+
 def _encoded(out: list[bytes], value: Encoded, protocol: int) -> None:
     if encoded := encode(value, protocol):
         out.append(encoded[:-2])
@@ -251,6 +256,7 @@ _ENCODERS: dict[type, Callable[[list[bytes], Any, int], None]] = {
     Push: _push,
     Pushes: _pushes,
     Preceded: _preceded,
+    ByProtocol: _by_protocol,
     Encoded: _encoded,
     Attribute: _attribute,
     list: _array,

@@ -13,6 +13,7 @@ from redraft.resp.reply import (
     NIL_ARRAY,
     OK,
     BigNumber,
+    ByProtocol,
     DoubleText,
     Encoded,
     Map,
@@ -36,6 +37,8 @@ def to_portable(reply: Any) -> Any:
     name = type(reply).__name__
     if isinstance(reply, (list, tuple)):
         return [name if name in _SEQUENCES else "list", *map(to_portable, reply)]
+    if isinstance(reply, ByProtocol):
+        return [name, to_portable(reply.resp2), to_portable(reply.resp3)]
     if isinstance(reply, CommandError):
         return ["error", reply.text.encode("utf-8", "surrogatepass")]
     return [name, *(getattr(reply, field) for field in reply.__slots__)]
@@ -48,6 +51,8 @@ def from_portable(value: Any) -> Any:
     name, *items = value
     if name in _SEQUENCES:
         return _SEQUENCES[name](map(from_portable, items))
+    if name == ByProtocol.__name__:
+        return ByProtocol(*map(from_portable, items))
     if name in _RECORDS:
         reply = _RECORDS[name](*items)
         return OK if reply == OK else reply

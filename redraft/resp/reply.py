@@ -21,6 +21,7 @@
 | `Push` | array | push |
 | `Pushes` | its pushes, concatenated | likewise |
 | `Preceded` | its reply | an attribute or a push, then its reply |
+| `ByProtocol` | its reply for RESP2 | that for RESP3 |
 | `Encoded` | its bytes for RESP2 | those for RESP3 |
 """
 
@@ -103,6 +104,16 @@ class Preceded:
     def __init__(self, before: Attribute | Push, reply: Any) -> None:
         self.before = before
         self.reply = reply
+
+
+class ByProtocol:
+    """A reply whose structure differs between the protocol versions."""
+
+    __slots__ = ("resp2", "resp3")
+
+    def __init__(self, resp2: Any, resp3: Any) -> None:
+        self.resp2 = resp2
+        self.resp3 = resp3
 
 
 class Encoded:

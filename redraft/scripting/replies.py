@@ -25,6 +25,7 @@ from redraft.resp.doubles import format_double
 from redraft.resp.reply import (
     OK,
     BigNumber,
+    ByProtocol,
     DoubleText,
     Map,
     NilArray,
@@ -57,6 +58,8 @@ def to_lua(value: Any, protocol: int, table: MakeTable) -> Any:
         return table({b"err": error_text(value)})
     if kind is Preceded:
         return to_lua(value.reply, protocol, table)
+    if kind is ByProtocol:
+        return to_lua(value.resp3 if protocol == 3 else value.resp2, protocol, table)
     return (_typed if protocol == 3 else _plain)(value, table)
 
 

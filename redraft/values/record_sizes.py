@@ -22,6 +22,8 @@ def decoded_bytes(tag: int, payload: Payload) -> int:
     """About the `memory_bytes` of the decoded collection. Raises CorruptDataError, but not for duplicate members."""
     if tag == codec.TAG_STREAM:
         return Stream.decoded_bytes(payload)
+    if tag == codec.TAG_JSON:
+        return len(payload)
     if tag == codec.TAG_LIST:
         return sum(each.memory_bytes() for each in _portions(tag, payload))
     portions = _expiring_portions(payload) if tag == codec.TAG_EXPIRING_HASH else _portions(tag, payload)

@@ -27,7 +27,7 @@ from support.shell import RealShell
 
 GROUPS = {
     "bitmap", "cluster", "connection", "generic", "geo", "hash", "hyperloglog", "list", "pubsub", "scripting", "server",
-    "sentinel", "set", "sorted-set", "stream", "string", "transactions",
+    "sentinel", "set", "sorted-set", "stream", "string", "transactions", "json", "search",
 }  # fmt: skip
 
 EVERY = [each for declared in TABLE for each in (declared, *declared.subcommands.values())]
@@ -121,13 +121,11 @@ INTERNAL = (
     "reap", "evict", "databases", "thresholds", "waiter", "unblock", "script", "forget", "functions", "unload",
     "receipt", "seal", "unseal", "give", "receive", "bulk", "bring", "own", "decline", "clear", "settle",
     "generations", "usage", "prepare", "commit", "abort", "store", "wait-add", "wait-remove", "wait-retry",
-    "pin-script",
-    "clear-library",
-    "reap-from", "reap-unlocked",
+    "pin-script", "clear-library", "reap-from", "reap-unlocked", "index", "expect-indexes", "drop-index",
 )  # fmt: skip
 INTERNAL_READS = (
     "wait-skips", "has-script", "get-script", "get-functions", "get-receipt", "fetch", "locate", "evaluate", "draw",
-    "check-read",
+    "check-read", "search",
 )  # fmt: skip
 
 
@@ -135,7 +133,8 @@ def test_writes_declare_their_keys_unless_listed_as_exceptions() -> None:
     """Routing and WATCH use key positions. Only whole-database writes and scripts may have none."""
     writes = [each for each in EVERY if each.kind is Kind.DATA_WRITE and SPECULATIVE not in each.traits]
     internal = {f"redraft|{name}" for name in INTERNAL if name not in ("evict", "store", "wait-remove", "wait-retry")}
-    assert {each.name for each in writes if each not in WITH_KEYS} == {"flushall", "flushdb", "swapdb", *internal}
+    keyless = {"flushall", "flushdb", "swapdb", "ft.create", "ft.dropindex", *internal}
+    assert {each.name for each in writes if each not in WITH_KEYS} == keyless
 
 
 @for_each(EVERY)

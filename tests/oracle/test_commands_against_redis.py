@@ -57,7 +57,7 @@ def test_every_command_is_documented_as_an_oracle_documents_it(server: Server) -
     oracles = [release_table(release).documents for release in ORACLES]
     differences = []
     for name, ours in read_table(server.port).documents.items():
-        if name.startswith(OWN):
+        if name.startswith((*OWN, b"json.", b"ft.")):  # no oracle has these modules
             continue
         theirs = [oracle[name] for oracle in oracles if name in oracle]
         assert (ours[b"since"], ours[b"group"]) == (theirs[0][b"since"], theirs[0][b"group"]), name

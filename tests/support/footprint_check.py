@@ -124,7 +124,10 @@ def checked_table(source: CommandTable, violations: list[str]) -> CommandTable:
     for parent in table if _CLASSES else ():
         for command in (parent, *parent.subcommands.values()):
             if command.handler and not (
-                command.kind is Kind.SESSION or command.has_inner_calls or command.name in EXEMPT
+                command.kind is Kind.SESSION
+                or command.has_inner_calls
+                or command.is_coordinated
+                or command.name in EXEMPT
             ):
                 command.handler = _checked(command, command.handler, violations, is_run=False)
                 if command.run is not None:

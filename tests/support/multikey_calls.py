@@ -15,6 +15,7 @@ SPANNING = {
     for each in EVERY
     if (each.find_keys or each.first_key != each.last_key or spans_all_shards(each))
     and (not each.internal or FOR_CLIENTS in each.traits)
+    and not each.is_coordinated
 }
 _MANY = [f"{number}" for number in range(140)]
 _FIXTURES = {
@@ -30,6 +31,7 @@ _FIXTURES = {
         "XGROUP CREATE @ g 0 MKSTREAM",
     ],
     "hash": ["HSET @ f 1", "HSET @ f " + "x" * 70 + "; HSET @ f 1", "HSET @ g 2"],
+    "json": ["JSON.SET @ $ [1,2]", "JSON.SET @ $ [3]", "JSON.SET @ $ 4"],
 }
 KEYS = {kind: [key_in(shard, kind) for shard in range(4)] for kind in _FIXTURES}
 """Four keys of each kind in different shards. The first has a TTL, and the last does not exist."""
@@ -76,6 +78,8 @@ _ARGUMENTS = {
     "sort_ro": _SORT,
     "xread": "|COUNT,1 |BLOCK,0 STREAMS stream stream 0|1|$ 0",
     "xreadgroup": "GROUP g c|d |COUNT,1 |BLOCK,0|NOACK STREAMS stream stream >|0 >",
+    "json.mget": "json json|any json $|$[0]|[1]",
+    "json.mset": "json|new $|$[0] 5 json|any $|$[0] [6]",
     "dbsize randomkey": "",
     "flushdb flushall": "|ASYNC",
     "swapdb": "0 1|2",

@@ -20,7 +20,7 @@ from redraft.commands.context import Context
 from redraft.errors import CommandError
 from redraft.keyspace.keyspace import Keyspace
 from redraft.levels import NEWEST
-from redraft.resp.reply import NIL_ARRAY, DoubleText, Status
+from redraft.resp.reply import NIL_ARRAY, ByProtocol, DoubleText, Status
 from redraft.values import codec
 from support.databases import by_number
 
@@ -239,6 +239,8 @@ def assert_immutable(reply: Any) -> None:
     if isinstance(reply, (list, tuple)):
         for element in reply:
             assert_immutable(element)
+    elif isinstance(reply, ByProtocol):
+        assert_immutable([reply.resp2, reply.resp3])
     else:
         scalars = (bytes, int, float, Status, CommandError, DoubleText)
         assert reply is None or reply is NIL_ARRAY or type(reply) in scalars, f"{reply!r} in a reply"

@@ -55,11 +55,16 @@ SAMPLES = {
         "HSETEX k PXAT 9000000# FIELDS 1 m# v#",
         "HPERSIST k FIELDS 1 m2; HPEXPIREAT k 5000 FIELDS 1 m3; HDEL k m1; HSET k new y",
     ),
+    codec.TAG_JSON: Sample(
+        'JSON.MERGE k $ {"m#":{"list":[#]}}',
+        "JSON.ARRAPPEND k $.m2.list 5; JSON.DEL k $.m1; JSON.NUMINCRBY k $.m3.list[0] 1; JSON.SET k $.m4.new 1",
+    ),
 }
 SMALL, LARGE = 4, 1100
 
 every_type = pytest.mark.parametrize("tag", SAMPLES)
 every_collection = pytest.mark.parametrize("tag", sorted(codec.COLLECTIONS))
+every_type_with_members = pytest.mark.parametrize("tag", sorted(codec.COLLECTIONS.keys() - {codec.TAG_JSON}))
 both_sizes = pytest.mark.parametrize("size", [SMALL, LARGE])
 
 
@@ -112,7 +117,7 @@ def test_the_interface_is_complete(tag: int) -> None:
 
 @every_type
 def test_scripts_and_payloads_wait_for_the_level_of_the_type(tag: int) -> None:
-    assert TABLE.lookup(SAMPLES[tag].add.encode().split()).level <= max(newer_options.LEVELS.values())
+    assert TABLE.lookup(SAMPLES[tag].add.encode().split()).level <= max(newer_options.DATA_LEVELS)
 
 
 @every_type
@@ -162,7 +167,7 @@ def test_speculation_is_rolled_back(tag: int, size: int) -> None:
     key.keyspace.check()
 
 
-@every_collection
+@every_type_with_members
 def test_speculation_does_not_copy_the_members_of_a_large_value(tag: int) -> None:
     key = Key(tag, 2 * LARGE)
     undo_log = KeyspaceUndoLog(key.keyspace)
@@ -176,14 +181,14 @@ def test_speculation_does_not_copy_the_members_of_a_large_value(tag: int) -> Non
     assert allocated_bytes < 8 * len(key.value)
 
 
-@every_collection
+@every_type_with_members
 def test_costs_grow_with_the_members(tag: int) -> None:
     small, large = Key(tag, SMALL).value, Key(tag, LARGE).value
     assert 0 < small.memory_bytes() < large.memory_bytes()
     assert small.allocations() < large.allocations() <= LARGE
 
 
-@every_collection
+@every_type_with_members
 def test_a_value_is_freed_in_bounded_steps(tag: int) -> None:
     value = Key(tag, LARGE).value
     while before := len(value):
@@ -215,7 +220,7 @@ def test_a_large_value_is_imported_in_parts(tag: int) -> None:
     content = content_of(Key(tag, LARGE).value)
     body = encode(content)
     for parts in (list(content.split()), list(read_parts(Reader(body[1:]), body[0]))):
-        assert len(parts) > 1 or tag not in codec.COLLECTIONS
+        assert len(parts) > 1 or tag not in codec.COLLECTIONS or tag == codec.TAG_JSON
         target = Key(codec.TAG_STRING, 0)
         for chunk in chunks(b"k", body[0], parts):
             for command in chunk:

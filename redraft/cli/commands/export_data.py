@@ -18,6 +18,7 @@ from redraft.cli.common.client import (
     PROBE_TIMEOUT_SECONDS,
     Connector,
     NodeClient,
+    RefusedError,
     Tls,
     add_node_options,
     credentials_of,
@@ -33,8 +34,10 @@ from redraft.cli.common.versions import require_sharding
 from redraft.cli.transfer import report
 from redraft.cli.transfer.eof_marker import RdbTransfer
 from redraft.cli.transfer.rdb_source import RdbSource
+from redraft.cli.transfer.search_indexes import command_line, creation_commands
 from redraft.cli.transfer.selection import Selection
 from redraft.cli.transfer.shards import Shards, feature_level
+from redraft.cli.transfer.source import read_info
 from redraft.common.plural import counted
 from redraft.errors import EXIT_REFUSED, EXIT_UNREACHABLE, UserError
 from redraft.levels import REDIS_8
@@ -42,6 +45,7 @@ from redraft.node.clients.sync_request import NEEDS_FORMAT
 from redraft.rdb import file_writer
 from redraft.rdb.formats import FORMATS, REDIS_7_0, Feature, Format
 from redraft.shard.entry import pack
+from redraft.values.json.document import Document
 
 READ_BYTES = 1 << 18
 LINE_MAX = 1 << 10
@@ -116,13 +120,30 @@ def run(words: list[str]) -> int:
     finally:
         line.clear()
     header = {"source": options.rdb, **report.snapshot_fields(found), "seconds": round(time.monotonic() - began, 1)}
-    omitted = dict(sorted(found.omitted.items()))
-    report.print_report(header | {"format": rdb_format.name, "omitted": omitted}, as_json=options.json)
+    omitted, indexes = dict(sorted(found.omitted.items())), _index_commands(connector)
+    report.print_report(
+        header | {"format": rdb_format.name, "omitted": omitted, "indexes": indexes}, as_json=options.json
+    )
     if not options.json:
-        print(f"{rdb_format.title} or later loads this file; see --for")
+        module = ", with a JSON module," if Document.type_name.decode() in found.kinds else ""
+        print(f"{rdb_format.title} or later{module} loads this file; see --for")
         for feature, count in omitted.items():
             print(f"  omitted from {counted(count, 'key')}: {_OMISSIONS.get(feature, feature)}")
+        if indexes:
+            print("The file has no search indexes. These commands create them:", *indexes, sep="\n")
     return 0
+
+
+def _index_commands(connector: Connector) -> list[str]:
+    """Raises UserError."""
+    try:
+        with Shards(connector).connect(0) as node:
+            if read_info(node, "search").get("search_number_of_indexes", "0") == "0":
+                return []
+            return list(map(command_line, creation_commands(node)))
+    except RefusedError as error:
+        print(f"redraft: warning: the search indexes cannot be listed: {error}", file=sys.stderr)
+        return []
 
 
 def _write(path: Path, request: _Request, connector: Connector, cluster_id: str, line: ProgressLine) -> Format:

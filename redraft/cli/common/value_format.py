@@ -9,6 +9,7 @@ from redraft.cli.common.offline import format_time, json_bytes
 from redraft.rdb.contents import (
     Content,
     HashContent,
+    JsonContent,
     ListContent,
     SetContent,
     SortedSetContent,
@@ -22,7 +23,7 @@ from redraft.values.stream_node import format_id
 def lines(content: Content) -> list[str]:
     """Format a value with one line per element, quoted as in redis-cli."""
     match content:
-        case StringContent(data):
+        case StringContent(data) | JsonContent(data):
             return [quoted(data)]
         case ListContent(elements):
             return [f"{number}) {quoted(element)}" for number, element in enumerate(elements, 1)]
@@ -60,7 +61,7 @@ def _lines_of_stream(stream: StreamContent) -> list[str]:
 def as_json(content: Content) -> Any:
     """Convert a value to JSON types. Bytes are encoded by `offline.json_bytes`."""
     match content:
-        case StringContent(data):
+        case StringContent(data) | JsonContent(data):
             return json_bytes(data)
         case ListContent(elements):
             return [json_bytes(element) for element in elements]

@@ -23,6 +23,7 @@ from redraft.rdb import newer, payload, types
 from redraft.rdb.contents import (
     Content,
     HashContent,
+    JsonContent,
     ListContent,
     SetContent,
     SortedSetContent,
@@ -41,8 +42,8 @@ ONE_STRING = frozenset((
     types.HASH_LISTPACK, types.ZSET_LISTPACK,
 ))  # fmt: skip
 """RDB types stored as one string. If it is compressed, the importer decompresses it rather than the node."""
-NEED_RESTORE = frozenset((*types.STREAM_VERSIONS, *types.WITH_FIELD_TTLS))
-"""RDB types that no other single command creates."""
+NEED_RESTORE = frozenset((*types.STREAM_VERSIONS, *types.WITH_FIELD_TTLS, types.MODULE_2))
+"""RDB types that no other single command creates with a reply that counts their members."""
 LZF_COMPRESSED = 0xC3
 
 DUPLICATE_ERRORS = ("equal or smaller than the target stream top item",)
@@ -171,6 +172,8 @@ def append_commands(name: bytes, part: Content, before: int) -> Iterator[Command
             yield from map(tuple, expire_each(name, fields, deadlines))
         case SortedSetContent(pairs):
             yield b"ZADD", name, *_alternating([b"%.17g" % score for score, _ in pairs], [each for _, each in pairs])
+        case JsonContent(text):
+            yield b"JSON.SET", name, b"$", text
         case StreamContent():
             raise TypeError("a stream is written by stream_chunks")
         case _:

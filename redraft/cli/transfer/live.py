@@ -12,7 +12,7 @@ from pathlib import Path
 from types import FrameType
 from typing import Any
 
-from redraft.cli.common.client import Connector, NodeClient
+from redraft.cli.common.client import Connector, NodeClient, RefusedError
 from redraft.cli.common.progress import ProgressLine, bar
 from redraft.cli.common.tables import size
 from redraft.cli.transfer import report, resume_offset
@@ -28,6 +28,7 @@ from redraft.cli.transfer.replay import Replay
 from redraft.cli.transfer.replica_link import BacklogLostError, ReplicaLink
 from redraft.cli.transfer.resume_offset import StreamPosition
 from redraft.cli.transfer.scan_source import ScanSource
+from redraft.cli.transfer.search_indexes import command_line, creation_commands
 from redraft.cli.transfer.selection import Selection
 from redraft.cli.transfer.shards import Shards
 from redraft.cli.transfer.source import Source
@@ -170,6 +171,7 @@ class LiveImport:
             self._features,
             deadlines,
         )
+        self._copy_indexes(loader)
         loader.load(saved.records())
         self._link.copy.unlink()
         return saved.found, report.file_fields(saved) | report.loader_fields(loader)
@@ -191,8 +193,24 @@ class LiveImport:
         loader = Loader(
             self._connector, shards, existing, self._line, sum(counts.values()), scanned.part, self._features
         )
+        self._copy_indexes(loader)
         loader.load(scanned.records())
         return report.snapshot_fields(scanned.found) | report.loader_fields(loader) | self._outcome(evictions)
+
+    def _copy_indexes(self, loader: Loader) -> None:
+        if self._selection.database(0) != 0:  # only that database has indexes
+            return
+        try:
+            with self._source.connect() as source:
+                commands = creation_commands(source)
+        except RefusedError as error:
+            self._notify(f"warning: the source's search indexes, if any, are not copied: {error}")
+            return
+        if not self._selection.is_partial:
+            loader.create_indexes(commands)
+        elif commands:
+            lines = "\n".join(map(command_line, commands))
+            self._notify(f"a selection of keys has no search indexes. These commands create them:\n{lines}")
 
     def _receive_snapshot(self) -> FileSource:
         """Wait for the snapshot and validate it. Raises UserError."""

@@ -49,6 +49,7 @@ def loader_fields(loader: Loader) -> dict[str, Any]:
     return {
         "brought": loader.keys, "kept": loader.kept, "refused": loader.refused, "errors": loader.errors,
         "seconds": round(loader.seconds, 1), "drops-field-ttls": Feature.FIELD_TTLS not in loader.features,
+        "created-indexes": list(map(quoted, loader.indexes)),
     }  # fmt: skip
 
 
@@ -108,6 +109,8 @@ def _lines(report: dict[str, Any]) -> Iterator[str]:
     if "brought" in report and report["written-by"]:
         rate = report["brought"] / max(report["seconds"], 0.1)
         yield f"imported {counted(report['brought'], 'key')} in {report['seconds']} s, {rate:,.0f} keys/s"
+        if report.get("created-indexes"):
+            yield f"created search indexes: {', '.join(report['created-indexes'])}"
         if report["kept"]:
             yield f"{counted(report['kept'], 'existing key was', 'existing keys were')} kept"
         yield from _named(report["refused"], "key was refused", "keys were refused", report["errors"])

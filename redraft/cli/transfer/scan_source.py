@@ -15,7 +15,7 @@ from redraft.cli.transfer.selection import Selection
 from redraft.cli.transfer.source import read_info
 from redraft.error_codes import VALUE_LOST
 from redraft.errors import EXIT_REFUSED, UserError
-from redraft.rdb import functions, newer, payload, types
+from redraft.rdb import functions, json_module, newer, payload, types
 from redraft.rdb.errors import PayloadError
 from redraft.rdb.file import LARGE_BYTES, Key, LargeKey, Library
 from redraft.rdb.skipping import unsupported_type_name, without_key_metadata
@@ -105,7 +105,7 @@ class ScanSource:
     def _key(self, name: bytes, deadline_ms: int | None, body: bytes) -> Key | LargeKey:
         body = without_key_metadata(body)
         kind = body[0]
-        if kind not in types.NAMES:
+        if kind not in types.NAMES or (kind == types.MODULE_2 and not body.startswith(json_module.PREFIXES)):
             raise UserError(unsupported_key(name, unsupported_type_name(body)), exit_code=EXIT_REFUSED)
         self.found.kinds[types.NAMES[kind]] += 1
         self.found.timed_hashes += kind in types.WITH_FIELD_TTLS

@@ -63,6 +63,11 @@ class Selection:
         return len(self.target_databases()) < len(self._databases)
 
     @property
+    def is_partial(self) -> bool:
+        """Whether keys are selected by pattern or slot, and not only by exclusion."""
+        return bool(self._matchers or self._slots)
+
+    @property
     def is_whole(self) -> bool:
         """Whether all keys are selected and no database is remapped."""
         return not self._databases and self.matches is None

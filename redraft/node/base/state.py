@@ -102,6 +102,8 @@ class NodeState(Generic[S_co]):
 
         self.slots_changed: Event[[]] = Event()
         """The cluster metadata or a local shard's slot ownership changed."""
+        self.routing_needed: Event[[]] = Event()
+        """Commands may need the coordinator, although there may be only one shard."""
         self.entries_applied: Event[[]] = Event()
         """A shard applied committed entries."""
         self.group_waking: Event[[]] = Event()

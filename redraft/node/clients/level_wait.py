@@ -15,7 +15,7 @@ from functools import partial
 
 from redraft.commands import errors
 from redraft.commands.command import Command
-from redraft.commands.newer_options import LEVELS, is_opaque, option_level
+from redraft.commands.newer_options import DATA_LEVELS, is_opaque, option_level
 from redraft.error_codes import NO_LEADER
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE, NodeId
@@ -54,8 +54,8 @@ class LevelWait:
         self._sessions: dict[Session, None] = {}
         self._timed_out_at: tuple[int, int] | None = None
         """The `_progress` at the last timeout. Commands fail immediately until it changes."""
-        self._data_level = max([each for each in LEVELS.values() if each <= self._config.supported_level], default=0)
-        """The highest level that an option, a script or a payload may need."""
+        self._data_levels = [each for each in DATA_LEVELS if each <= self._config.supported_level]
+        self._data_level = max(self._data_levels, default=0)
         if self._config.metadata.level < self._data_level:
             checks.append(self._check_options)
 
@@ -72,8 +72,8 @@ class LevelWait:
     def _check_options(self, session: Session, command: Command, argv: list[bytes]) -> None:
         """Raise LevelPendingError if a call may need a higher level and should wait for it."""
         if is_opaque(command):  # most need nothing, so they wait only in a new cluster whose level is about to be set
-            level = self._data_level
-            may_need = self._config.metadata.may_have_level(level) and self._all_support(level)
+            likely = filter(self._all_support, filter(self._config.metadata.may_have_level, self._data_levels))
+            may_need = (level := max(likely, default=0)) > 0
         else:
             level = option_level(command, argv)
             may_need = level > self._config.metadata.level

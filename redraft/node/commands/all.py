@@ -15,6 +15,7 @@ from redraft.node.commands import (
     command,
     config,
     connection,
+    cursors,
     debug,
     failover,
     functions,
@@ -39,6 +40,7 @@ from redraft.node.commands import (
     transactions,
     wait,
 )
+from redraft.node.search import aggregate, definitions, index_info, search
 
 COMMAND_MODULES = (
     client_tracking,
@@ -46,6 +48,7 @@ COMMAND_MODULES = (
     acl, changes, client, membership, cluster, cluster_migration, cluster_slots, config, connection, sync, debug,
     functions, info, command, memory, migrate, moves, slowlog_latency, once, peers, pubsub, replicas, scripting,
     sentinel, server, transactions, wait, failover, hot_keys, self_test, prepared, gateway,
+    aggregate, cursors, definitions, index_info, search,
 )  # fmt: skip
 
 __all__ = ["COMMAND_MODULES", "TABLE"]

@@ -14,6 +14,7 @@ from redraft.common import glob
 from redraft.errors import CommandError
 from redraft.node.commands.secrets import wrapped_secrets
 from redraft.node.node import SessionContext
+from redraft.node.status.modules import GROUPS
 from redraft.resp.budget import collect
 from redraft.resp.reply import Map, SetReply, Status
 
@@ -100,7 +101,7 @@ def list_(context: SessionContext, argv: list[bytes]) -> Any:
         raise CommandError(errors.SYNTAX)
     kind, argument = argv[3].lower(), argv[4]
     if kind == b"module":
-        return []
+        return [declared.name.encode() for declared in every if declared.group == GROUPS.get(argument.lower())]
     if kind == b"aclcat":
         wanted = argument.decode("latin-1").lower()
         return [declared.name.encode() for declared in every if wanted in declared.acl_categories()]

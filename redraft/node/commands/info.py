@@ -44,6 +44,7 @@ from redraft.node.status.info_merge import (
     subexpiry,
 )
 from redraft.node.status.memory_fields import DERIVED, derive_fields
+from redraft.node.status.modules import modules_section, search_section
 from redraft.node.status.transactions import transactions_section
 from redraft.resp.reply import Verbatim
 
@@ -81,11 +82,12 @@ def _format(node: Node, session: Session, wanted: set[str], reports: list[_Proce
 
 
 def format_sections(sections: Mapping[str, Mapping[str, object]]) -> Verbatim:
-    """Format the reply to INFO from each section's title and fields."""
+    """Format the reply to INFO from each section's title and fields. A tuple is a repeated field."""
     parts = []
     for title, fields in sections.items():
+        pairs = [(field, one) for field, each in fields.items() for one in (each if type(each) is tuple else [each])]
         # Paths and error messages may contain line breaks and undecodable bytes.
-        lines = "".join(" ".join(f"{field}:{value}".splitlines()) + "\r\n" for field, value in fields.items())
+        lines = "".join(" ".join(f"{field}:{value}".splitlines()) + "\r\n" for field, value in pairs)
         parts.append(f"# {title}\r\n{lines}")
     return Verbatim("txt", "\r\n".join(parts).encode(errors="replace"))
 
@@ -427,7 +429,7 @@ SECTIONS: dict[str, tuple[str, Callable[[Node], Lines]]] = {
     "stats": ("Stats", _stats),
     "replication": ("Replication", _replication),
     "cpu": ("CPU", _cpu),
-    "modules": ("Modules", lambda node: {}),
+    "modules": ("Modules", lambda node: modules_section(node.table)),
     "commandstats": ("Commandstats", lambda node: commandstats(command_counts(node.table))),
     "errorstats": ("Errorstats", lambda node: _errorstats(node.stats.recorder.errors())),
     "latencystats": ("Latencystats", lambda node: _latencystats(node, command_counts(node.table))),
@@ -437,6 +439,7 @@ SECTIONS: dict[str, tuple[str, Callable[[Node], Lines]]] = {
     "shards": ("Shards", info_sections.shards),
     "storage": ("Storage", info_sections.storage),
     "transactions": ("Transactions", transactions_section),
+    "search": ("Search", search_section),
 }
 
 

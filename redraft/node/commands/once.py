@@ -83,7 +83,7 @@ def _user_prefix(caller: Session | None) -> bytes:
 def _lookup_write(speculation: ScriptContext, call: list[bytes]) -> Command:
     """Look up the wrapped command. Raises CommandError unless it is a non-blocking write."""
     called = speculation.table.lookup(call)
-    if called.kind is not Kind.DATA_WRITE or called.name == "redraft|once":
+    if called.kind is not Kind.DATA_WRITE or called.name == "redraft|once" or called.is_coordinated:
         raise CommandError(NOT_A_WRITE.format(name=called.name))
     if called.blocks(call):
         raise CommandError(MAY_BLOCK.format(name=called.name))

@@ -30,7 +30,8 @@ from redraft.node.clients.session import NO_REPLY
 from redraft.node.commands.secrets import subcommand_arguments
 from redraft.node.node import Node, SessionContext
 from redraft.node.status import replication, totals
-from redraft.resp.reply import Status, Verbatim
+from redraft.node.status.modules import module_versions
+from redraft.resp.reply import Map, Status, Verbatim
 
 _SAVE_IN_PROGRESS = "ERR Background save already in progress"
 
@@ -200,17 +201,18 @@ def lolwut(context: Context, argv: list[bytes]) -> Any:
     return Verbatim("txt", f"{_RAFT.lstrip(chr(10))}\nredraft {__version__}\nRedis ver. {version}\n".encode())
 
 
-container("MODULE", -2, group="server", since="4.0.0", summary="Module commands; modules are not supported")
+container("MODULE", -2, group="server", since="4.0.0", summary="Module commands; modules cannot be loaded")
 
 _MODULES = "ERR Error loading the extension: redraft does not support modules"
 
 
 @command(
-    "MODULE LIST", 2, "admin noscript", group="server", since="4.0.0", summary="List modules (always empty)",
+    "MODULE LIST", 2, "admin noscript", group="server", since="4.0.0", summary="List the built-in modules",
     tips=("nondeterministic_output_order",), traits="while_unconfirmed",
 )  # fmt: skip
 def module_list(context: SessionContext, argv: list[bytes]) -> Any:
-    return []
+    versions = module_versions(context.node.table).items()
+    return [Map([(b"name", name.encode()), (b"ver", ver), (b"path", b""), (b"args", [])]) for name, ver in versions]
 
 
 def _refuse_module(context: SessionContext, argv: list[bytes]) -> Any:

@@ -438,6 +438,9 @@ class Dispatcher:
         if where is Destination.LEVEL_UNKNOWN:
             self._level_wait.defer(session)
             return False
+        if where is Destination.UNROUTED:
+            self._scheduler.preempt(session)
+            return False
         if where is Destination.COMMITTING:
             if session.unapplied_commits:
                 self._registry.await_commits(session)

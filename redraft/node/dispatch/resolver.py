@@ -8,6 +8,7 @@ row applies:
 | `IGNORED`  | the session is closing |
 | `REFUSED`  | an admission check or `min-replicas-to-write` fails, or an earlier write did (`write_order`) |
 | `LEVEL_UNKNOWN` | it needs a feature level that the cluster may turn out to have (`level_wait`) |
+| `UNROUTED` | it needs the coordinator, and has not passed the shard router, which exists from now on |
 | `PAUSED`   | CLIENT PAUSE or a write stall applies |
 | `LATER`    | an earlier command of the session must finish first |
 | `COMMITTING` | a session command that could miss an acknowledged write (`early_reply`, `report_barrier`) |
@@ -71,6 +72,7 @@ class Destination(enum.Enum):
     IGNORED = "ignored"
     LATER = "later"
     LEVEL_UNKNOWN = "level unknown"
+    UNROUTED = "unrouted"
     PAUSED = "paused"
     REFUSED = "refused"
     COMMITTING = "committing"
@@ -155,6 +157,9 @@ class Resolver:
             return Resolved(Destination.REFUSED, None, error.with_traceback(None))  # avoids a reference cycle
         if command.handler is None:  # a container named without a sub-command
             return Resolved(Destination.REFUSED, command, errors.wrong_arity(command.name))
+        if command.is_coordinated and in_shard and not session.is_internal:
+            node.routing_needed.emit()
+            return Resolved(Destination.UNROUTED, command)
         if session.write_refusal is not None and self.write_order.refuses(session, argv):
             return Resolved(Destination.REFUSED, command, self.write_order.error(session))
         if self._min_replicas.refusing and in_shard and self._lacks_replicas([(command, argv)]):

@@ -24,6 +24,7 @@ from redraft.cluster.slot_moves import RecoverSlots, SlotsRecovered
 from redraft.commands.slot_moves import pack_slots
 from redraft.errors import CommandError
 from redraft.ids import SLOT_COUNT, GroupId
+from redraft.keyspace.indexes import Definition, encode_definitions
 from redraft.keyspace.ownership import Ownership
 from redraft.levels import SLOT_RECOVERY
 from redraft.node.base.state import NodeState
@@ -67,10 +68,10 @@ class SlotRecovery:
             self._propose(SlotsRecovered())
 
     def _differs(self) -> bool:
-        """Whether any shard has taken part in a migration, or the shards' function libraries differ."""
+        """Whether any shard has taken part in a migration, or the shards' function libraries or indexes differ."""
         keyspaces = [shard_ctx.shard.keyspace for shard_ctx in self._node.shards]
-        functions = keyspaces[0].library.functions
-        return any(each.ownership or each.library.functions != functions for each in keyspaces)
+        shared = [(each.library.functions, each.library.indexes) for each in keyspaces]
+        return any(each.ownership for each in keyspaces) or shared.count(shared[0]) < len(shared)
 
     def _decision(self) -> RecoverSlots:
         table = self._node.config.metadata
@@ -91,17 +92,22 @@ class SlotRecovery:
         return sum(count for each in counts for slot, count in each.items() if slot in wanted)
 
     def _steps(self) -> Steps:
-        """Log in each shard which slots it owns, and the libraries of functions that it lacks."""
+        """Log in each shard which slots it owns, and the function libraries and indexes that it lacks."""
         table = self._node.config.metadata
         for group, record in table.shards.items():
             words = b"%d" % table.last_move, b"%d" % record.epoch, pack_slots(record.slots)
             answer = yield InternalCommand(group, [b"REDRAFT", b"SETTLE", *words])
             expect(answer)
         functions: dict[str, bytes] = {}
+        indexes: dict[bytes, Definition] = {}
         listed = self._node.listed_shards()  # a retired shard may have libraries that were deleted since
         for shard_ctx in listed:
             functions = {**shard_ctx.shard.keyspace.library.functions, **functions}
+            indexes = shard_ctx.shard.keyspace.library.indexes | indexes
         for shard_ctx in listed:
+            if shard_ctx.shard.keyspace.library.indexes != indexes:
+                argv = [b"REDRAFT", b"INDEX", encode_definitions(indexes)]
+                expect((yield InternalCommand(shard_ctx.shard.group, argv)))
             known = shard_ctx.shard.keyspace.library.functions
             for name, code in functions.items():
                 if known.get(name) != code:

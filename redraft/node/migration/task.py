@@ -49,6 +49,7 @@ from redraft.keyspace.bulk import CONTINUATION_SUFFIX, IDEMPOTENCY_DB, Bulk, Por
 from redraft.keyspace.cold.marker import Cold
 from redraft.keyspace.cold.store import ColdKey, ColdReadError
 from redraft.keyspace.database import Database
+from redraft.keyspace.indexes import encode_definitions
 from redraft.keyspace.key_set import whole_shard
 from redraft.keyspace.ownership import first_attempt
 from redraft.keyspace.usage import KeyspaceUsage
@@ -342,6 +343,7 @@ class MigrationTask:
             self._count_as_wait()
         self._on_time_answer(self._sent_ms, answer)
         yield from self._share_generations()
+        yield from self._share_indexes()
         keyspace = self._keyspace
         keyspace.observe(self)
         keyspace.idempotency_records.on_change = self._on_idempotency_record
@@ -367,6 +369,13 @@ class MigrationTask:
                 self._move.to, [b"REDRAFT", b"GENERATIONS", *(b"%d" % each for each in generations)]
             )
             expect(answer)
+
+    def _share_indexes(self) -> Steps:
+        """In a split, have the keys indexed as they arrive, so that no search waits for that after the cut-over."""
+        definitions = self._keyspace.library.indexes
+        if definitions and not self._node.config.metadata.shards[self._move.to].slots:
+            argv = [b"REDRAFT", b"EXPECT-INDEXES", encode_definitions(definitions)]
+            expect((yield InternalCommand(self._move.to, argv)))
 
     def _clear_stale_library(self) -> Steps:
         """Make sure that a destination without slots ends up with exactly the library that OWN brings."""

@@ -1,4 +1,4 @@
-"""Assembles `Node.routing`, and enables routing by key once a node has several shards."""
+"""Assembles `Node.routing`, and enables routing by key once a node has several shards or needs a coordinator."""
 
 from __future__ import annotations
 
@@ -27,16 +27,17 @@ class RoutingComponents:
             node, node.registry, node.clients.limits, node.stats.recorder, node.slot_map, node.clients.scheduler
         )
         self.router: ShardRouter | None = None
-        """Routes commands by key; None while one shard owns all slots."""
+        """Routes commands by key; None while one shard owns all slots and no search has needed it."""
         self.enabled: Event[[ShardRouter]] = Event()
         """The router was created."""
+        node.routing_needed.subscribe(self._create_router)
 
     def refresh(self) -> None:
         """Update the routing after the cluster metadata or a local shard's slots have changed."""
         node = self._node
         ownership = node.shards[0].shard.keyspace.ownership  # the metadata may be stale
         has_lost_slots = ownership is not None and ownership.slots != ((0, SLOT_COUNT - 1),)
-        if self.router is None and (len(node.config.metadata.shards) > 1 or has_lost_slots):
+        if len(node.config.metadata.shards) > 1 or has_lost_slots:
             self.enable()
         node.feeds.events.refresh()
         node.feeds.keys.refresh()
@@ -45,6 +46,13 @@ class RoutingComponents:
 
     def enable(self) -> None:
         """Route commands by key from now on. Commands for a shard that is not created yet wait for it."""
+        self._create_router()
+        assert self.router is not None
+        self.router.is_partitioned = True
+
+    def _create_router(self) -> None:
+        if self.router is not None:
+            return
         node = self._node
         self.router = ShardRouter(
             node,

@@ -111,6 +111,8 @@ class ShardRouter:
         self._slot_map = slot_map
         self._scatter_gather = scatter_gather
         self._scheduler = scheduler
+        self.is_partitioned = False
+        """Whether the node has had several shards. Until then, any keys may be used together."""
         self.held = HeldSessions(node, registry)
         self._local_shards = LocalShards(node, slot_map)
         self._locator = ShardLocator(node.table, slot_map, script_cache, cross_shard)
@@ -419,6 +421,8 @@ class ShardRouter:
 
     def _is_multi_shard(self, command: Command) -> bool:
         """Whether a command spans all shards and there is more than one. A merge or recovery may leave only one."""
+        if command.is_coordinated:
+            return True
         return spans_all_shards(command) and (self._node.is_sharded() or self._slot_map.is_any_frozen())
 
     def _is_cluster_aware(self, session: Session) -> bool:
@@ -435,12 +439,13 @@ class ShardRouter:
         try:
             positions = command.key_positions(argv) if command.accepts(len(argv)) else ()
             if positions and command.may_cross_slots is not None and command.may_cross_slots(argv):
-                return {0, MULTI_SHARD}
+                return {0, MULTI_SHARD} if self.is_partitioned else {0}
         except CommandError:
             return set()  # the dispatcher reports the error
         if (
             len(positions) > 1
             and session is not None
+            and self.is_partitioned
             and self._is_cluster_aware(session)
             and len({key_slot(argv[each]) for each in positions}) > 1
         ):
@@ -457,7 +462,8 @@ class ShardRouter:
             return
         if self._is_multi_shard(command) and PICKS not in command.traits:
             owned = self._slot_map.slots_by_log(self._node.shards[shard_index].shard)
-            if command.kind is not Kind.DATA_READ or SCANS in command.traits or len(owned) < SLOT_COUNT:
+            is_plain_read = command.kind is Kind.DATA_READ and not (SCANS in command.traits or command.is_coordinated)
+            if not is_plain_read or len(owned) < SLOT_COUNT:
                 raise CommandError(NOT_ATOMIC.format(name=command.name))
         shard_indexes = self.shard_indexes(command, argv)
         if shard_indexes <= {shard_index}:
@@ -508,6 +514,9 @@ class ShardRouter:
 
     def _is_coordinated(self, session: Session, command: Command) -> bool:
         """Whether a multi-shard command is, or belongs to, a cross-shard transaction."""
+        queued = session.multi or () if EXECUTES_QUEUE in command.traits else ()
+        if command.is_coordinated or any(each.is_coordinated for each, _ in queued):
+            return True
         if not self._cross_shard.serves(session):
             return False
         if session.multi is not None or not STATE_DEPENDENT.isdisjoint(command.traits):

@@ -138,6 +138,8 @@ class CallPolicy:
         is_exempt = MAY_WAIT in command.traits or (self.allows_admin and command.flags >= ADMIN)
         if "noscript" in described.flags(command, is_extended=self._node.extends_replies()) and not is_exempt:
             raise CommandError(NOT_ALLOWED)
+        if command.is_coordinated:
+            self._node.routing_needed.emit()
         if BLOCKS_BY_OPTION in command.traits and self._node.table.level < REDIS_8:
             if _has_block_option(argv):
                 name = argv[0].decode("latin-1")

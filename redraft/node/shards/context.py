@@ -43,6 +43,7 @@ from redraft.node.replica.flush.image_digests import ImageDigests
 from redraft.node.replica.flush.image_repair import ImageRepair
 from redraft.node.replica.flush.replica_repair import ReplicaRepair
 from redraft.node.replica.flush.storage import ShardStorage
+from redraft.node.replica.indexer import Indexer
 from redraft.node.replica.leadership import Leadership
 from redraft.node.replica.locks.table import LockTable
 from redraft.node.replica.memory.eviction import Evictor
@@ -320,6 +321,7 @@ class ShardContext(ShardState):
             self.key_accesses,
             self.flusher,
             self.repair,
+            Indexer(node, shard, lambda: node.memory.guard.is_full),
         )
         self._idle_flush = IdleFlush(shard, self.flusher, self.visit, node.settings, node.clock, node.registry.timers)
         self._subscribe()

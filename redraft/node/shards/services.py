@@ -15,6 +15,7 @@ from redraft.node.base.jobs import Jobs
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.base.state import NodeState, S_co
 from redraft.node.clients.components import ClientComponents
+from redraft.node.clients.cursors import Cursors
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.report_barrier import ReportBarrier
 from redraft.node.feed.components import FeedComponents
@@ -72,6 +73,7 @@ class NodeServices(NodeState[S_co]):
         self.feeds = FeedComponents(self, queries, peer_sync, self.clients.channels)
         self.stats = StatsComponents(self, registry, peers, queries, self.clients.siblings, on_mode_changed)
         self.inquiries = OutcomeInquiries(self, self.network.queries, self.network.liveness, self.registry.timers)
+        self.cursors = Cursors(self.id, clock, registry.timers)
         self.report_barrier = ReportBarrier(self, registry)
         self.scripting = ScriptingComponents(self, self.registry, self.network, factories.busy)
         self.policy = PolicyComponents(self, registry, peers, self.network, self.stats.recorder, on_mode_changed)

@@ -6,6 +6,7 @@ from redraft.node.base.state import NodeState, ShardState
 from redraft.node.replica.access.expiry import ActiveExpiry
 from redraft.node.replica.flush.flusher import Flusher
 from redraft.node.replica.flush.replica_repair import ReplicaRepair
+from redraft.node.replica.indexer import Indexer
 from redraft.node.replica.memory.key_accesses import KeyAccesses
 from redraft.node.replica.memory.memory_quota import MemoryQuota
 from redraft.node.shards.ready_loop import ReadyLoop
@@ -30,6 +31,7 @@ class ShardUpkeep:
         key_accesses: KeyAccesses,
         flusher: Flusher,
         repair: ReplicaRepair,
+        indexer: Indexer,
     ) -> None:
         self._node = node
         self._state = state
@@ -40,6 +42,7 @@ class ShardUpkeep:
         self._key_accesses = key_accesses
         self._flusher = flusher
         self._repair = repair
+        self._indexer = indexer
         self._last_input_ns = 0
 
     def begin_tick(self) -> None:
@@ -58,6 +61,8 @@ class ShardUpkeep:
         self._shard.is_speculation_paused = False
         monotonic_ns = self._node.clock.monotonic_ns
         self._flusher.step(has_input=not idle)
+        if self._shard.keyspace.library.indexes:
+            self._indexer.step()
         if not idle:
             self._last_input_ns = monotonic_ns()
         elif self._may_sort_keys():
@@ -75,6 +80,8 @@ class ShardUpkeep:
     def wants_tick(self) -> bool:
         """Whether another tick should follow at once."""
         if self._ready_loop.is_behind or self._shard.may_propose() or self._flusher.active() or self._may_sort_keys():
+            return True
+        if self._shard.keyspace.library.indexes and self._indexer.has_work():
             return True
         return self._active_expiry.is_behind()
 

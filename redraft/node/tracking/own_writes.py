@@ -32,7 +32,7 @@ from redraft.shard.script_context import LoggedCall
 Writes = dict[bytes, list[bytes]]
 """The digests of the calls that write each key."""
 
-_NEVER_AWAITED = ("string", "bitmap", "hyperloglog", "hash", "set")
+_NEVER_AWAITED = ("string", "bitmap", "hyperloglog", "hash", "set", "json")
 """The command groups whose values no blocking command waits for."""
 
 Question = tuple[int, int, list[bytes]]

@@ -12,6 +12,8 @@ from typing import NoReturn, Protocol
 from redraft.commands.command import Command, Reply
 from redraft.commands.table import CommandTable
 from redraft.node.clients.session import Session
+from redraft.node.shards.context import ShardContext
+from redraft.node.shards.services import NodeServices
 from redraft.node.transactions.remote_shard import RemoteShard
 from redraft.node.transactions.script_memo import ScriptMemo
 from redraft.shard.script_context import LoggedCall
@@ -20,6 +22,10 @@ from redraft.shard.trial import Trial
 
 class RunAborted(BaseException):
     """The run cannot continue and will be repeated. Not an `Exception`, so that no handler turns it into a reply."""
+
+
+class Postponed(RunAborted):
+    """A shard is not ready for the operation, which gives up its locks and is repeated after a while."""
 
 
 class ScriptUnit(Protocol):
@@ -31,6 +37,7 @@ class ScriptUnit(Protocol):
 class ShardCalls(Protocol):
     """One speculative run. Shards are identified by index."""
 
+    node: NodeServices[ShardContext]
     table: CommandTable
     session: Session | None
     """The session whose command is running."""

@@ -87,9 +87,12 @@ class Unit(UnitState):
         return any(changes_data(step.command) for step in self.steps)
 
 
-def needs_speculation(command: Command) -> bool:
-    """Whether a data command cannot be logged unseen: it is a script, or may allocate far more than its size."""
-    return command.has_inner_calls or (command.growth is not None and command.growth.basis is not Basis.RELOCATION)
+def needs_speculation(command: Command, argv: list[bytes] | None = None) -> bool:
+    """Whether a data command's call, or any call, cannot be logged unseen: it is a script or coordinated, or may
+    allocate far more than its size."""
+    if (growth := command.growth) is None or growth.basis is Basis.RELOCATION:
+        return command.has_inner_calls or command.is_coordinated
+    return argv is None or growth.applies is None or growth.applies(argv)
 
 
 def _watches_by_shard(slot_map: SlotMap, watchers: Sequence[Session]) -> dict[int, dict[Session, list[WatchRecord]]]:
@@ -168,7 +171,7 @@ class Pipeline(Operation):
             used.update(shards)
             if command.kind is Kind.DATA_WRITE:
                 self.is_read_only = False
-            if self.is_speculative or needs_speculation(command):
+            if self.is_speculative or needs_speculation(command, argv):
                 self.is_speculative = True
             elif len(shards) == 1:
                 layout.append(len(commands) - start)

@@ -7,6 +7,7 @@ Below feature level 25 there is one attempt at a time, since the ledgers then re
 from __future__ import annotations
 
 from collections.abc import Generator, Hashable
+from functools import partial
 
 from redraft.error_codes import NO_LEADER, UNKNOWN_OUTCOME
 from redraft.ids import NodeId
@@ -22,6 +23,8 @@ from redraft.node.transport.transaction_messages import LockReply, Vote
 
 MAX_BATCH_WEIGHT = 4000
 """No more operations start together at this weight: a few time slices of work, or 4 MB."""
+FIRST_DELAY_NS, MAX_DELAY_NS = 4_000_000, 250_000_000
+"""The delay of an operation doubles each time that a shard is not ready for it."""
 
 
 class Coordinator:
@@ -89,7 +92,18 @@ class Coordinator:
                     if not (attempt := self.attempts.pop(number)).has_replied:
                         self.pacer.on_answered(len(attempt.operations) - len(end.value))
                     self.queue[:0] = end.value
+                    self._delay([each for each in end.value if each.is_delayed])
                     self.reconsider()
+
+    def _delay(self, operations: list[Operation]) -> None:
+        node = self._env.node
+        for operation in operations:
+            operation.delay_ns = min(MAX_DELAY_NS, 2 * operation.delay_ns or FIRST_DELAY_NS)
+            node.registry.timers.at(node.clock.monotonic_ns() + operation.delay_ns, partial(self._resume, operation))
+
+    def _resume(self, operation: Operation) -> None:
+        operation.is_delayed = False
+        self.reconsider()
 
     def _follow_slots(self) -> None:
         if self._map_version != self._env.slot_map.version:
@@ -133,7 +147,7 @@ class Coordinator:
             if operation.map_version != slot_map.version:
                 operation.map_version = slot_map.version
                 operation.plan(slot_map)
-            if operation.shards.isdisjoint(outages) and not self._must_wait(operation):
+            if operation.shards.isdisjoint(outages) and not (operation.is_delayed or self._must_wait(operation)):
                 ready.append(operation)
                 weight += operation.weight
             else:

@@ -9,14 +9,14 @@ from typing import NoReturn
 
 from redraft.commands.command import Command, Kind, Reply
 from redraft.commands.lock_keys import keys_of
-from redraft.commands.table import CommandTable
 from redraft.commands.tally import Tally
 from redraft.error_codes import REPLICA_CORRUPT, REPLY_TOO_LARGE, VALUE_LOST
 from redraft.errors import CommandError
 from redraft.keyspace.key_set import KeySet
-from redraft.node.base.slot_map import SlotMap
 from redraft.node.clients.session import Session
 from redraft.node.replica.min_replicas import TOO_FEW_REPLICAS, needs_replicas
+from redraft.node.shards.context import ShardContext
+from redraft.node.shards.services import NodeServices
 from redraft.node.transactions.calls import RunAborted, ShardCalls
 from redraft.node.transactions.coverage import Coverage, Discovered
 from redraft.node.transactions.footprint import keys_by_shard, shards_of
@@ -66,24 +66,22 @@ class Execution:
 
     def __init__(
         self,
-        table: CommandTable,
-        slot_map: SlotMap,
+        node: NodeServices[ShardContext],
         run_script: ScriptRunner,
         coverage: Coverage,
         open_shard: Callable[[int], Trial | RemoteShard],
         time_ms: int,
         seed: int,
         reply_limit: ReplyLimit,
-        monotonic_ns: Callable[[], int],
     ) -> None:
         self.reply_limit = reply_limit
-        self._monotonic_ns = monotonic_ns
+        self._monotonic_ns = node.clock.monotonic_ns
         self._remote_ns = 0
         self._passes_reply = False
         """Whether the next call's reply goes to the client unread, so that it may be omitted for its size."""
-        self.table = table
+        self.node, self.table = node, node.table
         self.session: Session | None = None
-        self._slot_map = slot_map
+        self._slot_map = node.slot_map
         self._run_script = run_script
         self._coverage = coverage
         self._grants = coverage.grants
@@ -272,7 +270,7 @@ class Execution:
             if command.has_inner_calls:
                 return self._execute_script(command, argv, database)
             shards = shards_of(self._slot_map, command, argv)
-            if len(shards) > 1:
+            if len(shards) > 1 or command.is_coordinated:
                 if self._is_in_script:
                     self._require_all(shards, keys_of([(command, argv, database)]))
                 return self._execute_spanning(command, argv, database)

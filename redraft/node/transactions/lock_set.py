@@ -72,6 +72,8 @@ class LockSet:
         self._wanted: dict[int, KeySet] = {}
         self.extending: dict[int, KeySet] = {}
         """The extensions that are not answered yet."""
+        self._incomplete: set[DbKey] = set()
+        """The names of the last extension that belong to no slot, and that some shard has not granted."""
         self.claims: dict[int, Claim] = {}
         self.grants: dict[int, Granted] = {}
         self.lost: set[int] = set()
@@ -85,6 +87,8 @@ class LockSet:
 
     def extend(self, keys: KeySet, shards: set[int], *, keeps_time: bool) -> None:
         """Request those of these keys that are free. Waiting for the others could deadlock."""
+        added = set[DbKey]() if self.grants.keys() <= shards else keys.without(self.keys).names()
+        self._incomplete = {name for name in added if name[0] < 0}
         keys.update(KeySet(*({name for name in names if name[0] < 0} for names in (self.keys.reads, self.keys.writes))))
         self.extending = keys_by_shard(self._env.slot_map, keys, sorted(shards))
         for shard, own in self.extending.items():
@@ -199,7 +203,10 @@ class LockSet:
         elif any(database < 0 for database, _ in grant.denied):  # the shard as a whole, or its library
             self.release([shard])
             return
+        self._incomplete |= {name for name in grant.denied if name[0] < 0}
         self.keys.update(keys.without(KeySet(writes=grant.denied)))
+        self.keys.reads -= self._incomplete
+        self.keys.writes -= self._incomplete
         self.grants[shard] = grant
 
     def on_link_lost(self, peer: NodeId) -> None:

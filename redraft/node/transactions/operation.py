@@ -62,6 +62,9 @@ class Operation(ABC):
         """The slot map version at the last `plan`."""
         self.on_write_failed: Callable[[Session], None] | None = None
         """Called before the reply if a write failed with CLUSTERDOWN."""
+        self.is_delayed = False
+        """Whether it must not start for a while (`calls.Postponed`)."""
+        self.delay_ns = 0
         self.queued_ticks = 0
         """The heartbeat intervals that it has spent in the coordinator's queue."""
         self.reserved_ticks = 0

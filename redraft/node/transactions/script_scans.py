@@ -104,4 +104,4 @@ def _next_page(iteration: _Iteration, count: int) -> list[bytes]:
 
 
 def _has_type(actual: bytes | None, wanted: bytes | None) -> bool:
-    return actual != b"none" if wanted is None else actual == wanted.lower()
+    return actual != b"none" if wanted is None else (actual or b"").lower() == wanted.lower()

@@ -6,7 +6,7 @@ from collections.abc import Callable, Generator, Iterator
 from contextlib import closing
 
 from redraft.keyspace.key_set import KeySet
-from redraft.node.transactions.calls import RunAborted
+from redraft.node.transactions.calls import Postponed, RunAborted
 from redraft.node.transactions.coverage import Coverage, MissingLock
 from redraft.node.transactions.environment import Environment
 from redraft.node.transactions.execution import Execution
@@ -68,9 +68,8 @@ class Speculation:
                 yield from self._wait(self._has_applied_commits)
             coverage = Coverage(locks.keys, locks.grants, self._is_free)
             execution = Execution(
-                env.node.table, env.slot_map, env.run_script, coverage, self._open, self.time_ms, self.seed,
-                env.new_reply_limit(), env.node.clock.monotonic_ns,
-            )  # fmt: skip
+                env.node, env.run_script, coverage, self._open, self.time_ms, self.seed, env.new_reply_limit()
+            )
             try:
                 with closing(execution):
                     for operation in speculative:
@@ -78,6 +77,9 @@ class Speculation:
             except MissingLock as missing:
                 yield from self._widen(missing.args[0])
                 continue
+            except Postponed:
+                operation.is_delayed = True
+                raise RestartError from None
             except RunAborted:
                 continue  # a unit was refused, and the next run skips it
             if not all(each.may_guess_shards for each in speculative):

@@ -118,6 +118,8 @@ def split_by_keys(
         sub_request = sub_requests.setdefault(shard_index, SubRequest(shard_index, [argv[0]]))
         sub_request.argv.extend(argv[position : position + command.key_step])
         order.append(shard_index)
+    for sub_request in sub_requests.values() if command.last_key < -1 else ():
+        sub_request.argv.extend(argv[command.last_key + 1 :])
     if policy:
         return list(sub_requests.values()), POLICIES[policy]
 

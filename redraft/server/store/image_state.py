@@ -56,6 +56,8 @@ def digest_of(point: FlushPoint, records: Iterator[tuple[bytes, bytes]], read_pa
     fields = [each for each in shared if each != EMPTY_LEDGER]
     if isinstance(ledger := fields[-1], Ledger) and ledger == Ledger(*(older := structs.astuple(ledger)[:3])):
         fields[-1] = older  # below feature level 25, a ledger has only these fields
+    if not (library := point.keyspace.library).indexes:  # nor has a library that field below level 29
+        fields[fields.index(library)] = structs.astuple(library)[:4]
     whole = hashlib.sha256(msgspec.msgpack.encode((point.applied, fields)))
     keys = 0
     for key, stored in records:

@@ -19,7 +19,7 @@ def info(client: Client, *sections: str) -> dict[str, str]:
             name, colon, value = line.partition(":")
             assert name, line
             assert colon, line
-            assert name not in fields, f"{name} is reported twice"
+            assert name not in fields or name == "module", f"{name} is reported twice"
             fields[name] = value
     return fields
 

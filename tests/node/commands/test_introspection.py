@@ -34,8 +34,8 @@ def test_lolwut_ends_with_the_version_as_redis_does(client: Client) -> None:
     assert client("LOLWUT").endswith(b"\nRedis ver. 8.6.0\n")
 
 
-def test_there_are_no_modules(client: Client) -> None:
-    assert client("MODULE LIST") == []
+def test_only_the_built_in_modules_are_listed(client: Client) -> None:
+    assert [each[1] for each in client("MODULE LIST")] == [b"ReJSON", b"search"]
     refused = ReplyError(NOT_ENABLED.replace("DEBUG", "MODULE").replace("debug", "module"))
     assert [client("MODULE LOAD x"), client("MODULE UNLOAD x"), client("MODULE LOADEX x")] == [refused] * 3
     willing = World(enable_module_command="yes").connect()
@@ -87,7 +87,7 @@ def test_memory_subcommands_reply(client: Client) -> None:
 @pytest.mark.parametrize(
     ("line", "text"),
     [
-        ("JSON.GET k", "ERR unknown command 'JSON.GET': unsupported: redraft has no JSON type"),
+        ("TS.GET k", "ERR unknown command 'TS.GET': unsupported: redraft has no time series type"),
         ("REPLICAOF no one", "ERR unknown command 'REPLICAOF': unsupported: join a Raft cluster instead"),
         ("acl nosuch x", "ERR unknown subcommand 'nosuch'. Try ACL HELP."),
         ("NOSUCH x", "ERR unknown command 'NOSUCH', with args beginning with: 'x' "),

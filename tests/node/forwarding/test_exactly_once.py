@@ -279,12 +279,16 @@ def test_the_image_digest_is_that_of_versions_without_records():
     run(fleet, f"INCR {B}")
     replica = fleet[2].node.shards[1].shard
     point = shard.FlushPoint(replica.applied, replica.keyspace.meta())
-    older = msgspec.msgpack.encode((point.applied, msgspec.structs.astuple(point.keyspace)[:8]))
+    library = point.keyspace.library
+    fields = msgspec.structs.astuple(
+        msgspec.structs.replace(point.keyspace, library=msgspec.structs.astuple(library)[:4])
+    )
+    older = msgspec.msgpack.encode((point.applied, fields[:8]))
     assert point.keyspace.replies.records
     assert digest_of(point, iter(()), {}.get)[-1] == sha256(older).hexdigest()
     replica.keyspace.ledger = Ledger(*(ledger := (None, {2: (7, 1)}, {1: 7})))
     point = shard.FlushPoint(replica.applied, replica.keyspace.meta())
-    older = msgspec.msgpack.encode((point.applied, (*msgspec.structs.astuple(point.keyspace)[:8], ledger)))
+    older = msgspec.msgpack.encode((point.applied, (*fields[:8], ledger)))
     assert digest_of(point, iter(()), {}.get)[-1] == sha256(older).hexdigest()
 
 

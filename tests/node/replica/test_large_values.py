@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from redraft.levels import PAGES
+from redraft.levels import NEWEST, PAGES
 from redraft.resp.budget import TOO_LARGE
 from redraft.values.pages.paged import Paged
 from redraft.values.pages.store import PAGE_PREFIX
@@ -106,7 +106,7 @@ def test_an_older_cluster_converts_its_values_after_the_upgrade() -> None:
         save(fleet)
         assert not any(each.image.point.keyspace.has_pages for each in fleet.worlds.values())
         fleet.kill(node)
-        world.level = PAGES
+        world.level = NEWEST
         fleet.start(node)
         fleet.pass_time(3000)
     know_each_other(fleet)

@@ -6,7 +6,8 @@ from __future__ import annotations
 from redraft.commands.command import Command
 from redraft.commands.lock_keys import keys_of, keys_of_run
 from redraft.commands.table import CommandTable
-from redraft.keyspace.key_set import KeySet, meet
+from redraft.keyspace.key_set import KeySet, meet, prefixes_of
+from redraft.keyspace.undo_log import KeyspaceUndoLog
 from redraft.keyspace.waiters import DbKey
 from redraft.shard.batch import Batch, EffectReplay, Transaction
 from redraft.shard.cold_keys import command_of
@@ -29,7 +30,7 @@ class PendingKeys:
                 pending = self._keys_of(batch)
                 if keys.uses(pending.writes) or (batch.index is None and meet(keys.writes, pending.reads)):
                     return True
-                if batch.touched is not None and any(map(batch.touched.has_touched, _real(keys.names()))):
+                if batch.touched is not None and _has_touched(batch.touched, keys.names()):
                     return True
         return False
 
@@ -66,5 +67,7 @@ class PendingKeys:
         return keys_of([(found, *call) for call in calls if (found := command_of(self._table, call[0]))])
 
 
-def _real(names: set[DbKey]) -> list[DbKey]:
-    return [each for each in names if each[0] >= 0]
+def _has_touched(undo_log: KeyspaceUndoLog, names: set[DbKey]) -> bool:
+    if (prefixes := prefixes_of(names)) and undo_log.has_touched_any(prefixes):
+        return True
+    return any(undo_log.has_touched(each) for each in names if each[0] >= 0)

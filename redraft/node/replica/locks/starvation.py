@@ -56,7 +56,8 @@ class StarvedRequests:
         """Return the keys that others may not write."""
         awaited, self._longest_waits = self._waiter_keys.awaited(), {}
         for keys, waited_ticks, _ in sorted(self.leases.values(), key=lambda lease: lease.waited_ticks):
-            needed = awaited if keys.is_whole else self._waiter_keys.linked(awaited & keys.names())
+            used = {name for name in awaited if keys.uses({name})} if keys.has_prefixes else awaited & keys.names()
+            needed = awaited if keys.is_whole else self._waiter_keys.linked(used)
             self._longest_waits |= dict.fromkeys(needed, waited_ticks)
         return {*self._longest_waits}
 

@@ -16,7 +16,7 @@ from itertools import combinations
 from operator import attrgetter
 
 from redraft.commands.table import CommandTable
-from redraft.keyspace.key_set import WHOLE_SHARD, KeySet, meet
+from redraft.keyspace.key_set import DOCUMENTS, INDEXES, PREFIXES, WHOLE_SHARD, KeySet, meet
 from redraft.keyspace.transactions import Ledger
 from redraft.keyspace.waiters import DbKey
 from redraft.node.base.events import Event
@@ -61,6 +61,8 @@ class KeyLock:
     """If not, the keys that others hold move to `denied`."""
     feeds_waiter: bool = False
     """See `Turn.feeds_waiter`."""
+    is_read_only: bool = False
+    """Whether its commands change no data."""
     extends: KeyLock | None = None
     """The lock to which the keys are added."""
     denied: set[DbKey] = field(default_factory=set)
@@ -164,8 +166,11 @@ class LockTable:
         return keys.uses(self.waiter_keys.reserved())
 
     def is_locked(self, key: DbKey) -> bool:
-        """Whether a key is locked by name. A lock on the whole shard holds back the node's own writes instead."""
-        return self.is_active and (key in self.held().writes or key in self.held().reads)
+        """Whether a key is locked by name or prefix. A lock on the whole shard holds back the node's own writes."""
+        if not self.is_active:
+            return False
+        held = self.held()
+        return key in held.writes or key in held.reads or (held.has_prefixes and held.uses({key}))
 
     def fed_keys(self) -> set[DbKey]:
         """The awaited keys that an unapplied write may give data."""
@@ -192,7 +197,8 @@ class LockTable:
         """The latest deadline that a new expiry cycle may cover. It skips prepared keys, but knows no other lock."""
         prepared = self._shard.keyspace.ledger.keyed
         for holder in self.holders:
-            if holder.transaction_id not in prepared and self._expiring(holder.keys.names(), now_ms):
+            keys = holder.keys
+            if holder.transaction_id not in prepared and (keys.has_prefixes or self._expiring(keys.names(), now_ms)):
                 now_ms = min(now_ms, holder.time_ms)
         self.expired_until_ms = max(self.expired_until_ms, now_ms)
         return now_ms
@@ -390,8 +396,26 @@ class LockTable:
         """Add the keys that the shard's state makes necessary."""
         keys = request.keys
         self.waiter_keys.add_linked(keys)
+        if request.extends is not None or INDEXES in keys.reads or INDEXES in keys.writes:
+            self._add_prefixes(request)
         if keys.reads and not request.is_shared:  # nobody may see a key expire that the transaction finds alive
             keys.writes |= self._expiring(keys.reads, NEVER_MS - 1)
+
+    def _add_prefixes(self, request: KeyLock) -> None:
+        """Read prefixes are exclusive for the same reason as keys with a TTL, or if the transaction may create an index
+        and delete its documents."""
+        keys, database = request.keys, self._shard.keyspace.databases[0]
+        may_see_expiry = not request.is_read_only and bool(database.deadlines.size or database.field_deadlines.size)
+        deletes = any(number == DOCUMENTS for number, _ in keys.writes)
+        held = request.extends.keys.reads if deletes and request.extends else set()
+        keys.add_prefixes(self._prefixes(keys.reads | held), writes=may_see_expiry or deletes)
+        keys.add_prefixes(self._prefixes(keys.writes), writes=True)
+
+    def _prefixes(self, names: set[DbKey]) -> list[bytes]:
+        """The prefixes among these names, and those of the indexes among them."""
+        indexes = self._shard.keyspace.library.indexes
+        named = [indexes[name] for database, name in names if database == DOCUMENTS and name in indexes]
+        return [name for database, name in names if database == PREFIXES] + [p for each in named for p in each.prefixes]
 
     def _deny_taken(self, request: KeyLock, reserved: set[DbKey]) -> None:
         """Leave out the keys for which the request would have to wait."""

@@ -100,8 +100,11 @@ class Evictor:
 
     def size_of(self, db_key: DbKey) -> int:
         """The memory that evicting a key frees; 0 if it does not exist."""
-        database = self._shard.keyspace.maybe_database(db_key[0])
-        return 0 if database is None else database_memory.usage_bytes(database, db_key[1])
+        keyspace, key = self._shard.keyspace, db_key[1]
+        if (database := keyspace.maybe_database(db_key[0])) is None:
+            return 0
+        size = database_memory.usage_bytes(database, key)
+        return size + keyspace.indexes.share_bytes(database, key) if size and keyspace.indexes.contents else size
 
     def incoming_bytes(self) -> int:
         """The estimated growth from the writes that this node has admitted and not yet applied."""

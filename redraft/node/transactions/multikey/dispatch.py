@@ -26,6 +26,9 @@ _STRATEGIES: dict[str, Strategy] = {
 
 def execute_spanning(calls: ShardCalls, command: Command, argv: list[bytes], database: int) -> Reply:
     """Execute a data command that uses several shards, without blocking. An error is returned or raised."""
+    if command.is_coordinated:
+        assert command.handler is not None
+        return command.handler((calls, command, database), argv)
     return _strategy_of(command)(calls, command, argv, database)
 
 

@@ -11,7 +11,7 @@ from itertools import product
 
 from redraft.error_codes import NO_LEADER
 from redraft.ids import NodeId
-from redraft.keyspace.key_set import REQUESTS, KeySet, whole_shard
+from redraft.keyspace.key_set import INDEXES, REQUESTS, KeySet, whole_shard
 from redraft.keyspace.transactions import Mark
 from redraft.node.clients.session import Session
 from redraft.node.replica.locks.table import KeyLock
@@ -92,7 +92,10 @@ class Branches:
             request.serves_waiter,
             request.may_wait,
             request.feeds_waiter,
+            request.is_read_only,
         )
+        if INDEXES in lock.keys.reads or INDEXES in lock.keys.writes:
+            self._node.routing_needed.emit()  # only then do scripts check the locks of keys that they do not declare
         if not request.extends:
             lock.transaction_id = request.transaction_id
             branch = self.by_ticket[sender, request.ticket] = Branch(sender, request, lock, lock)
@@ -186,7 +189,8 @@ class Branches:
             return max(floor_ms, self._shard_ctx.clocks.now_ms())
         if request.extends and all(number == REQUESTS for number, _ in granted.keys.names()):
             return 0  # all its keys were denied
-        if request.keeps_time and not any(key in databases.get(number, ()) for number, key in granted.keys.names()):
+        keeps_time = request.keeps_time and not granted.keys.has_prefixes
+        if keeps_time and not any(key in databases.get(number, ()) for number, key in granted.keys.names()):
             # An absent key may have expired after the transaction's time.
             counts = [(each.generation, each.expired, each.expired_fields) for each in databases.values()]
             if self._expiry_state != (state := (self._shard.raft.term, counts)):

@@ -1,0 +1,5 @@
+"""The commands of RedisJSON, as in Redis 8.6.
+
+With a `$` path, a command replies with an array that has an element for each match, which is null for a match of the
+wrong type. With a legacy path it replies for one match, and fails if there is none.
+"""

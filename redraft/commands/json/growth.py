@@ -1,0 +1,54 @@
+"""Size estimates for JSON writes. A value is decoded into a tree, and each match of the path gets a copy."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+
+from redraft.commands.command import Basis, Growth
+from redraft.commands.context import Context
+from redraft.values.json.document import Document
+from redraft.values.json.path_syntax import parse_path
+from redraft.values.json.text import MAX_DOCUMENT_BYTES, tree_bytes
+
+LARGE_BYTES = 256 << 10
+"""A smaller value needs no estimate for a single match."""
+_MAY_MATCH_MANY = re.compile(rb"[*?,:]|\.\.").search
+
+
+def _copies_bytes(context: Context, key: bytes, path: bytes, value: bytes, *, is_known: bool = True) -> int:
+    copies = 1
+    if _MAY_MATCH_MANY(path):
+        copies = MAX_DOCUMENT_BYTES // (len(value) + 1)
+        if is_known:
+            found = context.get(key)
+            matches = parse_path(path).find(found.root(), found.text_bytes) if isinstance(found, Document) else ()
+            copies = min(copies, len(matches))
+    return max(1, copies) * (tree_bytes(value) + tree_bytes(b","))
+
+
+def _assignments(argv: list[bytes]) -> Iterator[tuple[bytes, bytes, bytes]]:
+    return zip(argv[1::3], argv[2::3], argv[3::3], strict=False)
+
+
+def _of_mset(context: Context, argv: list[bytes]) -> int:
+    """A later assignment may multiply what an earlier one has stored."""
+    size, seen = 0, set()
+    for key, path, value in _assignments(argv):
+        size += _copies_bytes(context, key, path, value, is_known=key not in seen)
+        seen.add(key)
+    return size
+
+
+def _may_grow(argv: list[bytes], paths: list[bytes]) -> bool:
+    return sum(map(len, argv)) > LARGE_BYTES or any(map(_MAY_MATCH_MANY, paths))
+
+
+GROWTH = {
+    "json.set json.merge json.strappend json.arrappend json.arrinsert": Growth(
+        Basis.KEYSPACE,
+        lambda context, argv: _copies_bytes(context, argv[1], argv[2], b",".join(argv[3:])),
+        lambda argv: _may_grow(argv, argv[2:3]),
+    ),
+    "json.mset": Growth(Basis.KEYSPACE, _of_mset, lambda argv: _may_grow(argv, argv[2::3])),
+}

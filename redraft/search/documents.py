@@ -1,0 +1,170 @@
+"""Reads the fields of a hash or a JSON document, without disturbing the value cache.
+
+FT.DROPINDEX DD deletes the keys that `Source.field_values` accepts, so its rules are part of the log format.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, cast
+
+from redraft.errors import CommandError
+from redraft.keyspace.cold.marker import Cold, type_name_of
+from redraft.keyspace.database import Database
+from redraft.search.numbers import maybe_number, maybe_point
+from redraft.search.schema import GEO, NUMERIC, TAG, VECTOR, Field, Schema
+from redraft.values import codec
+from redraft.values.hash import Hash
+from redraft.values.hash_view import AnyHash, visible
+from redraft.values.json.document import Document
+from redraft.values.json.path import Walk, select
+from redraft.values.json.path_syntax import ROOTS, parse_path
+from redraft.values.json.text import NUMBERS, TYPE_NAMES, Json, encode
+from redraft.values.packed import Packed, unpack
+
+Cell = float | bytes | None
+"""A field's value in a result."""
+ABSENT = cast(bytes, object())
+
+
+class InvalidDocumentError(Exception):
+    """A value does not fit its field, so that the whole key is left out of the index."""
+
+
+class Source:
+    """A key's value."""
+
+    _work = 0.0
+
+    def take_work(self) -> float:
+        """The work (`search.work`) of decoding and of paths since the last call."""
+        work, self._work = self._work, 0
+        return work
+
+    def field_values(self, schema: Schema) -> list[list[Any]]:
+        """The values for each field: strings, numbers, points or vectors. Raises InvalidDocumentError."""
+        return [[_converted(field, each) for each in self._raw_values(field)] for field in schema.fields]
+
+    def _raw_values(self, field: Field) -> list[Any]:
+        raise NotImplementedError
+
+    def get(self, identifier: bytes, *, as_array: bool) -> bytes | None:
+        """The text of a field or a path's first match, or with `as_array` that of all matches; ABSENT if there is
+        none. Raises CommandError."""
+        raise NotImplementedError
+
+    def everything(self, *, as_array: bool) -> Iterator[tuple[bytes, bytes]]:
+        """All of the value, as names and texts."""
+        raise NotImplementedError
+
+
+def _converted(field: Field, value: Any) -> Any:
+    if field.vector is not None:
+        from redraft.search.vectors import maybe_vector
+
+        result: Any = maybe_vector(field.vector, value)
+    elif field.kind == NUMERIC:
+        result = maybe_number(value) if type(value) is bytes else float(value)
+    else:
+        result = maybe_point(value) if field.kind == GEO else value
+    if result is None:
+        raise InvalidDocumentError(f"invalid {field.kind} value in the field {field.name.decode('latin-1')}")
+    return result
+
+
+class _HashSource(Source):
+    def __init__(self, value: AnyHash) -> None:
+        self._value = value
+
+    def _raw_values(self, field: Field) -> list[Any]:
+        return [] if (found := self._value.get(field.identifier)) is None else [found]
+
+    def get(self, identifier: bytes, *, as_array: bool) -> bytes | None:
+        return ABSENT if (found := self._value.get(identifier)) is None else found
+
+    def everything(self, *, as_array: bool) -> Iterator[tuple[bytes, bytes]]:
+        cursor = 0
+        while True:  # a paged hash may not fit in memory
+            pairs, cursor = self._value.scan_pairs(cursor, 1000) if len(self._value) > 1000 else (self._pairs(), 0)
+            yield from pairs
+            if not cursor:
+                return
+
+    def _pairs(self) -> list[tuple[bytes, bytes]]:
+        return list(zip(self._value.members, self._value.values, strict=True))
+
+
+class _JsonSource(Source):
+    def __init__(self, document: Document) -> None:
+        self._document, self._work = document, document.text_bytes / 200
+        self._root: Json = ABSENT
+
+    def _matches(self, path: bytes) -> list[Json]:
+        if self._root is ABSENT:
+            self._root = self._document.root()
+        walk = Walk(self._root, self._document.text_bytes)
+        matches = select(walk, parse_path(path).segments, self._root)
+        self._work += walk.steps
+        return [match[0] for match in matches]
+
+    def _raw_values(self, field: Field) -> list[Any]:
+        try:
+            matches = self._matches(field.identifier)
+        except CommandError as error:
+            raise InvalidDocumentError(error.text) from None
+        if field.kind == VECTOR and len(matches) == 1 and type(matches[0]) is list:
+            is_nested = bool(matches[0]) and type(matches[0][0]) is list
+            matches = matches[0] if is_nested else matches
+        elif len(matches) == 1 and type(matches[0]) is list:
+            matches = matches[0]
+        return [_scalar(field, each) for each in matches if each is not None]
+
+    def get(self, identifier: bytes, *, as_array: bool) -> bytes | None:
+        if identifier in ROOTS:
+            return next(self.everything(as_array=as_array))[1]
+        if not identifier.startswith(b"$") or not (matches := self._matches(identifier)):
+            return ABSENT
+        if as_array:
+            return b"[%b]" % b",".join(_bounded(map(encode, matches), 2 * self._document.text_bytes))
+        if isinstance(value := matches[0], str):
+            return str.encode(value)
+        return None if value is None else encode(int(value) if type(value) is bool else value)
+
+    def everything(self, *, as_array: bool) -> Iterator[tuple[bytes, bytes]]:
+        yield b"$", b"[%b]" % self._document.text() if as_array else self._document.text()
+
+
+def _bounded(texts: Iterator[bytes], max_bytes: int) -> Iterator[bytes]:
+    size = 0
+    for each in texts:
+        if (size := size + len(each)) > max(max_bytes, 1 << 20):
+            raise CommandError("ERR the matches of a path are too large to be returned")
+        yield each
+
+
+def _scalar(field: Field, value: Json) -> Any:
+    if field.kind == VECTOR:
+        is_valid = type(value) is list
+    elif field.kind == NUMERIC:
+        is_valid = type(value) in NUMBERS
+    elif type(value) is str or (type(value) is bool and field.kind == TAG):
+        return value.encode() if type(value) is str else encode(value)
+    else:
+        is_valid = False
+    if not is_valid:
+        name = field.name.decode("latin-1")
+        raise InvalidDocumentError(f"a JSON {TYPE_NAMES[type(value)].decode()} in the {field.kind} field {name}")
+    return value
+
+
+def maybe_source(database: Database, key: bytes, schema: Schema, now_ms: int) -> Source | None:
+    """A key's value, if it has the schema's type. Fields that have expired by `now_ms` are hidden; the key's own
+    deadline is ignored. Raises ColdReadError."""
+    value: Any = database.stored(key)
+    if value is None or type_name_of(value) != (Document if schema.is_json else Hash).type_name:
+        return None
+    if type(value) is Cold:
+        value = codec.decode(database.cold_store.read(database.generation, key))[0]
+    elif type(value) is Packed:
+        value = unpack(value)
+    return _JsonSource(value) if schema.is_json else _HashSource(visible(value, now_ms))

@@ -1,0 +1,137 @@
+"""What a search's coordinator asks of each shard, and the answers. They travel in msgpack, and are never logged."""
+
+from __future__ import annotations
+
+from typing import TypeAlias
+
+import msgspec
+
+from redraft.keyspace.indexes import Definition
+from redraft.search.documents import Cell
+
+
+class Search(msgspec.Struct, frozen=True, array_like=True):
+    """A query with the options that decide its matches."""
+
+    text: bytes
+    dialect: int
+    parameters: dict[bytes, bytes]
+    is_verbatim: bool = False
+    keeps_stopwords: bool = False
+    language: str = ""
+    fields: list[bytes] | None = None
+    keys: list[bytes] | None = None
+    ranges: list[tuple[bytes, list[bytes]]] = []
+    """Further conditions, each as in `query.Range`."""
+
+
+class Statistics(msgspec.Struct, frozen=True, array_like=True):
+    """What scores depend on. All are integers, so that their sums over any shards are equal."""
+
+    documents: int
+    lengths: list[int]
+    """The words in each TEXT field."""
+    frequencies: list[int]
+    """The documents with each word of the query."""
+
+
+class Load(msgspec.Struct, frozen=True, array_like=True):
+    """The fields to return for each key."""
+
+    fields: list[tuple[bytes, bytes]]
+    """Each as a name in the schema, a hash's field or a JSON path, with its name in the result."""
+    is_whole: bool = False
+    as_arrays: bool = False
+    """Whether a path gives all its matches, as from dialect 3 on."""
+    as_numbers: bool = False
+    """Whether NUMERIC fields are converted."""
+    required: list[bytes] = []
+    """Those of the fields that must be in the schema, or be a distance."""
+
+
+class _Request(msgspec.Struct, frozen=True, array_like=True):
+    index: bytes
+    max_work: int
+
+
+class Names(_Request, frozen=True, tag=1):
+    """List the indexes."""
+
+
+class Exists(_Request, frozen=True, tag=2):
+    """Get only the definition."""
+
+
+class Describe(_Request, frozen=True, tag=3):
+    """Get the `Progress`."""
+
+
+class Count(_Request, frozen=True, tag=4):
+    """Get a query's `Statistics`."""
+
+    search: Search
+
+
+class Rank(_Request, frozen=True, tag=5):
+    """Get the number of matches and the first rows: those of a KNN query by distance, and others in their order."""
+
+    search: Search
+    rows: int
+    scorer: str
+    statistics: Statistics | None = None
+    sort_by: bytes | None = None
+    descending: bool = False
+    load: Load | None = None
+
+
+class Fetch(_Request, frozen=True, tag=6):
+    """Get a row for each key."""
+
+    keys: list[bytes]
+    load: Load
+
+
+Request: TypeAlias = Names | Exists | Describe | Count | Rank | Fetch
+
+
+class Row(msgspec.Struct, array_like=True):
+    """A match."""
+
+    key: bytes
+    score: float = 0.0
+    sort_value: Cell = None
+    distances: dict[bytes, float] = {}
+    fields: dict[bytes, Cell] = {}
+
+
+class Progress(msgspec.Struct, frozen=True, array_like=True):
+    """The state of an index in one replica."""
+
+    documents: int
+    unindexed: int
+    """An estimate; 0 once it is built."""
+    terms: int
+    memory_bytes: int
+    failures: int
+    first_failure: tuple[bytes, str] | None
+    """The lowest key that is left out, and why."""
+
+
+class Answer(msgspec.Struct, array_like=True):
+    """A shard's answer."""
+
+    definition: Definition | None = None
+    error: str = ""
+    """The coordinator reports it only to a user who may read the index."""
+    is_behind: bool = False
+    """Whether the request must be repeated later."""
+    total: int = 0
+    rows: list[Row] = []
+    statistics: Statistics | None = None
+    progress: Progress | None = None
+    names: list[bytes] = []
+
+
+encode = msgspec.msgpack.Encoder().encode
+decode_request = msgspec.msgpack.Decoder(Request).decode
+decode_answer = msgspec.msgpack.Decoder(Answer).decode

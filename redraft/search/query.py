@@ -1,0 +1,101 @@
+"""A parsed query. Its texts still have their escapes and `$` parameters, and its fields are not looked up yet."""
+
+from __future__ import annotations
+
+from typing import NamedTuple, TypeAlias
+
+
+class Everything(NamedTuple):
+    """`*`"""
+
+
+class Word(NamedTuple):
+    """A word, perhaps with `*` before or after it, or with `%` around it."""
+
+    text: bytes
+
+
+class Phrase(NamedTuple):
+    """Quoted text."""
+
+    text: bytes
+
+
+class Pattern(NamedTuple):
+    """`w'a?c*'`"""
+
+    text: bytes
+
+
+class Tags(NamedTuple):
+    """`@field:{a | b*}`"""
+
+    field: bytes
+    choices: list[Word | Phrase | Pattern]
+
+
+class Range(NamedTuple):
+    """`@field:[…]`, whose words are numeric bounds, a circle or a vector range."""
+
+    field: bytes
+    words: list[bytes]
+
+
+class Missing(NamedTuple):
+    """`ismissing(@field)`"""
+
+    field: bytes
+
+
+class Scoped(NamedTuple):
+    """`@a|b:…`, which limits words to some TEXT fields."""
+
+    fields: list[bytes]
+    child: Node
+
+
+class Attributed(NamedTuple):
+    """`…=>{$name: value}`"""
+
+    child: Node
+    attributes: dict[bytes, bytes]
+
+
+class AllOf(NamedTuple):
+    children: list[Node]
+
+
+class AnyOf(NamedTuple):
+    children: list[Node]
+
+
+class Not(NamedTuple):
+    child: Node
+
+
+class Optional(NamedTuple):
+    """`~…`, which only adds to the score."""
+
+    child: Node
+
+
+Node: TypeAlias = (
+    Everything | Word | Phrase | Pattern | Tags | Range | Missing | Scoped | Attributed | AllOf | AnyOf | Not | Optional
+)
+
+
+class Nearest(NamedTuple):
+    """`=>[KNN count @field $vector]`"""
+
+    size: bytes
+    field: bytes
+    vector: bytes
+    attributes: dict[bytes, bytes]
+    """By lower-case name, including the options in the brackets."""
+
+
+class Query(NamedTuple):
+    filter: Node
+    nearest: Nearest | None
+    has_words: bool
+    """Whether documents can have different scores."""

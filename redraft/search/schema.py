@@ -1,0 +1,63 @@
+"""What FT.CREATE declares. It is stored in logs and images in msgpack, so fields are added only at the end."""
+
+from __future__ import annotations
+
+from functools import lru_cache
+
+import msgspec
+
+from redraft.keyspace.indexes import Definition
+
+TAG, NUMERIC, GEO, TEXT, VECTOR = "TAG", "NUMERIC", "GEO", "TEXT", "VECTOR"
+ELEMENT_BYTES = {"FLOAT32": 4, "FLOAT64": 8, "FLOAT16": 2, "BFLOAT16": 2, "INT8": 1, "UINT8": 1}
+METRICS = ("L2", "IP", "COSINE")
+LANGUAGES = (
+    "arabic armenian basque catalan danish dutch english finnish french german greek hindi hungarian indonesian irish "
+    "italian lithuanian nepali norwegian portuguese romanian russian serbian spanish swedish tamil turkish yiddish"
+)
+DEFAULT_STOPWORDS = (
+    b"a an and are as at be but by for if in into is it no not of on or such that the their then there these they this "
+    b"to was will with"
+)
+
+
+class VectorOptions(msgspec.Struct, frozen=True, array_like=True):
+    """The parameters of a VECTOR field."""
+
+    algorithm: str
+    element_type: str
+    dimensions: int
+    metric: str
+    tuning: tuple[tuple[bytes, bytes], ...] = ()
+    """Those that only an approximate index would use."""
+
+
+class Field(msgspec.Struct, frozen=True, array_like=True):
+    """One attribute of the indexed documents."""
+
+    identifier: bytes
+    """A hash's field, or a JSON path."""
+    name: bytes
+    kind: str
+    flags: tuple[str, ...] = ()
+    """Options without a value, such as `SORTABLE`."""
+    separator: bytes = b""
+    weight: float = 1.0
+    vector: VectorOptions | None = None
+
+
+class Schema(msgspec.Struct, frozen=True, array_like=True):
+    """An index's definition, apart from its name and prefixes."""
+
+    is_json: bool
+    fields: tuple[Field, ...]
+    language: str = "english"
+    score: float = 1.0
+    stopwords: tuple[bytes, ...] | None = None
+    """None for the default ones."""
+
+
+@lru_cache(maxsize=64)
+def schema_of(definition: Definition) -> Schema:
+    """Decode the schema of an index."""
+    return msgspec.msgpack.decode(definition.schema, type=Schema)

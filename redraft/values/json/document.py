@@ -1,0 +1,259 @@
+"""The JSON type. Its record's payload is its canonical text.
+
+A document is held as text, and a small one is decoded for each command. A large one becomes a tree when a path first
+needs it. Copies share that tree, and a write copies the shared containers along its path, each only once per copy.
+
+Invariant: `text_bytes` is the length of the canonical text, so that the size limit does not depend on the form.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from itertools import islice
+from typing import ClassVar, NamedTuple, Self, TypeAlias
+
+from redraft.errors import CommandError, CorruptDataError
+from redraft.values import codec
+from redraft.values.json import text
+from redraft.values.json.text import CONTAINERS, Json, Parsed, decode, encode, tree_bytes
+from redraft.values.sizes import allocated, string_bytes
+from redraft.values.value import Payload
+
+SMALL_BYTES = 8192
+"""Up to this size, decoding costs about as much as a command's other work."""
+OBJECT_BYTES = allocated(72)
+SLICE_CHILDREN, SPLIT_LEVELS = 64, 4
+"""A tree is encoded this many children at a time, or child by child in the small containers of its top levels."""
+
+NO_ELEMENTS = Parsed(b"[]", 1)
+
+Location: TypeAlias = tuple[str | int, ...]
+"""The member names and non-negative indexes that lead from the root to a value."""
+
+
+class Put(NamedTuple):
+    """Replace a value, or add a member to an object."""
+
+    location: Location
+    value: Parsed
+
+
+class Remove(NamedTuple):
+    """Remove a value other than the root."""
+
+    location: Location
+
+
+class Splice(NamedTuple):
+    """Replace a range of an array."""
+
+    location: Location
+    start: int
+    stop: int
+    elements: Parsed = NO_ELEMENTS
+    """An array."""
+
+
+class Keep(NamedTuple):
+    """Remove all but a range of an array."""
+
+    location: Location
+    start: int
+    stop: int
+
+
+Edit: TypeAlias = Put | Remove | Splice | Keep
+
+
+@codec.register
+class Document:
+    """A JSON value with at most `text.MAX_DOCUMENT_BYTES` and `text.MAX_DEPTH`."""
+
+    __slots__ = ("_owned", "_text", "_tree", "_tree_bytes", "counted_bytes", "text_bytes")
+    type_name: ClassVar[bytes] = b"ReJSON-RL"
+    tag: ClassVar[int] = codec.TAG_JSON
+
+    def __init__(self, canonical: bytes) -> None:
+        self._text, self.text_bytes = canonical, len(canonical)
+        """The text is empty while the document is a tree."""
+        self._tree: Json = None
+        self._tree_bytes = 0
+        self._owned: set[int] | None = None
+        """The ids of the containers that no copy shares; None if there was no copy."""
+        self.counted_bytes = 0
+
+    def __len__(self) -> int:
+        return 1
+
+    def text(self) -> bytes:
+        """The canonical text."""
+        return self._text or encode(self._tree)
+
+    def root(self) -> Json:
+        """The value, which must not be changed or kept."""
+        return decode(self._text) if self._text else self._tree
+
+    @property
+    def needs_tree(self) -> bool:
+        """Whether `build_tree` should precede the use of a path."""
+        return len(self._text) > SMALL_BYTES
+
+    def build_tree(self) -> None:
+        """Change the form, and so `memory_bytes`."""
+        if self._text:
+            self._tree_bytes = tree_bytes(self._text)
+            self._tree, self._text, self._owned = decode(self._text), b"", None
+
+    # Changes.
+
+    def admit(self, edits: Sequence[Edit]) -> None:
+        """Raise CommandError unless the edits certainly stay within the limits."""
+        size, depths = self.text_bytes, dict[bytes, int]()
+        for edit in edits:
+            if isinstance(edit, (Put, Splice)):
+                value, level = edit.value if isinstance(edit, Put) else edit.elements, len(edit.location)
+                if level + value.max_depth > text.MAX_DEPTH:
+                    depths[value.text] = depths.get(value.text) or text.depth_of(value.text)
+                    if level + depths[value.text] > text.MAX_DEPTH:
+                        raise CommandError(text.TOO_DEEP)
+                size += _added_bytes(edit)
+        if size > text.MAX_DOCUMENT_BYTES and size - self._replaced_bytes(edits) > text.MAX_DOCUMENT_BYTES:
+            raise CommandError(text.TOO_LARGE)
+
+    def _replaced_bytes(self, edits: Sequence[Edit]) -> int:
+        """The size of what a single edit overwrites."""
+        if len(edits) > 1 or type(edits[0]) is not Put:
+            return 0
+        old = self.root()
+        try:
+            for key in edits[0].location:
+                old = old[key]
+        except KeyError:
+            return 0
+        return len(encode(old))
+
+    def apply(self, edits: Sequence[Edit]) -> None:
+        """Make admitted edits. Their locations are distinct, and refer to the document before the first."""
+        self.build_tree()
+        for edit in sorted(edits, key=_order) if len(edits) > 1 else edits:
+            match edit:
+                case Put(location, value):
+                    self._put(location, value.text)
+                case Remove(location):
+                    parent = self._own(location[:-1])
+                    entry = _entry(parent, location[-1], encode(parent[location[-1]]))
+                    self._account(b"", entry + b"," * (len(parent) > 1))
+                    del parent[location[-1]]
+                case Splice(location, start, stop, elements):
+                    self._splice(self._own(location), start, stop, elements.text)
+                case Keep(location, start, stop):
+                    array = self._own(location)
+                    self._splice(array, stop, len(array))
+                    self._splice(array, 0, start)
+        if self.text_bytes <= SMALL_BYTES:
+            self._text, self._tree = encode(self._tree), None
+
+    def _account(self, added: bytes, removed: bytes) -> None:
+        self.text_bytes += len(added) - len(removed)
+        self._tree_bytes += tree_bytes(added) - tree_bytes(removed)
+
+    def _splice(self, array: list[Json], start: int, stop: int, new: bytes = b"[]") -> None:
+        was_empty, old = not array, encode(array[start:stop])
+        array[start:stop] = decode(new)
+        added, removed = (b"" if each == b"[]" else each[1:-1] + b"," for each in (new, old))
+        self._account(added + b"," * (not array), removed + b"," * was_empty)  # the last element has no comma
+
+    def _put(self, location: Location, new: bytes) -> None:
+        if not location:
+            self._tree, self.text_bytes, self._tree_bytes, self._owned = decode(new), len(new), tree_bytes(new), None
+            return
+        parent, key = self._own(location[:-1]), location[-1]
+        if type(parent) is dict and key not in parent:
+            self._account(_entry(parent, key, new) + b"," * bool(parent), b"")
+        else:
+            self._account(new, encode(parent[key]))
+        parent[key] = decode(new)
+
+    def _own(self, location: Location) -> Json:
+        """The container at a location, ready to be changed in place."""
+        node = self._tree = self._unshared(self._tree)
+        for key in location:
+            child = node[key] = self._unshared(node[key])
+            node = child
+        return node
+
+    def _unshared(self, container: Json) -> Json:
+        if self._owned is not None and id(container) not in self._owned:
+            self._owned.add(id(container := container.copy()))
+        return container
+
+    # `Value`.
+
+    def copy(self) -> Self:
+        clone = type(self)(self._text)
+        if not self._text:
+            clone._tree, clone.text_bytes, clone._tree_bytes = self._tree, self.text_bytes, self._tree_bytes
+            clone._owned, self._owned = set(), set()
+        return clone
+
+    freeze = copy
+
+    def pieces(self) -> Iterator[bytes]:
+        """See `Frozen`."""
+        return codec.record_pieces(self._text) if self._text else _pieces(self._tree, SPLIT_LEVELS)
+
+    @classmethod
+    def decode(cls, payload: Payload) -> Self:
+        if not text.is_well_formed(payload):
+            raise CorruptDataError("the record of a JSON document is not JSON")
+        return cls(bytes(payload))
+
+    def encoding(self) -> bytes:
+        return b"raw"
+
+    def memory_bytes(self) -> int:
+        return OBJECT_BYTES + (string_bytes(self._text) if self._text else self._tree_bytes)
+
+    def allocations(self) -> int:
+        return 1
+
+    def release(self, count: int) -> int:
+        return 1
+
+    def check(self) -> None:
+        assert self.text_bytes == len(self.text())
+        assert self._text or self._tree_bytes == tree_bytes(self.text())
+
+
+def _added_bytes(edit: Put | Splice) -> int:
+    if isinstance(edit, Splice):
+        return 0 if edit.elements == NO_ELEMENTS else len(edit.elements.text) - 1
+    return len(edit.value.text) + sum([len(encode(name)) + 2 for name in edit.location[-1:]])
+
+
+def _order(edit: Edit) -> tuple[int, int]:
+    """Deep locations and high indexes come first, so that no edit moves the target of a later one."""
+    last = edit.location[-1] if edit.location else 0
+    return -len(edit.location), -last if isinstance(last, int) else 0
+
+
+def _entry(parent: Json, key: str | int, value: bytes) -> bytes:
+    """The text of a member or an element."""
+    return encode(key) + b":" + value if type(parent) is dict else value
+
+
+def _pieces(tree: Json, levels: int) -> Iterator[bytes]:
+    if type(tree) not in CONTAINERS or not tree or not (levels or len(tree) > SLICE_CHILDREN):
+        yield encode(tree)
+        return
+    is_object = type(tree) is dict
+    entries, separator = iter(tree.items() if is_object else tree), b"{" if is_object else b"["
+    if len(tree) > SLICE_CHILDREN:
+        while some := type(tree)(islice(entries, SLICE_CHILDREN)):
+            yield separator + encode(some)[1:-1]
+            separator = b","
+    for entry in entries:
+        yield separator + encode(entry[0]) + b":" if is_object else separator
+        yield from _pieces(entry[1] if is_object else entry, levels - 1)
+        separator = b","
+    yield b"}" if is_object else b"]"

@@ -1,0 +1,167 @@
+"""Evaluates JSONPath queries as RFC 9535 defines them. `path_syntax` builds them from text."""
+
+from __future__ import annotations
+
+import operator
+from collections.abc import Callable, Iterable, Iterator
+from functools import lru_cache
+from typing import Any, NamedTuple, TypeAlias
+
+from redraft.errors import CommandError
+from redraft.values.json.document import Location
+from redraft.values.json.text import CONTAINERS, NUMBERS, Json, are_equal, encode
+
+FREE_STEPS, STEPS_PER_BYTE, MAX_STEPS = 2000, 16, 10_000_000
+"""A query may visit this many values, and more in a large document."""
+TOO_COMPLEX = "ERR the JSON path visits too many values"
+MAX_PATTERNS = 16
+BYTES_PER_STEP = 64
+NOTHING: Json = object()
+"""The result of a filter's query that has no single match."""
+
+Match: TypeAlias = tuple[Json, Any, str | int]
+"""A value, the match of its parent (None for the root), and its name or index there."""
+
+
+class Walk:
+    """One evaluation."""
+
+    __slots__ = ("_max_steps", "patterns", "root", "steps")
+
+    def __init__(self, root: Json, text_bytes: int) -> None:
+        self.root, self._max_steps = root, min(MAX_STEPS, FREE_STEPS + STEPS_PER_BYTE * text_bytes)
+        self.steps = 0
+        self.patterns: set[str] = set()
+
+    def charge(self, steps: int) -> None:
+        """Raise CommandError if the evaluation cannot afford more steps."""
+        self.steps += steps
+        if self.steps > self._max_steps:
+            raise CommandError(TOO_COMPLEX)
+
+
+Term: TypeAlias = Callable[[Walk, Json], Json]
+"""A part of a filter. Takes the current value."""
+Selector: TypeAlias = str | int | slice | Term | None
+"""A name, an index, a slice, a filter, or None for a wildcard."""
+
+
+class Segment(NamedTuple):
+    """Selects children of each match so far, or with `descends` also those of all its descendants."""
+
+    selectors: tuple[Selector, ...]
+    descends: bool = False
+
+    @property
+    def is_singular(self) -> bool:
+        return len(self.selectors) == 1 and not self.descends and isinstance(self.selectors[0], (str, int))
+
+
+class Path(NamedTuple):
+    """A parsed path."""
+
+    segments: tuple[Segment, ...]
+    is_legacy: bool = False
+    """Whether it was written without `$`, which changes the replies of commands."""
+
+    @property
+    def is_singular(self) -> bool:
+        """Whether it has at most one match in any document."""
+        return all(each.is_singular for each in self.segments)
+
+    def find(self, root: Json, text_bytes: int) -> list[Match]:
+        """The matches in a document of this size. Raises CommandError."""
+        return select(Walk(root, text_bytes), self.segments, root)
+
+
+def location_of(match: Match) -> Location:
+    """Where a match is."""
+    keys = []
+    while match[1] is not None:
+        keys.append(match[2])
+        match = match[1]
+    return tuple(reversed(keys))
+
+
+def select(walk: Walk, segments: Iterable[Segment], start: Json) -> list[Match]:
+    """The matches of segments, starting from a value."""
+    matches: list[Match] = [(start, None, 0)]
+    for selectors, descends in segments:
+        parents, matches = _containers(walk, matches) if descends else matches, []
+        for parent in parents:
+            walk.charge(len(selectors))
+            node = parent[0]
+            for selector in selectors:
+                if type(selector) is str:
+                    if type(node) is dict and selector in node:
+                        matches.append((node[selector], parent, selector))
+                elif type(node) in CONTAINERS:
+                    matches += [(node[key], parent, key) for key in _keys(walk, node, selector)]
+    return matches
+
+
+def _keys(walk: Walk, node: Json, selector: Any) -> Iterable[str | int]:
+    keys = node if type(node) is dict else range(len(node))
+    if isinstance(selector, (int, slice)):
+        if type(node) is dict or (isinstance(selector, slice) and selector.step == 0):
+            return ()
+        if isinstance(selector, int):
+            return (keys[selector],) if -len(node) <= selector < len(node) else ()
+        keys, selector = keys[selector], None
+    walk.charge(len(keys))
+    return keys if selector is None else [key for key in keys if selector(walk, node[key])]
+
+
+def _containers(walk: Walk, matches: list[Match]) -> Iterator[Match]:
+    """The containers among the matches and their descendants, in document order."""
+    unvisited = [each for each in reversed(matches) if type(each[0]) in CONTAINERS]
+    while unvisited:
+        yield (parent := unvisited.pop())
+        walk.charge(len(node := parent[0]))
+        keys = reversed(node if type(node) is dict else range(len(node)))
+        unvisited += [(node[key], parent, key) for key in keys if type(node[key]) in CONTAINERS]
+
+
+# Filters.
+
+
+def compare(walk: Walk, sign: str, left: Json, right: Json) -> bool:
+    """Evaluate a comparison."""
+    if type(left) in CONTAINERS and type(right) is type(left):
+        walk.charge(len(encode(left)) // 4)
+    elif type(left) is str and type(right) is str:
+        walk.charge(min(len(left), len(right)) // BYTES_PER_STEP)
+    if sign == "=~":
+        return matches_pattern(walk, left, right, is_whole=False)
+    if "=" in sign and are_equal(left, right, mixes_numbers=True):
+        return sign != "!="
+    if sign in ("==", "!="):
+        return sign == "!="
+    is_ordered = (type(left) in NUMBERS and type(right) in NUMBERS) or type(left) is type(right) is str
+    return is_ordered and (operator.lt if sign[0] == "<" else operator.gt)(left, right)
+
+
+def matches_pattern(walk: Walk, value: Json, pattern: Json, *, is_whole: bool) -> bool:
+    """Whether a string matches a regular expression, in linear time. An invalid one matches nothing."""
+    if type(value) is not str or type(pattern) is not str:
+        return False
+    walk.charge(1 + len(pattern) // BYTES_PER_STEP)
+    walk.patterns.add(pattern)
+    if len(walk.patterns) > MAX_PATTERNS:
+        raise CommandError(f"ERR a JSON path may use at most {MAX_PATTERNS} different patterns")
+    if (compiled := _compile(pattern)) is None:
+        return False
+    walk.charge(len(value) * (1 + len(pattern) // 16) // BYTES_PER_STEP)
+    return (compiled.fullmatch if is_whole else compiled.search)(value) is not None
+
+
+@lru_cache(maxsize=MAX_PATTERNS)
+def _compile(pattern: str) -> Any:
+    import re2
+
+    options = re2.Options()
+    options.log_errors, options.max_mem = False, 1 << 20
+    try:
+        return re2.compile(pattern, options)
+    except re2.error:
+        return None

@@ -1,0 +1,166 @@
+"""The JSON commands."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from redraft.errors import CommandError
+from redraft.levels import JSON_AND_SEARCH, KEEPS_REDIS_7, OWNER_EXPIRY
+from redraft.resp.encoder import encode
+from redraft.resp.reply import OK, ByProtocol, Status
+from redraft.values.json import document, text
+from support.shell import Shell
+
+DOCUMENT = b'{"n":1,"s":"ab","t":true,"a":[1,2,3],"o":{"n":2.5,"a":[],"s":null}}'
+
+
+@pytest.fixture(params=["text", "tree"])
+def shell(request, monkeypatch):
+    """The key `k` has DOCUMENT."""
+    if request.param == "tree":
+        monkeypatch.setattr(document, "SMALL_BYTES", 0)
+    shell = Shell()
+    shell("JSON.SET", "k", "$", DOCUMENT)
+    return shell
+
+
+def resp2(reply):
+    return reply.resp2 if isinstance(reply, ByProtocol) else reply
+
+
+@pytest.mark.parametrize(
+    ("line", "reply"),
+    [
+        ("JSON.GET k", DOCUMENT),
+        ("JSON.GET k $", b"[%b]" % DOCUMENT),
+        ("JSON.GET k $..n", b"[1,2.5]"),
+        ("JSON.GET k o.n", b"2.5"),
+        ("JSON.GET k $.missing", b"[]"),
+        ("JSON.GET k .n .s", b'{".n":1,".s":"ab"}'),
+        ("JSON.GET k .n $.s", b'{".n":[1],"$.s":["ab"]}'),
+        ("JSON.GET k INDENT _ NEWLINE / SPACE ~ .o", b'{/_"n":~2.5,/_"a":~[],/_"s":~null/}'),
+        ("JSON.GET missing $", None),
+        ("JSON.MGET k missing k $.n", [b"[1]", None, b"[1]"]),
+        ("JSON.TYPE k $.*", [b"integer", b"string", b"boolean", b"array", b"object"]),
+        ("JSON.TYPE k .o.n", b"number"),
+        ("JSON.STRLEN k $..s", [2, None]),
+        ("JSON.ARRLEN k $..a", [3, 0]),
+        ("JSON.OBJLEN k", 5),
+        ("JSON.OBJKEYS k $.o", [[b"n", b"a", b"s"]]),
+        ("JSON.ARRINDEX k .a 2", 1),
+        ("JSON.ARRINDEX k $..a 2 2", [-1, -1]),
+        ("JSON.ARRINDEX k .a true", -1),
+        ("JSON.RESP k .a", [Status(b"["), 1, 2, 3]),
+        ("JSON.DEBUG MEMORY k", len(DOCUMENT)),
+        ("TYPE k", Status(b"ReJSON-RL")),
+    ],
+)
+def test_reads(shell, line, reply):
+    assert resp2(shell.run(line)) == reply
+
+
+@pytest.mark.parametrize(
+    ("line", "reply", "path", "after"),
+    [
+        ("JSON.SET k $..n 7", OK, "$..n", "[7,7]"),
+        ("JSON.SET k $.o.new [1]", OK, "$.o.new", "[[1]]"),
+        ("JSON.SET k $.n 7 NX", None, "$.n", "[1]"),
+        ("JSON.SET k $.new 7 XX", None, "$.new", "[]"),
+        ("JSON.SET k $.x.y 7", None, "$.x", "[]"),
+        ("JSON.MSET k $.n 5 k $.a[0] 6", OK, "$['n','a']", "[5,[6,2,3]]"),
+        ('JSON.MERGE k $.o {"n":null,"a":{"b":null,"c":1}}', OK, ".o", '{"a":{"c":1},"s":null}'),
+        ("JSON.DEL k $.a[0,2,0]", 2, ".a", "[2]"),
+        ("JSON.DEL k $..*", 5, ".", "{}"),
+        ("JSON.FORGET k $.a[?(@>1)]", 2, ".a", "[1]"),
+        ("JSON.NUMINCRBY k $..n 2", b"[3,4.5]", "$..n", "[3,4.5]"),
+        ("JSON.NUMMULTBY k .n 1e16", b"1e16", ".n", "1e16"),
+        ("JSON.NUMPOWBY k .a[1] 64", b"1.8446744073709552e19", ".a[1]", "1.8446744073709552e19"),
+        ("JSON.NUMPOWBY k .a[1] 0.5", b"1.4142135623730951", ".a[1]", "1.4142135623730951"),
+        ("JSON.TOGGLE k $['t','n']", [0, None], ".t", "false"),
+        ('JSON.STRAPPEND k $..s "é"', [4, None], ".s", '"abé"'),
+        ("JSON.ARRAPPEND k $..a 8 9", [5, 2], "$..a", "[[1,2,3,8,9],[8,9]]"),
+        ("JSON.ARRINSERT k .a -1 null", 4, ".a", "[1,2,null,3]"),
+        ("JSON.ARRPOP k $..a 0", [b"1", None], ".a", "[2,3]"),
+        ("JSON.ARRTRIM k .a 1 1", 1, ".a", "[2]"),
+        ("JSON.ARRTRIM k .a 2 0", 0, ".a", "[]"),
+        ("JSON.CLEAR k $.*", 3, ".", '{"n":0,"s":"ab","t":true,"a":[],"o":{}}'),
+    ],
+)
+def test_writes(shell, line, reply, path, after):
+    assert resp2(shell.run(line)) == reply
+    assert shell("JSON.GET", "k", path) == after.encode()
+
+
+@pytest.mark.parametrize(
+    ("line", "error"),
+    [
+        ("JSON.SET k $ {", "invalid JSON"),
+        ("JSON.SET k $ NaN", "invalid JSON"),
+        ("JSON.SET k $ 1e999", "invalid JSON"),
+        ('JSON.SET k $ "\\ud800"', "invalid JSON"),
+        ("JSON.SET k $[ 1", "invalid JSON path"),
+        ("JSON.SET k $ 1 FPHA FP16", "FPHA is not supported"),
+        ("JSON.SET k $.a[5] 1", "out of range"),
+        ("JSON.SET other $.a 1", "at the root"),
+        ("JSON.MSET k $.n 9 other $.a 1", "at the root"),
+        ("JSON.SET string $ 1", "WRONGTYPE"),
+        ("GET k", "WRONGTYPE"),
+        ("JSON.GET k .missing", "Path '$.missing' does not exist"),
+        ("JSON.NUMINCRBY k .s 1", "not a number"),
+        ("JSON.NUMMULTBY k $..n 1e308", "out of range"),
+        ("JSON.ARRINSERT k $..a 2 0", "out of bounds"),
+        ("JSON.ARRAPPEND other $ 1", "doesn't exist"),
+        (f"JSON.SET k $ {'[' * 129}{']' * 129}", "128 levels"),
+        (f"JSON.SET k $ {'[' * 50_000}{']' * 50_000}", "128 levels"),
+        *[(f'JSON.SET k $ {{"a":{"[" * each}{"]" * each},"a":1}}', "128 levels") for each in (128, 975)],
+        (f"JSON.ARRAPPEND k $.a {'[' * 127}{']' * 127}", "128 levels"),
+        ("JSON.NUMPOWBY k .o.n 1e9", "out of range"),
+        (f"JSON.SET k $.o.n {'[' * 127}{']' * 127}", "128 levels"),
+    ],
+    ids=lambda each: each[:32],
+)
+def test_bad_input_changes_nothing(shell, line, error):
+    shell.run("SET string 1")
+    assert error in shell.run(line).text
+
+
+def test_the_size_limit_counts_every_match(shell, monkeypatch):
+    monkeypatch.setattr(text, "MAX_DOCUMENT_BYTES", len(DOCUMENT) + 30)
+    value = json.dumps("x" * 15)
+    assert shell.error("JSON.SET", "k", "$.a[*]", value) == text.TOO_LARGE
+    assert shell("JSON.SET", "k", "$.a[0]", value) == OK
+
+
+@pytest.mark.parametrize(
+    ("given", "stored"),
+    [
+        ("1.0", "1.0"), ("1E2", "100.0"), ("1e16", "1e16"), ("1e-7", "1e-7"), ("-0.0", "-0.0"),
+        ("18446744073709551615", "18446744073709551615"), ("-9223372036854775809", "-9.223372036854776e18"),
+        (' { "b" : 1 , "a" : "\\u00e9\\n" } ', '{"b":1,"a":"é\\n"}'),
+    ],
+)  # fmt: skip
+def test_the_canonical_text_is_pinned(shell, given, stored):
+    shell("JSON.SET", "k", "$", given)
+    assert shell("JSON.GET", "k") == stored.encode()
+
+
+def test_resp3_has_its_own_replies(shell):
+    assert encode(shell.run("JSON.NUMINCRBY k $..n 1"), 3) == b"*2\r\n:2\r\n,3.5\r\n"
+    assert encode(shell.run("JSON.TYPE k .n"), 3) == b"*1\r\n$7\r\ninteger\r\n"
+
+
+def test_a_write_keeps_the_ttl_unless_the_key_has_expired(shell):
+    shell.run("PEXPIRE k 100")
+    assert [shell.run(each) for each in ("JSON.SET k $ 1", "PTTL k")] == [OK, 100]
+    shell.now_ms += 100
+    assert [shell.run(each) for each in ("JSON.SET k $ 2 NX", "PTTL k")] == [OK, -1]
+
+
+@pytest.mark.parametrize("flag", [0, KEEPS_REDIS_7])
+def test_older_entries_do_not_restore_a_document(shell, flag):
+    dumped = shell("DUMP", "k")
+    assert isinstance(Shell(OWNER_EXPIRY | flag)("RESTORE", "k", 0, dumped), CommandError)
+    newer = Shell(JSON_AND_SEARCH | flag)
+    assert [newer("RESTORE", "k", 0, dumped), newer("JSON.GET", "k")] == [OK, DOCUMENT]
