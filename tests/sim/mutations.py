@@ -30,6 +30,7 @@ from sim.move_mutations import MIGRATION_MUTATIONS
 from sim.mutation import Mutation
 from sim.page_mutations import PAGE_MUTATIONS
 from sim.quiescence_mutations import QUIESCENCE_MUTATIONS
+from sim.search_mutations import SEARCH_MUTATIONS
 from sim.shard_mutations import SHARD_MUTATIONS
 from sim.transaction_mutations import TRANSACTION_MUTATIONS
 
@@ -58,6 +59,7 @@ MUTATIONS = (
     *FAILOVER_MUTATIONS,
     *CACHE_MUTATIONS,
     *PAGE_MUTATIONS,
+    *SEARCH_MUTATIONS,
     *FIELD_MUTATIONS,
     Mutation("vote-not-synced", "a vote is sent before it is durable", (
         ("raft/member.py", "must_sync = bool(entries) or changes_vote or snapshot is not None",

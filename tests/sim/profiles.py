@@ -18,7 +18,7 @@ PROFILES: dict[str, dict[str, Any]] = {
     # The base of every seeded bug. Turn a new workload off here, so that the seeds that detect them stay valid.
     "core": {
         "scenarios": False, "redis_8": False, "caching": False, "has_budgets": False, "copy_counts": (0, 3),
-        "expiry_events": False,
+        "expiry_events": False, "search": False,
         "rounds": ("append", "register", "expiry", "queue", "rename", "wakeup", *["append"] * 4, "queue"),
     },
     # Three nodes, little load and every requested fault: the cheapest runs.
@@ -66,6 +66,7 @@ PROFILES: dict[str, dict[str, Any]] = {
             "move",
         },
     },
+    "search": {"search": True, "evicts": False},
     "gateways": {"gateways": 2, "pubsub": True},
     "caching": {"caching": True},
     # These two check rules that hold only without failures; use them with `--only transfer`.
@@ -107,6 +108,7 @@ PROFILES: dict[str, dict[str, Any]] = {
     "two-nodes": {"nodes": 2},
     "spare-nodes": {"spare_nodes": 3},
     "idle": {"clients": 1, "client_pause_ns": 4 * SECOND},
+    "idle-values": {"value_pause_ns": 15 * SECOND},
     "busy": {"clients": 5, "client_pause_ns": 100 * MS},
     "frequent-faults": {"fault_interval_ns": SECOND // 2},
     "migrations": {"migrations": True},

@@ -50,6 +50,7 @@ from sim.recurring_events import RecurringEvents
 from sim.replica_chaos import ReplicaChaos
 from sim.rolling_upgrade import RollingUpgrade
 from sim.scrub_chaos import Scrubs
+from sim.search_workload import DocumentWriter, Searcher
 from sim.shard_admin import ShardAdmin
 from sim.single_request import SingleRequest
 from sim.slot_chaos import SlotChaos
@@ -88,6 +89,8 @@ SPLIT_SHARE = 0.1
 """Fraction of single-shard runs with shard splits."""
 BUDGET_SHARE = 0.3
 """Fraction of runs with tiny value cache budgets."""
+SEARCH_SHARE = 0.25
+"""Fraction of runs with JSON documents and searches."""
 LEASELESS_SHARE = 0.08
 """Fraction of runs in which `max-clock-drift` disables leases."""
 
@@ -298,6 +301,9 @@ class Run:
         if has_expiry_events and self.cluster.moves_slots and self._keeps_guarantees:
             self.expiry_events = ExpiryEvents(self.clients)
             self.workloads.append(self.expiry_events)
+        if parameter("search", Random(f"{seed}/search").random() < SEARCH_SHARE) and self._keeps_guarantees:
+            writer = DocumentWriter(self.clients)
+            self.workloads += [writer, Searcher(self.clients, writer)]
         self.clients.others += self.workloads
 
     @property
