@@ -30,6 +30,12 @@ def python(wanted: Path = PROGRAMS / "requirements.txt", home: Path = INSTALLED 
     return interpreter
 
 
+def python_for(program: Path) -> Path:
+    """Like `python`, with the requirements of a program's own directory if it has any."""
+    own = program.with_name("requirements.txt")
+    return python(own, INSTALLED / program.parent.name) if own.exists() and program.parent != PROGRAMS else python()
+
+
 def node() -> Path:
     """Return a directory with the packages of package.json installed. Raises UnavailableError."""
     wanted, home = PROGRAMS / "package.json", INSTALLED / "node"
