@@ -20,6 +20,7 @@ SUBCOMMANDS = {
     "heavy": "expensive commands on large collections",
     "cold": "more data than the value cache: random GETs, memory, load and restart time",
     "large-values": "memory, bytes written and cold reads for collections of a million elements",
+    "search": "JSON throughput compared with Kvrocks; selective and vector queries; writes beside searches",
     "field-expiry": "latency while a million expired hash fields are reclaimed",
     "channels": "Pub/Sub fan-out",
     "transactions": "cross-shard transactions and ordered pipelines, against their single-shard forms",
