@@ -11,8 +11,9 @@ from oracle.command_tables import ORACLES, TEXTS, history, read_table, release_t
 from oracle.comparing import TypedConnection
 from support.processes import RedisServer, Server
 
-OWN = (b"redraft", b"sentinel", b"debug|", b"client|on-unknown-outcome", b"client|redirect")
-"""Prefixes of the names that no oracle lists. Redis has SENTINEL only in Sentinel mode, and DEBUG as one command."""
+OWN = (b"redraft", b"sentinel", b"debug|", b"client|on-unknown-outcome", b"client|redirect", b"json.", b"ft.")
+"""Prefixes of the names that no oracle lists. Redis has SENTINEL only in Sentinel mode, DEBUG as one command, and JSON
+and search as modules."""
 OTHER_FLAGS = {b"cluster|myshardid", b"cluster|slot-stats", b"waitaof"}
 """Newer commands with the flags and categories of their relatives in 7.0, which existing ACL rules depend on."""
 
@@ -57,7 +58,7 @@ def test_every_command_is_documented_as_an_oracle_documents_it(server: Server) -
     oracles = [release_table(release).documents for release in ORACLES]
     differences = []
     for name, ours in read_table(server.port).documents.items():
-        if name.startswith((*OWN, b"json.", b"ft.")):  # no oracle has these modules
+        if name.startswith(OWN):
             continue
         theirs = [oracle[name] for oracle in oracles if name in oracle]
         assert (ours[b"since"], ours[b"group"]) == (theirs[0][b"since"], theirs[0][b"group"]), name

@@ -34,7 +34,15 @@ def slow_ones_apart(reply: Typed) -> Typed:
     return "entries" if isinstance(reply, tuple) and isinstance(reply[1], list) else reply
 
 
+def without_modules(reply: Typed) -> Typed:
+    """Remove the categories of the modules that the oracles lack."""
+    if isinstance(reply, tuple) and isinstance(reply[1], list):
+        return reply[0], [each for each in reply[1] if each not in (b"json", b"search")]
+    return reply
+
+
 ALLOWANCES: Allowances = {
+    b"acl": without_modules,
     b"object": numbers_apart,
     b"slowlog": slow_ones_apart,
     b"config": unordered_pairs,
@@ -54,7 +62,7 @@ def without_missing_features(reply: Typed) -> Typed:
 
 REDIS_8_ALLOWANCES: Allowances = {
     **ALLOWANCES,
-    b"acl": without_missing_features,
+    b"acl": lambda reply: without_modules(without_missing_features(reply)),
     b"config": lambda reply: unordered_pairs(without_missing_features(reply)),
 }
 ONLY_REDIS_7 = re.compile(rb"function dump|client setname .*\0|(object encoding|debug listpack) (list|set)", re.I)

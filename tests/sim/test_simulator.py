@@ -62,6 +62,7 @@ def test_streams_send_every_command_of_the_table() -> None:
     drawn |= {any_wait(random)[0].lower().decode() for _ in range(500)}
     drawn |= {any_command(random, REDIS_8_FAMILIES)[0].lower().decode("latin-1") for _ in range(3000)}
     names = {command.name for command in TABLE if "|" not in command.name}
+    names -= {command.name for command in TABLE if command.group in ("json", "search")}  # see `sim.search_workload`
     by_streams = {"readonly", "readwrite", "flushdb"}
     left_out = {"shutdown", "quit", "monitor", "flushall", "auth", "save", "debug", "migrate"}
     left_out |= {"subscribe", "psubscribe", "ssubscribe", "sync", "psync", "replconf"}

@@ -275,7 +275,7 @@ def test_an_unauthenticated_client_that_does_not_read_is_closed_immediately(star
         client.settimeout(START_SECONDS)
         with pytest.raises((ConnectionResetError, BrokenPipeError)):
             client.sendall(b"PING\r\n" * 10_000_000)
-    server.wait_printed("disconnected client")
+    server.wait_printed("disconnect")  # by the limit on its replies or on its commands, whichever is reached first
     other = Connection(server.port)
     assert other("AUTH", "secret") == b"OK"
     assert other("PING") == b"PONG"
