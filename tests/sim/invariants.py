@@ -43,7 +43,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from redraft.ids import FIRST_SHARD_GROUP, METADATA_GROUP, NO_NODE, GroupId, Index, NodeId, Term
-from redraft.levels import NEWEST
+from redraft.levels import NEWEST, PAGES
 from redraft.node.peers.amnesia import BootHistory
 from redraft.node.transport.transaction_messages import TransactionMessage
 from redraft.raft.member import RaftNode
@@ -287,6 +287,8 @@ class Invariants:
             raise InvariantError(f"node {machine.id}: {machine.footprint_violations[0]}")
         for group, raft in machine.rafts():
             self._look(machine, group, raft)
+        if machine.node.memory.value_cache.converts and machine.node.config.metadata.level < PAGES:
+            raise InvariantError(f"node {machine.id} stores values in pages that older nodes cannot read")
         for shard_ctx in machine.node.visited:
             if (pages := shard_ctx.shard.keyspace.cold_store.pages).pins:
                 check_pins(machine.disk.images[shard_ctx.shard.group], pages)

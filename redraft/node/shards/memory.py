@@ -36,7 +36,9 @@ class MemoryComponents:
         self._shards = node.shards
         self.value_cache = ValueCache()
         self.value_cache.latency.monotonic_ns = node.clock.monotonic_ns
-        self.guard = MemoryGuard(node.settings, clients.limits, self.value_cache, node.table)
+        self.guard = MemoryGuard(
+            node.settings, clients.limits, self.value_cache, node.table, lambda: node.config.metadata.level
+        )
         self.prefetcher = Prefetcher(self.value_cache, jobs)
         self.guard.reset()
         self.quotas: list[MemoryQuota] = []

@@ -105,6 +105,7 @@ def test_an_older_cluster_converts_its_values_after_the_upgrade() -> None:
     for node, world in fleet.worlds.items():
         save(fleet)
         assert not any(each.image.point.keyspace.has_pages for each in fleet.worlds.values())
+        assert not any(each.node.memory.value_cache.paged_bytes for each in fleet.worlds.values())
         fleet.kill(node)
         world.level = NEWEST
         fleet.start(node)

@@ -6,6 +6,8 @@ deleted keys and unloaded values free, so that memory counts as available until 
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from redraft.commands.page_growth import COLLECTION_ESTIMATES, STRING_ESTIMATES, UNCHECKED_BYTES, PageGrowth
 from redraft.commands.table import CommandTable
 from redraft.config.settings import Settings
@@ -28,7 +30,11 @@ MAX_EXPANSION = 16
 class MemoryGuard:
     """Sets the value cache's budget, and tracks whether the node is out of memory."""
 
-    def __init__(self, settings: Settings, limits: MemoryLimits, cache: ValueCache, table: CommandTable) -> None:
+    def __init__(
+        self, settings: Settings, limits: MemoryLimits, cache: ValueCache, table: CommandTable, level: Callable[[], int]
+    ) -> None:
+        """`level` is the cluster's feature level. The table has the newest one while the node starts."""
+        self._level = level
         self._settings = settings
         self._limits = limits
         self._cache = cache
@@ -68,7 +74,7 @@ class MemoryGuard:
     def _configure_pages(self) -> None:
         pages, settings = self._cache.pages, self._settings
         pages.page_bytes, pages.paged_value_bytes = settings.page_size, settings.paged_value_size
-        if not self._cache.converts and self._table.level >= PAGES:
+        if not self._cache.converts and self._level() >= PAGES:
             self._cache.begin_converting()
         paged_bytes = self._cache.paged_bytes
         if paged_bytes or self._page_growth is not None:
