@@ -40,7 +40,8 @@ from benchmarks.common import (
 from benchmarks.load import LoadError, Pool, bulk_load, check_replies, closed_loop, encode, open_loop
 from benchmarks.systems import System, running
 from benchmarks.workloads import Command
-from support.processes import Connection, eventually
+from support.processes import Connection
+from support.real_cluster import eventually
 from support.releases import find_server
 
 Figures = Iterator[tuple[str, float]]
