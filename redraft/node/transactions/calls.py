@@ -93,7 +93,7 @@ class ShardCalls(Protocol):
         """The OOM or disk error of a locked shard that accepts no more data; empty if all do."""
 
     def key_effects(self) -> list[LoggedCall]:
-        """The calls of this run that have changed a key."""
+        """The calls of this run that have changed a key or an index definition."""
 
     def defer(self, action: Callable[[], object]) -> None:
         """Run `action` after the commit, if this run is the last."""

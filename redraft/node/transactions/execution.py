@@ -251,14 +251,15 @@ class Execution:
             if isinstance(reply, CommandError) and reply.text.startswith("OOM"):
                 raise _Refused(reply.text)
             if is_logged:
+                changes_data = command.has_keys or (self._spanning is not None and self._spanning.is_coordinated)
                 if (
                     shard in self._grants
                     and self._grants[shard].lacks_replicas
-                    and (command.has_keys if command.internal else needs_replicas(command))
+                    and (changes_data if command.internal else needs_replicas(command))
                 ):
                     raise _Refused(TOO_FEW_REPLICAS)
                 effects.append((database, argv))
-                if command.has_keys or not command.internal:
+                if changes_data or not command.internal:
                     self._key_effects.append((command, argv, database))
                 self._unit_bytes += sum(map(len, argv))
                 if self._unit_bytes > MAX_UNIT_BYTES:
