@@ -164,3 +164,19 @@ def test_older_entries_do_not_restore_a_document(shell, flag):
     assert isinstance(Shell(OWNER_EXPIRY | flag)("RESTORE", "k", 0, dumped), CommandError)
     newer = Shell(JSON_AND_SEARCH | flag)
     assert [newer("RESTORE", "k", 0, dumped), newer("JSON.GET", "k")] == [OK, DOCUMENT]
+
+
+@pytest.mark.parametrize("line", ["SET k {} 1", "MSET k {} 1", "MERGE k {} 1", "DEL k {}", "TOGGLE k {}"])
+def test_a_write_has_a_limited_number_of_matches(line):
+    (shell := Shell())("JSON.SET", "k", "$", json.dumps([10**15] * 1001))
+    assert "at most 100000 values" in str(shell.run("JSON." + line.format(f"$[{'*,' * 99}*]")))
+
+
+def test_a_patch_counts_once_for_each_match():
+    (shell := Shell())("JSON.SET", "k", "$", json.dumps([{}] * 1001))
+    assert "at most 100000 values" in str(shell("JSON.MERGE", "k", "$[*]", json.dumps(dict.fromkeys(range(100), 1))))
+
+
+def test_a_read_has_a_limited_number_of_matches():
+    (shell := Shell())("JSON.SET", "k", "$", json.dumps([10**15] * 10_001))
+    assert "at most 1000000 values" in str(shell.run(f"JSON.GET k $[{'*,' * 99}*].a"))

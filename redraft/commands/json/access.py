@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from functools import partial
+from itertools import islice
+from typing import TypeVar
 
 from redraft.commands import errors
 from redraft.commands.context import Context
@@ -15,7 +17,11 @@ from redraft.values.json.path import Match, Path
 from redraft.values.json.path_syntax import absolute
 from redraft.values.json.text import TYPE_NAMES, Json
 
+T = TypeVar("T")
+
 NO_KEY = "ERR could not perform this operation on a key that doesn't exist"
+MAX_TARGETS = 100_000
+"""The values that one path may change. Every replica holds all their edits at once, and cannot pause between them."""
 _UNSUPPORTED = (b"format", b"fpha")
 
 json_command = partial(
@@ -60,6 +66,13 @@ def root_of(context: Context, key: bytes, document: Document) -> Json:
 def find(context: Context, key: bytes, document: Document, path: Path) -> list[Match]:
     """The matches of a path in a key's document."""
     return path.find(root_of(context, key, document), document.text_bytes)
+
+
+def limited(targets: Iterable[T]) -> list[T]:
+    """The matches or edits of a write. Raises CommandError if there are too many."""
+    if len(found := list(islice(targets, MAX_TARGETS + 1))) > MAX_TARGETS:
+        raise CommandError(f"ERR a JSON write may match at most {MAX_TARGETS} values: divide it with slices")
+    return found
 
 
 def distinct(edits: Iterable[Edit]) -> list[Edit]:

@@ -13,6 +13,7 @@ from redraft.commands.json.access import (
     distinct,
     find,
     json_command,
+    limited,
     refuse_unsupported,
     require_document,
     root_of,
@@ -44,7 +45,7 @@ def _new_member(root: Json, text_bytes: int, path: Path) -> list[Location]:
 
 def _targets(root: Json, text_bytes: int, path: Path, condition: bytes = b"") -> list[Location]:
     if matches := path.find(root, text_bytes):
-        return [] if condition == b"nx" else list(map(location_of, matches))
+        return [] if condition == b"nx" else list(map(location_of, limited(matches)))
     return [] if condition == b"xx" else _new_member(root, text_bytes, path)
 
 
@@ -141,15 +142,15 @@ def merge(context: Context, argv: list[bytes]) -> Reply:
         _store(context, key, Document(value.text))
         return OK
     root = root_of(context, key, document)
-    if not (matches := path.find(root, document.text_bytes)):
+    if not (matches := limited(path.find(root, document.text_bytes))):
         targets = _new_member(root, document.text_bytes, path)
         change(context, key, document, [Put(each, value) for each in targets])
         return OK if targets else None
     if len(matches) * len(value.text) > text.MAX_DOCUMENT_BYTES:
         raise CommandError(text.TOO_LARGE)
     patch = decode(value.text)
-    edits = [edit for each in matches for edit in _merged(each[0], patch, location_of(each), value.max_depth)]
-    change(context, key, document, edits)
+    edits = (edit for each in matches for edit in _merged(each[0], patch, location_of(each), value.max_depth))
+    change(context, key, document, limited(edits) if len(matches) > 1 else list(edits))
     return OK
 
 
@@ -169,7 +170,7 @@ def delete(context: Context, argv: list[bytes]) -> Reply:
         return int(_exists(context, key) and context.delete(key))
     if (document := context.collection(key, Document)) is None:
         return 0
-    found = dict.fromkeys(map(location_of, find(context, key, document, path)))
+    found = dict.fromkeys(map(location_of, limited(find(context, key, document, path))))
     outermost = [each for each in found if not any(each[:end] in found for end in range(1, len(each)))]
     change(context, key, document, list(map(Remove, outermost)))
     return len(outermost)

@@ -15,6 +15,7 @@ from redraft.commands.json.access import (
     change,
     find,
     json_command,
+    limited,
     no_path,
     refuse_unsupported,
     require_document,
@@ -43,7 +44,7 @@ def _update_each(
     parsed, document = parse_path(path), require_document(context, key)
     results, edits, last = [], [], list[Any]()
     size = 0
-    for match in find(context, key, document, parsed):
+    for match in limited(find(context, key, document, parsed)):
         result, edit = update(location_of(match), match[0]) if type(match[0]) in kinds else (None, None)
         results.append(result)
         last = [result] if type(match[0]) in kinds else last

@@ -5,6 +5,7 @@ from __future__ import annotations
 import operator
 from collections.abc import Callable, Iterable, Iterator
 from functools import lru_cache
+from itertools import islice
 from typing import Any, NamedTuple, TypeAlias
 
 from redraft.errors import CommandError
@@ -14,6 +15,8 @@ from redraft.values.json.text import CONTAINERS, NUMBERS, Json, are_equal, encod
 FREE_STEPS, STEPS_PER_BYTE, MAX_STEPS = 2000, 16, 10_000_000
 """A query may visit this many values, and more in a large document."""
 TOO_COMPLEX = "ERR the JSON path visits too many values"
+MAX_MATCHES = 1_000_000
+"""The limit for each segment. A match takes about 100 bytes, and a union can repeat it."""
 MAX_PATTERNS = 16
 BYTES_PER_STEP = 64
 NOTHING: Json = object()
@@ -96,7 +99,10 @@ def select(walk: Walk, segments: Iterable[Segment], start: Json) -> list[Match]:
                     if type(node) is dict and selector in node:
                         matches.append((node[selector], parent, selector))
                 elif type(node) in CONTAINERS:
-                    matches += [(node[key], parent, key) for key in _keys(walk, node, selector)]
+                    keys = islice(_keys(walk, node, selector), MAX_MATCHES + 1)
+                    matches += [(node[key], parent, key) for key in keys]
+                if len(matches) > MAX_MATCHES:
+                    raise CommandError(f"ERR a JSON path may match at most {MAX_MATCHES} values")
     return matches
 
 
