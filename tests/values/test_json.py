@@ -140,3 +140,23 @@ def test_a_write_copies_only_its_path_and_only_once():
     value.apply(append)
     assert value.root()["changed"] is changed is not frozen.root()["changed"]
     assert value.root()["other"] is frozen.root()["other"]
+
+
+def test_removing_many_elements_moves_the_rest_of_an_array_once():
+    class Array(list):
+        moves = 0
+
+        def __delitem__(self, at):
+            self.moves += 1
+            super().__delitem__(at)
+
+        def __setitem__(self, at, value):
+            self.moves += 1
+            super().__setitem__(at, value)
+
+    (changed := Document(b"[[],[]]")).apply([Put((at,), text.parse(b"%a" % [*range(3000)])) for at in (0, 1)])
+    arrays = changed.root()[:] = [*map(Array, changed.root())]
+    changed.apply([Remove((array, at)) for at in range(1, 100, 2) for array in (0, 1)])
+    assert [each.moves for each in arrays] == [1, 1]
+    assert changed.root() == [[*range(0, 100, 2), *range(100, 3000)]] * 2
+    changed.check()

@@ -8,9 +8,9 @@ Invariant: `text_bytes` is the length of the canonical text, so that the size li
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from itertools import islice
-from typing import ClassVar, NamedTuple, Self, TypeAlias
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import chain, groupby, islice, pairwise
+from typing import Any, ClassVar, NamedTuple, Self, TypeAlias
 
 from redraft.errors import CommandError, CorruptDataError
 from redraft.values import codec
@@ -135,23 +135,39 @@ class Document:
     def apply(self, edits: Sequence[Edit]) -> None:
         """Make admitted edits. Their locations are distinct, and refer to the document before the first."""
         self.build_tree()
-        for edit in sorted(edits, key=_order) if len(edits) > 1 else edits:
+        for _, level in groupby(sorted(edits, key=_depth, reverse=True), _depth):
+            self._apply_level(level)
+        if self.text_bytes <= SMALL_BYTES:
+            self._text, self._tree = encode(self._tree), None
+
+    def _apply_level(self, edits: Iterable[Edit]) -> None:
+        """Deeper edits come before these and removals last, so that no edit moves the target of a later one."""
+        removed: dict[Location, list[str | int]] = {}
+        for edit in edits:
             match edit:
                 case Put(location, value):
                     self._put(location, value.text)
                 case Remove(location):
-                    parent = self._own(location[:-1])
-                    entry = _entry(parent, location[-1], encode(parent[location[-1]]))
-                    self._account(b"", entry + b"," * (len(parent) > 1))
-                    del parent[location[-1]]
+                    removed.setdefault(location[:-1], []).append(location[-1])
                 case Splice(location, start, stop, elements):
                     self._splice(self._own(location), start, stop, elements.text)
                 case Keep(location, start, stop):
                     array = self._own(location)
                     self._splice(array, stop, len(array))
                     self._splice(array, 0, start)
-        if self.text_bytes <= SMALL_BYTES:
-            self._text, self._tree = encode(self._tree), None
+        for location, keys in removed.items():
+            self._remove(self._own(location), keys)
+
+    def _remove(self, parent: Json, keys: list[Any]) -> None:
+        entries = b",".join([_entry(parent, key, encode(parent[key])) for key in keys])
+        self._account(b"", entries + b"," * (len(parent) > len(keys)))
+        if type(parent) is dict:
+            for key in keys:
+                del parent[key]
+        else:  # each `del` would move the rest of the array
+            keys.sort()
+            kept = chain.from_iterable(parent[before + 1 : after] for before, after in pairwise(keys))
+            parent[keys[0] : keys[-1] + 1] = list(kept)
 
     def _account(self, added: bytes, removed: bytes) -> None:
         self.text_bytes += len(added) - len(removed)
@@ -231,10 +247,8 @@ def _added_bytes(edit: Put | Splice) -> int:
     return len(edit.value.text) + sum([len(encode(name)) + 2 for name in edit.location[-1:]])
 
 
-def _order(edit: Edit) -> tuple[int, int]:
-    """Deep locations and high indexes come first, so that no edit moves the target of a later one."""
-    last = edit.location[-1] if edit.location else 0
-    return -len(edit.location), -last if isinstance(last, int) else 0
+def _depth(edit: Edit) -> int:
+    return len(edit.location)
 
 
 def _entry(parent: Json, key: str | int, value: bytes) -> bytes:
