@@ -14,12 +14,12 @@ from redraft.commands import bitfields, bits, parse, sort, sorted_set_ranges, st
 from redraft.commands.command import Basis, Growth
 from redraft.commands.context import Context
 from redraft.commands.json.growth import GROWTH as JSON_GROWTH
+from redraft.commands.json.growth import restored_bytes
 from redraft.commands.stream_arguments import NEW, parse_read
 from redraft.commands.strings import MAX_STRING_BYTES
 from redraft.commands.table import CommandTable
 from redraft.errors import CommandError
 from redraft.keyspace.sizes import plain_bytes, value_bytes
-from redraft.rdb.expansion import expanded_bytes
 from redraft.values.paged.string import AnyString
 from redraft.values.pages.paged import Paged
 from redraft.values.pending import PENDING_ENTRY_BYTES
@@ -112,7 +112,7 @@ GROWTH = {
     "bitfield": Growth(Basis.TARGET, _bitfield),
     "pfmerge": Growth(Basis.TARGET, lambda context, argv: _extension(context, argv[1], DENSE_HYPERLOGLOG_BYTES)),
     "pfdebug": Growth(Basis.TARGET, lambda context, argv: _extension(context, argv[2], DENSE_HYPERLOGLOG_BYTES)),
-    "restore restore-asking": Growth(Basis.TARGET, lambda _, argv: expanded_bytes(argv[3])),
+    "restore restore-asking": Growth(Basis.TARGET, lambda _, argv: restored_bytes(argv[3])),
     "xreadgroup": Growth(Basis.TARGET, _xreadgroup),
     "redraft|store": Growth(Basis.TARGET, store_record.stored_bytes),
     "copy": Growth(Basis.SOURCES, _copy),

@@ -4,9 +4,17 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from contextlib import suppress
 
 from redraft.commands.command import Basis, Growth
 from redraft.commands.context import Context
+from redraft.commands.json.access import MAX_TARGETS
+from redraft.errors import CommandError
+from redraft.rdb import json_module
+from redraft.rdb.errors import PayloadError
+from redraft.rdb.expansion import expanded_bytes
+from redraft.rdb.reader import Reader
+from redraft.rdb.skipping import without_key_metadata
 from redraft.values.json.document import Document
 from redraft.values.json.path_syntax import parse_path
 from redraft.values.json.text import MAX_DOCUMENT_BYTES, tree_bytes
@@ -18,8 +26,8 @@ _MAY_MATCH_MANY = re.compile(rb"[*?,:]|\.\.").search
 
 def _copies_bytes(context: Context, key: bytes, path: bytes, value: bytes, *, is_known: bool = True) -> int:
     copies = 1
-    if _MAY_MATCH_MANY(path):
-        copies = MAX_DOCUMENT_BYTES // (len(value) + 1)
+    if _MAY_MATCH_MANY(path) and not parse_path(path).is_singular:
+        copies = min(MAX_TARGETS, MAX_DOCUMENT_BYTES // (len(value) + 1))
         if is_known:
             found = context.get(key)
             matches = parse_path(path).find(found.root(), found.text_bytes) if isinstance(found, Document) else ()
@@ -35,9 +43,23 @@ def _of_mset(context: Context, argv: list[bytes]) -> int:
     """A later assignment may multiply what an earlier one has stored."""
     size, seen = 0, set()
     for key, path, value in _assignments(argv):
-        size += _copies_bytes(context, key, path, value, is_known=key not in seen)
+        with suppress(CommandError):  # the earlier assignments are made before it fails
+            size += _copies_bytes(context, key, path, value, is_known=key not in seen)
         seen.add(key)
     return size
+
+
+def restored_bytes(payload: bytes) -> int:
+    """What decompressing a DUMP payload adds, or the tree that validates a large document."""
+    expanded = expanded_bytes(payload)
+    if (size := expanded or len(payload)) > LARGE_BYTES:
+        with suppress(IndexError, PayloadError):
+            body = without_key_metadata(payload)
+            if body.startswith(json_module.PREFIXES[0]) and size <= MAX_DOCUMENT_BYTES:
+                return tree_bytes(json_module.read(Reader(body[1:])).text)
+            if body.startswith(json_module.PREFIXES):  # each byte of CBOR may be a container
+                return size * tree_bytes(b"[]")
+    return expanded
 
 
 def _may_grow(argv: list[bytes], paths: list[bytes]) -> bool:
