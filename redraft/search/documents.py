@@ -24,6 +24,8 @@ from redraft.values.packed import Packed, unpack
 
 Cell = float | bytes | None
 """A field's value in a result."""
+MAX_REPEATS = 2
+"""The matches of a path may be this multiple of their document."""
 ABSENT = cast(bytes, object())
 
 
@@ -117,6 +119,8 @@ class _JsonSource(Source):
             matches = matches[0] if is_nested else matches
         elif len(matches) == 1 and type(matches[0]) is list:
             matches = matches[0]
+        if len(matches) > 1 and sum(map(_length, matches)) > MAX_REPEATS * self._document.text_bytes:
+            raise InvalidDocumentError(f"the path of the field {field.name.decode('latin-1')} repeats too many values")
         return [_scalar(field, each) for each in matches if each is not None]
 
     def get(self, identifier: bytes, *, as_array: bool) -> bytes | None:
@@ -125,13 +129,18 @@ class _JsonSource(Source):
         if not identifier.startswith(b"$") or not (matches := self._matches(identifier)):
             return ABSENT
         if as_array:
-            return b"[%b]" % b",".join(_bounded(map(encode, matches), 2 * self._document.text_bytes))
+            return b"[%b]" % b",".join(_bounded(map(encode, matches), MAX_REPEATS * self._document.text_bytes))
         if isinstance(value := matches[0], str):
             return str.encode(value)
         return None if value is None else encode(int(value) if type(value) is bool else value)
 
     def everything(self, *, as_array: bool) -> Iterator[tuple[bytes, bytes]]:
         yield b"$", b"[%b]" % self._document.text() if as_array else self._document.text()
+
+
+def _length(value: Json) -> int:
+    """At most the length of a value's text."""
+    return 1 + len(value) if type(value) in (str, list) else 1
 
 
 def _bounded(texts: Iterator[bytes], max_bytes: int) -> Iterator[bytes]:
