@@ -112,7 +112,8 @@ class Binding:
         return column
 
     def _value(self, text: bytes) -> bytes:
-        return substituted(text, self._search.parameters)
+        self._work.charge(len(value := substituted(text, self._search.parameters)) / 50)
+        return value
 
     def _literal(self, text: bytes) -> bytes:
         return self._value(text) if text.startswith(b"$") else unescaped(text)
@@ -137,7 +138,8 @@ class Binding:
         if isinstance(node, Pattern):
             if len(pattern := normalize(self._value(text)).replace(b"[", b"\\[")) > MAX_PATTERN_BYTES:
                 raise CommandError(f"ERR a pattern may have at most {MAX_PATTERN_BYTES} bytes")
-            return lambda column: column.postings.matching(glob.matcher(pattern), work, 1)
+            work.charge(5 * len(pattern))
+            return lambda column: column.postings.matching(glob.matcher(pattern), work, 1 + len(pattern) / 16)
         backslashes = len(text[:-1]) - len(text[:-1].rstrip(b"\\"))
         is_open_left, is_open_right = text.startswith(b"*"), text.endswith(b"*") and backslashes % 2 == 0
         if not (is_open_left or is_open_right):

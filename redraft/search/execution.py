@@ -171,7 +171,7 @@ class _Execution:
         if sort_values is None:
             by_score = [scores.get(each, 0.0) for each in numbers] if scores else [None] * len(numbers)
             numbers = self._first(numbers, by_score, request.rows, descending=True)
-        work.charge(3 * len(numbers))
+        work.charge(len(numbers) * (3 + sum([0.5 + len(name) / 50 for name in distances])))
         default = 0.0 if request.statistics is not None else index.schema.score
         rows = [Row(index.keys[each], scores.get(each, default)) for each in numbers]
         for row, number, value in zip(rows, numbers, sort_values or [None] * len(rows), strict=True):

@@ -137,7 +137,8 @@ def _format(template: Value, *values: Value) -> Value:
 def _split(value: Value, separators: Value = b",", stripped: Value = b" ") -> Value:
     text, marks = _string(value), _string(separators)
     parts = text.translate(bytes.maketrans(marks, marks[:1] * len(marks))).split(marks[:1]) if marks else [text]
-    return tuple(filter(None, (each.strip(_string(stripped)) for each in parts)))
+    padding = bytes({*_string(stripped)})  # it is searched for each part
+    return tuple(filter(None, (each.strip(padding) for each in parts)))
 
 
 def _to_number(value: Value) -> Value:

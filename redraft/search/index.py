@@ -112,10 +112,8 @@ class Index:
             if not self.stale:
                 max_keys -= self._scan()
                 continue
-            if work is not None:
-                work.charge(20 * len(self.columns))
             key, max_keys = self.stale.pop(), max_keys - 1
-            self._reindex(key, 0)
+            self._reindex(key, 0, work)
         if self.stale or self._unscanned:
             return False
         if not self._documents and self.keys:
@@ -146,11 +144,11 @@ class Index:
             self._unscanned.pop()
         return 1
 
-    def _reindex(self, key: bytes, now_ms: int) -> None:
+    def _reindex(self, key: bytes, now_ms: int, work: Work | None = None) -> None:
         self.answers.clear()
         self.failures.pop(key, None)
         self._outdated.discard(key)
-        values = None
+        source = values = None
         try:
             if (source := maybe_source(self.database, key, self.schema, now_ms)) is not None:
                 values = source.field_values(self.schema)
@@ -161,6 +159,11 @@ class Index:
                 self.mark(key)
                 raise
             self.failures[key] = "its value was lost to disk corruption"
+        if work is not None:
+            self.stale.add(key)  # in case the work runs out
+            text_bytes = sum([len(each) for own in values or () for each in own if type(each) is bytes])
+            work.charge(20 * len(self.columns) + text_bytes / 4 + (source.take_work() if source else 0))
+            self.stale.remove(key)
         if values is not None:
             self._set(self.numbers[key] if key in self.numbers else self._add(key), values)
         elif (number := self.numbers.pop(key, None)) is not None:

@@ -19,12 +19,12 @@ NO_DOCUMENTS = BitMap()
 class Postings:
     """Most terms are in one document, which is then held without a bitmap."""
 
-    __slots__ = ("documents", "memory_bytes", "terms")
+    __slots__ = ("documents", "memory_bytes", "term_bytes", "terms")
 
     def __init__(self) -> None:
         self.documents: dict[bytes, int | BitMap] = {}
         self.terms: SortedList[bytes] = SortedList()
-        self.memory_bytes = 0
+        self.memory_bytes = self.term_bytes = 0
 
     def add(self, number: int, terms: Iterable[bytes]) -> list[bytes]:
         """Add a document to distinct terms. Returns those that are new."""
@@ -43,6 +43,7 @@ class Postings:
                 self.memory_bytes += POSTING_BYTES
         for term in new:
             self.terms.add(term)
+            self.term_bytes += len(term)
         return new
 
     def remove(self, number: int, terms: Iterable[bytes]) -> list[bytes]:
@@ -54,6 +55,7 @@ class Postings:
                 del documents[term]
                 self.terms.remove(term)
                 gone.append(term)
+                self.term_bytes -= len(term)
                 self.memory_bytes -= TERM_BYTES + len(term)
                 continue
             found.remove(number)
@@ -82,11 +84,12 @@ class Postings:
 
     def matching(self, matches: Callable[[bytes], object], work: Work, cost: float = 0.2) -> list[bytes]:
         """The terms that pass a test."""
-        work.charge(cost * len(self.documents))
+        work.charge(cost * (len(self.documents) + self.term_bytes / 100))
         return list(filter(matches, self.documents))
 
     def similar_to(self, word: bytes, max_edits: int, work: Work) -> list[bytes]:
         """The terms within a Levenshtein distance. Each has one of `max_edits` + 1 parts of the word unchanged."""
+        work.charge(2 * len(word))
         letters = characters(word)
         ends = [len(letters) * part // (max_edits + 1) for part in range(max_edits + 2)]
         parts = [letters[start:end].encode(errors="surrogateescape") for start, end in pairwise(ends)]

@@ -8,6 +8,7 @@ import pytest
 
 from redraft.rdb import payload
 from redraft.rdb.contents import JsonContent
+from redraft.search.work import Work
 from support.world import World
 
 
@@ -32,3 +33,27 @@ def test_a_field_cannot_multiply_its_document(client, kind, value):
     for copies, found in ((2, 1), (50, 0)):
         client(f"FT.CREATE i{copies} ON JSON SCHEMA $[{','.join('0' * copies)}] AS f {kind}")
         assert client(f"FT.SEARCH i{copies} * LIMIT 0 0") == [found]
+
+
+@pytest.mark.parametrize(
+    ("query", "parameter"),
+    [
+        ("@short:{$p|$p|$p}", "a" * 50_000), ("%$p%", "a" * 2000), ("w'$p'", "a?" * 500),
+        ("@long:{*b*|*c*|*d*}", ""), ("@long:{w'*b*'}", ""), ("*=>[KNN 50 @v $v AS $p]", "d" * 9000),
+    ],
+    ids=lambda each: each[:24],
+)  # fmt: skip
+def test_long_parameters_and_terms_count_as_work(client, query, parameter):
+    client("FT.CREATE i SCHEMA short TAG long TAG t TEXT v VECTOR FLAT 6 TYPE INT8 DIM 1 DISTANCE_METRIC L2")
+    client.pipeline(*[f"HSET {n} v x long {n}{'a' * 9000}" for n in range(50)])
+    search = "FT.SEARCH", "i", query, "NOCONTENT", "PARAMS", 4, "p", parameter, "v", "x"
+    assert isinstance(client(*search), list)
+    assert "work limit" in str(client(*search, "TIMEOUT", 1))
+
+
+def test_a_transaction_builds_an_index_only_on_little_text(client, monkeypatch):
+    monkeypatch.setattr(Work.__init__, "__defaults__", (1000,))
+    client("HSET", "k", "t", "word " * 2000)
+    replies = client.pipeline("MULTI", "FT.CREATE i SCHEMA t TEXT", *["FT.SEARCH i * LIMIT 0 0"] * 2, "EXEC")[-1]
+    assert ["cannot be searched" in str(each) for each in replies] == [False, True, True]
+    assert client("FT.SEARCH i * LIMIT 0 0") == [1]
