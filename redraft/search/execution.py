@@ -144,6 +144,9 @@ class _Execution:
         if search.keys is not None:
             within = within & BitMap([index.numbers[key] for key in search.keys if key in index.numbers])
         matches = matcher.select(within, work)
+        for each in binding.distances.values():  # which matches it has seen depends on this shard's estimates
+            if unseen := matches - BitMap(each.distances):
+                each.select(unseen, work)
         distances = {name: each.distances for name, each in binding.distances.items()}
         total = len(matches)
         if nearest is not None:

@@ -165,3 +165,10 @@ def test_an_index_can_be_created_again_from_its_description(client, creation):
     described = client.pipeline(creation, f"FT.INFO {name}", f"FT.DROPINDEX {name}")[1]
     assert client(*creation_command(described)) == b"OK"
     assert client(f"FT.INFO {name}") == described
+
+
+@pytest.mark.parametrize("query", ["(({} @ok:{{true}}) @size:[2 4]) | @size:[9]", "~{}"])
+def test_every_match_within_a_range_has_its_distance(call, query):
+    query = query.format("@v:[VECTOR_RANGE 9 $p]=>{$YIELD_DISTANCE_AS: d}")
+    reply = call(("FT.SEARCH", "docs", query, "RETURN", 1, "d", "DIALECT", 2, *NEAR_FOUR))
+    assert reply[2::2] == [[b"d", b"%d" % (n - 4) ** 2] for n in range(1, 6)]
