@@ -26,6 +26,8 @@ METERS = {b"m": 1.0, b"km": 1000.0, b"mi": 1609.34, b"ft": 0.3048}
 VECTOR_ATTRIBUTES = (b"yield_distance_as", b"ef_runtime", b"epsilon", b"hybrid_policy", b"batch_size")
 """All but the first only tune an approximate search."""
 MAX_PATTERN_BYTES = 1024
+MAX_WEIGHT = 1e100
+"""An overflow could make a score NaN, which has no order."""
 
 
 class _NoFieldError(CommandError):
@@ -49,6 +51,8 @@ class Binding:
     def __init__(self, index: Index, search: Search, work: Work) -> None:
         self._index, self._search, self._work = index, search, work
         self._stopwords = () if search.keeps_stopwords else index.stopwords
+        self._weight = 1.0
+        """The product of the weights around the current node."""
         self.terms: list[Term] = []
         """By `Term.number`."""
         self.distances: dict[bytes, WithinDistance] = {}
@@ -123,9 +127,12 @@ class Binding:
             require_attributes(attributes, (*VECTOR_ATTRIBUTES, b"weight"))
             return self._range(child, attributes)
         require_attributes(attributes, (b"weight",))
-        if not 0 <= (weight := self._number(attributes.get(b"weight", b"1"))) < math.inf:
-            raise CommandError("ERR a weight must be finite and not negative")
+        outer, weight = self._weight, self._number(attributes.get(b"weight", b"1"))
+        if not (weight >= 0 and outer * weight <= MAX_WEIGHT):
+            raise CommandError(f"ERR a weight, multiplied by those around it, must be from 0 to {MAX_WEIGHT:g}")
+        self._weight *= weight
         inner = self._bind(child, scope)
+        self._weight = outer
         return inner and matchers.Weighted(inner, weight)
 
     # Words and tags.

@@ -23,7 +23,8 @@ def scores_of(
     """The score of each document that has one."""
     weights = [column.field.weight for column in index.text_columns]
     total = statistics.documents
-    average = sum([weight * each for weight, each in zip(weights, statistics.lengths, strict=True)]) / (total or 1) or 1
+    lengths = [weight * each for weight, each in zip(weights, statistics.lengths, strict=True)]
+    average = math.fsum(lengths) / (total or 1) or 1  # `sum` rounds differently from Python 3.12 on
     scores: dict[int, float] = {}
     for term, matches, weight in scored:
         work.charge(len(matches) * (1 + len(weights) / 4))

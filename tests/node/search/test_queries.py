@@ -172,3 +172,9 @@ def test_every_match_within_a_range_has_its_distance(call, query):
     query = query.format("@v:[VECTOR_RANGE 9 $p]=>{$YIELD_DISTANCE_AS: d}")
     reply = call(("FT.SEARCH", "docs", query, "RETURN", 1, "d", "DIALECT", 2, *NEAR_FOUR))
     assert reply[2::2] == [[b"d", b"%d" % (n - 4) ** 2] for n in range(1, 6)]
+
+
+@pytest.mark.parametrize("query", ["red=>{$weight: 1e308}", "(red=>{$weight: 1e60} ~hat)=>{$weight: 1e60}"])
+def test_weights_cannot_overflow_a_score(call, query):
+    assert "weight" in str(call(("FT.SEARCH", "shop", query, "WITHSCORES")))
+    assert call.ids("red=>{$weight: 1e60} ~lace=>{$weight: 1e60}") == "241"
