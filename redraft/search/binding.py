@@ -60,12 +60,13 @@ class Binding:
 
     def bind(self, node: Node) -> Matcher:
         """The matcher of a query's filter. Raises CommandError."""
-        columns = self._index.text_columns
-        if self._search.fields is not None:
-            columns = [each for each in columns if each.field.name in self._search.fields]
-        matcher = self._bind(node, [each for each in columns if "NOINDEX" not in each.field.flags]) or Among()
+        matcher = self._bind(node, self._searched(self._index.text_columns)) or Among()
         ranges = [self._range(query.Range(*each), {}) for each in self._search.ranges]
         return matchers.AllOf([matcher, *ranges]) if ranges else matcher
+
+    def _searched(self, columns: list[TextColumn]) -> list[TextColumn]:
+        names = self._search.fields or self._index.columns
+        return [each for each in columns if each.field.name in names and "NOINDEX" not in each.field.flags]
 
     def _bind(self, node: Node, scope: Sequence[TextColumn]) -> Matcher | None:
         """None stands for stopwords, which are left out."""
@@ -95,7 +96,7 @@ class Binding:
                 return matchers.Not(Among(column.present))
             case query.Scoped(names, child):
                 named = [self.column(each, TEXT) for each in dict.fromkeys(names)]
-                return self._bind(child, [each for each in named if "NOINDEX" not in each.field.flags])
+                return self._bind(child, self._searched(named))
             case query.Attributed(child, attributes):
                 return self._attributed(child, attributes, scope)
             case query.AllOf(children) | query.AnyOf(children):

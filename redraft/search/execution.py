@@ -160,7 +160,7 @@ class _Execution:
             return total, []
         work.charge(len(matches) * 0.4)
         numbers = list(matches)
-        sort_values = self._sort_values(request.sort_by, numbers, distances) if request.sort_by else None
+        sort_values = None if request.sort_by is None else self._sort_values(request.sort_by, numbers, distances)
         if sort_values is not None:
             values = dict(zip(numbers, sort_values, strict=True)) if len(numbers) <= request.rows else None
             numbers = self._first(numbers, sort_values, request.rows, descending=request.descending)
@@ -190,7 +190,8 @@ class _Execution:
 
     def _require_fields(self, request: Rank, distances: Collection[bytes]) -> None:
         columns = self._index.columns
-        for name in [*filter(None, [request.sort_by]), *(request.load.required if request.load else ())]:
+        sorted_by = () if request.sort_by is None else (request.sort_by,)
+        for name in [*sorted_by, *(request.load.required if request.load else ())]:
             if name not in distances and (name not in columns or columns[name].field.kind == VECTOR):
                 problem = "is a vector: use a KNN distance instead" if name in columns else "not loaded nor in schema"
                 raise CommandError(f"Property `{name[:64].decode('latin-1')}` {problem}")

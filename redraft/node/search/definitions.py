@@ -47,10 +47,10 @@ def _separator(word: bytes) -> bytes:
 
 _INDEX_OPTIONS = Grammar(
     Option(b"on", one_of("key type", "HASH", "JSON")),
-    Option(b"prefix", read=listed("PREFIX", MAX_PREFIXES)),
+    Option(b"prefix", read=listed("PREFIX", MAX_PREFIXES), once=True),
     Option(b"language", language),
     Option(b"score", _number("SCORE", 1)),
-    Option(b"stopwords", read=listed("STOPWORDS")),
+    Option(b"stopwords", read=listed("STOPWORDS"), once=True),
 )
 _FLAGS = b"sortable unf noindex indexmissing"
 _FIELD_OPTIONS = {

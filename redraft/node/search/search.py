@@ -35,9 +35,9 @@ _OPTIONS = Grammar(
     Option(b"nocontent withscores withsortkeys withcount"),
     Option(b"limit", result_count, result_count),
     Option(b"sortby", read=_sort_order, once=True),
-    Option(b"return", read=listed("RETURN"), finish=lambda words, _: renamed(words)),
-    Option(b"infields", read=listed("INFIELDS")),
-    Option(b"inkeys", read=listed("INKEYS", MAX_RESULTS)),
+    Option(b"return", read=listed("RETURN"), finish=lambda words, _: renamed(words), repeats=True),
+    Option(b"infields", read=listed("INFIELDS"), once=True),
+    Option(b"inkeys", read=listed("INKEYS", MAX_RESULTS), once=True),
     Option(b"filter", bytes, bytes, bytes, into=b"ranges", repeats=True),
     Option(b"geofilter", bytes, bytes, bytes, bytes, bytes, into=b"ranges", repeats=True),
 )
@@ -64,7 +64,8 @@ def search(shards: Shards, argv: list[bytes]) -> Reply:
     schema, total, rows = find_matches(
         shards, argv[1], query, options, count and offset + count, needs_scores=needs_scores, sort_by=sort_by
     )
-    rows, returned = rows[offset:], options.get(b"return")
+    rows = rows[offset:]
+    returned = [each for fields in options[b"return"] for each in fields] if b"return" in options else None
     if b"nocontent" in options or returned == []:
         return _reply(total, rows, None, options)
     is_sorted_json = schema.is_json and sort_by[0] is not None

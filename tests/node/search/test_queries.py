@@ -178,3 +178,25 @@ def test_every_match_within_a_range_has_its_distance(call, query):
 def test_weights_cannot_overflow_a_score(call, query):
     assert "weight" in str(call(("FT.SEARCH", "shop", query, "WITHSCORES")))
     assert call.ids("red=>{$weight: 1e60} ~lace=>{$weight: 1e60}") == "241"
+
+
+def test_infields_also_limits_words_with_a_field(call):
+    assert call.ids("@name|about:red", "INFIELDS", 1, "about") == "2"
+
+
+@pytest.mark.parametrize(
+    ("line", "error"),
+    [
+        ("FT.SEARCH shop * SORTBY @", "not loaded nor in schema"),
+        ("FT.SEARCH shop * INKEYS 1 item:1 INKEYS 1 item:2", "conflicting arguments for INKEYS"),
+        ("FT.SEARCH shop red INFIELDS 1 name INFIELDS 1 about", "conflicting arguments for INFIELDS"),
+        ("FT.CREATE i PREFIX 1 a PREFIX 1 b SCHEMA a TAG", "conflicting arguments for PREFIX"),
+        ("FT.CREATE j STOPWORDS 1 a STOPWORDS 1 b SCHEMA a TAG", "conflicting arguments for STOPWORDS"),
+    ],
+)
+def test_an_option_that_would_be_ignored_is_refused(call, line, error):
+    assert error in str(call(line))
+
+
+def test_returned_fields_add_up(call):
+    assert call("FT.SEARCH shop hat RETURN 1 name RETURN 1 price")[2] == [b"name", b"Red hat", b"price", b"25.5"]
