@@ -142,6 +142,10 @@ class Basis(enum.Enum):
     """None, but the write moves data out of a key, so later writes cannot be estimated from the applied state."""
 
 
+UNCHECKED_PAGED_BYTES = 8 << 20
+"""A write may always hold this much of paged values, since a full node must accept the removals that free memory."""
+
+
 class Growth(NamedTuple):
     """How to estimate a write whose size is not bounded by its request (`commands.growth`)."""
 
@@ -149,9 +153,25 @@ class Growth(NamedTuple):
     estimate: Callable[[Any, list[bytes]], int]
     applies: Callable[[list[bytes]], bool] | None = None
     """Whether a call stores anything; None if all do."""
+    paged: Callable[[Any, list[bytes]], int] | None = None
+    """Estimates what a call holds of paged values (`commands.page_growth`)."""
+    redirects: bool = False
+    """Whether later writes may find another paged value, or another part of one, than in the applied state."""
 
     def bytes_for(self, context: Any, argv: list[bytes]) -> int:
         """What a call would allocate in the context's database now; 0 if it would fail."""
+        size = self.paged_bytes(context, argv)
+        return size if size > UNCHECKED_PAGED_BYTES else self.stored_bytes(context, argv)
+
+    def paged_bytes(self, context: Any, argv: list[bytes]) -> int:
+        """Like `bytes_for`, by `paged` alone."""
+        try:
+            return 0 if self.paged is None else self.paged(context, argv)
+        except CommandError:
+            return 0
+
+    def stored_bytes(self, context: Any, argv: list[bytes]) -> int:
+        """Like `bytes_for`, by `estimate` alone."""
         try:
             return self.estimate(context, argv) if self.applies is None or self.applies(argv) else 0
         except CommandError:

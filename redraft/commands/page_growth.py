@@ -10,7 +10,7 @@ from collections.abc import Callable
 from functools import partial
 
 from redraft.commands import geo_search, lists, parse, sorted_set_pops, sorted_set_ranges
-from redraft.commands.command import Basis, Command, Growth
+from redraft.commands.command import UNCHECKED_PAGED_BYTES, Basis, Command, Growth
 from redraft.commands.conditions import CONDITIONS
 from redraft.commands.context import Context
 from redraft.commands.growth import Estimate
@@ -23,8 +23,6 @@ from redraft.values.paged.stream_nodes import NODES
 from redraft.values.paged.string import PagedString
 from redraft.values.pages.paged import Paged
 
-UNCHECKED_BYTES = 8 << 20
-"""A full node must still accept the removals that free its memory."""
 PAGES_PER_MEMBER = 4
 """Removing a member of a set or sorted set changes about this many pages."""
 DELIVERY_BYTES = 40
@@ -65,7 +63,7 @@ def _lrem(context: Context, argv: list[bytes]) -> int:
     if not isinstance(value := context.get(argv[1]), PagedList):
         return 0
     count = parse.integer(argv[2])
-    if _changed_bytes(context, value, max_count := abs(count) or len(value)) <= UNCHECKED_BYTES:
+    if _changed_bytes(context, value, max_count := abs(count) or len(value)) <= UNCHECKED_PAGED_BYTES:
         return 0
     return _changed_bytes(context, value, value.count_changed_pages(argv[3], max_count, left=count >= 0))
 
@@ -78,7 +76,7 @@ def _trim(context: Context, argv: list[bytes]) -> int:
     if trim.policy == DELREF:  # only the order of delivery is unrelated to the ids
         entries = min(pending, trim.limit or pending, stream.size - (trim.max_length or 0))
         return min(DELIVERY_BYTES * pending, _changed_bytes(context, stream, entries))
-    if _changed_bytes(context, stream, NODES.page_factor * pending) <= UNCHECKED_BYTES:
+    if _changed_bytes(context, stream, NODES.page_factor * pending) <= UNCHECKED_PAGED_BYTES:
         return 0
     nodes = stream.count_partly_acked(trim.max_length, trim.min_id, trim.limit)
     return _changed_bytes(context, stream, NODES.page_factor * nodes)
@@ -139,38 +137,32 @@ COLLECTION_ESTIMATES: dict[str, Estimate] = {
     "zmpop bzmpop": partial(_pop_first, sorted_set_pops.parse_mpop),
     "zremrangebyrank zremrangebyscore zremrangebylex": _remove_range,
     "lrem": _lrem,
+    "xreadgroup": lambda _context, _argv: 0,  # its declared estimate covers the reply, but can be redirected too
     "xautoclaim": _xautoclaim,
     "xgroup|delconsumer": _delconsumer,
     "xadd xtrim": _trim,
     "sort": _sort,
     "georadius georadiusbymember": _georadius,
-    "hset hmset": partial(_by_arguments, 0.5),
-    "sadd xack xdel xclaim xnack xdelex xackdel": partial(_by_arguments, 1),
+    "hset hmset hsetnx hincrby hincrbyfloat lset": partial(_by_arguments, 0.5),
+    "sadd zincrby xack xdel xclaim xnack xdelex xackdel": partial(_by_arguments, 1),
     "zadd geoadd hsetex hgetex hpersist hexpire hpexpire hexpireat hpexpireat": partial(_by_arguments, 2),
     "hdel hgetdel srem zrem": partial(_by_arguments, PAGES_PER_MEMBER),
 }
-
-
-def _if_large(estimate: Estimate, declared: Growth | None, context: Context, argv: list[bytes]) -> int:
-    if (size := estimate(context, argv)) > UNCHECKED_BYTES:
-        return size
-    return 0 if declared is None else declared.bytes_for(context, argv)
+REDIRECTING = "rename renamenx move swapdb xgroup|create xgroup|setid"
+"""See `Growth.redirects`."""
+_STORES_NOTHING = Growth(Basis.TARGET, lambda _context, _argv: 0, lambda _: False)
 
 
 class PageGrowth:
     """Attaches the estimates to one node's commands, and detaches them again."""
 
-    def __init__(self, table: CommandTable, estimates: dict[str, Estimate]) -> None:
+    def __init__(self, table: CommandTable, estimates: dict[str, Estimate], redirecting: str = "") -> None:
         self._growth: list[tuple[Command, Growth | None, Growth]] = []
         """Each command with its declared estimate, and the one that replaces it."""
-        for names, estimate in estimates.items():
+        for names, estimate in (*estimates.items(), (redirecting, None)):
             for command in filter(None, map(table.find, names.encode().split())):
-                basis = Basis.TARGET
-                if command.growth is not None and command.growth.basis is not Basis.RELOCATION:
-                    basis = command.growth.basis
-                self._growth.append(
-                    (command, command.growth, Growth(basis, partial(_if_large, estimate, command.growth)))
-                )
+                growth = (command.growth or _STORES_NOTHING)._replace(paged=estimate, redirects=estimate is None)
+                self._growth.append((command, command.growth, growth))
         self.is_attached = False
 
     def set_attached(self, *, is_attached: bool) -> None:

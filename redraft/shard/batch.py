@@ -195,7 +195,9 @@ class Batch:
         "logged_bytes",
         "on_executed",
         "owners",
+        "paged_bytes",
         "plan",
+        "redirects",
         "relocates",
         "replies",
         "reserved_bytes",
@@ -252,6 +254,8 @@ class Batch:
         speculation, and the most that both can add to one key."""
         self.relocates = False
         """Whether its writes may move data of any size from one key to another."""
+        self.paged_bytes, self.redirects = 0, False
+        """The most that its small writes hold of paged values, and whether any write has `Growth.redirects`."""
         self.speculation_ns = 0
         """Expected duration of speculative execution, based on the commands' mean latency."""
         self.touched: KeyspaceUndoLog | None = None

@@ -232,7 +232,7 @@ class Speculator:
         executor.read_context.has_redis_8_formats = self._apply_executor.read_context.has_redis_8_formats
         executor.read_context.key_cursors = self._apply_executor.read_context.key_cursors
         executor.limit_replies(self._apply_executor.read_context.replies)
-        self._meter = SpeculationMeter(self.quota, batch)
+        self._meter = SpeculationMeter(self.quota, batch, self.keyspace.cache.pages)
         self._undo = KeyspaceUndoLog(self._apply_executor.keyspace)
         self._seed = seed & 0xFFFFFFFF
         self._header = entry.EntryHeader(time_ms, seed, level=level)
@@ -459,6 +459,7 @@ class Speculator:
         """Speculate a transaction, replace its script steps with their effects, and return all its writes."""
         executor, steps = self._executor, [*transaction.steps]
         effects: list[Effect] = []
+        returned_bytes = 0
         executor.enter_transaction(inside=True)
         for position, (command, argv, database, _) in enumerate(steps):
             if command is None or not (command.kind is WRITE or command.is_scripting):
@@ -466,7 +467,10 @@ class Speculator:
             if command.kind is WRITE and not command.is_speculative:
                 if transaction.is_metered:
                     self._charge_growth(command, argv, database)
-                executor.write(None, command, [argv], database)
+                replies = executor.write(None, command, [argv], database)
+                if transaction.is_metered and command.growth is not None and command.growth.paged is not None:
+                    returned_bytes += reply_bytes(replies[0])
+                    self._meter.check_pages(returned_bytes)
                 effects.append(Effect(command, argv, database))
                 continue
             self._effects = []

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from redraft.commands.command import Command
+from redraft.commands.command import UNCHECKED_PAGED_BYTES, Command
 from redraft.commands.context import Context
 from redraft.errors import CommandError
 from redraft.shard.batch import Batch
+from redraft.values.pages.cache import PageCache
 
 UNCHECKED_BYTES = 64 << 10
 """Growth up to this size is admitted like any ordinary write, without a look at the node's memory."""
@@ -39,9 +40,11 @@ class Quota(Protocol):
 class SpeculationMeter:
     """The allocations of one batch. Without a quota, only the size of the log entry is limited."""
 
-    __slots__ = ("_check_at", "_effect_bytes", "_grown_bytes", "_quota", "_unchecked_bytes")
+    __slots__ = ("_check_at", "_effect_bytes", "_grown_bytes", "_pages", "_pages_ceiling", "_quota", "_unchecked_bytes")
 
-    def __init__(self, quota: Quota | None, batch: Batch) -> None:
+    def __init__(self, quota: Quota | None, batch: Batch, pages: PageCache) -> None:
+        self._pages, self._pages_ceiling = pages, max(pages.size_bytes, pages.ceiling_bytes)
+        """Only changed pages, which cannot be unloaded, take the cache beyond this size."""
         self._quota = quota
         self._grown_bytes = batch.reserved_bytes
         self._effect_bytes = -batch.logged_bytes  # bytes sent by clients are not amplification
@@ -62,6 +65,7 @@ class SpeculationMeter:
                 raise CommandError(TOO_MANY_EFFECTS)
             if total > (GUARANTEED_EFFECTS_BYTES if command.denies_oom else CLEANUP_BYTES):
                 self._check(total, self._grown_bytes + EFFECT_COPIES * total)
+            self.check_pages()
             self._check_at = total + UNCHECKED_BYTES
         self._effect_bytes = total
         return size
@@ -83,6 +87,11 @@ class SpeculationMeter:
         else:
             self._unchecked_bytes += size
         self._grown_bytes += size
+
+    def check_pages(self, returned_bytes: int = 0) -> None:
+        """Raise CommandError unless the pages changed so far fit, beside replies from paged values."""
+        if (size := max(0, self._pages.size_bytes - self._pages_ceiling) + returned_bytes) > UNCHECKED_PAGED_BYTES:
+            self._check(size, self.total_bytes() + size)
 
     def total_bytes(self) -> int:
         """What the batch allocates so far."""

@@ -90,7 +90,9 @@ class Unit(UnitState):
 def needs_speculation(command: Command, argv: list[bytes] | None = None) -> bool:
     """Whether a data command's call, or any call, cannot be logged unseen: it is a script or coordinated, or may
     allocate far more than its size."""
-    if (growth := command.growth) is None or growth.basis is Basis.RELOCATION:
+    if (growth := command.growth) is not None and growth.paged is not None:
+        return True
+    if growth is None or growth.basis is Basis.RELOCATION:
         return command.has_inner_calls or command.is_coordinated
     return argv is None or growth.applies is None or growth.applies(argv)
 

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from redraft.commands.page_growth import COLLECTION_ESTIMATES, STRING_ESTIMATES, UNCHECKED_BYTES, PageGrowth
+from redraft.commands.command import UNCHECKED_PAGED_BYTES
+from redraft.commands.page_growth import COLLECTION_ESTIMATES, REDIRECTING, STRING_ESTIMATES, PageGrowth
 from redraft.commands.table import CommandTable
 from redraft.config.settings import Settings
 from redraft.keyspace.cache.value_cache import ValueCache, budget_bytes
@@ -78,11 +79,13 @@ class MemoryGuard:
             self._cache.begin_converting()
         paged_bytes = self._cache.paged_bytes
         if paged_bytes or self._page_growth is not None:
-            self._page_growth = self._page_growth or PageGrowth(self._table, COLLECTION_ESTIMATES)
+            self._page_growth = self._page_growth or PageGrowth(self._table, COLLECTION_ESTIMATES, REDIRECTING)
             self._string_growth = self._string_growth or PageGrowth(self._table, STRING_ESTIMATES)
             may_exceed = paged_bytes > 0 and MAX_EXPANSION * paged_bytes > self._limits.write_limit_bytes()
             self._page_growth.set_attached(is_attached=may_exceed)
-            self._string_growth.set_attached(is_attached=may_exceed and self._cache.has_paged_string(UNCHECKED_BYTES))
+            self._string_growth.set_attached(
+                is_attached=may_exceed and self._cache.has_paged_string(UNCHECKED_PAGED_BYTES)
+            )
 
     def _available_bytes(self, free: int, capacity: int) -> int:
         """The free memory, plus what the allocator can reuse."""

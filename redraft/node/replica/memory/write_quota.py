@@ -17,7 +17,7 @@ import enum
 from collections.abc import Iterable
 
 from redraft.commands import errors
-from redraft.commands.command import Basis, Command
+from redraft.commands.command import UNCHECKED_PAGED_BYTES, Basis, Command
 from redraft.commands.context import Context
 from redraft.commands.lock_keys import keys_of
 from redraft.config.settings import Settings
@@ -60,14 +60,23 @@ class WriteQuota:
         """Decide about writes that are added to the open batch next, and reserve their memory unless they must wait."""
         batch = self._shard.batch
         # A copy is at most as large as its applied sources plus all data that unapplied writes can put into them.
-        inflow, relocates = 0, False
+        inflow, earlier_paged, relocates, redirects = 0, 0, False, False
         for each in self._shard.unapplied():
             inflow += each.inflow_bytes + each.logged_bytes * MAX_GROWTH
-            relocates = relocates or each.relocates
-        size = added = 0
-        is_known, is_relocating = True, False
+            earlier_paged += each.paged_bytes
+            relocates, redirects = relocates or each.relocates, redirects or each.redirects
+        size = added = paged = 0
+        is_known, is_relocating, is_redirecting = True, False, False
         for command, argv, database in calls:
             growth = command.growth
+            if growth is not None and growth.paged is not None:
+                is_known = is_known and not redirects
+                if (held := growth.paged_bytes(self._context(database), argv)) > UNCHECKED_PAGED_BYTES:
+                    size += held
+                else:
+                    paged += held
+            elif growth is not None and growth.redirects:
+                redirects = is_redirecting = True
             if command.is_speculative or (growth is not None and growth.basis is Basis.RELOCATION):
                 relocates = is_relocating = True
             elif growth is None or (growth.applies is not None and not growth.applies(argv)):
@@ -75,15 +84,20 @@ class WriteQuota:
             elif growth.basis is Basis.KEYSPACE or (growth.basis is Basis.SOURCES and relocates):
                 is_known = False
             else:
-                own = self._estimate(command, argv, database)
+                own = growth.stored_bytes(self._context(database), argv)
                 if relocates:  # the target may be gone by then
                     self._empty = self._empty or Context(Keyspace(), writes=False)
-                    own = max(own, growth.bytes_for(self._empty, argv))
+                    own = max(own, growth.stored_bytes(self._empty, argv))
                 size += own + inflow + added if growth.basis is Basis.SOURCES else own
                 added += own
         fits = not size or batch.reserved_bytes + size <= UNCHECKED_BYTES or self._fits(size)
+        # Small writes often share pages, so their sum only makes them wait, or has their transaction measured.
+        if fits and paged and (together := paged + may_wait * earlier_paged) > UNCHECKED_PAGED_BYTES:
+            fits = size + together <= self._limits.write_limit_bytes()
         if may_wait and not fits:
             return Verdict.WAIT
+        batch.paged_bytes += paged
+        batch.redirects = batch.redirects or is_redirecting
         batch.relocates = batch.relocates or is_relocating
         batch.inflow_bytes += added
         if self._settings.maxmemory:
@@ -109,7 +123,7 @@ class WriteQuota:
         speculative run has shown that it fits alone, but may not have known of other unapplied writes."""
         sizes: dict[frozenset[DbKey], int] = {}  # all estimates start from the applied state, so repeats do not add up
         for call in calls:
-            if (growth := call[0].growth) is not None and growth.basis is not Basis.RELOCATION:
+            if (growth := call[0].growth) is not None and (growth.paged or growth.basis is not Basis.RELOCATION):
                 keys = frozenset(keys_of([call]).writes)
                 sizes[keys] = max(sizes.get(keys, 0), self._estimate(*call))
         if size := sum(sizes.values()):
@@ -140,10 +154,13 @@ class WriteQuota:
 
     def _estimate(self, command: Command, argv: list[bytes], database: int) -> int:
         assert command.growth is not None
+        return command.growth.bytes_for(self._context(database), argv)
+
+    def _context(self, database: int) -> Context:
         context = self._shard.executor.read_context
         if database < context.keyspace.limit:
             context.select(database)
-        return command.growth.bytes_for(context, argv)
+        return context
 
     def _fits(self, size: int) -> bool:
         limits, maxmemory = self._limits, self._settings.maxmemory
