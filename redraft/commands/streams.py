@@ -53,7 +53,7 @@ def format_entries(context: Context, stream: Stream, entries: Iterable[Entry], c
 def _while_there_is_room(context: Context, entries: Iterable[Entry]) -> Iterator[Entry]:
     size = 0
     for entry in entries:
-        size += PagedStream.plain_member_bytes + sum(map(len, entry[1]))
+        size += PagedStream.entry_bytes(entry[1])
         context.require_bytes(size)
         yield entry
 

@@ -25,23 +25,25 @@ BYTES_PER_PENDING = 16
 """A group is paged above one pending entry for this many bytes of the page size, and plain below a quarter of that."""
 SKIPPED_ENTRIES = 256
 """A trim that may delete more entries than this finds its last node through the tree."""
+PLAIN_STRING_BYTES = 32
+"""The memory that each further name or value adds to a decoded entry. In a page it can take a single byte."""
 
 
 class PagedStream(Paged, Stream):
     """The paged form of a `Stream`. Its nodes are immutable: a write replaces one with a changed copy."""
 
-    __slots__ = ("_first_id", "_top_id", "has_overlap")
+    __slots__ = ("_first_id", "_top_id", "_widest", "has_overlap")
 
     plain_member_bytes = 220
 
     @classmethod
-    def _of(cls, rest: Stream, nodes: SortedTree[Node], top_id: int, *, has_overlap: bool) -> Self:
+    def _of(cls, rest: Stream, nodes: SortedTree[Node], top_id: int, widest: int, *, has_overlap: bool) -> Self:
         """Takes the groups and producers of `rest`."""
         value = cls()
         value.last_id, value.max_deleted_id, value.entries_added = rest.last_id, rest.max_deleted_id, rest.entries_added
         value.groups, value.producers = rest.groups, rest.producers
         value.nodes, value.size = cast("list[Node]", nodes), nodes.root.weight
-        value._top_id, value.has_overlap = top_id, has_overlap
+        value._top_id, value._widest, value.has_overlap = top_id, widest, has_overlap
         return value
 
     def __init__(self) -> None:
@@ -50,6 +52,8 @@ class PagedStream(Paged, Stream):
         """Cached, or 0."""
         self._top_id = 0
         """Part of the header, so that blocked readers are checked without a read."""
+        self._widest = 0
+        """The most names and values that any entry has had."""
         self.has_overlap = False
         """Whether XSETID has ever let a node begin at or below an id that was deleted from the one before."""
 
@@ -77,7 +81,7 @@ class PagedStream(Paged, Stream):
             last = last.copy(None)
             last.add(number, fields)
             nodes[-1] = last
-            self.size += 1
+            self.size, self._widest = self.size + 1, max(self._widest, len(fields))
         else:
             self.add_nodes([Node(None, number, fields)])
         self.last_id = self._top_id = number
@@ -87,6 +91,7 @@ class PagedStream(Paged, Stream):
         last_id = self.nodes[-1].last if self.size else 0
         for node in nodes:
             self.has_overlap, last_id = self.has_overlap or node.first <= last_id, node.last
+            self._widest = max([self._widest, *map(len, node.entries)])
         self._tree.extend(nodes)
         self.size, self._top_id = self._tree.root.weight, nodes[-1].ids[-1] if nodes else self._top_id
 
@@ -118,6 +123,7 @@ class PagedStream(Paged, Stream):
     def insert_node(self, node: Node) -> None:
         """Add a node at any position, leaving the counters as they are."""
         self._tree.add_by_key(node)
+        self._widest = max([self._widest, *map(len, node.entries)])
         index = self._node_index(node.ids[0])
         around = self.nodes[max(0, index - 1) : index + 2]
         self.has_overlap |= any(later.first <= earlier.last for earlier, later in pairwise(around))
@@ -159,11 +165,13 @@ class PagedStream(Paged, Stream):
     # The form.
 
     def copy(self) -> Self:
-        return self._of(self.without_nodes(), self._tree.share(), self._top_id, has_overlap=self.has_overlap)
+        return self._of(
+            self.without_nodes(), self._tree.share(), self._top_id, self._widest, has_overlap=self.has_overlap
+        )
 
     @classmethod
     def of_plain(cls, value: Stream, store: PageStore) -> Self:
-        paged = cls._of(value.without_nodes(), SortedTree(store, NODES), 0, has_overlap=False)
+        paged = cls._of(value.without_nodes(), SortedTree(store, NODES), 0, 0, has_overlap=False)
         paged.add_nodes(list(value._shared_nodes()))
         paged.repage()
         return paged
@@ -217,18 +225,28 @@ class PagedStream(Paged, Stream):
     def state(self) -> list[Any]:
         rest, paged = self.without_nodes(), self._paged_groups()
         rest.groups.update({name: group.without_pending() for name, group in paged.items()})
-        return [b"".join(rest.freeze().pieces()), [*paged], self.has_overlap, self._top_id.to_bytes(ID_BYTES)]
+        payload = b"".join(rest.freeze().pieces())
+        return [payload, [*paged], self.has_overlap, self._top_id.to_bytes(ID_BYTES), self._widest]
 
     @classmethod
     def restore(cls, state: list[Any], open_tree: TreeOpener) -> Self:
-        nodes = open_tree(SortedTree, NODES)
-        value = cls._of(Stream.decode(state[0]), nodes, int.from_bytes(state[3]), has_overlap=state[2])
+        nodes, widest = open_tree(SortedTree, NODES), max(state[4:], default=0)
+        value = cls._of(Stream.decode(state[0]), nodes, int.from_bytes(state[3]), widest, has_overlap=state[2])
         for name in state[1]:
             value.groups[name] = PagedGroup.restore(value.groups[name], open_tree)
         return value
 
     def memory_bytes(self) -> int:
         return Paged.memory_bytes(self) + Stream.memory_bytes(self)
+
+    def _decoding_bytes(self) -> int:
+        strings = min(max(0, self._widest - 2) * self.size, self._tree.size_bytes)
+        return super()._decoding_bytes() + PLAIN_STRING_BYTES * strings
+
+    @classmethod
+    def entry_bytes(cls, fields: Fields) -> int:
+        """About the memory of a decoded entry."""
+        return cls.plain_member_bytes + PLAIN_STRING_BYTES * (len(fields) - 2) + sum(map(len, fields))
 
     def check(self) -> None:
         Paged.check(self)

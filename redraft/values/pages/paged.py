@@ -79,8 +79,12 @@ class Paged:
 
     def plain_bytes(self, members: int | None = None) -> int:
         """About the memory usage of the plain form, or of a reply with some members of average size."""
-        size = self.memory_bytes() + self.plain_member_bytes * (count := len(self))
+        size, count = self.memory_bytes() + self._decoding_bytes(), len(self)
         return size if members is None or members >= count else size * max(0, members) // max(1, count)
+
+    def _decoding_bytes(self) -> int:
+        """What the plain form takes beyond the pages. If this is far too low, a value is converted back and forth."""
+        return self.plain_member_bytes * len(self)
 
     def release(self, count: int) -> int:
         """Never called, since snapshots may share the pages (`pages.release`)."""
