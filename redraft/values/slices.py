@@ -69,9 +69,21 @@ class StreamedRows:
     def pieces(self) -> Iterator[bytes]:
         """Encode the payload incrementally."""
         yield header(self._count)
-        remaining = chain.from_iterable(zip(*self._rows, strict=True))
-        while items := list(islice(remaining, len(self._rows) * SLICE_MEMBERS)):
-            yield from slices(items, sum(map(len, items)))
+        items = chain.from_iterable(zip(*self._rows, strict=True))
+        yield from map(part, streamed_slices(items, len(self._rows)))
+
+
+def streamed_slices(items: Iterator[bytes], rows: int = 1) -> Iterator[list[bytes]]:
+    """Group items as `slices` does, without holding many long ones at once."""
+    for first in items:
+        group, held, size = chain([first], islice(items, rows * SLICE_MEMBERS - 1)), [], 0
+        for item in group:
+            held.append(item)
+            if (size := size + len(item)) > SLICE_BYTES:
+                yield from ([each] for each in chain(held, group))
+                break
+        else:
+            yield held
 
 
 def header(count: int) -> bytes:

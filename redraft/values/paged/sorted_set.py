@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from itertools import islice
 from typing import Any, Self, cast
 
 from redraft.values import slices
@@ -74,6 +73,5 @@ class _FrozenSortKeys:
 
     def pieces(self) -> Iterator[bytes]:
         yield slices.header(len(self._sort_keys))
-        sort_keys = iter(self._sort_keys)
-        while part := list(islice(sort_keys, slices.SLICE_MEMBERS)):
+        for part in slices.streamed_slices(iter(self._sort_keys)):
             yield from encoded_pairs(part)

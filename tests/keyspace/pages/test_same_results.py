@@ -125,6 +125,20 @@ def test_values_of_many_pages(kind: str, seed: int) -> None:
     assert twins.paged_keys
 
 
+@pytest.mark.parametrize("add", ["RPUSH k {0}", "SADD k {0}", "HSET k {0} {0}", "ZADD k 1 {0}"])
+def test_long_members_are_encoded_one_at_a_time(add: str) -> None:
+    plain, paged = BareShell(), PagedShell(budget_bytes=1)
+    for number in range(200):
+        for shell in (plain, paged):
+            shell.run(add.format(f"{number:03}" + "x" * (0 if number % 3 or 64 <= number < 128 else 20_000)))
+    paged.restart()
+    pieces = []
+    for piece in paged.stored(b"k").freeze().pieces():
+        pieces.append(piece)
+        assert paged.image.read_bytes - sum(map(len, pieces)) < 150_000
+    assert pieces == list(plain.keyspace.database(0).get(b"k", 0).freeze().pieces())
+
+
 NEED_A_SESSION = b"CONFIG", b"DEBUG", b"MEMORY", b"SELECT"
 
 
