@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
-from redraft.commands import geo_search, lists, parse, sorted_set_pops, sorted_set_ranges
+from redraft.commands import geo_search, lists, parse, sort, sorted_set_pops, sorted_set_ranges
 from redraft.commands.command import UNCHECKED_PAGED_BYTES, Basis, Command, Growth
 from redraft.commands.conditions import CONDITIONS
 from redraft.commands.context import Context
@@ -83,7 +83,8 @@ def _trim(context: Context, argv: list[bytes]) -> int:
 
 
 def _sort(context: Context, argv: list[bytes]) -> int:
-    return value.plain_bytes() if isinstance(value := context.get(argv[1]), Paged) else 0
+    value = context.get(argv[1])
+    return value.plain_bytes(sort.count_needed(context, argv)) if isinstance(value, Paged) else 0
 
 
 def _georadius(context: Context, argv: list[bytes]) -> int:

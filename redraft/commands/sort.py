@@ -143,12 +143,29 @@ def _lookup_pattern(context: Context, request: _SortOptions, pattern: bytes, ele
     return value if isinstance(value, bytes) else None
 
 
-def _elements(context: Context, held: List | Set | SortedSet, *, backwards: bool) -> list[bytes]:
-    context.require_room(held)
+def _needed(request: _SortOptions, held: List | Set | SortedSet) -> range:
+    """The positions of the elements that a call reads."""
+    size = len(held)
+    if not request.is_unsorted or isinstance(held, Set):
+        return range(size)
+    span = range(size)[_limited(request, size)]
+    return range(size - span.stop, size - span.start) if request.descending else span
+
+
+def count_needed(context: Context, argv: list[bytes]) -> int:
+    """The number of elements that a SORT would read. Raises CommandError."""
+    request, held = _options(argv, context.level, may_store=True), context.get(argv[1])
+    return len(_needed(request, held)) if isinstance(held, (List, Set, SortedSet)) else 0
+
+
+def _elements(context: Context, held: List | Set | SortedSet, span: range) -> list[bytes]:
+    context.require_room(held, len(span))
+    if not span:
+        return []
     if isinstance(held, SortedSet):
-        return held.members_in(range(len(held)), backwards)
+        return held.members_in(span)
     if isinstance(held, List):
-        return list(held)[::-1] if backwards else list(held)
+        return held.slice(span.start, span.stop)
     members = list(held.members)
     return sorted_if_intset(members, context.keyspace.thresholds) if context.level >= REDIS_8 else members
 
@@ -189,9 +206,11 @@ def _selected(context: Context, request: _SortOptions, key: bytes) -> list[bytes
         raise CommandError(errors.WRONG_TYPE)
     if request.is_unsorted and isinstance(held, Set) and request.target is not None:
         request.by, request.alpha = None, True
-    elements = [] if held is None else _elements(context, held, backwards=request.is_unsorted and request.descending)
+    elements = [] if held is None else _elements(context, held, _needed(request, held))
     if not request.is_unsorted:
         elements = _ordered(context, request, elements)
+    elif not isinstance(held, Set):
+        return elements[::-1] if request.descending else elements
     return elements[_limited(request, len(elements))]
 
 

@@ -148,6 +148,7 @@ LARGE_WRITES = (
     "LPOP l 999 | LMPOP 1 l LEFT COUNT 999 | SPOP s 999 | ZPOPMIN z 999 | ZREMRANGEBYRANK z 0 998 | COPY l {l}2"
     " | SUNIONSTORE {s}2 s | XREADGROUP GROUP g c STREAMS x > | SORT l ALPHA LIMIT 0 1"
     " | SORT l ALPHA STORE {l}2 | SORT l ALPHA LIMIT 0 1 STORE {l}2 | GEORADIUS z 0 0 20000 km"
+    " | SORT l BY nosort | SORT l BY nosort LIMIT 1 999 STORE {l}2"
     " | GETDEL b | GETEX b | INCR b | SET b v GET | SET b v IFEQ w | DELEX b IFNE v | PFCOUNT b | BITOP NOT b b"
 )
 
@@ -168,6 +169,11 @@ def test_a_string_that_is_too_large_to_load_can_be_used_in_parts(small_node: Fle
         None,
         4,
     ]
+
+
+def test_an_unsorted_range_can_be_read_and_stored(small_node: Fleet) -> None:
+    found, count = run(small_node, "SORT l BY nosort LIMIT 7 3", "SORT l BY nosort LIMIT 7 3 STORE {l}3")
+    assert [found, count] == run(small_node, "LRANGE l 7 9", "LLEN {l}3")
 
 
 def test_the_same_values_can_be_used_in_parts(small_node: Fleet) -> None:
