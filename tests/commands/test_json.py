@@ -180,3 +180,15 @@ def test_a_patch_counts_once_for_each_match():
 def test_a_read_has_a_limited_number_of_matches():
     (shell := Shell())("JSON.SET", "k", "$", json.dumps([10**15] * 10_001))
     assert "at most 1000000 values" in str(shell.run(f"JSON.GET k $[{'*,' * 99}*].a"))
+
+
+@pytest.mark.parametrize("pattern", ["a.{999}" * 9, "((a.b.c){30}){30}"], ids=["sequence", "nested"])
+def test_a_pattern_counts_with_its_repetitions(shell, pattern):
+    shell("JSON.SET", "k", "$", json.dumps(["b" * 5000]))
+    assert "visits too many" in str(shell("JSON.DEL", "k", f"$[?@=~'{pattern}']"))
+    assert shell("JSON.DEL", "k", "$[?@=~'^[a-z]{1,255}(x|b){3}[a-z]{1,255}']") == 1
+
+
+def test_few_powers_are_calculated_at_once(shell):
+    shell("JSON.SET", "k", "$", json.dumps([1] * 10_001))
+    assert "at most 10000 values" in str(shell.run("JSON.NUMPOWBY k $[*] 2"))

@@ -68,10 +68,10 @@ def find(context: Context, key: bytes, document: Document, path: Path) -> list[M
     return path.find(root_of(context, key, document), document.text_bytes)
 
 
-def limited(targets: Iterable[T]) -> list[T]:
+def limited(targets: Iterable[T], max_targets: int = MAX_TARGETS) -> list[T]:
     """The matches or edits of a write. Raises CommandError if there are too many."""
-    if len(found := list(islice(targets, MAX_TARGETS + 1))) > MAX_TARGETS:
-        raise CommandError(f"ERR a JSON write may match at most {MAX_TARGETS} values: divide it with slices")
+    if len(found := list(islice(targets, max_targets + 1))) > max_targets:
+        raise CommandError(f"ERR this JSON write may match at most {max_targets} values: divide it with slices")
     return found
 
 

@@ -12,6 +12,7 @@ from redraft.commands import errors, parse
 from redraft.commands.command import Reply
 from redraft.commands.context import Context
 from redraft.commands.json.access import (
+    MAX_TARGETS,
     change,
     find,
     json_command,
@@ -32,19 +33,22 @@ from redraft.values.json.text import CONTAINERS, NUMBERS, Json, Parsed, decode, 
 Update = Callable[[Location, Json], tuple[Any, Edit | None]]
 """Takes a match; returns its result, and its edit if it changes."""
 
+MAX_POWERS = 10_000
+"""A decimal power takes about 100 µs."""
 _DECIMALS = decimal.Context(prec=40, traps=[])
 _update = partial(json_command, flags="write denyoom", access="RW access update")
 _shrink = partial(json_command, flags="write", access="RW access delete")
 
 
 def _update_each(
-    context: Context, key: bytes, path: bytes, kinds: tuple[type, ...], expected: str, update: Update
-) -> tuple[list[Any], Any]:
+    context: Context, key: bytes, path: bytes, kinds: tuple[type, ...], expected: str, update: Update,
+    max_targets: int = MAX_TARGETS,
+) -> tuple[list[Any], Any]:  # fmt: skip
     """Update the matches of some types. Returns the result for each match, and the reply in the path's syntax."""
     parsed, document = parse_path(path), require_document(context, key)
     results, edits, last = [], [], list[Any]()
     size = 0
-    for match in limited(find(context, key, document, parsed)):
+    for match in limited(find(context, key, document, parsed), max_targets):
         result, edit = update(location_of(match), match[0]) if type(match[0]) in kinds else (None, None)
         results.append(result)
         last = [result] if type(match[0]) in kinds else last
@@ -73,7 +77,9 @@ def _optional_path(argv: list[bytes], max_argc: int) -> bytes:
 # Scalars.
 
 
-def _calculate(context: Context, argv: list[bytes], operation: Callable[[Any, Any], Any]) -> Reply:
+def _calculate(
+    context: Context, argv: list[bytes], operation: Callable[[Any, Any], Any], max_targets: int = MAX_TARGETS
+) -> Reply:
     if type(operand := decode(text.parse(argv[3]).text)) not in NUMBERS:
         raise CommandError("ERR bad input number")
 
@@ -81,7 +87,7 @@ def _calculate(context: Context, argv: list[bytes], operation: Callable[[Any, An
         result = fit_number(operation(value, operand))
         return result, _scalar(location, result)
 
-    results, reply = _update_each(context, argv[1], argv[2], NUMBERS, "a number", update)
+    results, reply = _update_each(context, argv[1], argv[2], NUMBERS, "a number", update, max_targets)
     return ByProtocol(
         encode(reply), [float(each) if type(each) is int and each >> 63 > 0 else each for each in results]
     )
@@ -111,7 +117,7 @@ def nummultby(context: Context, argv: list[bytes]) -> Reply:
 
 @_calculation("JSON.NUMPOWBY", summary="Raise numbers to a power", events="d json.numpowby")
 def numpowby(context: Context, argv: list[bytes]) -> Reply:
-    return _calculate(context, argv, _power)
+    return _calculate(context, argv, _power, MAX_POWERS)
 
 
 @_update("JSON.TOGGLE", 3, summary="Negate booleans", syntax="key path", events="d json.toggle")

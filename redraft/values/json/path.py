@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import operator
+import re
 from collections.abc import Callable, Iterable, Iterator
 from functools import lru_cache
 from itertools import islice
@@ -19,6 +20,9 @@ MAX_MATCHES = 1_000_000
 """The limit for each segment. A match takes about 100 bytes, and a union can repeat it."""
 MAX_PATTERNS = 16
 BYTES_PER_STEP = 64
+MAX_REPETITIONS = 1000
+"""RE2's limit, also for the product of nested counts."""
+_REPETITIONS = re.compile(r"(\)?)\{(?:[0-9]{1,4},)?([0-9]{1,4}),?\}").findall
 NOTHING: Json = object()
 """The result of a filter's query that has no single match."""
 
@@ -155,10 +159,22 @@ def matches_pattern(walk: Walk, value: Json, pattern: Json, *, is_whole: bool) -
     walk.patterns.add(pattern)
     if len(walk.patterns) > MAX_PATTERNS:
         raise CommandError(f"ERR a JSON path may use at most {MAX_PATTERNS} different patterns")
+    walk.charge(len(value) * (1 + _expanded_length(pattern) // 4) // BYTES_PER_STEP)
     if (compiled := _compile(pattern)) is None:
         return False
-    walk.charge(len(value) * (1 + len(pattern) // 16) // BYTES_PER_STEP)
     return (compiled.fullmatch if is_whole else compiled.search)(value) is not None
+
+
+@lru_cache(maxsize=MAX_PATTERNS)
+def _expanded_length(pattern: str) -> int:
+    """At least a pattern's length without counted repetitions. RE2's own measure could change with its version."""
+    length, factor = len(pattern), 1
+    for is_group, count in _REPETITIONS(pattern):
+        if is_group:
+            factor = min(MAX_REPETITIONS, factor * max(1, int(count)))
+        else:
+            length += int(count)
+    return length * factor
 
 
 @lru_cache(maxsize=MAX_PATTERNS)
