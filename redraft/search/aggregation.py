@@ -63,8 +63,8 @@ def run_steps(steps: list[Step], rows: list[Record], scope: Scope) -> tuple[int,
     total = len(rows)
     for step in steps:
         if isinstance(step, Arrange):
-            scope.work.charge(2 * len(rows) * len(step.keys))
             for name, descending in reversed(step.keys):
+                scope.work.charge(sum([2 + _size(row.get(name)) for row in rows]))
                 rows = sorted_by(rows, name, descending=descending)
             rows = rows[step.offset : step.offset + (DEFAULT_SORTED_ROWS if step.count is None else step.count)]
         elif isinstance(step, Group):
@@ -80,6 +80,13 @@ def run_steps(steps: list[Step], rows: list[Record], scope: Scope) -> tuple[int,
     return total, rows
 
 
+def _size(value: Value) -> float:
+    """The work of reading a value, beyond that for a number."""
+    if isinstance(value, tuple):
+        return len(value) + sum(map(_size, value))
+    return len(value) / 250 if isinstance(value, bytes) else 0
+
+
 def sorted_by(rows: list[Record], name: bytes, *, descending: bool) -> list[Record]:
     """A stable sort, in which rows without the property come last."""
     present = [row for row in rows if row.get(name) is not None]
@@ -92,8 +99,8 @@ def _grouped(step: Group, rows: list[Record], scope: Scope) -> list[Record]:
     reduced = [name for each in step.reducers for name in each.properties]
     for row in rows:
         choices = [each or (None,) if isinstance(each, tuple) else (each,) for each in map(row.get, step.keys)]
-        elements = sum([len(each) for each in map(row.get, reduced) if isinstance(each, tuple)])
-        scope.work.charge(math.prod(map(len, choices)) * (2 + len(step.keys) + len(step.reducers) + elements))
+        size = sum(map(_size, map(row.get, reduced)))
+        scope.work.charge(math.prod(map(len, choices)) * (2 + len(step.keys) + len(step.reducers) + size))
         for values in product(*choices):  # a row is in a group for each element of a list
             groups.setdefault(tuple(map(sort_key, values)), (values, []))[1].append(row)
     return [

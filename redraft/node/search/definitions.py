@@ -128,7 +128,7 @@ def parse_definition(argv: list[bytes]) -> Definition:
     if at < len(argv) and argv[at].lower() != b"schema":
         raise unexpected(_INDEX_OPTIONS, argv[at])
     is_json, fields, at = options.get(b"on") == "JSON", dict[bytes, Field](), at + 1
-    while at < len(argv):
+    while at < len(argv) and len(fields) <= MAX_FIELDS:
         field, at = _field(argv, at, is_json=is_json)
         if fields.setdefault(field.name, field) is not field:
             raise CommandError(f"Duplicate field in schema - {errors.printable(field.name, 64)}")

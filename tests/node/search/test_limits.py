@@ -57,3 +57,14 @@ def test_a_transaction_builds_an_index_only_on_little_text(client, monkeypatch):
     replies = client.pipeline("MULTI", "FT.CREATE i SCHEMA t TEXT", *["FT.SEARCH i * LIMIT 0 0"] * 2, "EXEC")[-1]
     assert ["cannot be searched" in str(each) for each in replies] == [False, True, True]
     assert client("FT.SEARCH i * LIMIT 0 0") == [1]
+
+
+@pytest.mark.parametrize("step", ["GROUPBY 0" + " REDUCE SUM 1 @n" * 16, "SORTBY 16" + " @n" * 16], ids=["sum", "sort"])
+def test_long_values_count_as_the_work_of_an_aggregation(client, step):
+    client.pipeline("FT.CREATE i SCHEMA n TAG", f"HSET k n {'1' * 50_000}")
+    assert client("FT.AGGREGATE i * LOAD 1 n TIMEOUT 1")[0] == 1
+    assert "work limit" in str(client(f"FT.AGGREGATE i * {step} TIMEOUT 1"))
+
+
+def test_a_schema_is_not_parsed_beyond_its_limit(client):
+    assert "1024 fields" in str(client(f"FT.CREATE i SCHEMA {' '.join(f'f{n} TAG' for n in range(1100))} bad"))
