@@ -15,7 +15,7 @@ from redraft.search.numbers import maybe_number, maybe_point
 from redraft.search.schema import GEO, NUMERIC, TAG, VECTOR, Field, Schema
 from redraft.values import codec
 from redraft.values.hash import Hash
-from redraft.values.hash_view import AnyHash, visible
+from redraft.values.hash_view import visible
 from redraft.values.json.document import Document
 from redraft.values.json.path import Walk, select
 from redraft.values.json.path_syntax import ROOTS, parse_path
@@ -75,8 +75,8 @@ def _converted(field: Field, value: Any) -> Any:
 
 
 class _HashSource(Source):
-    def __init__(self, value: AnyHash) -> None:
-        self._value = value
+    def __init__(self, value: Hash, now_ms: int) -> None:
+        self._stored, self._value = value, visible(value, now_ms)
 
     def _raw_values(self, field: Field) -> list[Any]:
         return [] if (found := self._value.get(field.identifier)) is None else [found]
@@ -85,15 +85,8 @@ class _HashSource(Source):
         return ABSENT if (found := self._value.get(identifier)) is None else found
 
     def everything(self, *, as_array: bool) -> Iterator[tuple[bytes, bytes]]:
-        cursor = 0
-        while True:  # a paged hash may not fit in memory
-            pairs, cursor = self._value.scan_pairs(cursor, 1000) if len(self._value) > 1000 else (self._pairs(), 0)
-            yield from pairs
-            if not cursor:
-                return
-
-    def _pairs(self) -> list[tuple[bytes, bytes]]:
-        return list(zip(self._value.members, self._value.values, strict=True))
+        pairs = zip(self._stored.members, self._stored.values, strict=True)  # a paged hash may not fit in memory
+        return pairs if self._value is self._stored else (each for each in pairs if each[0] in self._value)
 
 
 class _JsonSource(Source):
@@ -176,4 +169,4 @@ def maybe_source(database: Database, key: bytes, schema: Schema, now_ms: int) ->
         value = codec.decode(database.cold_store.read(database.generation, key))[0]
     elif type(value) is Packed:
         value = unpack(value)
-    return _JsonSource(value) if schema.is_json else _HashSource(visible(value, now_ms))
+    return _JsonSource(value) if schema.is_json else _HashSource(value, now_ms)

@@ -69,6 +69,7 @@ def test_expired_keys_and_fields_are_not_found(call):
     assert call.ids("@tags:{sale}") == "12"
     call.fleet.pass_time(200)
     assert (call.ids("@tags:{sale}"), call.ids("ismissing(@tags)"), call(COUNT)) == ("", "24", [3])
+    assert call("FT.SEARCH shop blue")[2] == call("HGETALL item:2")
 
 
 def test_only_database_0_has_indexes(call):
@@ -246,3 +247,17 @@ def test_scan_selects_documents_by_type(call):
 def test_the_libraries_are_imported_on_first_use():
     code = "import sys, redraft.server.app; print({'lark', 'numpy', 'pyroaring', 're2', 'Stemmer'} & {*sys.modules})"
     assert subprocess.check_output([sys.executable, "-c", code]) == b"set()\n"
+
+
+def test_cold_and_paged_values_are_indexed_and_returned_like_live_ones():
+    call = Caller(search_fleet("one shard", value_cache_size=1, paged_value_size=5000, page_size=512), 1)
+    call(f"HSET large {' '.join(f'f{n} {n}' for n in range(1500))}", f"JSON.SET doc $ [7{',1' * 999}]")
+    call.fleet.pass_time(300)
+    call("BGSAVE")
+    call.client.world.finish()
+    call.fleet.pass_time(300)
+    database = call.client.world.node.shards[0].shard.keyspace.databases[0]
+    assert [type(database.stored(each)).__name__ for each in (b"large", b"doc")] == ["PagedHash", "Cold"]
+    call("FT.CREATE h SCHEMA f7 NUMERIC", "FT.CREATE j ON JSON SCHEMA $[0] AS n NUMERIC")
+    assert call("FT.SEARCH j @n:[7]") == [1, b"doc", [b"$", call("JSON.GET doc")]]
+    assert call("FT.SEARCH h @f7:[7]") == [1, b"large", call("HGETALL large")]
