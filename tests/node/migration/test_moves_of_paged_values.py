@@ -234,7 +234,7 @@ def test_a_replica_that_unpages_between_patches_still_knows_of_overlapping_nodes
     transfer.send(lambda: transfer.patches > 1 or destination.image.settle())
     assert transfer.patches > 1
     assert source.stored(b"a").has_overlap
-    assert getattr(destination.stored(b"a"), "has_overlap", True)
+    assert destination.stored(b"a").has_overlap
 
 
 def test_a_reload_ends_the_attempt() -> None:
