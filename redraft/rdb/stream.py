@@ -235,7 +235,8 @@ def entries_of(content: StreamContent) -> Entries:
 def pieces(
     content: StreamContent, entries: Entries, pending: Mapping[bytes, OwnedPending], version: int
 ) -> Iterator[bytes]:
-    """Like `write`, with `entries` in place of the content's nodes, and further pending entries for some groups."""
+    """Encode a stream, without the type byte, in a format version from 2 on that can hold it. `entries` takes the place
+    of its nodes, and `pending` adds entries to some groups."""
     yield length(entries.node_count)
     for node in entries.nodes:
         packed = stream_node.write(node)
