@@ -8,6 +8,7 @@ from unittest import mock
 
 import pytest
 
+from redraft.levels import JSON_AND_SEARCH
 from redraft.node.clients import cursors
 from redraft.node.replica.indexer import Indexer
 from redraft.node.transactions.speculation import Speculation
@@ -261,3 +262,34 @@ def test_cold_and_paged_values_are_indexed_and_returned_like_live_ones():
     call("FT.CREATE h SCHEMA f7 NUMERIC", "FT.CREATE j ON JSON SCHEMA $[0] AS n NUMERIC")
     assert call("FT.SEARCH j @n:[7]") == [1, b"doc", [b"$", call("JSON.GET doc")]]
     assert call("FT.SEARCH h @f7:[7]") == [1, b"large", call("HGETALL large")]
+
+
+def test_a_write_invalidates_a_tracked_document(client, other):
+    client.pipeline("HELLO 3", "JSON.SET k $ [1]", "CLIENT TRACKING ON", "JSON.GET k")
+    other("JSON.ARRAPPEND k $ 2")
+    assert client.replies() == [[b"invalidate", [b"k"]]]
+
+
+def test_an_index_without_room_is_not_searched_until_it_is_built(world, client, monkeypatch):
+    client.pipeline(*[f"HSET item:{n} price 1" for n in range(3000)])
+    with monkeypatch.context() as patch:
+        patch.setattr(world.node.shards[0].upkeep._indexer, "_lacks_memory", lambda: True)
+        assert [client(CATALOG[0]), str(client(COUNT))] == [b"OK", execution.NO_MEMORY]
+    world.advance(100)
+    client.ask(COUNT)
+    for _ in range(10):
+        world.advance(100)
+    assert client.replies() == [[3000]]
+
+
+def test_documents_and_indexes_need_their_feature_level():
+    class OlderWorld(World):
+        def _open(self):
+            self.level = JSON_AND_SEARCH - 1
+            super()._open()
+
+    client = OlderWorld().connect()
+    replies = client.pipeline("JSON.SET k $ 1", CATALOG[0], "FT._LIST")
+    replies += [client(*script("return redis.call('JSON.SET', 'k', '$', 1)"))]
+    assert all(isinstance(each, Exception) for each in replies)
+    assert client.pipeline("MODULE LIST", "DBSIZE") == [[], 0]
