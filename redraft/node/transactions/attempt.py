@@ -124,7 +124,7 @@ class Attempt:
     def tick(self) -> None:
         """Enforce timeouts. Called once per heartbeat interval."""
         self._ticks += 1
-        self.locks.tick()
+        self.locks.tick(has_written=self.ballot is not None)
         if self._inquired and self.ballot is not None:
             self._inquired.clear()
             self.ballot.waited_ms += self._env.node.settings.heartbeat_interval

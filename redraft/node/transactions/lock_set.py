@@ -213,13 +213,16 @@ class LockSet:
         """Give up the requests whose messages may be lost."""
         self.lose([shard for shard, claim in self.claims.items() if claim.leader == peer])
 
-    def tick(self) -> None:
+    def tick(self, *, has_written: bool) -> None:
         """Renew all requests, and give up on leaders that are silent, or too busy to grant a lock."""
         for shard, claim in list(self.claims.items()):
             claim.silent_ticks += 1
             claim.blocked_ticks = claim.blocked_ticks + 1 if self._is_blocked(claim) else 0
-            is_obsolete = shard not in self.grants and self._availability.leader_of(shard) != claim.leader
-            if is_obsolete or self._messenger.has_timed_out(claim.leader, claim.silent_ticks):
+            is_leader = self._availability.leader_of(shard) == claim.leader
+            is_obsolete = shard not in self.grants and not is_leader
+            # A gateway gets no stall reports. The cause may be this attempt's own read, which a retry would repeat.
+            may_be_busy = self._messenger.is_at_gateway and is_leader and shard in self.grants and not has_written
+            if is_obsolete or (not may_be_busy and self._messenger.has_timed_out(claim.leader, claim.silent_ticks)):
                 self.lose([shard])
             else:
                 self._messenger.send(claim.leader, Renew(claim.group, claim.ticket))

@@ -301,3 +301,19 @@ def test_a_stalled_gateway_keeps_the_locks_that_delay_nobody(fleet: GatewayFleet
     fleet.stalled.clear()
     fleet.pass_time(300)
     assert (client.replies(), gateway.node.transactions.statistics.retries) == ([b"OK"], is_contended)
+
+
+@pytest.mark.parametrize(("line", "reply"), [("MGET a b", [None, None]), ("SUNION a b", []), ("FT._LIST", [])])
+def test_a_read_that_stalls_the_leader_is_not_repeated(fleet: GatewayFleet, line: str, reply: object) -> None:
+    gateway = fleet.add_gateway()
+    client = gateway.connect()
+    client.ask(line)
+    while not any(each.locks.grants for each in gateway.node.transactions.coordinator.attempts.values()):
+        assert client.replies() == []
+        fleet.tick_all()
+    fleet.stalled.add((gateway, 1))
+    fleet.pass_time(3000)
+    assert client.replies() == []
+    fleet.stalled.clear()
+    fleet.pass_time(300)
+    assert (client.replies(), gateway.node.transactions.statistics.retries) == ([reply], 0)
