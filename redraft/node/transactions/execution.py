@@ -39,6 +39,8 @@ TOO_LARGE = "ERR a cross-shard transaction may write at most 128 MiB: write less
 GUARANTEED_PROBES = 32
 MAX_PROBING_NS = 3_000_000_000
 """A unit is refused once it has exceeded both limits in one attempt, since its keys are locked meanwhile."""
+SLOW_PROBES, SLOW_PROBING_NS = 8, 1_000_000_000
+"""Beyond both of these, a unit may copy large keys (`key_copies`), and its time starts again."""
 TOO_MANY_PROBES = "ERR the script needs too many round trips to other nodes: do less per call, or use one hash tag"
 
 ScriptRunner = Callable[[ShardCalls, Command, list[bytes], int], Reply]
@@ -54,6 +56,7 @@ class UnitState:
     probing_since_ns: int = 0
     probing_seed: int | None = None
     """Identifies the attempt to which those two belong."""
+    copies_large_keys: bool = False
     script_memo: ScriptMemo | None = None
 
 
@@ -76,6 +79,8 @@ class Execution:
     ) -> None:
         self.reply_limit = reply_limit
         self._monotonic_ns = node.clock.monotonic_ns
+        self.copies_large_keys = False
+        """That of the unit which needs the next probe."""
         self._remote_ns = 0
         self._passes_reply = False
         """Whether the next call's reply goes to the client unread, so that it may be omitted for its size."""
@@ -155,6 +160,10 @@ class Execution:
         if state.probing_seed != self._first_seed:
             state.probes, state.probing_since_ns, state.probing_seed = 0, now_ns, self._first_seed
         state.probes += 1
+        is_slow = state.probes > SLOW_PROBES and now_ns - state.probing_since_ns > SLOW_PROBING_NS
+        if is_slow and not state.copies_large_keys:
+            state.copies_large_keys, state.probes, state.probing_since_ns = True, SLOW_PROBES, now_ns
+        self.copies_large_keys = state.copies_large_keys
         if state.probes > GUARANTEED_PROBES and now_ns - state.probing_since_ns > MAX_PROBING_NS:
             state.refusal = CommandError(TOO_MANY_PROBES)
             raise RunAborted

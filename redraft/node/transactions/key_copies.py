@@ -1,7 +1,8 @@
 """Decides which keys of a remote shard a probe copies, and holds the copies for `shadow_keys`.
 
 Most scripts finish in a probe or two, and must not pay for copying a large key. So the size limits start low and grow
-geometrically while probing goes on. A copy may be stale, since its key need not have been locked.
+geometrically while probing goes on. A key above 1 MiB is copied only once the probes have cost about as much as that
+would, or have become slow. A copy may be stale, since its key need not have been locked.
 """
 
 from __future__ import annotations
@@ -16,6 +17,8 @@ KEY_BYTES = (4 << 10, 32 << 10, 256 << 10, 1 << 20)
 """The memory usage up to which the first probes copy a key. It then doubles, for a key that still needs guesses."""
 UNUSED_KEY_DELAY = 8
 """The limit for the other keys doubles too, but this many probes later."""
+BYTES_PER_CALL = 2 << 10
+"""A probed call costs about as much as copying this much."""
 FIRST_TOTAL_BYTES = 1 << 20
 """The limit for all keys of the first probe. It doubles with each probe."""
 MAX_BYTES = 64 << 20
@@ -32,6 +35,11 @@ class KeyCopies:
         self._uncopied: dict[int, set[bytes]] = {}
         """For each database that was copied whole, the keys that were left out."""
         self._guessing_runs: Counter[DbKey] = Counter()
+        self._ceiling_bytes = KEY_BYTES[-1]
+
+    def raise_ceiling(self, calls: int, *, fully: bool) -> None:
+        """Allow larger keys, since another probe with this many calls is needed."""
+        self._ceiling_bytes += MAX_BYTES if fully else BYTES_PER_CALL * calls
 
     def maybe_record(self, key: DbKey) -> bytes | None:
         """A key's record, which is empty if the key does not exist. None if there is no copy."""
@@ -56,7 +64,7 @@ class KeyCopies:
         keys = [*sorted(self.stale), *lacking, *(key for key in expected if self.maybe_record(key) is None)]
         left_bytes = MAX_BYTES - sum(map(len, self.records.values()))
         return CopyRequest(
-            {key: _key_bytes(max(least, self._guessing_runs[key])) for key in keys},
+            {key: min(self._ceiling_bytes, _key_bytes(max(least, self._guessing_runs[key]))) for key in keys},
             left_bytes if databases else min(FIRST_TOTAL_BYTES << probes - 1, left_bytes),
             databases,
             KEY_BYTES[0],

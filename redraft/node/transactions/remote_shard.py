@@ -179,9 +179,10 @@ class RemoteShard:
         """Like `Trial.last_lookups`."""
         return self._lookups.get(len(self.calls) - 1, (0, 0, None))
 
-    def next_probe(self, group: GroupId, ticket: int) -> Probe:
+    def next_probe(self, group: GroupId, ticket: int, copies_large_keys: bool) -> Probe:
         """The request for copies, and for the real results of the last run's calls if any was predicted."""
         self._probes += 1
+        self._copies.raise_ceiling(len(self.calls), fully=copies_large_keys)
         self._sent = Probe(
             group, ticket, self._time_ms, self._seed, self.calls if self.predictions else [],
             self._probes > PROBES_WITHOUT_RECORDS, self._level,

@@ -162,6 +162,7 @@ class Speculation:
         self._has_guessed = False
         for shard, target in execution.used.items():
             if isinstance(target, RemoteShard) and target.needs_probe and (claim := self._locks.claims.get(shard)):
-                self._env.messenger.send(claim.leader, target.next_probe(claim.group, claim.ticket))
+                probe = target.next_probe(claim.group, claim.ticket, execution.copies_large_keys)
+                self._env.messenger.send(claim.leader, probe)
                 self._probing.add(shard)
         yield from self._wait(lambda: not self._probing)

@@ -6,6 +6,7 @@ import hiredis
 import pytest
 from msgspec.structs import replace
 
+from redraft.node.transactions import execution
 from redraft.node.transactions.remote_shard import RemoteShard
 from support.cross_shard import A, B, C, sharded_fleet
 from support.fleet import Fleet
@@ -212,3 +213,17 @@ def test_a_short_script_copies_no_large_key(monkeypatch):
     ask(fleet, "RPUSH", B, *MEMBERS)
     assert evaluate(fleet, "n = r('rpush', KEYS[2], r('lpop', KEYS[1]))") == (1, 2)
     assert [*copied] == [(0, C.encode())]
+
+
+@pytest.mark.parametrize("is_slow", [False, True])
+def test_a_short_loop_copies_a_paged_value_only_if_probes_are_slow(monkeypatch, is_slow):
+    on_probed, copied = RemoteShard.on_probed, {}
+    monkeypatch.setattr(
+        RemoteShard, "on_probed", lambda self, each: (copied.update(each.records), on_probed(self, each))
+    )
+    if is_slow:
+        monkeypatch.setattr(execution, "SLOW_PROBING_NS", -1)
+    fleet = sharded_fleet("remote")
+    ask(fleet, "RPUSH", B, *[f"{number:02000}" for number in range(2500)])
+    reply, probes = evaluate(fleet, "for i = 1, 20 do n = r('lindex', KEYS[1], n) + 1 end r('set', KEYS[2], n)")
+    assert (reply, (0, B.encode()) in copied, probes < 20) == (20, is_slow, is_slow)
