@@ -60,7 +60,7 @@ def _text_at(context: Context, key: bytes, document: Document, path: bytes) -> b
     values = [match[0] for match in find(context, key, document, parsed)]
     if parsed.is_legacy:
         return encode(values[0]) if values else None
-    return _joined(context, _array_pieces(values))
+    return encode(values) if len(values) < 2 else _joined(context, _array_pieces(values))
 
 
 def _get_options(argv: list[bytes]) -> tuple[Layout, list[bytes]]:
@@ -86,9 +86,11 @@ def _get_options(argv: list[bytes]) -> tuple[Layout, list[bytes]]:
     syntax="key [INDENT indent] [NEWLINE newline] [SPACE space] [path...]",
 )  # fmt: skip
 def get(context: Context, argv: list[bytes]) -> Reply:
-    if len(argv) == 2 or (len(argv) == 3 and argv[2] in ROOTS):
+    if len(argv) == 2 or (len(argv) == 3 and (argv[2] in ROOTS or argv[2].startswith((b"$.", b"$[")))):
+        if (path := argv[2] if len(argv) == 3 else b".") not in ROOTS:
+            parse_path(path)  # an invalid one is an error even without a document
         document = context.collection(argv[1], Document)
-        return document and _text_at(context, argv[1], document, argv[2] if len(argv) == 3 else b".")
+        return None if document is None else _text_at(context, argv[1], document, path)
     layout, paths = _get_options(argv)
     parsed = {path: parse_path(path) for path in paths}
     if (document := context.collection(argv[1], Document)) is None:
