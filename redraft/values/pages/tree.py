@@ -315,6 +315,9 @@ class Tree(Generic[Item]):
             for start, stop in pairwise(cuts)
         ]
         bounds = [kind.separator(items[at - 1], items[at]) for at in cuts[1:-1]] if kind.is_sorted else []
+        # At an end of the tree, the full leaves will rarely change. Their objects would only fragment the heap.
+        for full in leaves[:-1] if _is_last(path) else leaves[1:] if _is_first(path) else ():
+            self.store.cache.pack(full, kind)
         self._replace(path, 1, leaves, bounds)
 
     def _merge(self, path: Path, leaf: Page, max_bytes: int) -> None:
