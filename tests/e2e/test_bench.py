@@ -129,6 +129,20 @@ def test_idle_benchmark_measures_quiesced_shards(tmp_path: Path) -> None:
     assert all(found[name] > 0 for name in ("many_shards_cpu_percent", "many_shards_pulse_mb", "all_serve_again_s"))
 
 
+@pytest.mark.parametrize(
+    ("arguments", "figures"),
+    [
+        ("search --documents 1000 --only selective,vectors", 4),
+        ("large-values --elements 500 --only list --systems node", 1),
+    ],
+)
+def test_benchmarks_of_data_types_run(tmp_path: Path, arguments: str, figures: int) -> None:
+    command = [sys.executable, BENCH, *arguments.split(), "--json", written := tmp_path / "results.json"]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=RUN_SECONDS, check=False)
+    assert done.returncode == 0, done.stderr
+    assert len(json.loads(written.read_text())) == figures
+
+
 def test_bytecode_counts_are_repeatable() -> None:
     """The 1% tolerance covers code paths that depend on elapsed time."""
     command = [sys.executable, BENCH.with_name("bench-bytecodes"), "--tests", "GET", "--clients", "1"]

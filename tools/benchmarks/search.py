@@ -5,7 +5,7 @@
     vectors     latency of the ten nearest among 768-dimensional vectors, beside the bare numpy product
     writes      latency of 200 HSET/s inside and outside an index, without and with a client that searches constantly
 
-Latencies are medians, and every query is different.
+The first two are medians of interleaved rounds. Queries begin once the load is indexed and flushed, and all differ.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import closing
+from contextlib import ExitStack, closing
 from itertools import count, cycle
 from pathlib import Path
 from statistics import median
@@ -41,11 +41,10 @@ from benchmarks.load import LoadError, Pool, bulk_load, check_replies, closed_lo
 from benchmarks.systems import System, running
 from benchmarks.workloads import Command
 from support.processes import Connection
-from support.real_cluster import eventually
 from support.releases import find_server
 
 Figures = Iterator[tuple[str, float]]
-SECONDS, KEYS, DIMENSIONS = 4, 5000, 768
+SECONDS, ROUNDS, KEYS, DIMENSIONS = 4, 10, 5000, 768
 INDEX = ("FT.CREATE", "i", "PREFIX", 1, "d:", "SCHEMA")
 SCALARS = (*INDEX, "owner", "TAG", "state", "TAG", "n", "NUMERIC")
 
@@ -62,26 +61,32 @@ def timed_ms(actions: Iterable[Callable[[], object]]) -> float:
 
 
 def query_ms(system: System, queries: Iterable[Command]) -> float:
-    system.wait_idle()
     with closing(Connection(system.port)) as connection:
-        eventually(lambda: b"search_stale_keys:0" in connection("INFO", "search"))
         return timed_ms(lambda query=query: connection(*query) for query in queries)
 
 
 def measure_json(directory: Path, size: int) -> Figures:
     items = [{"sku": f"item-{each}", "count": each, "price": each + 0.5, "gift": False} for each in range(16)]
     document = json.dumps({"id": 7, "customer": "x" * 100, "items": items}, separators=(",", ":"))
-    for name in ["node", *filter(find_server, ["kvrocks"])]:
-        with running(name, directory / name) as system, closing(Pool(system.port)) as pool:
+    with ExitStack() as stack:
+        names = ["node", *filter(find_server, ["kvrocks"])]
+        systems = {name: stack.enter_context(running(name, directory / name)) for name in names}
+        for system in systems.values():
             bulk_load(system.port, (("JSON.SET", f"d:{each}", "$", document) for each in range(KEYS)))
-            for command, *arguments in (("JSON.SET", "$", document), ("JSON.GET", "$"), ("JSON.GET", "$.items[3].sku")):
-                requests = cycle([encode([(command, f"d:{each}", *arguments)]) for each in range(KEYS)])
-                yield f"{command} {arguments[0]} per second, {name}", closed_loop(pool, requests, SECONDS)[1]
-                system.wait_idle()
+        for command, *arguments in (("JSON.GET", "$"), ("JSON.GET", "$.items[3].sku"), ("JSON.SET", "$", document)):
+            requests = cycle([encode([(command, f"d:{each}", *arguments)]) for each in range(KEYS)])
+            rates = {name: [] for name in names}
+            for name in names * ROUNDS:
+                with closing(Pool(systems[name].port)) as pool:
+                    rates[name].append(closed_loop(pool, requests, SECONDS / ROUNDS)[1])
+                systems[name].wait_idle()
+            yield from ((f"{command} {arguments[0]} per second, {name}", median(rates[name])) for name in names)
 
 
-def _document(number: int) -> Command:
-    return ("HSET", f"d:{number}", "owner", f"u{number // 10}", "state", "open", "n", number)
+def _load_documents(system: System, size: int) -> None:
+    check_replies(system.port, [SCALARS])
+    bulk_load(system.port, (("HSET", f"d:{n}", "owner", f"u{n // 10}", "state", "open", "n", n) for n in range(size)))
+    system.wait_quiet()
 
 
 def _selective(number: int) -> Command:
@@ -89,11 +94,14 @@ def _selective(number: int) -> Command:
 
 
 def measure_selective(directory: Path, size: int) -> Figures:
-    with running("node", directory) as system:
-        check_replies(system.port, [SCALARS])
-        for numbers in (range(size // 10), range(size // 10, size)):
-            bulk_load(system.port, map(_document, numbers))
-            yield f"selective query on {numbers.stop:,} documents, ms", query_ms(system, map(_selective, range(1000)))
+    with running("node", directory / "small") as small, running("node", directory / "large") as large:
+        systems = {size // 10: small, size: large}
+        for documents, system in systems.items():
+            _load_documents(system, documents)
+        owners = [range(first, min(1000, size // 100), ROUNDS) for first in range(ROUNDS)]
+        rounds = [[query_ms(each, map(_selective, some)) for each in systems.values()] for some in owners]
+    for documents, durations in zip(systems, zip(*rounds, strict=True), strict=True):
+        yield f"selective query on {documents:,} documents, ms", median(durations)
 
 
 def measure_vectors(directory: Path, size: int) -> Figures:
@@ -103,6 +111,7 @@ def measure_vectors(directory: Path, size: int) -> Figures:
         options = "TYPE", "FLOAT32", "DIM", DIMENSIONS, "DISTANCE_METRIC", "COSINE"
         check_replies(system.port, [(*INDEX, "v", "VECTOR", "FLAT", len(options), *options)])
         bulk_load(system.port, (("HSET", f"d:{at}", "v", each.tobytes()) for at, each in enumerate(vectors)))
+        system.wait_quiet()
         query = "FT.SEARCH", "i", "*=>[KNN 10 @v $p AS d]", "RETURN", 1, "d", "DIALECT", 2, "PARAMS", 2, "p"
         yield f"KNN among {len(vectors):,} vectors, ms", query_ms(system, [(*query, p.tobytes()) for p in points])
     yield "numpy product, ms", timed_ms(lambda point=point: vectors @ point for point in points)
@@ -124,8 +133,7 @@ def measure_writes(directory: Path, size: int) -> Figures:
 
     is_done = threading.Event()
     with running("node", directory) as system, closing(Pool(system.port)) as pool:
-        check_replies(system.port, [SCALARS])
-        bulk_load(system.port, map(_document, range(size // 10)))
+        _load_documents(system, size // 10)
         query_ms(system, [_selective(0)])
         yield from latencies("no searches")
         (searcher := threading.Thread(target=search)).start()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import time
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
@@ -82,6 +83,13 @@ class System(NamedTuple):
     def wait_idle(self) -> None:
         """Wait for background saves, which would take CPU time from the next measurement."""
         eventually(lambda: not self.is_saving())
+
+    def wait_quiet(self) -> None:
+        """Wait for all background work after a load: for two seconds with under a tenth of a core."""
+        used = -1.0
+        while (now := self.cpu_seconds()) - used > 0.2:
+            used = now
+            time.sleep(2)
 
 
 @contextmanager
