@@ -91,6 +91,10 @@ class NumberColumn(Column):
         self._entries: SortedList[tuple[float, float]] = SortedList()
         """Each `_keys` of each document, with the document."""
 
+    def _stored_form(self, values: list[Any]) -> Any:
+        """Negative zero becomes zero. They are equal, so `set` would keep whichever came first."""
+        return super()._stored_form([each or 0.0 for each in values] if 0.0 in values else values)
+
     def _keys(self, stored: Any) -> Iterable[float]:
         return _as_tuple(stored)
 
@@ -106,6 +110,12 @@ class NumberColumn(Column):
     def documents_at(self, positions: range) -> BitMap:
         """The documents of some entries."""
         return BitMap([int(each[1]) for each in self._entries.islice(positions.start, positions.stop)])
+
+    def count_values(self, documents: BitMap) -> int:
+        """The values of some documents, but at least one for each."""
+        if len(self._entries) == len(self.present):
+            return len(documents)
+        return sum([len(each) if type(each) is tuple else 1 for each in map(self.stored.__getitem__, documents)])
 
     @property
     def entry_count(self) -> int:

@@ -185,7 +185,7 @@ class Between(Matcher):
         return within & self._column.documents_at(self._positions)
 
     def _checked(self, within: BitMap, work: Work) -> BitMap:
-        work.charge(len(within) / 2)
+        work.charge(self._column.count_values(within) / 2)
         low, high, stored, found = self._low, self._high, self._column.stored, []
         for each in within:
             value = stored[each]
@@ -206,7 +206,7 @@ class Near(Between):
         if self.estimate < 8 * len(within):
             work.charge(self.estimate / 5)
             within = within & self._column.documents_at(self._positions)
-        work.charge(2 * len(within))
+        work.charge(2 * self._column.count_values(within))
         center, radius_m, points_of = self._center, self._radius_m, self._column.values_of
         return BitMap([each for each in within if any(distance_m(center, at) <= radius_m for at in points_of(each))])
 

@@ -192,3 +192,10 @@ def test_a_pattern_counts_with_its_repetitions(shell, pattern):
 def test_few_powers_are_calculated_at_once(shell):
     shell("JSON.SET", "k", "$", json.dumps([1] * 10_001))
     assert "at most 10000 values" in str(shell.run("JSON.NUMPOWBY k $[*] 2"))
+
+
+def test_the_paths_of_one_read_share_a_limit(shell):
+    shell("JSON.SET", "k", "$", json.dumps([1] * 1000))
+    paths = [f"$[*].a{number}" for number in range(30)]
+    assert json.loads(shell("JSON.GET", "k", *paths[:2])) == {path: [] for path in paths[:2]}
+    assert "visits too many" in str(shell("JSON.GET", "k", *paths))

@@ -25,6 +25,7 @@ from redraft.resp.budget import TOO_LARGE, collect
 from redraft.resp.reply import ByProtocol, Status
 from redraft.values.json import text
 from redraft.values.json.document import Document
+from redraft.values.json.path import Walk, select
 from redraft.values.json.path_syntax import ROOTS, parse_path
 from redraft.values.json.text import TYPE_NAMES, Json, Layout, are_equal, decode, encode
 
@@ -96,9 +97,9 @@ def get(context: Context, argv: list[bytes]) -> Reply:
     if (document := context.collection(argv[1], Document)) is None:
         return None
     root, is_legacy = root_of(context, argv[1], document), all(each.is_legacy for each in parsed.values())
-    results = {}
+    results, walk = {}, Walk(root, document.text_bytes)  # the paths share one limit
     for path, each in parsed.items():
-        values = [match[0] for match in each.find(root, document.text_bytes)]
+        values = [match[0] for match in select(walk, each.segments, root)]
         if is_legacy and not values:
             raise no_path(path)
         results[path.decode()] = values[0] if is_legacy else values

@@ -200,3 +200,17 @@ def test_an_option_that_would_be_ignored_is_refused(call, line, error):
 
 def test_returned_fields_add_up(call):
     assert call("FT.SEARCH shop hat RETURN 1 name RETURN 1 price")[2] == [b"name", b"Red hat", b"price", b"25.5"]
+
+
+def test_the_sign_of_zero_does_not_depend_on_earlier_values(client):
+    search = "FT.SEARCH shop * SORTBY price WITHSORTKEYS NOCONTENT"
+    client.pipeline(CATALOG[0], "HSET item:1 price 0", search, "HSET item:1 price -0", "HSET item:2 price -0")
+    assert client(search) == [2, b"item:1", b"#0", b"item:2", b"#0"]
+
+
+@pytest.mark.parametrize(("kind", "value", "query"), [("GEO", "1,1", "[50 1 1 km]"), ("NUMERIC", 1, "[1 2]")])
+def test_each_value_of_a_document_counts_as_work(client, kind, value, query):
+    client(f"FT.CREATE many ON JSON SCHEMA $[*] AS f {kind}")
+    client("JSON.SET", "k", "$", json.dumps([9] * (kind == "NUMERIC") + [value] * 3000))
+    assert "work limit" in str(client("FT.SEARCH", "many", f"@f:{query}", "NOCONTENT", "TIMEOUT", "1"))
+    assert client("FT.SEARCH", "many", f"@f:{query}", "NOCONTENT")[0] == (kind == "NUMERIC")

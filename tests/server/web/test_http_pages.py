@@ -106,6 +106,7 @@ async def test_key_browser_previews_and_escapes_every_type(house: HttpHarness) -
     client("ZADD", "scores", 1, "x")
     client("XADD", "log", "1-1", "f", "v")
     client("SADD", "members", "m")
+    client("JSON.SET", "document", "$", '{"a": "<script>"}')
     page = Page(await house.ask("GET", "/browse"))
     assert page.names.count("script") == 1
     assert EVIL in page.text
@@ -116,6 +117,7 @@ async def test_key_browser_previews_and_escapes_every_type(house: HttpHarness) -
         ("scores", "x"),
         ("log", "1-1"),
         ("members", '1) "m"'),
+        ("document", '{"a":"<script>"}'),
     ):
         page = Page(await house.ask("GET", f"/browse?key={quote(key, safe='')}"))
         assert value in page.text
