@@ -118,6 +118,7 @@ def owned_pending(group: Group) -> Iterator[contents.StreamPending]:
 
 
 def _summary_of_group(name: bytes, group: Group) -> contents.StreamGroup:
+    group = group.with_loaded_consumers()
     seen_ms = {consumer: group.seen_ms[consumer] for consumer in group.consumers()}
     activity = {
         consumer: times

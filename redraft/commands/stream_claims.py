@@ -83,8 +83,8 @@ def xpending(context: Context, argv: list[bytes]) -> Any:
 def _pending_summary(group: Group) -> list[Any]:
     if not group.pending:
         return [0, None, None, NIL_ARRAY]
-    consumers = [(name, len(group.owned_by(name))) for name in group.consumers()]
-    counts = [[name, b"%d" % count] for name, count in consumers if count]
+    consumers = sorted(group.owned_counts().items())
+    counts = [[name, b"%d" % count] for name, count in consumers]
     return [len(group.pending), *map(format_id, group.pending.ends), counts]
 
 

@@ -469,16 +469,17 @@ class FrozenStream:
     def pieces(self) -> Iterator[bytes]:
         """Encode the payload incrementally. Call only once."""
         yield bytes((self._version,))
-        producers = list(self._producers or ())
-        yield part(self._header + ([] if self._producers is None else [len(producers), *self._producers.header]))
+        producers = self._producers
+        yield part(self._header + ([] if producers is None else [producers.producer_count, *producers.header]))
         for node in self._nodes:
             ids = [_packed(number) for number in node.ids]
             edges = [_packed(node.first), _packed(node.last), node.deleted, node.size_bytes]
             yield part([*edges, node.names, ids, node.entries])
         self._nodes = []
-        for producer, records in producers:
+        for producer, records in producers or ():
             yield part([producer, list(records), list(map(_packed, records.values()))])
-        for name, (group, chunks) in self._groups:
+        for name, (header, chunks) in self._groups:
+            group = header.with_loaded_consumers()
             newer = [group.polled_ms, group.active_ms, group.last_order] if group.has_redis_8_state else []
             slices = -(-sum(map(len, chunks)) // SLICE_PENDING)
             yield part([name, _packed(group.last_id), group.entries_read, group.seen_ms, slices, *newer])

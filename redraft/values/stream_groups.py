@@ -82,8 +82,8 @@ class Group:
     def touch_consumer(self, consumer: bytes, now_ms: int, *, is_active: bool = True) -> bool:
         """Update a consumer's last-seen time, and optionally its active time. Returns whether the consumer is new."""
         if new := consumer not in self.seen_ms:
-            self._names_bytes += string_bytes(consumer)
-        consumer = self._names.setdefault(consumer, consumer)
+            self._add_name(consumer)
+        consumer = self._names.get(consumer, consumer)
         if is_active:
             self.active_ms.pop(consumer, None)
         else:
@@ -91,6 +91,14 @@ class Group:
         self.polled_ms.pop(consumer, None)
         self.seen_ms[consumer] = now_ms
         return new
+
+    def _add_name(self, consumer: bytes) -> None:
+        self._names[consumer] = consumer
+        self._names_bytes += string_bytes(consumer)
+
+    def with_loaded_consumers(self) -> Group:
+        """The group in a form that suits a pass over all its consumers. It shares the pending entries."""
+        return self
 
     def last_attempt_ms(self, consumer: bytes) -> int:
         """When a consumer last tried to read or claim: its seen time as Redis 7.2 defines it."""
@@ -108,6 +116,10 @@ class Group:
         """The ids of the consumer's pending entries. Read-only."""
         found = self.owned.get(consumer)
         return SortedList() if found is None else found
+
+    def owned_counts(self) -> dict[bytes, int]:
+        """The number of pending entries of each consumer that has any."""
+        return {name: count for name, ids in self.owned.items() if name is not None and (count := len(ids))}
 
     def remove_consumer(self, consumer: bytes) -> int:
         """Delete a consumer and its pending entries. Returns the number of those entries."""
@@ -228,5 +240,5 @@ class FrozenGroup(NamedTuple):
     """A snapshot of a consumer group, unaffected by later changes."""
 
     header: Group
-    """The group without its pending entries."""
+    """The group, whose own pending entries are to be ignored."""
     pending: list[Chunk]

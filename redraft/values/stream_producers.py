@@ -72,6 +72,11 @@ class Producers:
         return iter(self._records.items())
 
     @property
+    def producer_count(self) -> int:
+        """The number of producers, expired ones included."""
+        return len(self._records)
+
+    @property
     def header(self) -> tuple[int, int, int, int]:
         """The settings and counters, in the constructor's order."""
         return self.duration_s, self.max_size, self.added, self.duplicates
@@ -94,6 +99,10 @@ class Producers:
             elif kept := {each: number for each, number in records.items() if number >= first}:
                 found[producer] = kept
         return found
+
+    def count_unexpired(self, now_ms: int) -> list[int]:
+        """The number of unexpired records of each producer that has any, in no particular order."""
+        return list(map(len, self.unexpired(now_ms).values()))
 
     def record(self, producer: bytes, idempotent_id: bytes, number: int) -> None:
         """Add a record, evicting the producer's oldest one if it has too many."""

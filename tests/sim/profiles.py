@@ -74,7 +74,7 @@ PROFILES: dict[str, dict[str, Any]] = {
     "exact-invalidations": {"exact_invalidations": True, "migrations": True, "migration_interval_ns": 4 * SECOND},
     "noloop": {"tracking_mode": "BCAST PREFIX cached: NOLOOP", "own_write_share": 1.0},
     "budgets": {"has_budgets": True},
-    "pages": {"has_budgets": True, "paged_value_sizes": (1, 1, 1, 30, 400)},
+    "pages": {"has_budgets": True, "paged_value_sizes": (1, 1, 1, 30, 400), "has_crowd": True},
     "busy-values": {"value_pause_ns": 200 * MS},
     # To follow "light": overlapping rounds of transactions and little else.
     "contention": {

@@ -22,6 +22,7 @@ from sim.cluster import Cluster
 from sim.command_bursts import CommandBursts
 from sim.continuous_workload import ContinuousWorkload
 from sim.cross_slot import CrossSlotWorkload
+from sim.crowd_workload import CrowdWorkload
 from sim.cutover_races import CutoverRaces
 from sim.events import MS, SECOND
 from sim.evicted_hashes import EvictedHashes
@@ -316,6 +317,8 @@ class Run:
         self.recurring.append(self.cluster.cache_budgets)
         if self._keeps_guarantees:
             self.workloads.append(ValueWorkload(self.clients))
+            if parameter("has_crowd", False):
+                self.workloads.append(CrowdWorkload(self.clients))
 
     def _draw_upgrade(self, random: Random) -> None:
         if parameter("upgrade", random.random() < UPGRADE_SHARE) and not self.chaos.only_loads and self.upgrade is None:

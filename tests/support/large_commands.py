@@ -10,6 +10,7 @@ from support.shell import NOW_MS
 _NOT_COMPACT = [f"HSET {key} {'f' * 70} 1" for key in "ab"]
 SETUP = {
     "stream": ["XGROUP CREATE a g 0 MKSTREAM", "XGROUP CREATE a h 0", "XGROUP CREATE b g 0 MKSTREAM"],
+    "idempotent stream": ["XGROUP CREATE a g 0 MKSTREAM", "XCFGSET a IDMP-DURATION 1 IDMP-MAXSIZE 4"],
     "hash": _NOT_COMPACT,
     "expiring hash": _NOT_COMPACT,
 }
@@ -51,6 +52,9 @@ _TEMPLATES = {
     " | XAUTOCLAIM {key} {group} c{few} {few} {old} COUNT {one} | XGROUP DELCONSUMER {key} {group} c{few}"
     " | XINFO STREAM {key} FULL COUNT {few} | XACKDEL {key} {group} ACKED IDS 2 {old} {old} | XREAD STREAMS {key} +"
     " | XNACK {key} {group} FAIL IDS 1 {old} | XGROUP SETID {key} {group} {old} | XINFO STREAM {key}",
+    "idempotent stream": "XADD {key} IDMP p{few} i{one} * f v | XADD {key} IDMP {member} i * f v | XINFO STREAM {key}"
+    " | XADD {key} IDMPAUTO p{one} * f {few} | XREADGROUP GROUP g c{few}{few} STREAMS a > | XINFO CONSUMERS a g"
+    " | XGROUP DELCONSUMER a g c{few}{few} | XREADGROUP GROUP g c{few} NOACK STREAMS a >",
     "string": "APPEND {key} {text} | SETRANGE {key} {number}{few} {text} | GETRANGE {key} {index} {index} | GET {key}"
     " | SETBIT {key} {number}{few}{few} 1 | GETBIT {key} {number}{few} | BITCOUNT {key} {index} {index} BIT"
     " | BITPOS {key} 1 {index} | BITFIELD {key} INCRBY i13 {number}{few} 77 GET u8 {number} | STRLEN {key}"

@@ -204,15 +204,28 @@ class PagedGroup(Group):
     def by_id(self) -> SortedTree[bytes]:
         return self._paged.by_id
 
-    def with_state_of(self, group: Group) -> Self:
-        """A group with these pending entries, and all else of one that has none."""
-        return self._of(group, self._paged)
+    def with_state_of(self, group: Group) -> PagedGroup:
+        """A group with these pending entries, and all else of another."""
+        return PagedGroup._of(group, self._paged)
+
+    def unpaged_part(self) -> Group:
+        """A plain group with all that is not in pages."""
+        return self.without_pending()
 
     def trees(self) -> list[Tree[Any]]:
         return [*self._paged.trees()]
 
     def owned_by(self, consumer: bytes | None) -> Any:
         return OwnedIds(self._paged.by_consumer, consumer)
+
+    def owned_counts(self) -> dict[bytes, int]:
+        tree, counts = self._paged.by_consumer, {}
+        position = len(self.owned_by(None))
+        while position < len(tree):
+            consumer = tree[position][_NAME - _CONSUMER : -ID_BYTES]
+            counts[consumer] = len(self.owned_by(consumer))
+            position += counts[consumer]
+        return counts
 
     def _remove_owned(self, consumer: bytes) -> int:
         return sum(map(self._paged.discard, OwnedIds(self._paged.by_consumer.share(), consumer)))
@@ -234,5 +247,5 @@ class PagedGroup(Group):
         return self._consumers_bytes()
 
     def check(self) -> None:
-        assert len({len(tree) for tree in self.trees()}) == 1
+        assert len({len(tree) for tree in self._paged.trees()}) == 1
         assert not self.owned

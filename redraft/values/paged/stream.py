@@ -1,7 +1,7 @@
 """A stream whose nodes are in pages.
 
-The header has all else, in the plain format (`values.stream`). A group's pending entries move to pages of their own
-only once they are many, since a large stream usually has few.
+The header has all else, in the plain format (`values.stream`). A group's pending entries, its consumers and the
+producers move to pages of their own only once they are many, since a large stream usually has few.
 """
 
 from __future__ import annotations
@@ -10,7 +10,9 @@ from collections.abc import Iterable
 from itertools import chain, pairwise
 from typing import Any, Self, cast
 
+from redraft.values.paged.consumers import CrowdedGroup
 from redraft.values.paged.pending import PagedGroup
+from redraft.values.paged.producers import PagedProducers
 from redraft.values.paged.stream_nodes import NODES
 from redraft.values.pages.paged import Paged, TreeOpener
 from redraft.values.pages.sorted_tree import SortedTree
@@ -21,12 +23,21 @@ from redraft.values.stream_groups import Group
 from redraft.values.stream_node import ID_BYTES, MAX_ID, Fields, Node
 from redraft.values.thresholds import Thresholds
 
-BYTES_PER_PENDING = 16
-"""A group is paged above one pending entry for this many bytes of the page size, and plain below a quarter of that."""
+BYTES_PER_PENDING, BYTES_PER_CONSUMER, BYTES_PER_RECORD = 16, 32, 16
+"""Pending entries, consumers and producers' records are paged above one for this many bytes of the page size, and plain
+below a quarter of that."""
+FULL_GROUPS, MIN_GROUP_BYTES = 4, 64
+"""More groups than this share that many page sizes, but each gets at least these bytes."""
+PLAIN_CONSUMER_BYTES = 120
+"""The memory that a consumer takes in the plain form, beyond what it takes in pages."""
 SKIPPED_ENTRIES = 256
 """A trim that may delete more entries than this finds its last node through the tree."""
 PLAIN_STRING_BYTES = 32
 """The memory that each further name or value adds to a decoded entry. In a page it can take a single byte."""
+
+
+def _needs_pages(size_bytes: int, max_bytes: int, *, is_paged: bool) -> bool:
+    return 4 * size_bytes >= max_bytes if is_paged else size_bytes > max_bytes
 
 
 class PagedStream(Paged, Stream):
@@ -180,26 +191,47 @@ class PagedStream(Paged, Stream):
         plain = self.without_nodes()
         plain.add_nodes([node.measured() for node in self.nodes])
         plain.groups.update({name: group.to_plain() for name, group in self._paged_groups().items()})
+        if isinstance(self.producers, PagedProducers):
+            plain.producers = self.producers.to_plain()
         return plain
 
     def _paged_groups(self) -> dict[bytes, PagedGroup]:
-        return {name: group for name, group in sorted(self.groups.items()) if type(group) is PagedGroup}
+        return {name: group for name, group in sorted(self.groups.items()) if isinstance(group, PagedGroup)}
 
-    def _has_wrong_form(self, group: Group) -> bool:
-        max_pending = self._tree.store.cache.page_bytes // BYTES_PER_PENDING
-        return 4 * len(group) < max_pending if type(group) is PagedGroup else len(group) > max_pending
+    def _form_for(self, group: Group) -> type[Group]:
+        page_bytes = self._tree.store.cache.page_bytes
+        max_bytes = min(page_bytes, max(MIN_GROUP_BYTES, FULL_GROUPS * page_bytes // len(self.groups)))
+        if _needs_pages(BYTES_PER_CONSUMER * len(group.seen_ms), max_bytes, is_paged=type(group) is CrowdedGroup):
+            return CrowdedGroup
+        is_long = _needs_pages(BYTES_PER_PENDING * len(group), max_bytes, is_paged=isinstance(group, PagedGroup))
+        return PagedGroup if is_long else Group
+
+    def _in_form(self, group: Group, form: type[Group]) -> Group:
+        store, group = self._tree.store, group.with_loaded_consumers()
+        paged = group if isinstance(group, PagedGroup) else PagedGroup.of_plain(group, store)
+        if form is CrowdedGroup:
+            return CrowdedGroup.of_paged(paged, store)
+        return paged if form is PagedGroup else paged.to_plain()
+
+    def _producers_need_repaging(self) -> bool:
+        is_paged, size_bytes = type(self.producers) is PagedProducers, BYTES_PER_RECORD * len(self.producers or ())
+        return is_paged != _needs_pages(size_bytes, self._tree.store.cache.page_bytes, is_paged=is_paged)
 
     def needs_repaging(self) -> bool:
-        return any(map(self._has_wrong_form, self.groups.values()))
+        groups = self.groups.values()
+        return any(type(each) is not self._form_for(each) for each in groups) or self._producers_need_repaging()
 
     def repage(self) -> None:
         for name, group in self.groups.items():
-            if self._has_wrong_form(group):
-                is_paged = isinstance(group, PagedGroup)
-                self.groups[name] = group.to_plain() if is_paged else PagedGroup.of_plain(group, self._tree.store)  # type: ignore[attr-defined]
+            if type(group) is not (form := self._form_for(group)):
+                self.groups[name] = self._in_form(group, form)
+        if (old := self.producers) is not None and self._producers_need_repaging():
+            store = self._tree.store
+            self.producers = old.to_plain() if isinstance(old, PagedProducers) else PagedProducers.of_plain(old, store)
 
     def trees(self) -> list[Tree[Any]]:
-        return [self._tree, *chain.from_iterable(group.trees() for group in self._paged_groups().values())]
+        trees = [self._tree, *chain.from_iterable(group.trees() for group in self._paged_groups().values())]
+        return trees + self.producers.trees() if isinstance(self.producers, PagedProducers) else trees
 
     def bare_payload(self) -> bytes:
         """The plain payload without entries and pending entries."""
@@ -224,16 +256,24 @@ class PagedStream(Paged, Stream):
 
     def state(self) -> list[Any]:
         rest, paged = self.without_nodes(), self._paged_groups()
-        rest.groups.update({name: group.without_pending() for name, group in paged.items()})
+        rest.groups.update({name: group.unpaged_part() for name, group in paged.items()})
+        consumers = {name: group.state() if isinstance(group, CrowdedGroup) else None for name, group in paged.items()}
+        producers = None
+        if isinstance(self.producers, PagedProducers):
+            rest.producers, producers = None, self.producers.state()
         payload = b"".join(rest.freeze().pieces())
-        return [payload, [*paged], self.has_overlap, self._top_id.to_bytes(ID_BYTES), self._widest]
+        return [payload, consumers, self.has_overlap, self._top_id.to_bytes(ID_BYTES), self._widest, producers]
 
     @classmethod
     def restore(cls, state: list[Any], open_tree: TreeOpener) -> Self:
-        nodes, widest = open_tree(SortedTree, NODES), max(state[4:], default=0)
-        value = cls._of(Stream.decode(state[0]), nodes, int.from_bytes(state[3]), widest, has_overlap=state[2])
-        for name in state[1]:
-            value.groups[name] = PagedGroup.restore(value.groups[name], open_tree)
+        nodes, consumers, producers = open_tree(SortedTree, NODES), state[1], state[5]
+        value = cls._of(Stream.decode(state[0]), nodes, int.from_bytes(state[3]), state[4], has_overlap=state[2])
+        for name in consumers:
+            group = value.groups[name] = PagedGroup.restore(value.groups[name], open_tree)
+            if consumers[name] is not None:
+                value.groups[name] = CrowdedGroup.restore_consumers(group, consumers[name], open_tree)
+        if producers is not None:
+            value.producers = PagedProducers.restore(producers, open_tree)
         return value
 
     def memory_bytes(self) -> int:
@@ -241,7 +281,8 @@ class PagedStream(Paged, Stream):
 
     def _decoding_bytes(self) -> int:
         strings = min(max(0, self._widest - 2) * self.size, self._tree.size_bytes)
-        return super()._decoding_bytes() + PLAIN_STRING_BYTES * strings
+        consumers = sum([len(group.seen_ms) for group in self.groups.values() if type(group) is CrowdedGroup])
+        return super()._decoding_bytes() + PLAIN_STRING_BYTES * strings + PLAIN_CONSUMER_BYTES * consumers
 
     @classmethod
     def entry_bytes(cls, fields: Fields) -> int:
@@ -253,3 +294,5 @@ class PagedStream(Paged, Stream):
         assert self.size == self._tree.root.weight
         for group in self.groups.values():
             group.check()
+        if self.producers is not None:
+            self.producers.check()

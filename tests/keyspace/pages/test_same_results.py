@@ -121,7 +121,7 @@ def test_values_of_many_pages(kind: str, seed: int) -> None:
     random = Random(f"{kind}/{seed}")
     commands, twins = LargeCommands(kind, random), Twins(random)
     twins.run(map(words, SETUP.get(kind, ())))
-    twins.run(words(commands.draw()) for _ in range(900 if kind == "stream" else 300))
+    twins.run(words(commands.draw()) for _ in range(900 if kind.endswith("stream") else 300))
     assert twins.paged_keys
 
 

@@ -1,0 +1,83 @@
+"""A consumer group with so many consumers that they are in pages too."""
+
+from __future__ import annotations
+
+from typing import Any, Self, cast
+
+from redraft.values.paged.pending import PagedGroup, PagedPending
+from redraft.values.paged.tables import Table, Tables
+from redraft.values.pages.paged import TreeOpener
+from redraft.values.pages.store import PageStore
+from redraft.values.pages.tree import Tree
+from redraft.values.pending import Chunk
+from redraft.values.stream_groups import GROUP_BYTES, FrozenGroup, Group
+
+_TABLES = b"s", b"p", b"a"
+
+
+def _times_of(group: Group) -> list[dict[bytes, int]]:
+    return [group.seen_ms, group.polled_ms, group.active_ms]
+
+
+class CrowdedGroup(PagedGroup):
+    """Has a `Table` in place of each dict of times."""
+
+    __slots__ = ("_tables",)
+
+    _tables: Tables
+
+    @classmethod
+    def _with(cls, group: Group, pending: PagedPending, tables: Tables, *lengths: int) -> Self:
+        new = cls(group.last_id, group.entries_read)
+        new.last_order, new.pending, new._tables = group.last_order, cast(Any, pending), tables
+        new.seen_ms, new.polled_ms, new.active_ms = (
+            cast(Any, Table(tables, name, length)) for name, length in zip(_TABLES, lengths, strict=True)
+        )
+        return new
+
+    @classmethod
+    def of_paged(cls, group: PagedGroup, store: PageStore) -> Self:
+        """Page the consumers of a group, and take its pending entries."""
+        tables = Tables.of_plain(zip(_TABLES, times := _times_of(group), strict=True), store)
+        return cls._with(group, group._paged, tables, *map(len, times))
+
+    def state(self) -> list[int]:
+        """What the stream's header has of the consumers."""
+        return [self._tables.last_serial, *map(len, _times_of(self))]
+
+    @classmethod
+    def restore_consumers(cls, group: PagedGroup, state: list[int], open_tree: TreeOpener) -> Self:
+        """Give the stored consumers to a group that has none."""
+        return cls._with(group, group._paged, Tables.restore(state[0], open_tree), *state[1:])
+
+    def trees(self) -> list[Tree[Any]]:
+        return [*super().trees(), *self._tables.trees()]
+
+    def _add_name(self, consumer: bytes) -> None:
+        """Pages share no objects."""
+
+    def unpaged_part(self) -> Group:
+        part = Group(self.last_id, self.entries_read)
+        part.last_order = self.last_order
+        return part
+
+    def without_pending(self) -> Group:
+        plain = self.unpaged_part()
+        plain.load_consumers(*[times.copy() for times in _times_of(self)])
+        return plain
+
+    def with_loaded_consumers(self) -> Group:
+        return self.with_state_of(self)
+
+    def copy(self) -> Self:
+        return self._with(self, self._paged.copy(), self._tables.copy(), *map(len, _times_of(self)))
+
+    def freeze(self) -> FrozenGroup:
+        return FrozenGroup(clone := self.copy(), [cast(Chunk, clone.pending)])
+
+    def memory_bytes(self) -> int:
+        return GROUP_BYTES
+
+    def check(self) -> None:
+        super().check()
+        self._tables.check(sum(map(len, _times_of(self))))

@@ -1,0 +1,144 @@
+"""Named tables from strings to integers, which share two trees. Like a `dict`, each keeps its order of insertion,
+since that order is part of a stream's plain record.
+
+```
+index       table, key, serial number
+rows        table, serial number, key, value
+```
+
+Tables and keys are preceded by their lengths, and numbers are big endian.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping, MutableMapping
+from itertools import takewhile
+from typing import Any, Self
+
+from redraft.values.pages.kinds import SORTED_STRINGS
+from redraft.values.pages.paged import TreeOpener
+from redraft.values.pages.sorted_tree import SortedTree
+from redraft.values.pages.store import PageStore
+from redraft.values.pages.tree import Tree
+
+LENGTH_BYTES, SERIAL_BYTES = 4, 8
+
+
+def _sized(name: bytes) -> bytes:
+    return len(name).to_bytes(LENGTH_BYTES) + name
+
+
+def _row(place: bytes, key: bytes, value: int) -> bytes:
+    """`place` is the table and the serial number."""
+    return place + _sized(key) + value.to_bytes(value.bit_length() // 8 + 1, signed=True)
+
+
+def _item_of(row: bytes, prefix_bytes: int) -> tuple[bytes, int]:
+    start = prefix_bytes + SERIAL_BYTES + LENGTH_BYTES
+    end = start + int.from_bytes(row[start - LENGTH_BYTES : start])
+    return row[start:end], int.from_bytes(row[end:], signed=True)
+
+
+class Tables:
+    """The trees of some tables. Their owner stores `last_serial` and the length of each table."""
+
+    __slots__ = ("index", "last_serial", "rows")
+
+    def __init__(self, index: SortedTree[bytes], rows: SortedTree[bytes], last_serial: int) -> None:
+        self.index, self.rows, self.last_serial = index, rows, last_serial
+
+    @classmethod
+    def of_plain(cls, tables: Iterable[tuple[bytes, Mapping[bytes, int]]], store: PageStore) -> Self:
+        """Convert dicts, each with a distinct name."""
+        index: list[bytes] = []
+        rows: list[bytes] = []
+        for name, table in tables:
+            prefix = _sized(name)
+            for key, value in table.items():
+                serial = len(rows).to_bytes(SERIAL_BYTES)
+                index.append(prefix + _sized(key) + serial)
+                rows.append(_row(prefix + serial, key, value))
+        paged = cls(SortedTree(store, SORTED_STRINGS), SortedTree(store, SORTED_STRINGS), len(rows))
+        paged.index.extend(sorted(index))
+        paged.rows.extend(sorted(rows))
+        return paged
+
+    @classmethod
+    def restore(cls, last_serial: int, open_tree: TreeOpener) -> Self:
+        return cls(open_tree(SortedTree, SORTED_STRINGS), open_tree(SortedTree, SORTED_STRINGS), last_serial)
+
+    def trees(self) -> list[Tree[Any]]:
+        return [self.index, self.rows]
+
+    def copy(self) -> Self:
+        return type(self)(self.index.share(), self.rows.share(), self.last_serial)
+
+    def scan(self) -> Iterator[tuple[bytes, int]]:
+        """Each value with the name of its table, table by table. This reads each page once."""
+        for row in self.rows:
+            end = LENGTH_BYTES + int.from_bytes(row[:LENGTH_BYTES])
+            yield row[LENGTH_BYTES:end], _item_of(row, end)[1]
+
+    def check(self, rows: int) -> None:
+        """Assert the total length of the tables."""
+        assert len(self.index) == len(self.rows) == rows
+
+
+class Table(MutableMapping[bytes, int]):
+    """One of the tables. A change to any of them invalidates its iterators."""
+
+    __slots__ = ("_length", "_prefix", "_tables")
+
+    def __init__(self, tables: Tables, name: bytes, length: int) -> None:
+        self._tables, self._prefix, self._length = tables, _sized(name), length
+
+    def __len__(self) -> int:
+        return self._length
+
+    def pairs(self) -> Iterator[tuple[bytes, int]]:
+        """Like `items`, without a lookup for each."""
+        prefix = self._prefix
+        for row in takewhile(lambda row: row.startswith(prefix), self._tables.rows.items_from(prefix)):
+            yield _item_of(row, len(prefix))
+
+    def __iter__(self) -> Iterator[bytes]:
+        return (key for key, _ in self.pairs())
+
+    def copy(self) -> dict[bytes, int]:
+        """The plain form."""
+        return dict(self.pairs())
+
+    def _maybe_serial(self, key: bytes) -> bytes | None:
+        start = self._prefix + _sized(key)
+        found = self._tables.index.maybe_first_from(start) if self._length else None
+        return found[len(start) :] if found is not None and found.startswith(start) else None
+
+    def __contains__(self, key: Any) -> bool:
+        return self._maybe_serial(key) is not None
+
+    def __getitem__(self, key: bytes) -> int:
+        if (serial := self._maybe_serial(key)) is None:
+            raise KeyError(key)
+        row = self._tables.rows.maybe_first_from(self._prefix + serial)
+        assert row is not None
+        return _item_of(row, len(self._prefix))[1]
+
+    def __setitem__(self, key: bytes, value: int) -> None:
+        tables, prefix = self._tables, self._prefix
+        if (serial := self._maybe_serial(key)) is not None:
+            # This keeps the order of the tree, because a separator never reaches beyond the serial number.
+            tables.rows[tables.rows.rank(prefix + serial)] = _row(prefix + serial, key, value)
+            return
+        tables.last_serial += 1
+        serial = tables.last_serial.to_bytes(SERIAL_BYTES)
+        tables.index.add(prefix + _sized(key) + serial)
+        tables.rows.add(_row(prefix + serial, key, value))
+        self._length += 1
+
+    def __delitem__(self, key: bytes) -> None:
+        if (serial := self._maybe_serial(key)) is None:
+            raise KeyError(key)
+        tables = self._tables
+        tables.index.remove(self._prefix + _sized(key) + serial)
+        tables.rows.pop(tables.rows.rank(self._prefix + serial))
+        self._length -= 1
