@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from functools import partial
 from itertools import islice
 from typing import Any
@@ -32,11 +33,13 @@ from redraft.commands.streams import format_entry
 from redraft.commands.table import command, container
 from redraft.common.integers import INT64_MAX
 from redraft.errors import CommandError
+from redraft.keyspace.cold.store import ColdReadError
 from redraft.keyspace.waiters import Waiter
 from redraft.levels import REDIS_8
 from redraft.resp.budget import TOO_LARGE_AFTER_WRITE, ReplyBuilder
 from redraft.resp.reply import NIL_ARRAY, OK, PairMap
 from redraft.values import stream_lag
+from redraft.values.paged.stream import PagedStream
 from redraft.values.pending import Pending
 from redraft.values.stream import Entry, Stream
 from redraft.values.stream_groups import Group
@@ -180,6 +183,40 @@ def xgroup_delconsumer(context: Context, argv: list[bytes]) -> Any:
 )  # fmt: skip
 def xreadgroup(context: Context, argv: list[bytes]) -> Any:
     request = parse_read(context, argv, in_group=True)
+    if len(request.keys) == 1 or not (saved := _groups_at_risk(context, request)):
+        return _read_group(context, argv, request)
+    try:
+        return _read_group(context, argv, request)
+    except ColdReadError:
+        assert request.group is not None
+        for key, group in saved.items():
+            with suppress(ColdReadError):  # this is the unreadable stream
+                mutable_stream(context, key).groups[request.group] = group
+        if context.call is not None:
+            context.call.events.clear()
+        raise
+
+
+def _groups_at_risk(context: Context, request: ReadRequest) -> dict[bytes, Group]:
+    """Copies of the groups that a read may change before it meets an unreadable page of a later stream. The time of
+    an attempt that finds nothing is not worth a copy."""
+    assert request.group is not None
+    saved: dict[bytes, Group] = {}
+    if not (context.db.footprint.paged or context.db.footprint.uncounted):
+        return saved
+    may_fail = False
+    for key, after in zip(reversed(request.keys), reversed(request.after), strict=True):
+        stream = context.collection(key, Stream)
+        if may_fail and stream is not None:
+            group = stream.groups[request.group]
+            may_deliver = after != NEW or request.claim_ms is not None or stream.top_id > group.last_id
+            if may_deliver or request.consumer not in group.seen_ms:
+                saved[key] = group.copy()
+        may_fail = may_fail or type(stream) is PagedStream
+    return saved
+
+
+def _read_group(context: Context, argv: list[bytes], request: ReadRequest) -> Any:
     assert request.group is not None
     count = request.max_count or None
     found = ReplyBuilder(context.replies, is_measured=len(request.keys) > 1)

@@ -7,6 +7,7 @@ import pytest
 from redraft.keyspace.cold.store import ColdReadError
 from redraft.keyspace.page_flush import UnreadablePageError
 from redraft.keyspace.undo_log import KeyspaceUndoLog
+from redraft.values import codec
 from redraft.values.pages.kinds import LEAF_MARK
 from redraft.values.pages.store import PAGE_PREFIX
 from support.pages import PagedShell
@@ -83,3 +84,36 @@ def test_a_new_image_is_not_completed_without_a_page_that_was_trimmed_meanwhile(
     shell.image.flush(is_new_image=True)
     shell.load()
     assert (shell.reports, shell.run("LRANGE bad 9 -1")) == ([], [b"bad0009"])
+
+
+STREAMS = "XGROUP CREATE {0} g 0 MKSTREAM | XREADGROUP GROUP g c{1} STREAMS {0} > | XADD {0} * f v"
+MULTI_KEY_WRITES = {
+    STREAMS: "XREADGROUP GROUP g new STREAMS a b > > | XREADGROUP GROUP g c3 STREAMS a a b 0 > 0"
+    " | XREADGROUP GROUP g c3 CLAIM 0 STREAMS b a b > > > | COPY a b REPLACE",
+    "RPUSH {0} {0}{1:0800}": "LMOVE a b LEFT RIGHT | RPOPLPUSH a b | LMPOP 2 a b LEFT COUNT 99 | SORT a ALPHA STORE b",
+    "SADD {0} {0}{1} {0}{1:0800}": "SMOVE a b a7 | SUNIONSTORE a a b | SDIFFSTORE b a b",
+    "ZADD {0} {1} {0}{1:0800}": "ZUNIONSTORE a 2 a b | ZRANGESTORE b a 0 -1 | ZMPOP 2 a b MIN COUNT 99",
+    "APPEND {0} {1:040}": "BITOP OR a a b",
+    "PFADD {0} {1} {1}a {1}b {1}c": "PFMERGE a b",
+}  # fmt: skip
+
+
+@pytest.mark.parametrize(
+    ("fill", "line"), [(fill, line) for fill, lines in MULTI_KEY_WRITES.items() for line in lines.split(" | ")]
+)
+def test_a_write_that_fails_on_any_page_leaves_its_other_key_unchanged(fill: str, line: str) -> None:
+    intact, failures = PagedShell(), 0
+    for each in " | ".join(fill.format(key, number) for key in "ab" for number in range(12)).split(" | "):
+        intact.run(each)
+    intact.restart()
+    for missing in [name for name in intact.image.records if name.startswith(PAGE_PREFIX)]:
+        shell = PagedShell()
+        shell.image.records, shell.image.meta = intact.image.records.copy(), intact.image.meta
+        shell.load()
+        shell.keyspace.cold_store.failures.handler = lambda *_: True
+        del shell.image.records[missing]
+        if isinstance(reply := shell.run(line), str):
+            (other,) = (key for key in (b"a", b"b") if reply != ColdReadError(key, is_lost=True).text)
+            assert codec.encode(shell.stored(other), None) == codec.encode(intact.stored(other), None)
+            failures += 1
+    assert failures
