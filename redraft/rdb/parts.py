@@ -1,7 +1,7 @@
 """Reads large values in parts, to bound memory use.
 
-Each part is a `Content` of the value's type with consecutive members. A stream's last part has no entries, only its
-counters and groups.
+Each part is a `Content` of the value's type with consecutive members. A stream's entries are followed by its pending
+entries, in groups that have nothing else. Its last part has its counters and the rest of its groups.
 
 Duplicate members are detected only within a part.
 """
@@ -20,12 +20,14 @@ from redraft.rdb.contents import (
     SetContent,
     SortedSetContent,
     StreamContent,
+    StreamGroup,
     StringContent,
 )
 from redraft.rdb.decode import read_score
 from redraft.rdb.errors import PayloadError
 from redraft.rdb.part_size import batches, row_bytes, scored_bytes
 from redraft.rdb.reader import Reader
+from redraft.rdb.stream_pending import disk_join
 
 _DOUBLE = struct.Struct("<d")
 
@@ -108,7 +110,12 @@ def _stream(version: int) -> Callable[[Reader], Iterator[Content]]:
             first_id = first_id if size else node.entries[0][0]
             size, highest = size + len(node.entries), node.entries[-1][0]
             yield StreamContent([node], node.last, 0, size, [])
-        yield stream.read_rest(reader, size, first_id, highest, version)
+        with disk_join() as join:
+            rest = stream.read_rest(reader, size, first_id, highest, version, join)
+            for group in rest.groups:
+                for pending in join.parts_of(group.name):
+                    yield StreamContent([], 0, 0, 0, [StreamGroup(group.name, 0, None, {}, pending)])
+        yield rest
 
     return parts
 

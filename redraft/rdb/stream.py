@@ -33,6 +33,7 @@ from redraft.rdb import stream_node
 from redraft.rdb.contents import Content, StreamContent, StreamGroup, StreamNode, StreamPending, StreamProducers
 from redraft.rdb.errors import PayloadError
 from redraft.rdb.reader import Reader
+from redraft.rdb.stream_pending import MemoryJoin, PendingJoin
 from redraft.rdb.writer import length, string, timestamp
 
 WITH_COUNTERS, WITH_ACTIVE_TIME, WITH_PRODUCERS, WITH_RELEASED = 2, 3, 4, 5
@@ -67,7 +68,7 @@ def read_version(reader: Reader, version: int, *, strict: bool = False) -> Strea
     nodes = list(read_nodes(reader, strict=strict))
     size = sum([len(node.entries) for node in nodes])
     first_id, highest = (nodes[0].entries[0][0], _highest_id(nodes[-1], strict)) if nodes else (0, 0)
-    return replace(read_rest(reader, size, first_id, highest, version), nodes=nodes)
+    return replace(read_rest(reader, size, first_id, highest, version, MemoryJoin()), nodes=nodes)
 
 
 def _highest_id(node: StreamNode, strict: bool) -> int:
@@ -86,7 +87,7 @@ def read_trailer(reader: Reader, content: StreamContent) -> None:
                 group.activity[consumer] = times
 
 
-def read_rest(reader: Reader, size: int, first_id: int, highest: int, version: int) -> StreamContent:
+def read_rest(reader: Reader, size: int, first_id: int, highest: int, version: int, join: PendingJoin) -> StreamContent:
     """Read the counters and groups after the nodes, which held `size` entries with IDs from `first_id` to `highest`.
     Raises PayloadError."""
     if reader.length() != size:
@@ -111,7 +112,7 @@ def read_rest(reader: Reader, size: int, first_id: int, highest: int, version: i
             entries_read = _estimated_read(group_last_id, first_id, last_id, size)
         if name in groups:
             raise PayloadError("duplicate consumer group")
-        groups[name] = _read_group(reader, name, group_last_id, entries_read, version)
+        groups[name] = _read_group(reader, name, group_last_id, entries_read, version, join)
     producers = _read_producers(reader) if version >= WITH_PRODUCERS else StreamProducers()
     return StreamContent([], last_id, max_deleted_id, entries_added, list(groups.values()), producers)
 
@@ -143,17 +144,14 @@ def _estimated_read(group_last_id: int, first_id: int, last_id: int, size: int) 
     return None
 
 
-def _read_group(reader: Reader, name: bytes, last_id: int, entries_read: int | None, version: int) -> StreamGroup:
-    delivered: dict[int, tuple[int, int]] = {}
-    for _ in range(reader.length()):
-        number = int.from_bytes(reader.take(ID_BYTES), "big")
-        if number in delivered:
-            raise PayloadError("duplicate pending entry")
-        delivered[number] = reader.timestamp(), _signed(reader.length())
+def _read_group(
+    reader: Reader, name: bytes, last_id: int, entries_read: int | None, version: int, join: PendingJoin
+) -> StreamGroup:
+    unowned = reader.length()
+    join.begin(name, ((reader.take(ID_BYTES), reader.timestamp(), _signed(reader.length())) for _ in range(unowned)))
     seen_ms: dict[bytes, int] = {}
     activity: dict[bytes, tuple[int, int]] = {}
     released: dict[int, int] = {}
-    pending: dict[int, StreamPending] = {}
     for _ in range(reader.length()):
         consumer = reader.string()
         if consumer in seen_ms:
@@ -162,19 +160,16 @@ def _read_group(reader: Reader, name: bytes, last_id: int, entries_read: int | N
         if version >= WITH_ACTIVE_TIME and (active_ms := reader.timestamp()) != seen_ms[consumer]:
             activity[consumer] = seen_ms[consumer], active_ms
         for _ in range(reader.length()):
-            number = int.from_bytes(reader.take(ID_BYTES), "big")
-            if number in pending or number not in delivered:
+            if not join.assign(reader.take(ID_BYTES), consumer):
                 raise PayloadError("consumer's entry is not pending in its group or has another owner")
-            pending[number] = StreamPending(number, consumer, *delivered[number])
+            unowned -= 1
     for _ in range(reader.length() if version >= WITH_RELEASED else 0):
-        number = int.from_bytes(reader.take(ID_BYTES), "big")
-        if number in pending or number in released or number not in delivered:
+        if (deliveries := join.maybe_release(raw_id := reader.take(ID_BYTES))) is None:
             raise PayloadError("released stream entry is not pending or still has an owner")
-        released[number] = delivered[number][1]
-    if len(pending) + len(released) != len(delivered):
+        released[int.from_bytes(raw_id, "big")] = deliveries
+    if unowned != len(released):
         raise PayloadError("a pending entry has no consumer")
-    owned = [pending[number] for number in sorted(pending)]
-    return StreamGroup(name, last_id, entries_read, seen_ms, owned, activity, released)
+    return StreamGroup(name, last_id, entries_read, seen_ms, join.end(), activity, released)
 
 
 def _read_producers(reader: Reader) -> StreamProducers:

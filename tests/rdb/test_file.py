@@ -59,7 +59,11 @@ def slowly(data: bytes, step: int) -> FileReader:
 
 def joined(parts: Iterator[Content]) -> Content:
     """Reassemble a value from its chunks."""
-    first, *rest = parts
+    first, *rest = every = list(parts)
+    if isinstance(last := every[-1], StreamContent):
+        groups = {group.name: group for group in last.groups}
+        for group in [group for part in every[:-1] for group in part.groups]:
+            groups[group.name].pending.extend(group.pending)
     for part in rest:
         match first, part:
             case ListContent(elements), ListContent(more):

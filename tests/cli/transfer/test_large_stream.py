@@ -1,0 +1,73 @@
+"""A large stream is imported without holding its pending entries in memory."""
+
+from __future__ import annotations
+
+import tracemalloc
+from collections.abc import Iterator
+
+import pytest
+
+from redraft.cli.transfer import large_stream
+from redraft.rdb.contents import StreamContent, StreamGroup, StreamPending
+from redraft.rdb.encode import encode
+from redraft.rdb.errors import PayloadError
+from redraft.rdb.newer import decode_any
+from redraft.rdb.parts import read_parts
+from redraft.rdb.reader import Reader
+from support.pages import BareShell
+
+
+@pytest.fixture(autouse=True)
+def small_buffers(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(large_stream, "SPOOL_BYTES", 1)
+    monkeypatch.setattr(large_stream, "MAX_RESTORED_PENDING", 100)
+
+
+def chunks_of(body: bytes) -> Iterator[list[large_stream.Command]]:
+    return large_stream.stream_chunks(b"k", read_parts(Reader(body[1:]), body[0]))
+
+
+def body_with(pending: int) -> bytes:
+    entries = [StreamPending(number + 1, b"%d" % (number % 2), number // 50, 1) for number in range(pending)]
+    return encode(StreamContent([], pending, 0, 0, [StreamGroup(b"g", pending, 0, {b"0": 1, b"1": 1}, entries)]))
+
+
+def test_the_memory_does_not_grow_with_the_pending_list() -> None:
+    peaks = []
+    for size in (3000, 30_000):
+        chunks = chunks_of(body_with(size))
+        tracemalloc.start()
+        try:
+            assert sum(len(each) - 11 for chunk in chunks for each in chunk if each[0] == b"XCLAIM") == size - 100
+            peaks.append(tracemalloc.get_traced_memory()[1])
+        finally:
+            tracemalloc.stop()
+    assert peaks[1] < 1.5 * peaks[0]
+
+
+def test_each_group_keeps_its_pending_entries() -> None:
+    source, target = BareShell(), BareShell()
+    for number in range(1200):
+        source("XADD", "k", number + 1, "f", "v")
+    for group, count in (("g", 40), ("h", 30)):
+        source.run(f"XGROUP CREATE k {group} 0")
+        for turn in range(30):
+            source.now_ms = target.now_ms = source.now_ms + 1
+            source.run(f"XREADGROUP GROUP {group} c{turn % 3} COUNT {count} STREAMS k >")
+    source.run("XNACK k g FAIL IDS 2 900 7")
+    for chunk in chunks_of(source.run("DUMP k")):
+        for command in chunk:
+            target(*command)
+    for line in ("XPENDING k g - + 9999", "XPENDING k h - + 9999", "XINFO GROUPS k"):
+        assert target.run(line) == source.run(line)
+
+
+@pytest.mark.parametrize("new_id", [1, 9])
+@pytest.mark.parametrize("split", [bytes.partition, bytes.rpartition], ids=["group", "consumer"])
+def test_a_wrong_id_is_rejected_as_in_a_small_stream(split, new_id: int) -> None:
+    before, _, after = split(body_with(4), (3).to_bytes(16))
+    body = before + new_id.to_bytes(16) + after
+    with pytest.raises(PayloadError, match="pending") as whole:
+        decode_any(body)
+    with pytest.raises(PayloadError, match=str(whole.value)):
+        list(chunks_of(body))
