@@ -157,6 +157,8 @@ class Growth(NamedTuple):
     """Estimates what a call holds of paged values (`commands.page_growth`)."""
     redirects: bool = False
     """Whether later writes may find another paged value, or another part of one, than in the applied state."""
+    is_bounded: Callable[[list[bytes]], bool] = lambda _: False
+    """Whether a call holds about a page for each argument at most, whatever value it finds."""
 
     def bytes_for(self, context: Any, argv: list[bytes]) -> int:
         """What a call would allocate in the context's database now; 0 if it would fail."""

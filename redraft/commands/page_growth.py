@@ -118,9 +118,12 @@ def _whole_strings(start: int, stop: int | None, context: Context, argv: list[by
     return sum([len(value) for value in map(context.get, argv[start:stop]) if isinstance(value, PagedString)])
 
 
+def _reads_old(argv: list[bytes]) -> bool:
+    return not {b"get", *CONDITIONS}.isdisjoint(map(bytes.lower, argv[3:]))
+
+
 def _set(context: Context, argv: list[bytes]) -> int:
-    reads_old = not {b"get", *CONDITIONS}.isdisjoint(map(bytes.lower, argv[3:]))
-    return _whole_strings(1, 2, context, argv) if reads_old else 0
+    return _whole_strings(1, 2, context, argv) if _reads_old(argv) else 0
 
 
 STRING_ESTIMATES: dict[str, Estimate] = {
@@ -151,6 +154,13 @@ COLLECTION_ESTIMATES: dict[str, Estimate] = {
 }
 REDIRECTING = "rename renamenx move swapdb xgroup|create xgroup|setid"
 """See `Growth.redirects`."""
+_BOUNDED: dict[object, Callable[[list[bytes]], bool]] = {
+    _by_arguments: lambda _: True,
+    _pop: lambda argv: len(argv) == 2,
+    _trim: lambda argv: {b"delref", b"acked"}.isdisjoint(map(bytes.lower, argv[2:])),
+    _set: lambda argv: not _reads_old(argv),
+}
+"""`Growth.is_bounded`, by the function of an estimate."""
 _STORES_NOTHING = Growth(Basis.TARGET, lambda _context, _argv: 0, lambda _: False)
 
 
@@ -163,6 +173,8 @@ class PageGrowth:
         for names, estimate in (*estimates.items(), (redirecting, None)):
             for command in filter(None, map(table.find, names.encode().split())):
                 growth = (command.growth or _STORES_NOTHING)._replace(paged=estimate, redirects=estimate is None)
+                if is_bounded := _BOUNDED.get(estimate.func if isinstance(estimate, partial) else estimate):
+                    growth = growth._replace(is_bounded=is_bounded)
                 self._growth.append((command, command.growth, growth))
         self.is_attached = False
 

@@ -255,7 +255,7 @@ class Batch:
         self.relocates = False
         """Whether its writes may move data of any size from one key to another."""
         self.paged_bytes, self.redirects = 0, False
-        """The most that its small writes hold of paged values, and whether any write has `Growth.redirects`."""
+        """The most that its small writes hold of paged values, and whether it has a script or `Growth.redirects`."""
         self.speculation_ns = 0
         """Expected duration of speculative execution, based on the commands' mean latency."""
         self.touched: KeyspaceUndoLog | None = None
@@ -403,6 +403,7 @@ class Batch:
         writes = _writes_of(transaction)
         is_after_scripts = bool(self.speculative and transaction.watched)
         has_scripts = any(step.command is not None and step.command.is_speculative for step in writes)
+        self.redirects |= has_scripts
         if is_after_scripts or has_scripts or transaction.is_metered or transaction.may_leave_shard:
             self._speculate_last()
             self.logged_bytes += sum(len(word) for step in writes for word in step.argv)
@@ -453,6 +454,7 @@ class Batch:
         if not (may_overtake and self._join_scripts(owner, command, argvs, database)):
             self._add(owner, command, argvs, database)
         if len(self.items) > items:
+            self.redirects = True
             self._speculate_last()
         self.writes += len(argvs)
         self.logged_bytes += size

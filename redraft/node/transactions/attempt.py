@@ -32,7 +32,17 @@ from redraft.node.transactions.partition import Partition, execution_order
 from redraft.node.transactions.recorded_replies import split_recorded
 from redraft.node.transactions.speculation import RestartError, Speculation
 from redraft.node.transport.probe_messages import Probed
-from redraft.node.transport.transaction_messages import Decide, Done, LockReply, Mode, Revoked, Submit, Vote, Waiting
+from redraft.node.transport.transaction_messages import (
+    NEEDS_SPECULATION,
+    Decide,
+    Done,
+    LockReply,
+    Mode,
+    Revoked,
+    Submit,
+    Vote,
+    Waiting,
+)
 
 MAX_RETRIES = 100
 """Only failures and migrations count as retries; contention does not."""
@@ -161,7 +171,9 @@ class Attempt:
         except RestartError:
             return self._replanned(self.operations)
         except _AbortedError:
-            if self._refusals:
+            if unsure := {shard for shard, text in self._refusals.items() if text == NEEDS_SPECULATION}:
+                self._speculate_writes(unsure)
+            elif self._refusals:
                 self._on_entry_refused()
             return self._retried(self.operations)
         finally:
@@ -273,6 +285,13 @@ class Attempt:
         for operation in self.operations:
             operation.refuse(errors, only)
             operation.plan(self._env.slot_map)
+
+    def _speculate_writes(self, shards: set[int]) -> None:
+        """Have the next attempt measure the direct operations that may write to these shards."""
+        for operation in self.operations:
+            if not (operation.is_read_only or shards.isdisjoint(operation.targets)):
+                operation.is_speculative = True
+                operation.plan(self._env.slot_map)
 
     def _on_entry_refused(self) -> None:
         """Give up the writes that add data. If the retries are refused too, give up the other writes, and last whole

@@ -180,6 +180,10 @@ class Renewed(LockMessage, frozen=True):
     """The reply to `Renew` for a request that is still known."""
 
 
+NEEDS_SPECULATION = "needs speculation"
+"""A `Revoked.refusal` that no client sees: the direct writes may not fit in memory, so a retry must measure them."""
+
+
 class Revoked(LockMessage, frozen=True):
     """The request was refused or has ended. This says nothing about the outcome of a `Submit`."""
 

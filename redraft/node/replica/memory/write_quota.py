@@ -70,12 +70,13 @@ class WriteQuota:
         for command, argv, database in calls:
             growth = command.growth
             if growth is not None and growth.paged is not None:
-                is_known = is_known and not redirects
-                if (held := growth.paged_bytes(self._context(database), argv)) > UNCHECKED_PAGED_BYTES:
+                is_known = is_known and (not redirects or growth.is_bounded(argv))
+                held = growth.paged_bytes(self._context(database), argv)
+                if held > UNCHECKED_PAGED_BYTES:
                     size += held
                 else:
-                    paged += held
-            elif growth is not None and growth.redirects:
+                    paged += max(held, self._hidden_bytes(argv)) if redirects else held
+            elif command.is_speculative or (growth is not None and growth.redirects):
                 redirects = is_redirecting = True
             if command.is_speculative or (growth is not None and growth.basis is Basis.RELOCATION):
                 relocates = is_relocating = True
@@ -132,9 +133,24 @@ class WriteQuota:
             self._limits.committing[owner] = size
         return None
 
-    def unseen_refusal(self, calls: Iterable[Call]) -> str | None:
-        """The refusal of a transaction's part whose coordinator did not expect growth (`commands.page_growth`)."""
-        return self._refusal_beside_unapplied(sum([self._estimate(*call) for call in calls if call[0].growth]))
+    def fits_unseen(self, speculated: Iterable[Call], direct: Iterable[Call]) -> bool:
+        """Whether the `direct` writes of a transaction's part are certain to fit, behind its others. Its coordinator
+        may not know that this node has large values (`commands.page_growth`)."""
+        size, redirects = 0, any(command.growth and command.growth.redirects for command, _, _ in speculated)
+        for command, argv, database in direct:
+            if (growth := command.growth) is None:
+                continue
+            size += growth.paged_bytes(self._context(database), argv)
+            if redirects and growth.paged is not None:
+                if not growth.is_bounded(argv):
+                    return False
+                size += self._hidden_bytes(argv)
+            redirects = redirects or growth.redirects
+        return size <= UNCHECKED_PAGED_BYTES or self._refusal_beside_unapplied(size) is None
+
+    def _hidden_bytes(self, argv: list[bytes]) -> int:
+        """About what a bounded write holds of a paged value that an unapplied write has put under its key."""
+        return len(argv) * self._settings.page_size
 
     def release_commit(self, owner: object) -> None:
         """End a reservation of `admit_commit`, if there is one."""

@@ -15,7 +15,7 @@ from redraft.node.shards.services import NodeServices
 from redraft.node.transactions.participant.branches import Branch
 from redraft.node.transactions.recorded_replies import plan_sections
 from redraft.node.transactions.sections import build_batch, calls_of
-from redraft.node.transport.transaction_messages import Section, Submit
+from redraft.node.transport.transaction_messages import NEEDS_SPECULATION, Section, Submit
 from redraft.raft.errors import RaftError
 from redraft.shard.batch import Batch
 from redraft.shard.entry import with_plan
@@ -60,13 +60,14 @@ def admit(
     """Reserve disk space and memory for submitted writes, or return their refusal."""
     if not shard_ctx.shard.admit_entry(logged_bytes):
         return NO_DISK
+    if node.memory.guard.limits_pages:
+        speculated = calls_of(node.table, [each for each in submit.sections if not each.protocol])
+        direct = calls_of(node.table, [each for each in submit.sections if each.protocol])
+        if not shard_ctx.quota.fits_unseen(speculated, direct):
+            return NEEDS_SPECULATION
     if submit.was_speculated:
         return shard_ctx.quota.admit_commit(branch, calls_of(node.table, submit.sections))
-    return (
-        shard_ctx.quota.unseen_refusal(calls_of(node.table, submit.sections))
-        if node.memory.guard.limits_pages
-        else None
-    )
+    return None
 
 
 def propose(shard_ctx: ShardContext, batch: Batch) -> bool:
