@@ -13,7 +13,7 @@ from typing import Any, Self, cast
 from redraft.values.paged.consumers import CrowdedGroup
 from redraft.values.paged.pending import PagedGroup
 from redraft.values.paged.producers import PagedProducers
-from redraft.values.paged.stream_nodes import NODES
+from redraft.values.paged.stream_nodes import NODES, NodeTree
 from redraft.values.pages.paged import Paged, TreeOpener
 from redraft.values.pages.sorted_tree import SortedTree
 from redraft.values.pages.store import PageStore
@@ -182,7 +182,7 @@ class PagedStream(Paged, Stream):
 
     @classmethod
     def of_plain(cls, value: Stream, store: PageStore) -> Self:
-        paged = cls._of(value.without_nodes(), SortedTree(store, NODES), 0, 0, has_overlap=False)
+        paged = cls._of(value.without_nodes(), NodeTree(store, NODES), 0, 0, has_overlap=False)
         paged.add_nodes(list(value._shared_nodes()))
         paged.repage()
         return paged
@@ -266,7 +266,7 @@ class PagedStream(Paged, Stream):
 
     @classmethod
     def restore(cls, state: list[Any], open_tree: TreeOpener) -> Self:
-        nodes, consumers, producers = open_tree(SortedTree, NODES), state[1], state[5]
+        nodes, consumers, producers = open_tree(NodeTree, NODES), state[1], state[5]
         value = cls._of(Stream.decode(state[0]), nodes, int.from_bytes(state[3]), state[4], has_overlap=state[2])
         for name in consumers:
             group = value.groups[name] = PagedGroup.restore(value.groups[name], open_tree)

@@ -15,6 +15,9 @@ import msgspec
 
 from redraft.errors import CorruptDataError
 from redraft.values.pages.kinds import Kind, PackedStrings, pack_strings
+from redraft.values.pages.page import Page
+from redraft.values.pages.sorted_tree import SortedTree
+from redraft.values.pages.tree import Path
 from redraft.values.stream_node import ID_BYTES, MASK64, Fields, Node
 
 
@@ -28,6 +31,7 @@ class _StoredNode(msgspec.Struct, array_like=True):
     sequences: list[int]
     columns: list[list[bytes]]
     entries: list[Fields]
+    memory_bytes: int
 
 
 _encode, _decode = msgspec.msgpack.Encoder().encode, msgspec.msgpack.Decoder(_StoredNode).decode
@@ -42,18 +46,19 @@ def encode_node(node: Node) -> bytes:
             node.first.to_bytes(ID_BYTES), node.last.to_bytes(ID_BYTES), node.deleted, node.size_bytes, names,
             [(number >> 64) - first_ms for number in node.ids], [number & MASK64 for number in node.ids],
             [*map(list, [*zip(*entries, strict=True)][1::2])] if is_uniform else [], [] if is_uniform else entries,
+            node.memory_bytes,
         )
     )  # fmt: skip
 
 
 def decode_node(data: bytes) -> Node:
-    """The node's `memory_bytes` is not measured."""
+    """The node's `memory_bytes` is that of the node that was encoded."""
     try:
         stored = _decode(data)
     except msgspec.DecodeError as error:
         raise CorruptDataError(f"a page has a corrupt stream node: {error}") from error
     node = Node.__new__(Node)
-    node.epoch, node.names, node.memory_bytes = None, stored.names, 0
+    node.epoch, node.names, node.memory_bytes = None, stored.names, stored.memory_bytes
     node.first, node.last = int.from_bytes(stored.first), int.from_bytes(stored.last)
     node.deleted, node.size_bytes, first_ms = stored.deleted, stored.size_bytes, node.first >> 64
     node.ids = [first_ms + ms << 64 | sequence for ms, sequence in zip(stored.milliseconds, stored.sequences)]  # noqa: B905
@@ -98,7 +103,7 @@ def _recently_decoded(data: bytes) -> Node:
 class _Nodes(Kind[Node]):
     is_sorted = True
     page_factor = 2
-    live_factor, live_item_bytes = 2, 160
+    live_factor = 0  # see `NodeTree`
 
     def __init__(self) -> None:
         self.key = lambda node: node.first.to_bytes(ID_BYTES)
@@ -106,6 +111,9 @@ class _Nodes(Kind[Node]):
 
     def size(self, item: Node) -> int:
         return item.size_bytes
+
+    def live_bytes(self, leaf: Page) -> int:
+        return sum([node.memory_bytes for node in leaf.content])
 
     def pack(self, items: Sequence[Node]) -> bytes:
         return items.strings.record if type(items) is _PackedNodes else pack_strings(list(map(encode_node, items)))
@@ -122,3 +130,13 @@ class _Nodes(Kind[Node]):
 _FIRST_ID = slice(3, 3 + ID_BYTES)
 """Where a node's string has its first id: after the marks of the array and of a short binary string."""
 NODES = _Nodes()
+
+
+class NodeTree(SortedTree[Node]):
+    """Measures a leaf after each change, since decoded entries take from one to thirty times their size in a record."""
+
+    __slots__ = ()
+
+    def _on_changed(self, path: Path, leaf: Page, count: int, size_bytes: int, weight: int) -> None:
+        self.store.cache.measure_live(leaf, self.kind)
+        super()._on_changed(path, leaf, count, size_bytes, weight)

@@ -71,10 +71,15 @@ class PageCache:
         """Count a new live leaf, and pack older ones to make room."""
         while self.live_bytes > self.max_live_bytes:
             self.pack_oldest(1)
-        self.charge(page, PAGE_OVERHEAD_BYTES + kind.live_factor * page.size_bytes + kind.live_item_bytes * page.weight)
+        self.charge(page, PAGE_OVERHEAD_BYTES + kind.live_bytes(page))
         self.live_bytes += page.charged_bytes
         self._live[id(page)] = ref(page), kind
         self.has_grown = True
+
+    def measure_live(self, page: Page, kind: Kind[Any]) -> None:
+        """Count a live leaf again, if its memory does not follow from its size and weight."""
+        self.charge(page, added_bytes := PAGE_OVERHEAD_BYTES + kind.live_bytes(page) - page.charged_bytes)
+        self.live_bytes += added_bytes
 
     def pack_oldest(self, count: int) -> None:
         """Pack up to `count` live leaves."""

@@ -18,6 +18,7 @@ from os.path import commonprefix
 from typing import Any, Generic, TypeVar
 
 from redraft.errors import CorruptDataError
+from redraft.values.pages.page import Page
 
 Item = TypeVar("Item")
 
@@ -44,6 +45,10 @@ class Kind(Generic[Item]):
     def size(self, item: Item) -> int:
         """About the bytes that an item takes in a record."""
         raise NotImplementedError
+
+    def live_bytes(self, leaf: Page) -> int:
+        """The memory of a live leaf's items."""
+        return self.live_factor * leaf.size_bytes + self.live_item_bytes * leaf.weight
 
     def sizes(self, items: Sequence[Item]) -> list[int]:
         """Batch version of `size`."""

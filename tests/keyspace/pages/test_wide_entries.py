@@ -34,3 +34,15 @@ def test_each_field_counts_toward_the_reply_limit() -> None:
     shell.context.replies = ReplyBudget(lambda: 1 << 20)
     assert len(shell.run("XRANGE k - + COUNT 100")) == 100
     assert shell.run("XRANGE k - +") == TOO_LARGE
+
+
+@pytest.mark.parametrize("fields", [READINGS, ["f", "value"], ["f", "x" * 500]], ids=["wide", "narrow", "long"])
+def test_a_live_page_counts_as_its_decoded_entries(fields: list[object]) -> None:
+    shell = PagedShell(page_bytes=32 << 10)
+    shell.run("XADD k * f v")
+    for _ in range(2):
+        shell.restart()
+        for _ in range(50):
+            shell("XADD", "k", "*", *fields)
+        shell.run("XTRIM k MAXLEN 70")
+        assert 0.9 < shell.image.cache.pages.live_bytes / shell.stored(b"k").to_plain().memory_bytes() < 1.1
