@@ -132,7 +132,7 @@ def _store(context: Context, key: bytes, number: Number, request: _Request) -> N
 def increx(context: Context, argv: list[bytes]) -> Any:
     request = _parse(context, argv)
     is_float = b"byfloat" in request.options
-    value = context.string_for_write(argv[1])
+    value = context.string_for_write(argv[1], long_double.MAX_TEXT_BYTES)
     old = _number(b"0" if value is None else bytes(value), "value", is_float)
     if isinstance(old, float):
         raise CommandError("ERR value cannot be Infinity")

@@ -15,7 +15,7 @@ from redraft.commands.strings import store_string
 from redraft.commands.table import command
 from redraft.errors import CommandError
 from redraft.levels import REDIS_8
-from redraft.values.paged.string import AnyString
+from redraft.values.paged.string import AnyString, PagedString
 
 _MAX_NUMKEYS = 2**31 - 1
 _MSETEX_OPTIONS = {
@@ -31,7 +31,7 @@ _comparing = partial(_string, keys=(1, 1, 1), complexity="O(N) where N is the le
     syntax="key", traits="null_is_miss",
 )  # fmt: skip
 def digest(context: Context, argv: list[bytes]) -> Any:
-    value = context.string(argv[1])
+    value = context.string_parts(argv[1])
     return None if value is None else digest_of(value)
 
 
@@ -52,7 +52,7 @@ def delex(context: Context, argv: list[bytes]) -> Any:
         raise CommandError("ERR Key should be of string type if conditions are specified")
     if name not in CONDITIONS:
         raise CommandError("ERR Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE")
-    return int(Condition(name, argv[3]).holds(bytes(value)) and context.delete(argv[1]))
+    return int(Condition(name, argv[3]).holds(value) and context.delete(argv[1]))
 
 
 @_comparing(
@@ -61,7 +61,9 @@ def delex(context: Context, argv: list[bytes]) -> Any:
     footprint=lambda named, argv, database: Footprint(named.writes, named.writes),  # Valkey flags it as a plain removal
 )  # fmt: skip
 def delifeq(context: Context, argv: list[bytes]) -> Any:
-    return int(context.string(argv[1]) == argv[2] and context.delete(argv[1]))
+    value = context.string_parts(argv[1])
+    is_equal = value.equals(argv[2]) if type(value) is PagedString else value == argv[2]
+    return int(is_equal and context.delete(argv[1]))
 
 
 class MultiSet(NamedTuple):

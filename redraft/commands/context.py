@@ -197,14 +197,15 @@ class Context:
             self.db.delete_if_expired(key, self.now_ms)
         return value
 
-    def string_for_write(self, key: bytes) -> StringValue | None:
+    def string_for_write(self, key: bytes, max_bytes: int = 0) -> StringValue | None:
         """Look up a string before writing it. An expired key is deleted first, so that the new value does not inherit
-        its TTL. Raises WRONGTYPE."""
+        its TTL. If the command rejects any string above `max_bytes`, a paged one is cut just above that. Raises
+        WRONGTYPE."""
         value = self.db.get(key, self.now_ms)
         if type(value) is bytes or type(value) is bytearray:
             return value
         if isinstance(value, PagedString):
-            return self.whole_string(value)
+            return value[: max_bytes + 1] if max_bytes else self.whole_string(value)
         if value is not None:
             raise CommandError(errors.WRONG_TYPE)
         self.db.delete_if_expired(key, self.now_ms)

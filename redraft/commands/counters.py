@@ -16,10 +16,11 @@ from redraft.commands.table import command
 from redraft.common.integers import INT64_MAX, INT64_MIN, parse_int64
 from redraft.errors import CommandError
 from redraft.values import long_double
+from redraft.values.long_double import MAX_TEXT_BYTES
 
 
 def _add(context: Context, key: bytes, increment: int) -> int:
-    value = context.string_for_write(key)
+    value = context.string_for_write(key, MAX_TEXT_BYTES)
     number = 0 if value is None else parse_int64(value)
     if number is None:
         raise CommandError(errors.NOT_AN_INTEGER)
@@ -118,7 +119,7 @@ def decrby(context: Context, argv: list[bytes]) -> Any:
     syntax="key increment:double", events="$ incrbyfloat",
 )  # fmt: skip
 def incrbyfloat(context: Context, argv: list[bytes]) -> Any:
-    value = context.string_for_write(argv[1])
+    value = context.string_for_write(argv[1], MAX_TEXT_BYTES)
     try:
         number = long_double.parse(value) if value is not None else long_double.parse(b"0")
         increment = long_double.parse(argv[2])

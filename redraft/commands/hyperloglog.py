@@ -21,7 +21,7 @@ from redraft.errors import CommandError
 from redraft.resp.reply import OK, Status
 from redraft.values import bit_planes, cardinality, hyperloglog
 from redraft.values.bit_planes import Planes
-from redraft.values.paged.string import PagedString
+from redraft.values.paged.string import AnyString, PagedString
 from redraft.values.value import StringValue
 
 _NOT_HYPERLOGLOG = "WRONGTYPE Key is not a valid HyperLogLog string value."
@@ -32,15 +32,15 @@ _NOT_SPARSE = "ERR HLL encoding is not sparse"
 _pf = partial(command, group="hyperloglog", acl="hyperloglog", since="2.8.9")
 
 
-def _checked(value: StringValue | None) -> StringValue | None:
+def _checked(context: Context, value: AnyString | None) -> StringValue | None:
     if value is not None and not hyperloglog.is_hyperloglog(value):
         raise CommandError(_NOT_HYPERLOGLOG)
-    return value
+    return context.whole_string(value) if isinstance(value, PagedString) else value
 
 
 def _lookup(context: Context, key: bytes) -> StringValue | None:
     """The HyperLogLog of a key, for reading only. Raises WRONGTYPE."""
-    return _checked(context.string(key))
+    return _checked(context, context.string_parts(key))
 
 
 def _planes(value: StringValue) -> Planes:
@@ -56,7 +56,7 @@ def _planes(value: StringValue) -> Planes:
 )  # fmt: skip
 def pfadd(context: Context, argv: list[bytes]) -> Any:
     key = argv[1]
-    held = _checked(context.string_for_write(key))
+    held = _checked(context, context.string_parts_for_write(key))
     updates = [cardinality.register_and_rank(element) for element in argv[2:]]
     if held is not None and held[4] == hyperloglog.DENSE:
         return _add_to_dense(context, key, held, updates)
@@ -87,9 +87,7 @@ def _is_read_only(peek: Callable[[bytes], Any], argv: list[bytes]) -> bool:
     """Whether a PFCOUNT writes nothing, as with several keys or a valid cached cardinality."""
     if len(argv) > 2:
         return True
-    if isinstance(held := peek(argv[1]), PagedString):
-        held = bytes(held) if held[:4] == b"HYLL" else None
-    is_valid = isinstance(held, (bytes, bytearray)) and hyperloglog.is_hyperloglog(held)
+    is_valid = isinstance(held := peek(argv[1]), AnyString) and hyperloglog.is_hyperloglog(held)
     return not is_valid or hyperloglog.maybe_cached_count(held) is not None
 
 
@@ -102,7 +100,7 @@ def _is_read_only(peek: Callable[[bytes], Any], argv: list[bytes]) -> bool:
 def pfcount(context: Context, argv: list[bytes]) -> Any:
     if len(argv) > 2:
         return _estimate(_merged(_lookup(context, key) for key in argv[1:]))
-    held = _checked(context.string_for_write(argv[1]))
+    held = _checked(context, context.string_parts_for_write(argv[1]))
     if held is None:
         return 0
     count = hyperloglog.maybe_cached_count(held)
@@ -147,10 +145,9 @@ def pfmerge(context: Context, argv: list[bytes]) -> Any:
 )  # fmt: skip
 def pfdebug(context: Context, argv: list[bytes]) -> Any:
     word, key = argv[1].lower(), argv[2]
-    held = context.string_for_write(key)
+    held = _checked(context, context.string_parts_for_write(key))
     if held is None:
         raise CommandError(_NO_KEY)
-    _checked(held)
     is_sparse = held[4] == hyperloglog.SPARSE
     if word == b"encoding":
         return Status(b"sparse" if is_sparse else b"dense")

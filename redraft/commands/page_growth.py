@@ -11,11 +11,11 @@ from functools import partial
 
 from redraft.commands import geo_search, lists, parse, sort, sorted_set_pops, sorted_set_ranges
 from redraft.commands.command import UNCHECKED_PAGED_BYTES, Basis, Command, Growth
-from redraft.commands.conditions import CONDITIONS
 from redraft.commands.context import Context
 from redraft.commands.growth import Estimate
 from redraft.commands.stream_arguments import DELREF, KEEPREF, parse_add_options
 from redraft.commands.table import CommandTable
+from redraft.values.hyperloglog import is_hyperloglog
 from redraft.values.paged.list import PagedList
 from redraft.values.paged.sorted_set import PagedSortedSet
 from redraft.values.paged.stream import PagedStream
@@ -118,8 +118,13 @@ def _whole_strings(start: int, stop: int | None, context: Context, argv: list[by
     return sum([len(value) for value in map(context.get, argv[start:stop]) if isinstance(value, PagedString)])
 
 
+def _hyperloglogs(start: int, stop: int | None, context: Context, argv: list[bytes]) -> int:
+    values = map(context.get, argv[start:stop])
+    return sum([len(value) for value in values if isinstance(value, PagedString) and is_hyperloglog(value)])
+
+
 def _reads_old(argv: list[bytes]) -> bool:
-    return not {b"get", *CONDITIONS}.isdisjoint(map(bytes.lower, argv[3:]))
+    return b"get" in map(bytes.lower, argv[3:])
 
 
 def _set(context: Context, argv: list[bytes]) -> int:
@@ -127,10 +132,10 @@ def _set(context: Context, argv: list[bytes]) -> int:
 
 
 STRING_ESTIMATES: dict[str, Estimate] = {
-    "getdel getex getset delifeq incr incrby decr decrby incrbyfloat increx pfadd": partial(_whole_strings, 1, 2),
-    "delex": lambda context, argv: _whole_strings(1, 2, context, argv) if len(argv) > 2 else 0,
-    "pfcount pfmerge": partial(_whole_strings, 1, None),
-    "pfdebug": partial(_whole_strings, 2, 3),
+    "getdel getex getset": partial(_whole_strings, 1, 2),
+    "pfadd": partial(_hyperloglogs, 1, 2),
+    "pfcount pfmerge": partial(_hyperloglogs, 1, None),
+    "pfdebug": partial(_hyperloglogs, 2, 3),
     "bitop": partial(_whole_strings, 3, None),
     "set": _set,
 }

@@ -104,7 +104,7 @@ def set_(context: Context, argv: list[bytes]) -> Any:
         if options & _NX_OR_XX and options & (expiry.NX if context.db.exists(key, context.now_ms) else expiry.XX):
             return old
         if condition is not None:
-            if not condition.holds(context.string(key)):
+            if not condition.holds(context.string_parts(key)):
                 return old
             if deadline_ms is not None and deadline_ms <= context.now_ms:
                 context.delete(key)

@@ -32,6 +32,7 @@ from collections.abc import Iterator
 from redraft.values import bit_planes
 from redraft.values.bit_planes import Planes
 from redraft.values.cardinality import REGISTERS
+from redraft.values.paged.string import AnyString
 from redraft.values.value import StringValue
 
 MAGIC = b"HYLL"
@@ -82,7 +83,7 @@ def empty() -> bytearray:
     return bytearray(_EMPTY)
 
 
-def is_hyperloglog(value: StringValue) -> bool:
+def is_hyperloglog(value: AnyString) -> bool:
     """Whether a string has a HyperLogLog header and, if dense, the right length."""
     if len(value) < HEADER_BYTES or value[:4] != MAGIC or value[4] not in (DENSE, SPARSE):
         return False
@@ -92,7 +93,7 @@ def is_hyperloglog(value: StringValue) -> bool:
 # The cached count.
 
 
-def maybe_cached_count(value: StringValue) -> int | None:
+def maybe_cached_count(value: AnyString) -> int | None:
     """The cached cardinality, or None if it is stale."""
     return None if value[15] & STALE else int.from_bytes(value[8:16], "little")
 

@@ -61,6 +61,11 @@ class PagedString(Paged):
                 chunks.append(bytes(part))
             number, offset = number + 1, 0
 
+    def equals(self, data: bytes) -> bool:
+        """Compare with a string, reading only up to the first difference."""
+        size, chunks = self.chunk_bytes, enumerate(self._chunks)
+        return len(data) == self._length and all(data.startswith(chunk, number * size) for number, chunk in chunks)
+
     def extend(self, data: StringValue) -> None:
         """Append data."""
         self[self._length :] = data

@@ -7,10 +7,11 @@ from functools import cache
 
 import pytest
 
+from redraft.commands.page_growth import STRING_ESTIMATES
 from redraft.keyspace.undo_log import KeyspaceUndoLog
 from redraft.values.pages.paged import Paged
 from redraft.values.pages.store import PAGE_PREFIX
-from support.pages import PagedShell
+from support.pages import BareShell, PagedShell
 
 PAGE_BYTES = 2048
 SIZES = (2000, 20_000)
@@ -90,6 +91,24 @@ def test_a_small_operation_touches_a_few_pages(kind: str, line: str) -> None:
         assert large <= min(2 * small + 2 * PAGE_BYTES, MAX_PAGES * PAGE_BYTES), costs
 
 
+@pytest.mark.parametrize(
+    "line",
+    [
+        "INCR k", "DECRBY k 2", "INCRBYFLOAT k 1", "INCREX k", "INCREX k BYFLOAT 1", "PFADD k x", "PFCOUNT k",
+        "PFCOUNT o k", "PFMERGE o k", "PFDEBUG ENCODING k", "SET k v IFEQ x", "SET k v IFNE x", "SET k v IFDEQ x",
+        "DELEX k IFEQ x", "DELIFEQ k x",
+    ],
+)  # fmt: skip
+def test_a_long_string_is_not_read_only_to_be_rejected(line: str) -> None:
+    shell, plain = cold_copy("string", SIZES[0]), BareShell()
+    plain("SET", "k", "x" * 50 * SIZES[0])
+    argv = line.encode().split()
+    for names, estimate in STRING_ESTIMATES.items():
+        assert argv[0].lower().decode() not in names.split() or not estimate(shell.context, argv)
+    assert shell.run(line) == plain.run(line)
+    assert shell.image.read_bytes <= 5 * PAGE_BYTES
+
+
 def test_stream_information_reads_a_sample() -> None:
     shell = cold_copy("stream", SIZES[1])
     assert dict(shell.run("XINFO STREAM k"))[b"length"] == SIZES[1]
@@ -143,3 +162,10 @@ def test_claims_pass_the_pending_entries_of_trimmed_ones_only_once() -> None:
         before = shell.image.read_bytes
         assert shell.run("XREADGROUP GROUP g d COUNT 1 CLAIM 0 STREAMS k >")
     assert shell.image.read_bytes - before <= MAX_PAGES * PAGE_BYTES
+
+
+def test_a_comparison_reads_up_to_the_first_difference() -> None:
+    shell, rest = cold_copy("string", SIZES[0]), "x" * (50 * SIZES[0] - 1)
+    assert shell("DELIFEQ", "k", "y" + rest) == 0
+    assert shell.image.read_bytes <= 5 * PAGE_BYTES
+    assert [shell("DELEX", "k", "IFEQ", rest + last) for last in "yx"] == [0, 1]

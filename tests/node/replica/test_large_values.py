@@ -142,14 +142,14 @@ SIZES = ["LLEN l", "SCARD s", "HLEN h", "ZCARD z", "XLEN x", "XPENDING x g", "ST
 LARGE_READS = (
     "LRANGE l 0 -1 | SORT_RO l ALPHA LIMIT 0 1 | SMEMBERS s | SRANDMEMBER s 999 | SSCAN s 0 COUNT 999"
     " | SUNION s | HGETALL h | HVALS h | ZRANGE z 0 -1 | ZUNION 1 z | XRANGE x - + | XREAD STREAMS x 0 | DUMP l"
-    " | GEOSEARCH z FROMLONLAT 0 0 BYRADIUS 20000 km | GET b | MGET b | GETRANGE b 0 -1 | DIGEST b"
+    " | GEOSEARCH z FROMLONLAT 0 0 BYRADIUS 20000 km | GET b | MGET b | GETRANGE b 0 -1"
 )
 LARGE_WRITES = (
     "LPOP l 999 | LMPOP 1 l LEFT COUNT 999 | SPOP s 999 | ZPOPMIN z 999 | ZREMRANGEBYRANK z 0 998 | COPY l {l}2"
     " | SUNIONSTORE {s}2 s | XREADGROUP GROUP g c STREAMS x > | SORT l ALPHA LIMIT 0 1"
     " | SORT l ALPHA STORE {l}2 | SORT l ALPHA LIMIT 0 1 STORE {l}2 | GEORADIUS z 0 0 20000 km"
     " | SORT l BY nosort | SORT l BY nosort LIMIT 1 999 STORE {l}2"
-    " | GETDEL b | GETEX b | INCR b | SET b v GET | SET b v IFEQ w | DELEX b IFNE v | PFCOUNT b | BITOP NOT b b"
+    " | GETDEL b | GETEX b | SET b v GET | BITOP NOT b b"
 )
 
 
@@ -169,6 +169,12 @@ def test_a_string_that_is_too_large_to_load_can_be_used_in_parts(small_node: Fle
         None,
         4,
     ]
+
+
+def test_it_can_also_be_compared_and_rejected(small_node: Fleet) -> None:
+    digest, *rejected = run(small_node, "DIGEST b", "INCR b", "PFCOUNT b")
+    assert [str(each).split()[0] for each in rejected] == ["ERR", "WRONGTYPE"]
+    assert run(small_node, "SET b v IFEQ w", f"DELEX b IFDNE {digest.decode()}") == [None, 0]
 
 
 def test_an_unsorted_range_can_be_read_and_stored(small_node: Fleet) -> None:
