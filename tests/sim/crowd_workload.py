@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from sim.continuous_workload import ContinuousWorkload
-from sim.scripted_client import Script, ScriptedClient
+from sim.scripted_client import Command, Script, ScriptedClient
 
 if TYPE_CHECKING:
     from sim.clients import Clients
@@ -25,7 +25,7 @@ class CrowdWorkload(ContinuousWorkload):
 
     def _operation(self, client: ScriptedClient) -> Script:
         draw = self._random.randrange
-        commands = [("XGROUP", "CREATE", KEY, "g", 0, "MKSTREAM")]
+        commands: list[Command] = [("XGROUP", "CREATE", KEY, "g", 0, "MKSTREAM")]
         if not draw(8):
             commands.append(("XCFGSET", KEY, "IDMP-DURATION", 5, "IDMP-MAXSIZE", 2))
         for _ in range(3):

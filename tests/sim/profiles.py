@@ -26,6 +26,7 @@ PROFILES: dict[str, dict[str, Any]] = {
         "nodes": 3, "clients": 3, "client_pause_ns": 800 * MS, "streams": 0, "lockstep": False, "pubsub": False,
         "idle_periods": False, "full_disks": False, "evicts": False, "migrations": False, "fault_share": 1.0,
         "fault_interval_ns": 2 * SECOND, "clocks": "right", "transactions": False, "upgrade": False,
+        "has_crowd": False,
         "relaxed_pipelines": False,
     },
     # Mainly cross-shard transactions, with common faults and occasional migrations: cheap enough for long soaks.
