@@ -1,7 +1,7 @@
 """Converts a stream that is read in parts to commands.
 
-Only RESTORE can set consumer times, and the pending entries and idempotency records of deleted entries. So the stream
-is first restored without entries, and then filled. Meanwhile its entries and pending entries wait in a temporary file.
+Only RESTORE can set consumer times and the idempotency records of deleted entries. So the stream is first restored
+without entries, and then filled. Meanwhile its entries and pending entries wait in a temporary file.
 """
 
 from __future__ import annotations
@@ -11,8 +11,8 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from heapq import merge
-from itertools import chain, islice, starmap
-from operator import attrgetter
+from itertools import chain, groupby, islice, starmap
+from operator import attrgetter, itemgetter
 from os import SEEK_END
 from tempfile import SpooledTemporaryFile
 from typing import IO, Any
@@ -29,7 +29,9 @@ SPOOL_BYTES = 64 << 20
 MAX_RESTORED_PENDING = 10_000
 """RESTORE carries this many pending entries of a stream. XCLAIM adds the rest, so that no command blocks the node."""
 MAX_CLAIMED_IDS = 1000
-"""One XCLAIM names at most this many pending entries."""
+"""One XCLAIM or XDEL names at most this many entries."""
+CHUNK_BYTES = 8 << 10
+PLACEHOLDER = (b"", b"")
 
 _row_of = attrgetter("number", "consumer", "delivered_ms", "deliveries")
 
@@ -78,15 +80,45 @@ def _chunks(name: bytes, parts: Iterable[Content], spool: IO[bytes]) -> Iterator
     limit = MAX_RESTORED_PENDING // max(1, len(stream.groups))
     groups = [replace(group, pending=list(islice(pending_of(group), limit))) for group in stream.groups]
     yield [(b"RESTORE", name, b"0", payload.dump(StreamContent([], 0, 0, 0, groups, stream.producers)), b"REPLACE")]
-    for entries in nodes.runs():
-        yield [(b"XADD", name, format_id(number), *fields) for number, fields in entries]
+    claimed = [((each.number, None) for each in islice(pending_of(group), limit, None)) for group in stream.groups]
+    removals = _Spooled(spool)
+    yield from _additions(name, merge(chain.from_iterable(nodes.runs()), *claimed, key=itemgetter(0)), removals)
     for group in stream.groups:
         rest = islice(pending_of(group), limit, None)
         while some := list(islice(rest, MAX_CLAIMED_IDS)):
             yield from ([claim] for claim in _claims(name, replace(group, pending=some)))
+    yield from removals.runs()
     max_deleted_id = min(stream.max_deleted_id, stream.last_id)  # XSETID rejects a higher one
     counters = b"ENTRIESADDED", b"%d" % stream.entries_added, b"MAXDELETEDID", format_id(max_deleted_id)
     yield [(b"XSETID", name, format_id(stream.last_id), *counters)]
+
+
+def _additions(name: bytes, rows: Iterable[tuple[int, Any]], removals: _Spooled) -> Iterator[list[Command]]:
+    """Add the first row of each id. XCLAIM ignores deleted entries, so a row without fields gets a placeholder, which
+    `removals` deletes again. Leading ones are trimmed instead, since XDEL would raise the highest deleted id."""
+    chunk: list[Command] = []
+    deleted: list[bytes] = []
+    length = size = trimmed = 0
+    for number, alike in groupby(rows, itemgetter(0)):
+        if (fields := next(alike)[1]) is not None:
+            length += 1
+        elif length:
+            deleted.append(format_id(number))
+        else:
+            trimmed += 1
+        chunk.append((b"XADD", name, format_id(number), *(fields or PLACEHOLDER)))
+        if (size := size + sum(map(len, chunk[-1]))) >= CHUNK_BYTES:
+            yield chunk
+            chunk, size = [], 0
+        if len(deleted) == MAX_CLAIMED_IDS:
+            removals.extend([(b"XDEL", name, *deleted)])
+            deleted = []
+    if chunk:
+        yield chunk
+    if deleted:
+        removals.extend([(b"XDEL", name, *deleted)])
+    if trimmed:
+        removals.extend([(b"XTRIM", name, b"MAXLEN", b"%d" % length)])
 
 
 def _claims(name: bytes, group: StreamGroup) -> Iterator[Command]:

@@ -45,7 +45,8 @@ def test_the_memory_does_not_grow_with_the_pending_list() -> None:
     assert peaks[1] < 1.5 * peaks[0]
 
 
-def test_each_group_keeps_its_pending_entries() -> None:
+@pytest.mark.parametrize("removal", ["XLEN k", "XDEL k 1 600 1200", "XTRIM k MAXLEN 500", "XTRIM k MAXLEN 0"])
+def test_each_group_keeps_its_pending_entries(removal: str) -> None:
     source, target = BareShell(), BareShell()
     for number in range(1200):
         source("XADD", "k", number + 1, "f", "v")
@@ -55,11 +56,13 @@ def test_each_group_keeps_its_pending_entries() -> None:
             source.now_ms = target.now_ms = source.now_ms + 1
             source.run(f"XREADGROUP GROUP {group} c{turn % 3} COUNT {count} STREAMS k >")
     source.run("XNACK k g FAIL IDS 2 900 7")
+    source.run(removal)
     for chunk in chunks_of(source.run("DUMP k")):
         for command in chunk:
             target(*command)
-    for line in ("XPENDING k g - + 9999", "XPENDING k h - + 9999", "XINFO GROUPS k"):
+    for line in ("XPENDING k g - + 9999", "XPENDING k h - + 9999", "XINFO GROUPS k", "XRANGE k - +"):
         assert target.run(line) == source.run(line)
+    assert len({decode_any(each.run("DUMP k")[:-10]).max_deleted_id for each in (source, target)}) == 1
 
 
 @pytest.mark.parametrize("new_id", [1, 9])
