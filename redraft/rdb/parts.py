@@ -27,7 +27,6 @@ from redraft.rdb.decode import read_score
 from redraft.rdb.errors import PayloadError
 from redraft.rdb.part_size import batches, row_bytes, scored_bytes
 from redraft.rdb.reader import Reader
-from redraft.rdb.stream_pending import disk_join
 
 _DOUBLE = struct.Struct("<d")
 
@@ -110,6 +109,8 @@ def _stream(version: int) -> Callable[[Reader], Iterator[Content]]:
             first_id = first_id if size else node.entries[0][0]
             size, highest = size + len(node.entries), node.entries[-1][0]
             yield StreamContent([node], node.last, 0, size, [])
+        from redraft.rdb.disk_join import disk_join
+
         with disk_join() as join:
             rest = stream.read_rest(reader, size, first_id, highest, version, join)
             for group in rest.groups:
