@@ -27,7 +27,8 @@ from redraft.values.pages.store import PageSource, PageStore, scanning_store
 YIELD_EVERY = 500
 YIELD_SECONDS = 0.001
 """Worker threads sleep this long every `YIELD_EVERY` records, or the node's thread would wait 5 ms for the GIL."""
-YIELD_EVERY_PIECES = 50
+WORK_SECONDS = 0.003
+"""Within a paged value they sleep after this long, since its pieces differ widely in size."""
 
 _decode_point = msgspec.msgpack.Decoder(FlushPoint).decode
 
@@ -76,10 +77,12 @@ def digest_of(point: FlushPoint, records: Iterator[tuple[bytes, bytes]], read_pa
 
 def _plain_pieces(record: bytes, store: PageStore) -> Iterator[bytes]:
     value, deadline_ms = header.decode(record, store)
-    for number, piece in enumerate(codec.frozen_pieces(codec.freeze(value), deadline_ms), 1):
+    woke_at = time.monotonic()
+    for piece in codec.frozen_pieces(codec.freeze(value), deadline_ms):
         yield piece
-        if number % YIELD_EVERY_PIECES == 0:
+        if time.monotonic() - woke_at > WORK_SECONDS:
             time.sleep(YIELD_SECONDS)
+            woke_at = time.monotonic()
 
 
 def with_verified_pages(records: Iterable[tuple[bytes, bytes]], read_page: PageSource) -> Iterator[tuple[bytes, bytes]]:
