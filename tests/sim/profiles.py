@@ -26,7 +26,6 @@ PROFILES: dict[str, dict[str, Any]] = {
         "nodes": 3, "clients": 3, "client_pause_ns": 800 * MS, "streams": 0, "lockstep": False, "pubsub": False,
         "idle_periods": False, "full_disks": False, "evicts": False, "migrations": False, "fault_share": 1.0,
         "fault_interval_ns": 2 * SECOND, "clocks": "right", "transactions": False, "upgrade": False,
-        "has_crowd": False,
         "relaxed_pipelines": False,
     },
     # Mainly cross-shard transactions, with common faults and occasional migrations: cheap enough for long soaks.
@@ -75,7 +74,8 @@ PROFILES: dict[str, dict[str, Any]] = {
     "exact-invalidations": {"exact_invalidations": True, "migrations": True, "migration_interval_ns": 4 * SECOND},
     "noloop": {"tracking_mode": "BCAST PREFIX cached: NOLOOP", "own_write_share": 1.0},
     "budgets": {"has_budgets": True},
-    "pages": {"has_budgets": True, "paged_value_sizes": (1, 1, 1, 30, 400), "has_crowd": True},
+    "pages": {"has_budgets": True, "paged_value_sizes": (1, 1, 1, 30, 400)},
+    "stream-consumers": {"has_budgets": True, "has_crowd": True},
     "busy-values": {"value_pause_ns": 200 * MS},
     # To follow "light": overlapping rounds of transactions and little else.
     "contention": {
