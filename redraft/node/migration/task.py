@@ -238,16 +238,16 @@ class MigrationTask:
             yield from self._resume()
             return
         except OperationFailedError as error:
-            failed = error
+            answers = error.args  # the error itself would keep its frames, and so paged snapshots, in a cycle
         except ColdReadError as error:
             self.progress.is_stuck, self.progress.phase = True, "is stuck"
             self.progress.problem = f"shard {self._move.source} cannot read the key {error.key[:80]!r}: {error}"
             log.warning("move %d failed and will be retried: %s", self._number, self.progress.problem)
             raise OperationFailedError from None
-        (answer,) = failed.args or (b"",)
+        (answer,) = answers or (b"",)
         if answer.startswith(PERSISTENT_ERRORS) and not answer.startswith(b"-" + STALE_MIGRATION.encode()):
             yield from self._report_rejection(answer)
-        raise failed
+        raise OperationFailedError(*answers)
 
     def _report_rejection(self, answer: bytes) -> Steps:
         """Report a persistent rejection, and have the destination delete the keys copied so far."""

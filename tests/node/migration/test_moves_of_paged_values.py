@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 from random import Random
 
 import pytest
@@ -243,3 +244,24 @@ def test_a_reload_ends_the_attempt() -> None:
     source.image.settle()
     with pytest.raises(OperationFailedError):
         Transfer(source, PagedShell()).send(lambda: Keyspace().inherit(source.keyspace))
+
+
+def test_a_failed_attempt_frees_its_snapshots_without_the_garbage_collector(monkeypatch: pytest.MonkeyPatch) -> None:
+    fleet = sharded_fleet("one node", paged_value_size=1000, page_size=128)
+    run(fleet, f"RPUSH {B} {' '.join(map(str, range(500)))}")
+    fleet.pass_time(2 * RAFT_TICK_MS)
+
+    def fail_once(self):
+        monkeypatch.undo()
+        raise OperationFailedError
+
+    monkeypatch.setattr(PagedCopies, "_require_pages", fail_once)
+    gc.collect()
+    gc.disable()
+    try:
+        fleet[1].node.network.proposals.propose(MoveSlots(((4096, 8191),), GroupId(1)), lambda _: None)
+        finish_moves(fleet)
+        assert fleet[1].node.config.metadata.ended[-1].end.attempts == 2
+        assert not any(type(each) is OperationFailedError for each in gc.get_objects())
+    finally:
+        gc.enable()
