@@ -21,7 +21,7 @@ from redraft.errors import CorruptDataError
 from redraft.keyspace.cold.stored_pages import GARBAGE_LIST, StoredPages, Subtree, subtrees_of
 from redraft.values.paged import header
 from redraft.values.pages.kinds import SORTED_INTEGERS, Kind
-from redraft.values.pages.page import Page
+from redraft.values.pages.page import Page, read_branch
 from redraft.values.pages.paged import Paged
 from redraft.values.pages.store import page_key
 
@@ -58,6 +58,8 @@ class PageFlush:
         """For a new image, the stored pages of each value."""
         self._resident: dict[int, tuple[Page, Kind[Any] | None]] = {}
         """Those of them that were in memory."""
+        self._skipped: dict[int, str] = {}
+        """The branches among them whose children could not be read, each with the cause."""
         self._written: list[tuple[int, bytes, list[Subtree]]] = []
         self._listed: list[int] = []
         """The garbage that stays in the image."""
@@ -113,8 +115,9 @@ class PageFlush:
             if subtree.height:
                 try:
                     unvisited += self._stored.children_of(subtree)
-                except CorruptDataError:
-                    continue  # reported when it is copied
+                except CorruptDataError as error:
+                    self._skipped[subtree.number] = str(error)
+                    continue
                 yield READ_UNITS
 
     def work(self, writer: PageWriter) -> Iterator[int]:
@@ -184,6 +187,8 @@ class PageFlush:
                 continue
             try:
                 record = self._stored.store.fetch(number)
+                if number in self._skipped:
+                    read_branch(record)
             except CorruptDataError as error:
                 reason = str(error)
             else:
@@ -194,6 +199,8 @@ class PageFlush:
                 on_lost(number, reason)
         if lost:  # their headers are written, even if later writes have replaced the pages
             raise UnreadablePageError(reason)
+        if self._skipped:  # the error was transient, so no value is lost, but this image lacks pages
+            raise UnreadablePageError(min(self._skipped.values()))
 
     def _record(self, page: Page, kind: Kind[Any] | None) -> bytes:
         return bytes(page.content.record()) if kind is None else self._cache.pack(page, kind)
