@@ -102,6 +102,9 @@ def select(walk: Walk, segments: Iterable[Segment], start: Json) -> list[Match]:
                 if type(selector) is str:
                     if type(node) is dict and selector in node:
                         matches.append((node[selector], parent, selector))
+                elif type(selector) is int:
+                    if type(node) is list and -len(node) <= selector < len(node):
+                        matches.append((node[selector], parent, selector % len(node)))
                 elif type(node) in CONTAINERS:
                     keys = islice(_keys(walk, node, selector), MAX_MATCHES + 1)
                     matches += [(node[key], parent, key) for key in keys]
@@ -112,11 +115,9 @@ def select(walk: Walk, segments: Iterable[Segment], start: Json) -> list[Match]:
 
 def _keys(walk: Walk, node: Json, selector: Any) -> Iterable[str | int]:
     keys = node if type(node) is dict else range(len(node))
-    if isinstance(selector, (int, slice)):
-        if type(node) is dict or (isinstance(selector, slice) and selector.step == 0):
+    if isinstance(selector, slice):
+        if type(node) is dict or selector.step == 0:
             return ()
-        if isinstance(selector, int):
-            return (keys[selector],) if -len(node) <= selector < len(node) else ()
         keys, selector = keys[selector], None
     walk.charge(len(keys))
     return keys if selector is None else [key for key in keys if selector(walk, node[key])]
