@@ -3,7 +3,7 @@
 Each server gets one key of 50-byte elements.
 
     memory      growth of the RSS per element, once the load is flushed
-    change      bytes written for one small change and the next flush; for Redis, only its append-only file
+    change      median bytes written for one small change and the next flush; for Redis, only its append-only file
     read        CPU time of a small read at a random position
     cold read   the same in redraft with a value cache of 5 bytes per element, which is under a tenth of the value
 """
@@ -96,7 +96,7 @@ def measure(name: str, kind: str, elements: int, directory: Path) -> dict[str, f
             before = status(system, "io", "wchar")
             check_replies(system.port, [*ADDS[kind](range(number, number + 1)), *FLUSHES[name]])
             changes.append(status(system, "io", "wchar") - before)
-        wait_quiet(system)
+            wait_quiet(system)  # a flush may start a compaction of the load, which would count for the next changes
         loaded_kb = status(system, "status", "VmRSS")
         found = {"memory": (loaded_kb - empty_kb) * 1024 / elements, "change": median(changes) / 1000}
         found["read"] = read_us(system, kind, elements)
