@@ -100,6 +100,14 @@ def test_any_path_has_matches_or_a_clear_error(path, tree):
             assert found is match[0]
 
 
+@given(trees, st.lists(names | st.integers(-5, 5), max_size=2))
+def test_extracting_from_text_agrees_with_evaluating_the_path(tree, more_keys):
+    for location in [(), *map(location_of, parse_path(b"$..*").find(tree, 100))]:
+        path = parse_path(b"$" + b"".join(text.encode([key]) for key in (*location, *more_keys)))
+        expected = [text.encode(match[0]) for match in path.find(tree, 100)]
+        assert [text.extract(text.encode(tree), path.keys)] == (expected or [None])
+
+
 @given(trees)
 def test_the_path_of_a_location_finds_only_it(tree):
     for match in parse_path(b"$..*").find(tree, 100):

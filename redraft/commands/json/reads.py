@@ -24,8 +24,8 @@ from redraft.errors import CommandError
 from redraft.resp.budget import TOO_LARGE, collect
 from redraft.resp.reply import ByProtocol, Status
 from redraft.values.json import text
-from redraft.values.json.document import Document
-from redraft.values.json.path import Walk, select
+from redraft.values.json.document import SMALL_BYTES, Document
+from redraft.values.json.path import Path, Walk, select
 from redraft.values.json.path_syntax import ROOTS, parse_path
 from redraft.values.json.text import TYPE_NAMES, Json, Layout, are_equal, decode, encode
 
@@ -53,13 +53,13 @@ def _array_pieces(values: list[Json]) -> Iterable[bytes]:
     yield b"]"
 
 
-def _text_at(context: Context, key: bytes, document: Document, path: bytes) -> bytes | None:
+def _text_at(context: Context, key: bytes, document: Document, path: Path) -> bytes | None:
     """The compact text of a path's result, or None if a legacy path has no match."""
-    if path in ROOTS:
-        return document.text() if path == b"." else b"[%b]" % document.text()
-    parsed = parse_path(path)
-    values = [match[0] for match in find(context, key, document, parsed)]
-    if parsed.is_legacy:
+    if (keys := path.keys) is not None and (not keys or document.text_bytes <= SMALL_BYTES):
+        found = text.extract(document.text(), keys)
+        return found if path.is_legacy else b"[%b]" % (found or b"")
+    values = [match[0] for match in find(context, key, document, path)]
+    if path.is_legacy:
         return encode(values[0]) if values else None
     return encode(values) if len(values) < 2 else _joined(context, _array_pieces(values))
 
@@ -88,10 +88,9 @@ def _get_options(argv: list[bytes]) -> tuple[Layout, list[bytes]]:
 )  # fmt: skip
 def get(context: Context, argv: list[bytes]) -> Reply:
     if len(argv) == 2 or (len(argv) == 3 and (argv[2] in ROOTS or argv[2].startswith((b"$.", b"$[")))):
-        if (path := argv[2] if len(argv) == 3 else b".") not in ROOTS:
-            parse_path(path)  # an invalid one is an error even without a document
+        only = parse_path(argv[2] if len(argv) == 3 else b".")  # an invalid one is an error even without a document
         document = context.collection(argv[1], Document)
-        return None if document is None else _text_at(context, argv[1], document, path)
+        return None if document is None else _text_at(context, argv[1], document, only)
     layout, paths = _get_options(argv)
     parsed = {path: parse_path(path) for path in paths}
     if (document := context.collection(argv[1], Document)) is None:
@@ -114,9 +113,9 @@ def get(context: Context, argv: list[bytes]) -> Reply:
     tips=("request_policy:multi_shard",),
 )  # fmt: skip
 def mget(context: Context, argv: list[bytes]) -> Reply:
-    parse_path(argv[-1])
+    path = parse_path(argv[-1])
     values = ((key, context.get(key)) for key in argv[1:-1])
-    texts = (_text_at(context, key, each, argv[-1]) if isinstance(each, Document) else None for key, each in values)
+    texts = (_text_at(context, key, each, path) if isinstance(each, Document) else None for key, each in values)
     return collect(context.replies, texts)
 
 

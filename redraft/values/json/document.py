@@ -1,6 +1,6 @@
 """The JSON type. Its record's payload is its canonical text.
 
-A document is held as text, and a small one is decoded for each command. A large one becomes a tree when a path first
+A document is held as text, and a small one is parsed for each command. A large one becomes a tree when a path first
 needs it. Copies share that tree, and a write copies the shared containers along its path, each only once per copy.
 
 Invariant: `text_bytes` is the length of the canonical text, so that the size limit does not depend on the form.

@@ -5,7 +5,8 @@ from __future__ import annotations
 import operator
 import re
 from collections.abc import Callable, Iterable, Iterator
-from functools import lru_cache
+from dataclasses import dataclass
+from functools import cached_property, lru_cache
 from itertools import islice
 from typing import Any, NamedTuple, TypeAlias
 
@@ -64,7 +65,8 @@ class Segment(NamedTuple):
         return len(self.selectors) == 1 and not self.descends and isinstance(self.selectors[0], (str, int))
 
 
-class Path(NamedTuple):
+@dataclass(frozen=True)
+class Path:
     """A parsed path."""
 
     segments: tuple[Segment, ...]
@@ -75,6 +77,11 @@ class Path(NamedTuple):
     def is_singular(self) -> bool:
         """Whether it has at most one match in any document."""
         return all(each.is_singular for each in self.segments)
+
+    @cached_property
+    def keys(self) -> tuple[Any, ...] | None:
+        """The names and indexes of a singular path."""
+        return tuple(each.selectors[0] for each in self.segments) if self.is_singular else None
 
     def find(self, root: Json, text_bytes: int) -> list[Match]:
         """The matches in a document of this size. Raises CommandError."""

@@ -5,7 +5,7 @@ Members keep their order. An integer beyond 64 bits becomes a double. The *canon
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import accumulate
 from typing import Any, NamedTuple, TypeAlias
 
@@ -32,6 +32,8 @@ encode = msgspec.json.Encoder().encode
 decode = msgspec.json.Decoder().decode
 """Only for text that `parse` has accepted."""
 _decode_raw = msgspec.json.Decoder(msgspec.Raw).decode
+_split_object = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
+_split_array = msgspec.json.Decoder(list[msgspec.Raw]).decode
 
 _SHAPES = bytes(48 if 48 <= byte <= 57 else byte if byte == 46 else 91 if byte in b"[{" else 32 for byte in range(256))
 _STEPS = bytes.maketrans(b"[{]}", b"\x01\x01\xff\xff")
@@ -74,6 +76,17 @@ def is_well_formed(text: bytes | memoryview) -> bool:
     except (msgspec.DecodeError, UnicodeError, RecursionError):
         return False
     return True
+
+
+def extract(canonical: bytes, keys: Iterable[str | int]) -> bytes | None:
+    """The text that member names and indexes lead to, if any. The other values are skipped, not decoded."""
+    part: bytes | msgspec.Raw = canonical
+    try:
+        for key in keys:
+            part = _split_object(part)[key] if isinstance(key, str) else _split_array(part)[key]
+    except (LookupError, msgspec.ValidationError):
+        return None
+    return bytes(part)
 
 
 def depth_of(text: bytes) -> int:
