@@ -86,17 +86,20 @@ def value_of(content: Content, limits: Thresholds) -> AnyValue:
 
 
 def _content_of_stream(stream: Stream, now_ms: int) -> StreamContent:
-    summary = stream_summary(stream, now_ms)
-    groups = [replace(group, pending=list(owned_pending(stream.groups[group.name]))) for group in summary.groups]
-    return replace(summary, nodes=list(node_contents(stream)), groups=groups)
+    header = stream_header(stream)
+    groups = [_content_of_group(name, group) for name, group in sorted(stream.groups.items())]
+    if stream.producers is not None:
+        header.producers.records.update(stream.producers.unexpired(now_ms))
+    return replace(header, nodes=list(node_contents(stream)), groups=groups)
 
 
-def stream_summary(stream: Stream, now_ms: int) -> StreamContent:
-    """A stream's contents without its `node_contents` and each group's `owned_pending`."""
-    groups = [_summary_of_group(name, group) for name, group in sorted(stream.groups.items())]
+def stream_header(stream: Stream) -> StreamContent:
+    """A stream's counters and settings, with empty groups."""
+    named = sorted(stream.groups.items())
+    groups = [contents.StreamGroup(name, group.last_id, group.entries_read, {}, []) for name, group in named]
     producers = contents.StreamProducers()
     if stream.producers is not None:
-        producers = contents.StreamProducers(*stream.producers.header, stream.producers.unexpired(now_ms))
+        producers = contents.StreamProducers(*stream.producers.header)
     return StreamContent([], stream.last_id, stream.max_deleted_id, stream.entries_added, groups, producers)
 
 
@@ -110,14 +113,14 @@ def node_contents(stream: Stream) -> Iterator[contents.StreamNode]:
         yield contents.StreamNode(node.first, last, node.deleted, node.names, entries)
 
 
-def owned_pending(group: Group) -> Iterator[contents.StreamPending]:
+def _owned_pending(group: Group) -> Iterator[contents.StreamPending]:
     """The contents of a group's pending entries that have a consumer."""
     for number, pending in group.pending.items():
         if pending.consumer is not None:
             yield contents.StreamPending(number, pending.consumer, pending.delivered_ms, pending.deliveries)
 
 
-def _summary_of_group(name: bytes, group: Group) -> contents.StreamGroup:
+def _content_of_group(name: bytes, group: Group) -> contents.StreamGroup:
     group = group.with_loaded_consumers()
     seen_ms = {consumer: group.seen_ms[consumer] for consumer in group.consumers()}
     activity = {
@@ -126,7 +129,8 @@ def _summary_of_group(name: bytes, group: Group) -> contents.StreamGroup:
         if (times := (group.last_attempt_ms(consumer), group.last_active_ms(consumer))) != (time_ms, time_ms)
     }
     released = {number: group.pending[number].deliveries for number in group.nacked()}
-    return contents.StreamGroup(name, group.last_id, group.entries_read, seen_ms, [], activity, released)
+    pending = list(_owned_pending(group))
+    return contents.StreamGroup(name, group.last_id, group.entries_read, seen_ms, pending, activity, released)
 
 
 def _stream_of(content: StreamContent, limits: Thresholds) -> Stream:

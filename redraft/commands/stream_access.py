@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from redraft.commands.context import Context
 from redraft.levels import REDIS_8
+from redraft.values.paged.consumers import CrowdedGroup
 from redraft.values.paged.pending import PagedGroup
 from redraft.values.pending import PENDING_ENTRY_BYTES, Pending
 from redraft.values.stream import Stream
 from redraft.values.stream_groups import Group
 
+DESCRIBED_CONSUMER_BYTES = 500
+"""About the memory of a consumer in a reply of XINFO, without its name."""
 POLL_RESOLUTION_MS = 50
 """A consumer's attempts that find nothing are recorded at most this often, so that polling rarely changes the key."""
 
@@ -72,3 +75,10 @@ def require_pending_room(context: Context, group: Group, count: int) -> None:
     """Like `Context.require_room`, for a read of up to `count` of a group's pending entries."""
     if isinstance(group, PagedGroup):
         context.require_bytes(PENDING_ENTRY_BYTES * min(count, len(group)))
+
+
+def with_loaded_consumers(context: Context, group: Group) -> Group:
+    """`Group.with_loaded_consumers`, for a reply that describes them all. Raises CommandError if that cannot fit."""
+    if isinstance(group, CrowdedGroup):
+        context.require_bytes(DESCRIBED_CONSUMER_BYTES * len(group.seen_ms) + group.rows_bytes)
+    return group.with_loaded_consumers()

@@ -12,7 +12,7 @@ from typing import Any
 
 from redraft.commands import errors, parse
 from redraft.commands.context import Context
-from redraft.commands.stream_access import require_pending_room
+from redraft.commands.stream_access import require_pending_room, with_loaded_consumers
 from redraft.commands.stream_arguments import existing_stream
 from redraft.commands.streams import format_entries, format_entry
 from redraft.commands.table import command, container
@@ -58,10 +58,10 @@ def _idempotence_fields(context: Context, stream: Stream) -> list[tuple[bytes, i
     if not _reports_feature(context, (8, 6), is_used=stream.producers is not None):
         return []
     producers = Producers() if stream.producers is None else stream.producers
-    tracked = producers.count_unexpired(context.clock_ms)
+    producer_count, record_count = producers.count_unexpired(context.clock_ms)
     return [
         (b"idmp-duration", producers.duration_s), (b"idmp-maxsize", producers.max_size),
-        (b"pids-tracked", len(tracked)), (b"iids-tracked", sum(tracked)),
+        (b"pids-tracked", producer_count), (b"iids-tracked", record_count),
         (b"iids-added", producers.added), (b"iids-duplicates", producers.duplicates),
     ]  # fmt: skip
 
@@ -111,7 +111,7 @@ def _group_in_full(context: Context, stream: Stream, name: bytes, group: Group, 
         state = group.pending[number]
         pending.append([format_id(number), state.consumer or b"", state.delivered_ms, state.deliveries])
     consumers = []
-    group = group.with_loaded_consumers()
+    group = with_loaded_consumers(context, group)
     for consumer in group.consumers():
         owned = group.owned_by(consumer)
         own = [[format_id(number), *group.pending[number][1:3]] for number in islice(owned, max_count)]
@@ -154,7 +154,7 @@ def xinfo_consumers(context: Context, argv: list[bytes]) -> Any:
     group = existing_stream(context, argv[2]).groups.get(argv[3])
     if group is None:
         raise errors.no_group(argv[3], argv[2])
-    group = group.with_loaded_consumers()
+    group = with_loaded_consumers(context, group)
     return [_consumer(context, group, name) for name in group.consumers()]
 
 

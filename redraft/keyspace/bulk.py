@@ -25,6 +25,7 @@ from redraft.keyspace.sizes import counted_bytes, plain_bytes
 from redraft.values import codec
 from redraft.values.packed import Packed, unpack
 from redraft.values.paged.string import PagedString
+from redraft.values.stream import Stream
 from redraft.values.value import AnyValue, is_divisible
 
 CONTINUATION_SUFFIX = b"+"
@@ -212,7 +213,8 @@ def portions(
             portion = Portion(database, key, start, start + step)
             yield portion, portion_of(value, deadline_ms, portion)
         return
-    start, length = 0, max(1, len(value))  # an empty stream still needs one portion
+    positions = value.positions if isinstance(value, Stream) else len(value)
+    start, length = 0, max(1, positions)  # an empty stream still needs one portion
     step = mean_step = min(max_members, max(1, max_bytes * length // plain_bytes(value)))
     while start < length:
         part = value.portion(start, start + step)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from itertools import chain
 
 from redraft.rdb import field_ttls, intset, json_module, listpack, stream, types
@@ -52,7 +52,7 @@ def encode(content: Content, rdb_format: Format = REDIS_8_8) -> bytes:
         case SortedSetContent(pairs, compact):
             return _sorted_set(pairs, compact)
         case StreamContent():
-            return b"".join(stream_pieces(content, stream.entries_of(content), {}))
+            return b"".join(stream_pieces(content, stream.rows_of(content), features_of(content)))
         case JsonContent():
             return json_module.write(content)
 
@@ -134,12 +134,10 @@ def sorted_set_pieces(count: int, backwards: Iterable[tuple[float, bytes]]) -> I
     return _counted(types.ZSET_2, count, (string(member) + _DOUBLE.pack(score) for score, member in backwards))
 
 
-def stream_pieces(
-    content: StreamContent, entries: stream.Entries, pending: Mapping[bytes, stream.OwnedPending]
-) -> Iterator[bytes]:
-    """Encode a stream in pieces; see `stream.pieces`."""
-    kind = max([types.STREAM_LISTPACKS_2, *(_STREAM_TYPES[each] for each in features_of(content))])
-    return joined(chain([bytes((kind,))], stream.pieces(content, entries, pending, types.STREAM_VERSIONS[kind])))
+def stream_pieces(content: StreamContent, rows: stream.Rows, features: Iterable[Feature]) -> Iterator[bytes]:
+    """Encode a stream in the oldest version that has the features; see `stream.pieces`."""
+    kind = max([types.STREAM_LISTPACKS_2, *(_STREAM_TYPES[each] for each in features)])
+    return joined(chain([bytes((kind,))], stream.pieces(content, rows, types.STREAM_VERSIONS[kind])))
 
 
 def _interleave(some: Iterable[bytes], others: Iterable[bytes]) -> list[bytes]:

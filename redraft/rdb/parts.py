@@ -1,7 +1,7 @@
 """Reads large values in parts, to bound memory use.
 
-Each part is a `Content` of the value's type with consecutive members. A stream's entries are followed by its pending
-entries, in groups that have nothing else. Its last part has its counters and the rest of its groups.
+Each part is a `Content` of the value's type with consecutive members. A stream's entries are followed by a part with
+its counters, settings and groups. Further parts only add to those groups (`DiskJoin.parts_of`), or add producers.
 
 Duplicate members are detected only within a part.
 """
@@ -20,7 +20,6 @@ from redraft.rdb.contents import (
     SetContent,
     SortedSetContent,
     StreamContent,
-    StreamGroup,
     StringContent,
 )
 from redraft.rdb.decode import read_score
@@ -109,14 +108,14 @@ def _stream(version: int) -> Callable[[Reader], Iterator[Content]]:
             first_id = first_id if size else node.entries[0][0]
             size, highest = size + len(node.entries), node.entries[-1][0]
             yield StreamContent([node], node.last, 0, size, [])
-        from redraft.rdb.disk_join import disk_join
+        from redraft.rdb.disk_join import DiskJoin, temporary_database
 
-        with disk_join() as join:
-            rest = stream.read_rest(reader, size, first_id, highest, version, join)
-            for group in rest.groups:
-                for pending in join.parts_of(group.name):
-                    yield StreamContent([], 0, 0, 0, [StreamGroup(group.name, 0, None, {}, pending)])
-        yield rest
+        with temporary_database() as database:
+            join = DiskJoin(database)
+            yield (header := stream.read_rest(reader, size, first_id, highest, version, join))
+            for group in header.groups:
+                yield from (StreamContent([], 0, 0, 0, [part]) for part in join.parts_of(group.name))
+            yield from (StreamContent([], 0, 0, 0, [], part) for part in join.producer_parts())
 
     return parts
 

@@ -22,15 +22,13 @@ XSETID can move the last ID below a deleted entry. `strict` rejects such streams
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from dataclasses import replace
-from heapq import merge
-from operator import attrgetter
 from typing import NamedTuple
 
 from redraft.common.integers import INT64_MAX
 from redraft.rdb import stream_node
-from redraft.rdb.contents import Content, StreamContent, StreamGroup, StreamNode, StreamPending, StreamProducers
+from redraft.rdb.contents import Content, StreamContent, StreamGroup, StreamNode, StreamProducers
 from redraft.rdb.errors import PayloadError
 from redraft.rdb.reader import Reader
 from redraft.rdb.stream_pending import MemoryJoin, PendingJoin
@@ -112,8 +110,9 @@ def read_rest(reader: Reader, size: int, first_id: int, highest: int, version: i
             entries_read = _estimated_read(group_last_id, first_id, last_id, size)
         if name in groups:
             raise PayloadError("duplicate consumer group")
-        groups[name] = _read_group(reader, name, group_last_id, entries_read, version, join)
-    producers = _read_producers(reader) if version >= WITH_PRODUCERS else StreamProducers()
+        groups[name] = StreamGroup(name, group_last_id, entries_read, {}, [])
+        _read_group(reader, groups[name], version, join)
+    producers = _read_producers(reader, join) if version >= WITH_PRODUCERS else StreamProducers()
     return StreamContent([], last_id, max_deleted_id, entries_added, list(groups.values()), producers)
 
 
@@ -144,47 +143,37 @@ def _estimated_read(group_last_id: int, first_id: int, last_id: int, size: int) 
     return None
 
 
-def _read_group(
-    reader: Reader, name: bytes, last_id: int, entries_read: int | None, version: int, join: PendingJoin
-) -> StreamGroup:
+def _read_group(reader: Reader, group: StreamGroup, version: int, join: PendingJoin) -> None:
     unowned = reader.length()
-    join.begin(name, ((reader.take(ID_BYTES), reader.timestamp(), _signed(reader.length())) for _ in range(unowned)))
-    seen_ms: dict[bytes, int] = {}
-    activity: dict[bytes, tuple[int, int]] = {}
-    released: dict[int, int] = {}
+    join.begin(group, ((reader.take(ID_BYTES), reader.timestamp(), _signed(reader.length())) for _ in range(unowned)))
     for _ in range(reader.length()):
-        consumer = reader.string()
-        if consumer in seen_ms:
+        consumer, seen_ms = reader.string(), reader.timestamp()
+        if not join.add_consumer(consumer, seen_ms, reader.timestamp() if version >= WITH_ACTIVE_TIME else seen_ms):
             raise PayloadError("duplicate consumer in a group")
-        seen_ms[consumer] = reader.timestamp()
-        if version >= WITH_ACTIVE_TIME and (active_ms := reader.timestamp()) != seen_ms[consumer]:
-            activity[consumer] = seen_ms[consumer], active_ms
         for _ in range(reader.length()):
             if not join.assign(reader.take(ID_BYTES), consumer):
                 raise PayloadError("consumer's entry is not pending in its group or has another owner")
             unowned -= 1
     for _ in range(reader.length() if version >= WITH_RELEASED else 0):
-        if (deliveries := join.maybe_release(raw_id := reader.take(ID_BYTES))) is None:
+        if not join.release(reader.take(ID_BYTES)):
             raise PayloadError("released stream entry is not pending or still has an owner")
-        released[int.from_bytes(raw_id, "big")] = deliveries
-    if unowned != len(released):
+        unowned -= 1
+    if unowned:
         raise PayloadError("a pending entry has no consumer")
-    return StreamGroup(name, last_id, entries_read, seen_ms, join.end(), activity, released)
+    join.end()
 
 
-def _read_producers(reader: Reader) -> StreamProducers:
+def _read_producers(reader: Reader, join: PendingJoin) -> StreamProducers:
     duration_s, max_size = reader.length(), reader.length()
-    records: dict[bytes, dict[bytes, int]] = {}
     for _ in range(reader.length()):
-        producer = reader.string()
-        if producer in records:
+        if join.has_producer(producer := reader.string()):
             raise PayloadError("duplicate producer in a stream")
         if ids := {reader.string(): _read_id(reader) for _ in range(reader.length())}:
-            records[producer] = ids
+            join.add_producer(producer, ids)
     added, duplicates = reader.length(), reader.length()
     if not (0 < duration_s <= MAX_DURATION_S and 0 < max_size <= MAX_RECORDS and max(added, duplicates) <= INT64_MAX):
         raise PayloadError("invalid idempotency settings in a stream")
-    return StreamProducers(duration_s, max_size, added, duplicates, records)
+    return StreamProducers(duration_s, max_size, added, duplicates, join.records)
 
 
 def _read_id(reader: Reader) -> int:
@@ -198,50 +187,73 @@ def _signed(number: int) -> int:
 # Writing.
 
 
-class Entries(NamedTuple):
-    """The nodes of a stream, which need not be in memory together."""
+class ConsumerRows(NamedTuple):
+    """A consumer, with the IDs of its pending entries in order."""
+
+    name: bytes
+    seen_ms: int
+    times: tuple[int, int]
+    """See `StreamGroup.times_of`."""
+    pending_count: int
+    pending: Iterable[int]
+
+
+class GroupRows(NamedTuple):
+    """The lists of a group."""
+
+    pending_count: int
+    pending: Iterable[tuple[int, int, int]]
+    """Each ID with its delivery time and count. Released entries come first."""
+    consumer_count: int
+    consumers: Iterable[ConsumerRows]
+    released_count: int
+    released: Iterable[int]
+
+
+class Rows(NamedTuple):
+    """The lists of a stream, which need not be in memory. Each is read once."""
 
     node_count: int
     nodes: Iterable[StreamNode]
     size: int
     first_id: int
+    groups: Iterable[GroupRows]
+    producer_count: int
+    producers: Iterable[tuple[bytes, dict[bytes, int]]]
 
 
-class OwnedPending(NamedTuple):
-    """Likewise, pending entries of a group that have a consumer, in the order of their ids."""
-
-    size: int
-    entries: Iterable[StreamPending]
-    ids_of: Callable[[bytes], tuple[int, Iterable[int]]]
-    """Returns the number and the ids of a consumer's entries."""
+def rows_of(content: StreamContent) -> Rows:
+    """The lists of a stream that is in memory."""
+    nodes, records = content.nodes, content.producers.records
+    size, first_id = sum([len(node.entries) for node in nodes]), nodes[0].entries[0][0] if nodes else 0
+    return Rows(len(nodes), nodes, size, first_id, map(_group_rows, content.groups), len(records), records.items())
 
 
-_NO_PENDING = OwnedPending(0, (), lambda _: (0, ()))
-
-
-def entries_of(content: StreamContent) -> Entries:
-    """The nodes of a stream that is in memory."""
-    nodes = content.nodes
-    return Entries(
-        len(nodes), nodes, sum([len(node.entries) for node in nodes]), nodes[0].entries[0][0] if nodes else 0
+def _group_rows(group: StreamGroup) -> GroupRows:
+    pending = [(number, 0, deliveries) for number, deliveries in group.released.items()]
+    owned: dict[bytes, list[int]] = {consumer: [] for consumer in group.seen_ms}
+    for each in group.pending:
+        pending.append((each.number, each.delivered_ms, each.deliveries))
+        owned[each.consumer].append(each.number)
+    consumers = (
+        ConsumerRows(name, group.seen_ms[name], group.times_of(name), len(ids), ids) for name, ids in owned.items()
     )
+    return GroupRows(len(pending), pending, len(owned), consumers, len(group.released), group.released)
 
 
-def pieces(
-    content: StreamContent, entries: Entries, pending: Mapping[bytes, OwnedPending], version: int
-) -> Iterator[bytes]:
-    """Encode a stream, without the type byte, in a format version from 2 on that can hold it. `entries` takes the place
-    of its nodes, and `pending` adds entries to some groups."""
-    yield length(entries.node_count)
-    for node in entries.nodes:
+def pieces(content: StreamContent, rows: Rows, version: int) -> Iterator[bytes]:
+    """Encode a stream, without the type byte, in a format version from 2 on that can hold it. `rows` takes the place
+    of its lists."""
+    yield length(rows.node_count)
+    for node in rows.nodes:
         packed = stream_node.write(node)
         yield b"".join([length(ID_BYTES), _raw_id(node.first), length(len(packed)), packed])
-    yield length(entries.size) + _id(content.last_id) + _id(entries.first_id) + _id(content.max_deleted_id)
+    yield length(rows.size) + _id(content.last_id) + _id(rows.first_id) + _id(content.max_deleted_id)
     yield length(content.entries_added) + length(len(content.groups))
-    for group in content.groups:
-        yield from _group_pieces(group, pending.get(group.name, _NO_PENDING), version)
+    for group, group_rows in zip(content.groups, rows.groups, strict=True):
+        yield from _group_pieces(group, group_rows, version)
     if version >= WITH_PRODUCERS:
-        yield from _producer_pieces(content.producers)
+        yield from _producer_pieces(content.producers, rows)
 
 
 def write_trailer(content: StreamContent) -> bytes:
@@ -250,30 +262,25 @@ def write_trailer(content: StreamContent) -> bytes:
     return TRAILER + b"".join(map(timestamp, times))
 
 
-def _group_pieces(group: StreamGroup, more: OwnedPending, version: int) -> Iterator[bytes]:
+def _group_pieces(group: StreamGroup, rows: GroupRows, version: int) -> Iterator[bytes]:
     entries_read = _UNKNOWN if group.entries_read is None else group.entries_read
     yield string(group.name) + _id(group.last_id) + length(entries_read & _MASK64)
-    yield length(len(group.pending) + more.size + len(group.released))
-    for number, deliveries in group.released.items():
-        yield _raw_id(number) + timestamp(0) + length(deliveries & _MASK64)
-    for pending in merge(group.pending, more.entries, key=attrgetter("number")):
-        yield _raw_id(pending.number) + timestamp(pending.delivered_ms) + length(pending.deliveries & _MASK64)
-    owned: dict[bytes, list[int]] = {consumer: [] for consumer in group.seen_ms}
-    for pending in group.pending:
-        owned[pending.consumer].append(pending.number)
-    yield length(len(owned))
-    for consumer, ids in owned.items():
-        times = group.times_of(consumer) if version >= WITH_ACTIVE_TIME else (group.seen_ms[consumer],)
-        count, more_ids = more.ids_of(consumer)
-        yield b"".join([string(consumer), *map(timestamp, times), length(len(ids) + count)])
-        yield from map(_raw_id, merge(ids, more_ids))
+    yield length(rows.pending_count)
+    for number, delivered_ms, deliveries in rows.pending:
+        yield _raw_id(number) + timestamp(delivered_ms) + length(deliveries & _MASK64)
+    yield length(rows.consumer_count)
+    for consumer in rows.consumers:
+        times = consumer.times if version >= WITH_ACTIVE_TIME else (consumer.seen_ms,)
+        yield b"".join([string(consumer.name), *map(timestamp, times), length(consumer.pending_count)])
+        yield from map(_raw_id, consumer.pending)
     if version >= WITH_RELEASED:
-        yield b"".join([length(len(group.released)), *map(_raw_id, group.released)])
+        yield length(rows.released_count)
+        yield from map(_raw_id, rows.released)
 
 
-def _producer_pieces(producers: StreamProducers) -> Iterator[bytes]:
-    yield length(producers.duration_s) + length(producers.max_size) + length(len(producers.records))
-    for producer, records in producers.records.items():
+def _producer_pieces(producers: StreamProducers, rows: Rows) -> Iterator[bytes]:
+    yield length(producers.duration_s) + length(producers.max_size) + length(rows.producer_count)
+    for producer, records in rows.producers:
         yield string(producer) + length(len(records))
         for idempotent_id, number in records.items():
             yield string(idempotent_id) + _id(number)

@@ -341,17 +341,22 @@ class Stream:
         clone.producers = None if self.producers is None else self.producers.copy()
         return clone
 
+    @property
+    def positions(self) -> int:
+        """The length that `portion` divides. Unlike `len`, it counts consumers that are in pages."""
+        return self.size + sum([group.positions for group in self.groups.values()]) + len(self.producers or ())
+
     def portion(self, start: int, end: int) -> Stream:
-        """The portion at positions [`start`, `end`), counting the entries, each group's pending entries, and then the
+        """The portion at positions [`start`, `end`), counting the entries, each group's `positions`, and then the
         producers' records. Nodes, pending chunks and producers each belong to the portion in which they start."""
         clone = Stream()
         clone.last_id, clone.max_deleted_id, clone.entries_added = self.last_id, self.max_deleted_id, self.entries_added
         clone.add_nodes(self._nodes_within(start, end))
         index = self.size
         for name, group in sorted(self.groups.items()):
-            if not start or start - len(group) < index < end:
+            if not start or start - group.positions < index < end:
                 clone.groups[name] = group.portion(start - index, end - index, is_first=not start)
-            index += len(group)
+            index += group.positions
         if self.producers is not None:
             clone.producers = self.producers.portion(start - index, end - index)
         return clone
@@ -362,8 +367,7 @@ class Stream:
             node.epoch = self.epoch
         self.add_nodes(other.nodes)
         for name, group in other.groups.items():
-            for number in group.pending:
-                self.groups[name].assign(number, group.pending[number])
+            self.groups[name].join(group)
         if self.producers is not None:
             for producer, records in other.producers or ():
                 self.producers.adopt(producer, records)

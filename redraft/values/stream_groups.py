@@ -10,6 +10,7 @@ name is held once, however many entries it has.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import NamedTuple
 
 from sortedcontainers import SortedList
@@ -25,6 +26,8 @@ OWNER_BYTES = 448
 """The memory of a consumer's list of ids without its slots."""
 NEVER = -1
 """The active time of a consumer that has not received an entry."""
+SEEN, POLLED, ACTIVE = range(3)
+"""Indexes of `Group.times`."""
 _NACKED_ORDER = -(1 << 62)
 """Added to the order of released entries, so that they precede all others."""
 
@@ -75,6 +78,26 @@ class Group:
         self.polled_ms = {self._names[name]: polled_ms[name] for name in polled_ms}
         self.active_ms = {self._names[name]: active_ms[name] for name in active_ms}
 
+    def times(self) -> list[dict[bytes, int]]:
+        """The consumers' tables. The order of each is part of the stream's record."""
+        return [self.seen_ms, self.polled_ms, self.active_ms]
+
+    def set_time(self, table: int, consumer: bytes, time_ms: int, *, is_last: bool = False) -> None:
+        """Set a row of one of the `times`, and optionally move it to the end. Only `SEEN` takes new consumers."""
+        times = self.times()[table]
+        if table == SEEN and consumer not in times:
+            self._add_name(consumer)
+        elif is_last:
+            times.pop(consumer, None)
+        times[self.stored_name(consumer)] = time_ms
+
+    def remove_time(self, table: int, consumer: bytes) -> None:
+        """Remove a row of one of the `times`. In `SEEN`, this deletes the consumer."""
+        if table == SEEN:
+            self.remove_consumer(consumer)
+        else:
+            self.times()[table].pop(consumer, None)
+
     def stored_name(self, consumer: bytes) -> bytes:
         """The group's own object for a consumer's name, or the argument if there is no such consumer."""
         return self._names.get(consumer, consumer)
@@ -108,7 +131,7 @@ class Group:
         """When a consumer was last assigned an entry, or `NEVER`."""
         return self.active_ms.get(consumer, self.seen_ms[consumer])
 
-    def consumers(self) -> list[bytes]:
+    def consumers(self) -> Iterable[bytes]:
         """All consumers, in order of their names."""
         return sorted(self.seen_ms)
 
@@ -165,7 +188,7 @@ class Group:
         """Make an entry pending without a consumer, behind the entries that were released before."""
         self.assign(number, Pending(None, 0, deliveries, _NACKED_ORDER + self.next_order()))
 
-    def nacked(self) -> list[int]:
+    def nacked(self) -> Iterable[int]:
         """The ids of the released entries, in order of release."""
         return sorted(self.owned_by(None), key=lambda number: self.pending[number].order)
 
@@ -186,19 +209,29 @@ class Group:
         clone.owned = {consumer: ids.copy() for consumer, ids in self.owned.items()}
         return clone
 
+    def bare(self) -> Group:
+        """A plain copy without consumers and pending entries."""
+        clone = Group(self.last_id, self.entries_read)
+        clone.last_order = self.last_order
+        return clone
+
     def without_pending(self) -> Group:
         """A plain copy of all but the pending entries."""
-        clone = Group(self.last_id, self.entries_read)
-        clone.seen_ms, clone.last_order = self.seen_ms.copy(), self.last_order
+        clone = self.bare()
+        clone.seen_ms = self.seen_ms.copy()
         clone.polled_ms, clone.active_ms = self.polled_ms.copy(), self.active_ms.copy()
         clone._names, clone._names_bytes = self._names.copy(), self._names_bytes
         return clone
 
+    @property
+    def positions(self) -> int:
+        """The length that `portion` divides."""
+        return len(self)
+
     def portion(self, start: int, end: int, *, is_first: bool) -> Group:
         """A group with some of the pending entries (see `PendingEntries.portion`) and their consumers, or, in the first
         portion, all consumers."""
-        clone = self.without_pending() if is_first else Group(self.last_id, self.entries_read)
-        clone.last_order = self.last_order
+        clone = self.without_pending() if is_first else self.bare()
         pending = self.pending.portion(start, end)
         if not is_first:
             named = dict.fromkeys(pending[number].consumer for number in pending)
@@ -206,6 +239,15 @@ class Group:
         for number in pending:
             clone.assign(number, pending[number])
         return clone
+
+    def join(self, other: Group) -> None:
+        """Add the next portion."""
+        for table, (own, added) in enumerate(zip(self.times(), other.times(), strict=True)):
+            for consumer, time_ms in added.items():
+                if consumer not in own:
+                    self.set_time(table, consumer, time_ms)
+        for number in other.pending:
+            self.assign(number, other.pending[number])
 
     def freeze(self) -> FrozenGroup:
         """Snapshot the group for later encoding. Pending entries are shared copy-on-write."""

@@ -89,20 +89,19 @@ class Producers:
         number = self._records.get(producer, {}).get(idempotent_id)
         return None if number is None or number < self._first_unexpired(now_ms) else number
 
-    def unexpired(self, now_ms: int) -> dict[bytes, Records]:
-        """The unexpired records by producer. Read-only."""
+    def unexpired(self, now_ms: int) -> Iterator[tuple[bytes, Records]]:
+        """Each producer that has unexpired records, with those. Read-only."""
         first = self._first_unexpired(now_ms)
-        found = {}
         for producer, records in self:
             if min(records.values()) >= first:
-                found[producer] = records
+                yield producer, records
             elif kept := {each: number for each, number in records.items() if number >= first}:
-                found[producer] = kept
-        return found
+                yield producer, kept
 
-    def count_unexpired(self, now_ms: int) -> list[int]:
-        """The number of unexpired records of each producer that has any, in no particular order."""
-        return list(map(len, self.unexpired(now_ms).values()))
+    def count_unexpired(self, now_ms: int) -> tuple[int, int]:
+        """The number of producers that have unexpired records, and of those records."""
+        lengths = [len(records) for _, records in self.unexpired(now_ms)]
+        return len(lengths), sum(lengths)
 
     def record(self, producer: bytes, idempotent_id: bytes, number: int) -> None:
         """Add a record, evicting the producer's oldest one if it has too many."""
@@ -146,10 +145,22 @@ class Producers:
         return self._records[producer]
 
     def adopt(self, producer: bytes, records: Records) -> None:
-        """Add a new producer with its records, which are treated as shared."""
+        """Set a producer's records, which are treated as shared. An existing producer keeps its position."""
+        self._uncount(producer)
         self._records[producer] = records
         self._size += len(records)
         self._strings_bytes += string_bytes(producer) + strings_bytes(records)
+
+    def discard(self, producer: bytes) -> None:
+        """Remove a producer, if it exists."""
+        self._uncount(producer)
+        self._records.pop(producer, None)
+
+    def _uncount(self, producer: bytes) -> None:
+        if records := self._records.get(producer):
+            self._size -= len(records)
+            self._strings_bytes -= string_bytes(producer) + strings_bytes(records)
+            self._unshared.discard(producer)
 
     def copy(self) -> Producers:
         """Return an independent copy."""

@@ -77,8 +77,8 @@ class Divisible(Value, Protocol):
     """A collection type whose values can be transferred in portions."""
 
     def portion(self, start: int, end: int) -> Divisible:
-        """A new plain value with the members at positions [`start`, `end`). Positions run up to `len`, and survive
-        encoding and decoding."""
+        """A new plain value with the members at positions [`start`, `end`). Positions run up to `len` (a stream's
+        `positions`), and survive encoding and decoding."""
 
     def join(self, other: Any) -> None:
         """Append the next portion, whose members must all be new."""

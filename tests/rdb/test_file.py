@@ -60,10 +60,17 @@ def slowly(data: bytes, step: int) -> FileReader:
 def joined(parts: Iterator[Content]) -> Content:
     """Reassemble a value from its chunks."""
     first, *rest = every = list(parts)
-    if isinstance(last := every[-1], StreamContent):
-        groups = {group.name: group for group in last.groups}
-        for group in [group for part in every[:-1] for group in part.groups]:
-            groups[group.name].pending.extend(group.pending)
+    if isinstance(first, StreamContent):
+        header, *others = [part for part in every if not part.nodes]
+        header.nodes.extend([node for part in every for node in part.nodes])
+        groups = {group.name: group for group in header.groups}
+        for part in others:
+            header.producers.records.update(part.producers.records)
+            for group in part.groups:
+                groups[group.name].pending.extend(group.pending)
+                for table in ("seen_ms", "activity", "released"):
+                    getattr(groups[group.name], table).update(getattr(group, table))
+        return header
     for part in rest:
         match first, part:
             case ListContent(elements), ListContent(more):
@@ -75,9 +82,6 @@ def joined(parts: Iterator[Content]) -> Content:
                 values += more_values
             case SortedSetContent(pairs), SortedSetContent(more):
                 pairs += more
-            case StreamContent(), StreamContent():
-                nodes = first.nodes + part.nodes
-                first = StreamContent(nodes, part.last_id, part.max_deleted_id, part.entries_added, part.groups)
     if isinstance(first, SortedSetContent):
         first.pairs.sort()
     return first

@@ -117,11 +117,13 @@ class KeyWriter:
         commands: list[Command] = [(b"DEL", key.name)]
         parts = (self._adapted(key.name, part) for part in key.parts)
         for number, chunk in enumerate(chunks(key.name, key.kind, parts)):
-            if number:
+            if number and commands:
                 pipeline.add(database, key.name, *commands, keys=0)
                 commands.clear()
                 if pipeline.is_full:
                     self._target.wait_for_capacity(pipeline)
+            if not chunk:
+                self._target.finish()
             commands += chunk
         if key.deadline_ms is not None:
             commands.append((b"PEXPIREAT", key.name, b"%d" % key.deadline_ms))
@@ -129,7 +131,8 @@ class KeyWriter:
 
 
 def chunks(name: bytes, kind: int, parts: Iterable[Content]) -> Iterator[list[Command]]:
-    """The commands that create a large value, in non-empty chunks. Raises UserError, PayloadError."""
+    """The commands that create a large value, in chunks; see `stream_chunks` for empty ones. Raises UserError,
+    PayloadError."""
     if kind in types.STREAM_VERSIONS:
         yield from stream_chunks(name, parts)
         return

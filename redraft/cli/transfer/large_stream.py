@@ -1,39 +1,41 @@
 """Converts a stream that is read in parts to commands.
 
-Only RESTORE can set consumer times and the idempotency records of deleted entries. So the stream is first restored
-without entries, and then filled. Meanwhile its entries and pending entries wait in a temporary file.
+Only RESTORE can set consumer times and the counters of idempotent XADD. So the stream is first restored without
+entries, and then filled. Meanwhile its entries, and all that exceeds the allowance of RESTORE, wait in temporary files.
 """
 
 from __future__ import annotations
 
 import marshal
-from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from heapq import merge
-from itertools import chain, groupby, islice, starmap
+from itertools import chain, groupby
 from operator import attrgetter, itemgetter
 from os import SEEK_END
 from tempfile import SpooledTemporaryFile
-from typing import IO, Any
+from typing import IO, TYPE_CHECKING, Any, cast
 
 from redraft.errors import UserError
 from redraft.rdb import payload
-from redraft.rdb.contents import Content, StreamContent, StreamGroup, StreamPending
-from redraft.values.stream_node import format_id
+from redraft.rdb.contents import Content, StreamContent, StreamGroup
+from redraft.rdb.part_size import batches
+from redraft.values.stream_node import ID_BYTES, format_id
+
+if TYPE_CHECKING:
+    from sqlite3 import Connection
 
 Command = tuple[bytes, ...]
 
 SPOOL_BYTES = 64 << 20
 """Entries beyond this size wait on disk."""
 MAX_RESTORED_PENDING = 10_000
-"""RESTORE carries this many pending entries of a stream. XCLAIM adds the rest, so that no command blocks the node."""
-MAX_CLAIMED_IDS = 1000
-"""One XCLAIM or XDEL names at most this many entries."""
+"""RESTORE carries this many pending entries of a stream, and as many released entries, further consumers and idempotent
+ids. Other commands add the rest, so that none blocks the node."""
+MAX_DELETED_IDS = 1000
+"""One XDEL names at most this many entries."""
 CHUNK_BYTES = 8 << 10
 PLACEHOLDER = (b"", b"")
-
-_row_of = attrgetter("number", "consumer", "delivered_ms", "deliveries")
 
 
 class _Spooled:
@@ -42,6 +44,9 @@ class _Spooled:
     def __init__(self, file: IO[bytes]) -> None:
         self._file = file
         self._extents: list[tuple[int, int]] = []
+
+    def __bool__(self) -> bool:
+        return bool(self._extents)
 
     def extend(self, rows: list[Any]) -> None:
         self._extents.append((self._file.seek(0, SEEK_END), self._file.write(marshal.dumps(rows))))
@@ -53,41 +58,102 @@ class _Spooled:
             yield marshal.loads(self._file.read(size))
 
 
+class _Division:
+    """Divides a stream's groups and producers between RESTORE and the commands that follow its entries."""
+
+    def __init__(self, name: bytes, header: StreamContent, spool: IO[bytes], database: Connection) -> None:
+        self._name, self._database = name, database
+        self._groups = {
+            each.name: StreamGroup(each.name, each.last_id, each.entries_read, {}, []) for each in header.groups
+        }
+        self._limit = MAX_RESTORED_PENDING // max(1, len(header.groups))
+        self._producers = replace(header.producers, records={})
+        self._records = self._deferred_records = 0
+        self.deferred = _Spooled(spool)
+        database.execute("CREATE TABLE needed (id PRIMARY KEY) WITHOUT ROWID")
+
+    def add(self, part: StreamContent) -> None:
+        for group in part.groups:
+            self._add_pending(group, self._groups[group.name])
+            self._add_consumers(group, self._groups[group.name])
+        rest: list[tuple[bytes, bytes, int]] = []
+        for producer, records in part.producers.records.items():
+            self._records += len(records)
+            if self._records <= MAX_RESTORED_PENDING:
+                self._producers.records[producer] = records
+            else:
+                rest += [(producer, *each) for each in records.items()]
+        self._deferred_records += len(rest)
+        commands = ((b"XIDMPRECORD", self._name, *each[:2], format_id(each[2])) for each in rest)
+        self._defer(commands, map(itemgetter(2), rest))
+
+    def _add_pending(self, part: StreamGroup, kept: StreamGroup) -> None:
+        room = self._limit - len(kept.pending)
+        kept.pending.extend(part.pending[:room])
+        rest = part.pending[room:]
+        self._defer(_claims(self._name, replace(part, pending=rest)), [each.number for each in rest])
+        released, room = [*part.released.items()], self._limit - len(kept.released)
+        kept.released.update(released[:room])
+        self._defer(_releases(self._name, part.name, released[room:]), map(itemgetter(0), released[room:]))
+
+    def _add_consumers(self, part: StreamGroup, kept: StreamGroup) -> None:
+        owners = {each.consumer for each in kept.pending} if part.seen_ms else ()
+        rest = []
+        for consumer, seen_ms in part.seen_ms.items():
+            if len(kept.seen_ms) < self._limit or consumer in owners:
+                kept.seen_ms[consumer] = seen_ms
+                if consumer in part.activity:
+                    kept.activity[consumer] = part.activity[consumer]
+            else:
+                rest.append((b"XGROUP", b"CREATECONSUMER", self._name, part.name, consumer))
+        self._defer(rest, ())
+
+    def _defer(self, commands: Iterable[Command], needed: Iterable[int]) -> None:
+        for some in batches(iter(commands), lambda command: sum(map(len, command))):
+            self.deferred.extend(some)
+        rows = ((number.to_bytes(ID_BYTES),) for number in needed)
+        self._database.executemany("INSERT OR IGNORE INTO needed VALUES (?)", rows)
+
+    def needed_ids(self) -> Iterator[int]:
+        """The entries that must exist for the deferred commands, in order."""
+        return (int.from_bytes(raw) for (raw,) in self._database.execute("SELECT id FROM needed ORDER BY id"))
+
+    def restored(self) -> StreamContent:
+        for group in self._groups.values():
+            group.pending.sort(key=attrgetter("number"))  # `formats.reduced` may have added the released ones
+        added = max(0, self._producers.added - self._deferred_records)  # XIDMPRECORD counts them again
+        return StreamContent([], 0, 0, 0, [*self._groups.values()], replace(self._producers, added=added))
+
+
 def stream_chunks(name: bytes, parts: Iterable[Content]) -> Iterator[list[Command]]:
-    """The commands that create a stream, in chunks. Raises UserError, PayloadError."""
+    """The commands that create a stream, in chunks. At an empty chunk, the caller must wait for all replies, since the
+    earlier commands cannot be repeated after the later ones. Raises UserError, PayloadError."""
+    from redraft.rdb.disk_join import temporary_database
+
     try:
-        with SpooledTemporaryFile(SPOOL_BYTES) as spool:
-            yield from _chunks(name, parts, spool)
+        with SpooledTemporaryFile(SPOOL_BYTES) as spool, temporary_database() as database:
+            yield from _chunks(name, cast("Iterator[StreamContent]", iter(parts)), spool, database)
     except OSError as error:
         raise UserError(f"cannot buffer a stream: {error.strerror or error}; set TMPDIR") from error
 
 
-def _chunks(name: bytes, parts: Iterable[Content], spool: IO[bytes]) -> Iterator[list[Command]]:
-    nodes, stream = _Spooled(spool), StreamContent([], 0, 0, 0, [])
-    earlier: defaultdict[bytes, _Spooled] = defaultdict(lambda: _Spooled(spool))
-    for part in parts:
-        assert isinstance(part, StreamContent)
-        for group in stream.groups:  # those of the last part stay in memory
-            earlier[group.name].extend(list(map(_row_of, group.pending)))
-        for node in part.nodes:
+def _chunks(
+    name: bytes, parts: Iterator[StreamContent], spool: IO[bytes], database: Connection
+) -> Iterator[list[Command]]:
+    nodes, removals = _Spooled(spool), _Spooled(spool)
+    while (stream := next(parts)).nodes:
+        for node in stream.nodes:
             nodes.extend(node.entries)
-        stream = part
-
-    def pending_of(group: StreamGroup) -> Iterator[StreamPending]:
-        spooled = starmap(StreamPending, chain.from_iterable(earlier[group.name].runs()))
-        return iter(merge(spooled, group.pending, key=attrgetter("number")))
-
-    limit = MAX_RESTORED_PENDING // max(1, len(stream.groups))
-    groups = [replace(group, pending=list(islice(pending_of(group), limit))) for group in stream.groups]
-    yield [(b"RESTORE", name, b"0", payload.dump(StreamContent([], 0, 0, 0, groups, stream.producers)), b"REPLACE")]
-    claimed = [((each.number, None) for each in islice(pending_of(group), limit, None)) for group in stream.groups]
-    removals = _Spooled(spool)
-    yield from _additions(name, merge(chain.from_iterable(nodes.runs()), *claimed, key=itemgetter(0)), removals)
-    for group in stream.groups:
-        rest = islice(pending_of(group), limit, None)
-        while some := list(islice(rest, MAX_CLAIMED_IDS)):
-            yield from ([claim] for claim in _claims(name, replace(group, pending=some)))
-    yield from removals.runs()
+    division = _Division(name, stream, spool, database)
+    for part in chain([stream], parts):
+        division.add(part)
+    yield [(b"RESTORE", name, b"0", payload.dump(division.restored()), b"REPLACE")]
+    needed = ((number, None) for number in division.needed_ids())
+    yield from _additions(name, merge(chain.from_iterable(nodes.runs()), needed, key=itemgetter(0)), removals)
+    yield from division.deferred.runs()
+    if removals:
+        yield []  # a repeated XCLAIM would drop the pending entry of a deleted placeholder
+        yield from removals.runs()
     max_deleted_id = min(stream.max_deleted_id, stream.last_id)  # XSETID rejects a higher one
     counters = b"ENTRIESADDED", b"%d" % stream.entries_added, b"MAXDELETEDID", format_id(max_deleted_id)
     yield [(b"XSETID", name, format_id(stream.last_id), *counters)]
@@ -110,7 +176,7 @@ def _additions(name: bytes, rows: Iterable[tuple[int, Any]], removals: _Spooled)
         if (size := size + sum(map(len, chunk[-1]))) >= CHUNK_BYTES:
             yield chunk
             chunk, size = [], 0
-        if len(deleted) == MAX_CLAIMED_IDS:
+        if len(deleted) == MAX_DELETED_IDS:
             removals.extend([(b"XDEL", name, *deleted)])
             deleted = []
     if chunk:
@@ -128,3 +194,10 @@ def _claims(name: bytes, group: StreamGroup) -> Iterator[Command]:
     for (consumer, delivered_ms, deliveries), numbers in alike.items():
         how = b"TIME", b"%d" % delivered_ms, b"RETRYCOUNT", b"%d" % deliveries, b"FORCE", b"JUSTID"
         yield b"XCLAIM", name, group.name, consumer, b"0", *numbers, *how
+
+
+def _releases(name: bytes, group: bytes, released: list[tuple[int, int]]) -> Iterator[Command]:
+    for deliveries, alike in groupby(released, itemgetter(1)):
+        numbers = [format_id(number) for number, _ in alike]
+        how = b"RETRYCOUNT", b"%d" % max(0, deliveries), b"FORCE"
+        yield b"XNACK", name, group, b"FAIL", b"IDS", b"%d" % len(numbers), *numbers, *how

@@ -5,8 +5,8 @@ The generators yield None after a few items that needed no edit, so that their c
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
-from itertools import chain, count, zip_longest
+from collections.abc import Iterable, Iterator, Mapping
+from itertools import chain, count, repeat, zip_longest
 from typing import Any
 
 from redraft.values.field_times import NO_DEADLINE
@@ -16,20 +16,26 @@ from redraft.values.paged.hash import PagedExpiringHash, PagedHash
 from redraft.values.paged.list import PagedList
 from redraft.values.paged.members import PagedMembers, tree_of
 from redraft.values.paged.pending import PagedGroup, record_of
+from redraft.values.paged.producers import PagedProducers, maybe_producer
 from redraft.values.paged.sorted_set import PagedSortedSet
 from redraft.values.paged.stream import PagedStream
 from redraft.values.paged.stream_nodes import encode_node
 from redraft.values.paged.string import PagedString
+from redraft.values.paged.tables import Table
 from redraft.values.pages.differences import differences
 from redraft.values.pages.paged import Paged
 from redraft.values.pages.sorted_tree import SortedTree
 from redraft.values.pages.tree import Tree
 from redraft.values.stream_groups import Group
 from redraft.values.stream_node import ID_BYTES
+from redraft.values.stream_producers import Producers, Records
 
-ITEMS_PER_PAUSE = 64
+ITEMS_PER_PAUSE, LOOKUPS_PER_PAUSE = 64, 8
 BLOCK_BYTES = 256
 """The unit in which strings are compared."""
+
+_Row = tuple[bytes, Any, bool]
+"""A key and its value, and whether it moves to the end of its table."""
 
 
 def are_comparable(old: Paged, new: Paged) -> bool:
@@ -153,8 +159,12 @@ def _of_stream(old: PagedStream, new: PagedStream) -> Iterator[Edit | None]:
     for _, added in changes:
         yield from (edits.AddNode(encode_node(node)) for node in _items(nodes, added))
     for name, group in sorted(new.groups.items()):
+        yield from _of_consumers(name, old.groups.get(name, Group(0)), group)
         for record in _pending_beyond(old.groups.get(name, Group(0)), group):
             yield None if record is None else edits.AddPending(name, record)
+    if new.producers is not None:
+        kept = old.producers if old.producers and old.producers.max_size == new.producers.max_size else Producers()
+        yield from _of_producers(kept, new.producers)
 
 
 def _pending_beyond(other: Group, group: Group) -> Iterable[bytes | None]:
@@ -162,3 +172,88 @@ def _pending_beyond(other: Group, group: Group) -> Iterable[bytes | None]:
     if isinstance(other, PagedGroup) and isinstance(group, PagedGroup):
         return _lacking(other.by_id, group.by_id)
     return (record_of(number, state) for number, state in group.pending.items() if other.pending.get(number) != state)
+
+
+def _of_consumers(name: bytes, old: Group, new: Group) -> Iterator[Edit | None]:
+    for table, (before, after) in enumerate(zip(old.times(), new.times(), strict=True)):
+        for consumer in _removed_keys(before, after):
+            yield None if consumer is None else edits.RemoveTime(name, table, consumer)
+        for row in _written_rows(before, after):
+            yield None if row is None else edits.SetTime(name, table, *row)
+
+
+def _of_producers(old: Producers, new: Producers) -> Iterator[Edit | None]:
+    before, after = _by_producer(old), _by_producer(new)
+    for producer in _removed_keys(before, after):
+        yield None if producer is None else edits.RemoveProducer(producer)
+    for row in chain(_written_rows(before, after), _with_other_records(before, after)):
+        if row is None:
+            yield None
+            continue
+        producer, pairs, is_last = row
+        records: Records = new.records_of(producer) if isinstance(new, PagedProducers) else dict(pairs)
+        yield edits.SetProducer(producer, [(name, each.to_bytes(ID_BYTES)) for name, each in records.items()], is_last)
+        yield from repeat(None, min(len(records) - 1, ITEMS_PER_PAUSE))
+
+
+def _by_producer(producers: Producers) -> Mapping[bytes, Any]:
+    """Each producer's records, or only their number if they are in pages."""
+    if isinstance(producers, PagedProducers):
+        return producers.lengths
+    return {producer: [*records.items()] for producer, records in producers}
+
+
+def _with_other_records(old: Mapping[bytes, Any], new: Mapping[bytes, Any]) -> Iterator[_Row | None]:
+    """The paged producers that differ only in their records, as after a RENAME of a similar stream."""
+    if isinstance(old, Table) and isinstance(new, Table):
+        last = None
+        for steps, row in enumerate(_lacking(old.rows, new.rows), 1):
+            if row is not None and (producer := maybe_producer(row)) is not None and producer != last:
+                last = producer
+                if old.maybe_serial(producer) == new.maybe_serial(producer) and old[producer] == new[producer]:
+                    yield producer, new[producer], False
+            if row is None or not steps % LOOKUPS_PER_PAUSE:
+                yield None
+
+
+# Tables that keep their order of insertion. Each is a `Table`, or a small dict.
+
+
+def _pairs_beyond(other: Table, table: Table) -> Iterator[tuple[bytes, int] | None]:
+    for steps, row in enumerate(_lacking(other.rows, table.rows), 1):
+        pair = None if row is None else table.maybe_pair(row)
+        if pair or row is None or not steps % ITEMS_PER_PAUSE:
+            yield pair
+
+
+def _removed_keys(old: Mapping[bytes, Any], new: Mapping[bytes, Any]) -> Iterator[bytes | None]:
+    keys: Iterable[bytes | None] = old
+    if isinstance(old, Table) and isinstance(new, Table):
+        keys = (None if pair is None else pair[0] for pair in _pairs_beyond(new, old))
+    for steps, key in enumerate(keys, 1):
+        if key is None or key not in new:
+            yield key
+        elif not steps % LOOKUPS_PER_PAUSE:
+            yield None
+
+
+def _written_rows(old: Mapping[bytes, Any], new: Mapping[bytes, Any]) -> Iterator[_Row | None]:
+    """The rows that change in place, and then all from the first one that does not follow the order of `old`."""
+    rest: Iterable[tuple[bytes, Any]] = ()
+    if isinstance(old, Table) and isinstance(new, Table):
+        for pair in _pairs_beyond(old, new):
+            if pair is not None and old.maybe_serial(pair[0]) != new.maybe_serial(pair[0]):
+                rest = new.between(new.position(pair[0]), len(new))
+                break
+            yield None if pair is None else (*pair, False)
+    elif isinstance(new, Table):
+        rest = new.pairs()
+    else:
+        later_keys, pairs = iter(() if isinstance(old, Table) else old), iter(new.items())
+        for key, value in pairs:
+            if key not in later_keys:  # this consumes them up to the key
+                rest = chain([(key, value)], pairs)
+                break
+            if old[key] != value:
+                yield key, value, False
+    yield from ((key, value, True) for key, value in rest)

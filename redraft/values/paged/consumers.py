@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Any, Self, cast
 
 from redraft.values.paged.pending import PagedGroup, PagedPending
@@ -10,13 +11,9 @@ from redraft.values.pages.paged import TreeOpener
 from redraft.values.pages.store import PageStore
 from redraft.values.pages.tree import Tree
 from redraft.values.pending import Chunk
-from redraft.values.stream_groups import GROUP_BYTES, FrozenGroup, Group
+from redraft.values.stream_groups import GROUP_BYTES, SEEN, FrozenGroup, Group
 
 _TABLES = b"s", b"p", b"a"
-
-
-def _times_of(group: Group) -> list[dict[bytes, int]]:
-    return [group.seen_ms, group.polled_ms, group.active_ms]
 
 
 class CrowdedGroup(PagedGroup):
@@ -38,12 +35,12 @@ class CrowdedGroup(PagedGroup):
     @classmethod
     def of_paged(cls, group: PagedGroup, store: PageStore) -> Self:
         """Page the consumers of a group, and take its pending entries."""
-        tables = Tables.of_plain(zip(_TABLES, times := _times_of(group), strict=True), store)
+        tables = Tables.of_plain(zip(_TABLES, times := group.times(), strict=True), store)
         return cls._with(group, group._paged, tables, *map(len, times))
 
     def state(self) -> list[int]:
         """What the stream's header has of the consumers."""
-        return [self._tables.last_serial, *map(len, _times_of(self))]
+        return [self._tables.last_serial, *map(len, self.times())]
 
     @classmethod
     def restore_consumers(cls, group: PagedGroup, state: list[int], open_tree: TreeOpener) -> Self:
@@ -57,20 +54,42 @@ class CrowdedGroup(PagedGroup):
         """Pages share no objects."""
 
     def unpaged_part(self) -> Group:
-        part = Group(self.last_id, self.entries_read)
-        part.last_order = self.last_order
-        return part
+        return self.bare()
 
     def without_pending(self) -> Group:
         plain = self.unpaged_part()
-        plain.load_consumers(*[times.copy() for times in _times_of(self)])
+        plain.load_consumers(*[times.copy() for times in self.times()])
         return plain
 
     def with_loaded_consumers(self) -> Group:
-        return self.with_state_of(self)
+        return PagedGroup._of(self, self._paged)
+
+    @property
+    def rows_bytes(self) -> int:
+        """The size of the consumers' names and times."""
+        return self._tables.rows.size_bytes
+
+    def consumers(self) -> Iterator[bytes]:
+        return cast(Table, self.seen_ms).sorted_keys()
+
+    @property
+    def positions(self) -> int:
+        return len(self._tables.rows) + len(self)
+
+    def portion(self, start: int, end: int, *, is_first: bool) -> Group:
+        """The rows of each table are divided too, and come before the pending entries."""
+        clone = self.bare()
+        for table, times in enumerate(cast("list[Table]", self.times())):
+            for consumer, time_ms in times.between(start, end):
+                if table != SEEN:
+                    clone.set_time(SEEN, consumer, self.seen_ms[consumer])
+                clone.set_time(table, consumer, time_ms)
+            start, end = start - len(times), end - len(times)
+        clone.join(super().portion(start, end, is_first=False))
+        return clone
 
     def copy(self) -> Self:
-        return self._with(self, self._paged.copy(), self._tables.copy(), *map(len, _times_of(self)))
+        return self._with(self, self._paged.copy(), self._tables.copy(), *map(len, self.times()))
 
     def freeze(self) -> FrozenGroup:
         return FrozenGroup(clone := self.copy(), [cast(Chunk, clone.pending)])
@@ -80,4 +99,4 @@ class CrowdedGroup(PagedGroup):
 
     def check(self) -> None:
         super().check()
-        self._tables.check(sum(map(len, _times_of(self))))
+        self._tables.check(sum(map(len, self.times())))

@@ -67,7 +67,7 @@ class RemoveMember(_Edit, tag=6):
 
 
 class SetHeader(_Edit, tag=7):
-    """Replace all of a stream but its entries and pending entries (`PagedStream.bare_payload`)."""
+    """Set a stream's counters, settings and list of groups (`PagedStream.replace_header`)."""
 
     payload: bytes
 
@@ -92,9 +92,42 @@ class RemovePending(_Edit, tag=10):
     id: bytes
 
 
-Edit: TypeAlias = (
-    Write | Insert | Delete | SetField | AddMember | RemoveMember | SetHeader | AddNode | AddPending | RemovePending
+class SetTime(_Edit, tag=11):
+    """Set a consumer's row in one of `Group.times`, and optionally move it to the end."""
+
+    group: bytes
+    table: int
+    consumer: bytes
+    time_ms: int
+    is_last: bool
+
+
+class RemoveTime(_Edit, tag=12):
+    """Remove such a row."""
+
+    group: bytes
+    table: int
+    consumer: bytes
+
+
+class SetProducer(_Edit, tag=13):
+    """Set all idempotent ids of a producer, each with its entry's id, and optionally move it to the end."""
+
+    producer: bytes
+    records: list[tuple[bytes, bytes]]
+    is_last: bool
+
+
+class RemoveProducer(_Edit, tag=14):
+    """Remove a producer from a stream."""
+
+    producer: bytes
+
+
+_StreamEdit: TypeAlias = (
+    SetHeader | AddNode | AddPending | RemovePending | SetTime | RemoveTime | SetProducer | RemoveProducer
 )
+Edit: TypeAlias = Write | Insert | Delete | SetField | AddMember | RemoveMember | _StreamEdit
 
 
 def apply(value: Any, edit: Edit, limits: Thresholds, offset_ms: int) -> None:
@@ -116,6 +149,12 @@ def apply(value: Any, edit: Edit, limits: Thresholds, offset_ms: int) -> None:
             value.put(member, score, limits)
         case RemoveMember(member):
             value.remove(member)
+        case _:
+            _apply_to_stream(value, edit)
+
+
+def _apply_to_stream(value: Any, edit: Edit) -> None:
+    match edit:
         case SetHeader(payload):
             value.replace_header(Stream.decode(payload))
         case AddNode(node):
@@ -124,3 +163,13 @@ def apply(value: Any, edit: Edit, limits: Thresholds, offset_ms: int) -> None:
             value.groups[group].assign(int.from_bytes(record[:ID_BYTES]), state_of(record))
         case RemovePending(group, number):
             value.groups[group].forget(int.from_bytes(number))
+        case SetTime(group, table, consumer, time_ms, is_last):
+            value.groups[group].set_time(table, consumer, time_ms, is_last=is_last)
+        case RemoveTime(group, table, consumer):
+            value.groups[group].remove_time(table, consumer)
+        case SetProducer(producer, records, is_last):
+            if is_last:
+                value.producers.discard(producer)
+            value.producers.adopt(producer, {name: int.from_bytes(number) for name, number in records})
+        case RemoveProducer(producer):
+            value.producers.discard(producer)

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterator
-from itertools import takewhile
+from itertools import islice, takewhile
 from typing import Any, Self, cast
 
 from redraft.values.pages.kinds import SORTED_STRINGS
@@ -194,7 +194,7 @@ class PagedGroup(Group):
         return cls._of(group, PagedPending([open_tree(SortedTree, SORTED_STRINGS) for _ in range(3)]))
 
     def to_plain(self) -> Group:
-        return self.portion(0, len(self), is_first=True)
+        return self.portion(0, self.positions, is_first=True)
 
     @property
     def _paged(self) -> PagedPending:
@@ -203,10 +203,6 @@ class PagedGroup(Group):
     @property
     def by_id(self) -> SortedTree[bytes]:
         return self._paged.by_id
-
-    def with_state_of(self, group: Group) -> PagedGroup:
-        """A group with these pending entries, and all else of another."""
-        return PagedGroup._of(group, self._paged)
 
     def unpaged_part(self) -> Group:
         """A plain group with all that is not in pages."""
@@ -226,6 +222,11 @@ class PagedGroup(Group):
             counts[consumer] = len(self.owned_by(consumer))
             position += counts[consumer]
         return counts
+
+    def nacked(self) -> Iterator[int]:
+        """They come first among the entries with the delivery time 0."""
+        items = islice(self._paged.by_delivery.items_from(_OFFSET.to_bytes(8)), len(self.owned_by(None)))
+        return (int.from_bytes(item[-ID_BYTES:]) for item in items)
 
     def _remove_owned(self, consumer: bytes) -> int:
         return sum(map(self._paged.discard, OwnedIds(self._paged.by_consumer.share(), consumer)))

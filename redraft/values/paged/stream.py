@@ -21,6 +21,7 @@ from redraft.values.pages.tree import Tree
 from redraft.values.stream import Stream
 from redraft.values.stream_groups import Group
 from redraft.values.stream_node import ID_BYTES, MAX_ID, Fields, Node
+from redraft.values.stream_producers import Producers
 from redraft.values.thresholds import Thresholds
 
 BYTES_PER_PENDING, BYTES_PER_CONSUMER, BYTES_PER_RECORD = 16, 32, 16
@@ -234,23 +235,23 @@ class PagedStream(Paged, Stream):
         return trees + self.producers.trees() if isinstance(self.producers, PagedProducers) else trees
 
     def bare_payload(self) -> bytes:
-        """The plain payload without entries and pending entries."""
+        """The plain payload with only the counters, settings and empty groups."""
         rest = Stream()
         rest.last_id, rest.max_deleted_id, rest.entries_added = self.last_id, self.max_deleted_id, self.entries_added
-        rest.groups, rest.producers = (
-            {name: each.without_pending() for name, each in self.groups.items()},
-            self.producers,
-        )
+        rest.groups = {name: each.bare() for name, each in self.groups.items()}
+        rest.producers = None if self.producers is None else Producers(*self.producers.header)
         return b"".join(rest.freeze().pieces())
 
     def replace_header(self, bare: Stream) -> None:
-        """Take on all of a stream without entries and pending entries. Groups that it has too keep theirs."""
+        """Take on a `bare_payload`. Groups that it has too keep their contents, and so do producers whose maximum size
+        is unchanged."""
         for name in bare.groups.keys() & self.groups.keys():
-            if isinstance(old := self.groups[name], PagedGroup):
-                bare.groups[name] = old.with_state_of(bare.groups[name])
-            else:
-                for number, pending in old.pending.items():
-                    bare.groups[name].assign(number, pending)
+            group, new = self.groups[name], bare.groups[name]
+            group.last_id, group.entries_read, group.last_order = new.last_id, new.entries_read, new.last_order
+            bare.groups[name] = group
+        if (kept := self.producers) and bare.producers is not None and kept.max_size == bare.producers.max_size:
+            kept.duration_s, _, kept.added, kept.duplicates = bare.producers.header
+            bare.producers = kept
         self.last_id, self.max_deleted_id, self.entries_added = bare.last_id, bare.max_deleted_id, bare.entries_added
         self.groups, self.producers = bare.groups, bare.producers
 

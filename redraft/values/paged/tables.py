@@ -12,7 +12,8 @@ Tables and keys are preceded by their lengths, and numbers are big endian.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, MutableMapping
-from itertools import takewhile
+from heapq import merge
+from itertools import chain, takewhile
 from typing import Any, Self
 
 from redraft.values.pages.kinds import SORTED_STRINGS
@@ -37,6 +38,11 @@ def _item_of(row: bytes, prefix_bytes: int) -> tuple[bytes, int]:
     start = prefix_bytes + SERIAL_BYTES + LENGTH_BYTES
     end = start + int.from_bytes(row[start - LENGTH_BYTES : start])
     return row[start:end], int.from_bytes(row[end:], signed=True)
+
+
+def table_of(row: bytes) -> bytes:
+    """The name of a row's table."""
+    return row[LENGTH_BYTES : LENGTH_BYTES + int.from_bytes(row[:LENGTH_BYTES])]
 
 
 class Tables:
@@ -76,8 +82,7 @@ class Tables:
     def scan(self) -> Iterator[tuple[bytes, int]]:
         """Each value with the name of its table, table by table. This reads each page once."""
         for row in self.rows:
-            end = LENGTH_BYTES + int.from_bytes(row[:LENGTH_BYTES])
-            yield row[LENGTH_BYTES:end], _item_of(row, end)[1]
+            yield (name := table_of(row)), _item_of(row, LENGTH_BYTES + len(name))[1]
 
     def check(self, rows: int) -> None:
         """Assert the total length of the tables."""
@@ -101,6 +106,40 @@ class Table(MutableMapping[bytes, int]):
         for row in takewhile(lambda row: row.startswith(prefix), self._tables.rows.items_from(prefix)):
             yield _item_of(row, len(prefix))
 
+    @property
+    def rows(self) -> SortedTree[bytes]:
+        """The rows of all the tables."""
+        return self._tables.rows
+
+    def maybe_pair(self, row: bytes) -> tuple[bytes, int] | None:
+        """The key and value of a row, if it is of this table."""
+        return _item_of(row, len(self._prefix)) if row.startswith(self._prefix) else None
+
+    def position(self, key: bytes) -> int:
+        """The position of an existing key."""
+        return self.rows.rank(self._prefix + (self.maybe_serial(key) or b"")) - self.rows.rank(self._prefix)
+
+    def between(self, start: int, end: int) -> Iterator[tuple[bytes, int]]:
+        """The pairs at the positions [`start`, `end`), which may reach beyond either end."""
+        if (start := max(0, start)) < (end := min(end, self._length)):
+            first = self.rows.rank(self._prefix)
+            for row in chain.from_iterable(self.rows.runs(first + start, first + end)):
+                yield _item_of(row, len(self._prefix))
+
+    def sorted_keys(self) -> Iterator[bytes]:
+        """The index has the keys of each length in order, so this holds one key of each."""
+        index, prefix, runs = self._tables.index, self._prefix, []
+        key_at, length = len(prefix) + LENGTH_BYTES, 0
+        while (found := index.maybe_first_from(prefix + length.to_bytes(LENGTH_BYTES))) and found.startswith(prefix):
+            runs.append(self._keys_after(found[:key_at]))
+            length = len(found) - key_at - SERIAL_BYTES + 1
+        return iter(merge(*runs))
+
+    def _keys_after(self, prefix: bytes) -> Iterator[bytes]:
+        found: bytes | None = prefix
+        while found and (found := self._tables.index.maybe_first_from(found + b"\0")) and found.startswith(prefix):
+            yield found[len(prefix) : -SERIAL_BYTES]
+
     def __iter__(self) -> Iterator[bytes]:
         return (key for key, _ in self.pairs())
 
@@ -108,16 +147,17 @@ class Table(MutableMapping[bytes, int]):
         """The plain form."""
         return dict(self.pairs())
 
-    def _maybe_serial(self, key: bytes) -> bytes | None:
+    def maybe_serial(self, key: bytes) -> bytes | None:
+        """The serial number of a key, if it exists."""
         start = self._prefix + _sized(key)
         found = self._tables.index.maybe_first_from(start) if self._length else None
         return found[len(start) :] if found is not None and found.startswith(start) else None
 
     def __contains__(self, key: Any) -> bool:
-        return self._maybe_serial(key) is not None
+        return self.maybe_serial(key) is not None
 
     def __getitem__(self, key: bytes) -> int:
-        if (serial := self._maybe_serial(key)) is None:
+        if (serial := self.maybe_serial(key)) is None:
             raise KeyError(key)
         row = self._tables.rows.maybe_first_from(self._prefix + serial)
         assert row is not None
@@ -125,7 +165,7 @@ class Table(MutableMapping[bytes, int]):
 
     def __setitem__(self, key: bytes, value: int) -> None:
         tables, prefix = self._tables, self._prefix
-        if (serial := self._maybe_serial(key)) is not None:
+        if (serial := self.maybe_serial(key)) is not None:
             # This keeps the order of the tree, because a separator never reaches beyond the serial number.
             tables.rows[tables.rows.rank(prefix + serial)] = _row(prefix + serial, key, value)
             return
@@ -136,7 +176,7 @@ class Table(MutableMapping[bytes, int]):
         self._length += 1
 
     def __delitem__(self, key: bytes) -> None:
-        if (serial := self._maybe_serial(key)) is None:
+        if (serial := self.maybe_serial(key)) is None:
             raise KeyError(key)
         tables = self._tables
         tables.index.remove(self._prefix + _sized(key) + serial)

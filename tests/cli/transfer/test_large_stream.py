@@ -1,16 +1,21 @@
-"""A large stream is imported without holding its pending entries in memory."""
+"""A large stream is imported without holding its pending entries, consumers or producers in memory."""
 
 from __future__ import annotations
 
 import tracemalloc
 from collections.abc import Iterator
+from dataclasses import replace
 
 import pytest
 
 from redraft.cli.transfer import large_stream
-from redraft.rdb.contents import StreamContent, StreamGroup, StreamPending
+from redraft.cli.transfer.key_writer import DUPLICATE_ERRORS, KeyWriter
+from redraft.commands.dump_contents import content_of
+from redraft.rdb.contents import StreamContent, StreamGroup, StreamPending, StreamProducers
 from redraft.rdb.encode import encode
 from redraft.rdb.errors import PayloadError
+from redraft.rdb.file import LargeKey
+from redraft.rdb.formats import Feature, reduced
 from redraft.rdb.newer import decode_any
 from redraft.rdb.parts import read_parts
 from redraft.rdb.reader import Reader
@@ -74,3 +79,68 @@ def test_a_wrong_id_is_rejected_as_in_a_small_stream(split, new_id: int) -> None
         decode_any(body)
     with pytest.raises(PayloadError, match=str(whole.value)):
         list(chunks_of(body))
+
+
+@pytest.mark.parametrize("command", [b"XGROUP", b"XNACK", b"XIDMPRECORD"])
+def test_the_memory_does_not_grow_with_consumers_released_entries_or_producers(command: bytes) -> None:
+    peaks = []
+    for size in (3000, 30_000):
+        group, producers = StreamGroup(b"g", size, 0, {}, []), StreamProducers()
+        for number in range(1, size + 1):
+            if command == b"XGROUP":
+                group.seen_ms[b"%d" % number] = number
+            elif command == b"XNACK":
+                group.released[number] = number
+            else:
+                producers.records[b"%d" % number] = {b"i": number}
+        chunks = chunks_of(encode(StreamContent([], size, 0, 0, [group], producers)))
+        tracemalloc.start()
+        try:
+            assert sum(each[0] == command for chunk in chunks for each in chunk) == size - 100
+            peaks.append(tracemalloc.get_traced_memory()[1])
+        finally:
+            tracemalloc.stop()
+    assert peaks[1] < 1.5 * peaks[0]
+
+
+class ResendingTarget:
+    """A target and its pipeline, which loses the replies from the first XCLAIM on and sends those commands again."""
+
+    is_full = False
+
+    def __init__(self) -> None:
+        self.shell, self._unanswered = BareShell(), []
+
+    def pipeline_of(self, key: bytes) -> ResendingTarget:
+        return self
+
+    def add(self, database: int, name: bytes, *commands: large_stream.Command, keys: int = 1) -> None:
+        self._unanswered += commands
+
+    def finish(self) -> None:
+        commands, self._unanswered = self._unanswered, []
+        lost = next((at for at, each in enumerate(commands) if each[0] == b"XCLAIM"), 0)
+        for command in commands + commands[lost:]:
+            assert not isinstance(reply := self.shell(*command), str) or DUPLICATE_ERRORS[0] in reply
+
+
+@pytest.mark.parametrize("features", [frozenset(Feature), frozenset()])
+@pytest.mark.parametrize("claimed", [50, 250])
+def test_a_crowded_stream_with_deleted_entries_survives_a_reconnect(features: frozenset[str], claimed: int) -> None:
+    source, target = BareShell(), ResendingTarget()
+    ids = [source("XADD", "k", "IDMP", number % 70, number, "*", "f", "v") for number in range(claimed + 200)]
+    source.run("XGROUP CREATE k g 0")
+    for number in range(len(ids)):
+        source("XREADGROUP", "GROUP", "g", -number, "COUNT", 1, "STREAMS", "k", ">")
+    for number in reversed(range(200)):
+        source("XNACK", "k", "g", "FAIL", "IDS", 1, ids[number], "RETRYCOUNT", number // 7)
+    source("XDEL", "k", *ids[::3])
+    body = source.run("DUMP k")
+    key = LargeKey(name=b"k", deadline_ms=None, kind=body[0], parts=read_parts(Reader(body[1:]), body[0]))
+    KeyWriter(target, is_empty=True, keeps=False, has=None, features=features, deadlines=None).put(0, key)
+    target.finish()
+    old, new = (content_of(each.keyspace.database(0).stored(b"k")) for each in (source, target.shell))
+    old = reduced(old, features)
+    assert (new.canonical(), new.producers) == (old.canonical(), old.producers)
+    before, after = (replace(each.groups[0], seen_ms={*each.groups[0].seen_ms}, activity={}) for each in (old, new))
+    assert after == before

@@ -7,7 +7,17 @@ from functools import cache
 
 import pytest
 
+from redraft.commands.dump_contents import content_of
+from redraft.commands.dump_pieces import pieces_of
+from redraft.commands.slot_patches import patches_of
+from redraft.keyspace import bulk
 from redraft.keyspace.undo_log import KeyspaceUndoLog
+from redraft.rdb import encode
+from redraft.rdb.formats import FORMATS, REDIS_8_8
+from redraft.resp.budget import TOO_LARGE
+from redraft.values.paged import header
+from redraft.values.paged.comparison import edits_between
+from redraft.values.pages.store import PAGE_PREFIX, scanning_store
 from support.pages import PagedShell
 
 PAGE_BYTES = 2048
@@ -84,3 +94,64 @@ def test_the_short_pending_lists_of_many_groups_leave_the_header() -> None:
     shell.run("XADD k * f v")
     shell.image.flush()
     assert shell.image.written_bytes < 4 * PAGE_BYTES
+
+
+@pytest.mark.parametrize("kind", ["consumers", "producers"])
+@pytest.mark.parametrize("exports", [False, True])
+def test_a_migration_or_export_holds_a_few_pages(kind: str, exports: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(encode, "PIECE_BYTES", 1000)
+    costs = []
+    for size in SIZES:
+        image = filled(kind, size).image
+        store, image.read_bytes = scanning_store(image.read), 0
+        store.cache.ceiling_bytes = store.cache.max_live_bytes = 100_000
+        (stream,) = [header.decode(each, store)[0] for key, each in image.records.items() if key < PAGE_PREFIX]
+        tracemalloc.start()
+        try:
+            for _ in pieces_of(stream, REDIS_8_8, 0) if exports else bulk.portions(b"0", b"k", stream, None, 50, 9000):
+                pass
+            costs.append((tracemalloc.get_traced_memory()[1], image.read_bytes))
+        finally:
+            tracemalloc.stop()
+    assert costs[1][0] < costs[0][0] + 250_000
+    assert costs[1][1] < 30 * costs[0][1]  # only the small one fits in the cache
+
+
+@pytest.mark.parametrize("kind", ["consumers", "producers"])
+@pytest.mark.parametrize("size", SIZES)
+def test_a_patch_has_only_those_that_changed(kind: str, size: int) -> None:
+    shell, original = new_shell(), filled(kind, size).image
+    shell.image.records, shell.image.meta = original.records, original.meta
+    shell.load()
+    old = shell.stored(b"k").copy()
+    for line in OPERATIONS[kind].split(" | "):
+        shell.run(line)
+    edits = list(edits_between(old, shell.stored(b"k"), 0, 0))
+    assert len(edits) < 50  # with the pauses
+    assert len(b"".join(patches_of(edits, None, 20, 1))) < 3 * PAGE_BYTES
+
+
+@pytest.mark.parametrize("owner", ["nobody", "somebody"])
+def test_an_export_equals_that_of_the_plain_form(owner: str) -> None:
+    shell = PagedShell()
+    shell.run("XGROUP CREATE k g 0 MKSTREAM")
+    for number, consumer in enumerate(["z", "", "a\0", owner, "a", "b", "aa", "abc"] * 2, 1):
+        shell.now_ms += 1
+        shell("XADD", "k", number, "f", "v")
+        shell("XREADGROUP", "GROUP", "g", consumer, "STREAMS", "k", ">")
+    for line in ("XNACK k g FAIL IDS 3 9 2 14", "XCLAIM k g a 0 1 TIME 0", "XGROUP CREATECONSUMER k g idle"):
+        shell.run(line)
+    shell.restart()
+    stream = shell.stored(b"k")
+    for each in FORMATS.values():
+        assert b"".join(pieces_of(stream, each, 0)) == encode.encode(content_of(stream.to_plain()), each)
+
+
+@pytest.mark.parametrize("line", ["XINFO CONSUMERS k g", "XINFO STREAM k FULL"])
+def test_a_reply_with_too_many_consumers_is_refused(line: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    small, large = (filled("consumers", size) for size in SIZES)
+    monkeypatch.setattr(type(large.context.replies), "exceeds_limit", lambda _, size: size > 1 << 20)
+    for shell in (small, large):
+        monkeypatch.setattr(shell.context, "writes", False)
+    assert not isinstance(small.run(line), str)
+    assert large.run(line) == TOO_LARGE

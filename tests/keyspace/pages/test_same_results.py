@@ -107,8 +107,9 @@ def assert_same_export(plain, paged, now_ms: int) -> None:
 def joined_portions(value):
     if not bulk.is_divisible(value):
         return bytes(value)
+    length = getattr(value, "positions", len(value))
     first, *others = [
-        codec.decode(codec.encode(value.portion(start, start + 37), None))[0] for start in range(0, len(value) or 1, 37)
+        codec.decode(codec.encode(value.portion(start, start + 37), None))[0] for start in range(0, length or 1, 37)
     ]
     for portion in others:
         first.join(portion)

@@ -110,6 +110,47 @@ def test_patches_give_the_value_whatever_happens_between_chunks(kind: str, seed:
     assert transfer.patches
 
 
+CROWD_WRITES = {
+    "XADD {key} IDMP p{name} {number} * f v": 60, "XREADGROUP GROUP g c{name} COUNT 3 STREAMS {key} >": 60,
+    "XGROUP CREATECONSUMER {key} g c{name}": 20, "XGROUP DELCONSUMER {key} g c{name}": 30,
+    "XGROUP CREATE {key} g 0 MKSTREAM": 20, "XGROUP DESTROY {key} g": 1, "XCFGSET {key} IDMP-MAXSIZE {number}": 1,
+    "XCFGSET {key} IDMP-DURATION {number}": 1, "COPY a b REPLACE": 2, "COPY b a REPLACE": 2,
+}  # fmt: skip
+
+
+@pytest.mark.parametrize("seed", range(tries(6)))
+def test_consumers_and_producers_arrive_in_their_order(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(chunks, "CHUNK_KEYS", 7)
+    random, source = Random(seed), PagedShell(page_bytes=(64, 300, 2000)[seed % 3], budget_bytes=1)
+    destination = PagedShell(page_bytes=100, paged_value_bytes=(1, 1 << 20)[seed % 2], budget_bytes=1)
+    transfer = Transfer(source, destination)
+    for turn in range(30):
+        for line in random.choices([*CROWD_WRITES], [*CROWD_WRITES.values()], k=random.choice((2, 10, 100))):
+            source.now_ms += 60
+            source(
+                *line.format(key=random.choice("aab"), name=random.randrange(25), number=random.randint(1, 6)).split()
+            )
+            source.image.settle()
+        if turn % 10 == 9:
+            transfer.copies.forget(NAMED)
+        transfer.send(lambda: random.randrange(10) or destination.restart())
+        assert contents(destination) == contents(source)
+    assert transfer.patches
+
+
+def test_a_patch_finds_producers_that_differ_only_in_their_ids() -> None:
+    source = PagedShell()
+    for key in "ab":
+        for number in range(20):
+            source("XADD", key, "IDMP", number, key, "*", "f", "v")
+    source.image.settle()
+    (transfer := Transfer(source, PagedShell())).send()
+    source("RENAME", "b", "a")
+    transfer.send()
+    assert transfer.patches
+    assert contents(transfer.destination) == contents(source)
+
+
 def filled_transfer() -> Transfer:
     source = PagedShell(page_bytes=256, budget_bytes=1)
     source("RPUSH", "a", *range(3000))
