@@ -406,14 +406,24 @@ class Image:
             return
         gone = {generation.to_bytes(4, "big") for generation in generations}
         self._split = {key: count for key, count in self._split.items() if key[:4] not in gone}
+        prefixes = [prefix for generation in generations for prefix in (generation, generation | 1 << 31)]
+        # Only the meta record follows the last generation's parts.
+        self._delete_ranges(
+            (each.to_bytes(4, "big"), META_KEY if each == 0xFFFFFFFF else (each + 1).to_bytes(4, "big"))
+            for each in prefixes
+        )
+
+    def drop_contents(self) -> None:
+        """Delete all records, parts and pages, except `DISCARDED` and the meta record. Raises StorageError."""
+        self._split = {}
+        self._delete_ranges([(DISCARDED[0] + b"\0", META_KEY)])
+
+    def _delete_ranges(self, ranges: Iterable[tuple[bytes, bytes]]) -> None:
         self.open_for_writing()
         with self._pin(), translated(f"cleaning the image {self.path}"):
             self.needs_restart = True
-            for generation in generations:
-                for first in (generation, generation | 1 << 31):
-                    # Only the meta record follows the last generation's parts.
-                    end = META_KEY if first == 0xFFFFFFFF else (first + 1).to_bytes(4, "big")
-                    self._db.delete_range(first.to_bytes(4, "big"), end)
+            for first, end in ranges:
+                self._db.delete_range(first, end)
             self._db.flush()
             self.needs_restart = False
 

@@ -21,6 +21,7 @@ from redraft.storage.scrub import Verifier
 from redraft.storage.space.disk import Disk
 from redraft.storage.space.tables import total_bytes
 from redraft.storage.sst.file_order import order_files
+from redraft.values.pages.store import page_key
 
 
 class FixedRoom(Disk):
@@ -103,6 +104,21 @@ def test_a_discarded_image_is_never_taken_for_an_empty_one(open_node):
     with ExitStack() as stack:
         source = read_image(storage.image.path, 0, lambda *_: True, stack)
     assert (source.point, source.is_replayed) == (None, True)
+
+
+def test_discarding_an_image_frees_its_pages(open_node):
+    node = open_node()
+    node.call(b"SET", b"key", b"value")
+    node.flush()
+    storage = node.node.shards[0].flusher._storage
+    writer = storage.image.writer()
+    for number in range(1, 200):
+        writer.put(page_key(number), Random(number).randbytes(8000))
+    writer.finish(storage.image.meta())
+    storage.discard_image()
+    list(storage.reclaim())
+    assert total_bytes(storage.image.compactions.tables) < 50_000
+    assert storage.image.is_discarded()
 
 
 def test_a_flush_stops_at_the_floor_but_deletions_pass(tmp_path):

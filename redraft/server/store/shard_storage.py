@@ -214,8 +214,8 @@ class DiskShardStorage:
         return self._discarded_epoch == self.image.epoch
 
     def discard_image(self) -> None:
-        """Delete the image's records. Until a snapshot replaces it, it counts as corrupt. Slow; may run in any thread.
-        Raises StorageError."""
+        """Delete the image's records and pages. Until a snapshot replaces it, it counts as corrupt. Slow; may run in
+        any thread. Raises StorageError."""
         with self._changing:
             self._clear_errors()
             meta = self.image.meta()
@@ -228,8 +228,7 @@ class DiskShardStorage:
                 writer.finish(meta)
             finally:
                 writer.abort()
-            generations = point_of(self.image.path, meta).keyspace.image_generations()
-            self.image.drop_generations(sorted(self._generations | generations))
+            self.image.drop_contents()
             self._flushes += 1
             self._discarded_epoch = self.image.epoch
 
