@@ -111,6 +111,9 @@ class UndoLog(Protocol):
     def keeps_index(self, definition: Definition, database: Database) -> bool:
         """Whether an index on a database will exist after the rollback."""
 
+    def keeps_value(self, generation: int, key: bytes, value: object) -> bool:
+        """Whether a key's current value, or an earlier state of it, will be under that key after the rollback."""
+
 
 class Keyspace:
     """The databases of one shard.
@@ -275,6 +278,10 @@ class Keyspace:
     def cache_changes(self) -> dict[CachedDatabase, None]:
         """The databases that the cache must measure again."""
         return self.cache.changed
+
+    def is_speculative(self, generation: int, key: bytes, value: object) -> bool:
+        """Whether a value is under this key only until the running speculation is rolled back."""
+        return self.undo_log is not None and not self.undo_log.keeps_value(generation, key, value)
 
     def parts(self) -> list[Database]:
         """All created databases, plus the idempotency database."""

@@ -79,7 +79,7 @@ class DatabaseUndoLog:
             self.save(key)
 
     def undo(self) -> None:
-        """Roll back all changes to the keyspace."""
+        """Roll back all changes to the database."""
         database = self._database
         if self.saved:
             self._restore_keys()
@@ -168,6 +168,11 @@ class KeyspaceUndoLog:
     def keeps_index(self, definition: Definition, database: Database) -> bool:
         """Whether an index on a database will exist after `undo`."""
         return database is self._databases[0] and definition in self._library.indexes.values()
+
+    def keeps_value(self, generation: int, key: bytes, value: object) -> bool:
+        """Whether a key's current value, or an earlier state of it, will be under that key after `undo`."""
+        part = self._parts.get(generation)
+        return part is not None and (key not in part.saved or part.saved[key][0] is value)
 
     @property
     def is_reshaped(self) -> bool:

@@ -64,5 +64,8 @@ class CachedKeyspace(Protocol):
     def cache_changes(self) -> dict[CachedDatabase, None]:
         """The databases that the cache must measure again."""
 
+    def is_speculative(self, generation: int, key: bytes, value: object) -> bool:
+        """Whether a value is under this key only until the running speculation is rolled back."""
+
     def parts(self) -> Sequence[CachedDatabase]:
         """The databases of both kinds."""

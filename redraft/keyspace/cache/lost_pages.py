@@ -17,7 +17,7 @@ from redraft.values.pages.paged import Paged
 from redraft.values.value import Value
 
 NO_GENERATION = -1
-"""Reported for a page that only a snapshot has."""
+"""Reported for a page that only a snapshot has, or a value that speculation has put under another key."""
 
 
 def on_unreadable(keyspace: CachedKeyspace, number: int, reason: str) -> ColdReadError:
@@ -29,7 +29,8 @@ def on_unreadable(keyspace: CachedKeyspace, number: int, reason: str) -> ColdRea
 
 def on_rolled_back(keyspace: CachedKeyspace) -> None:
     """Withdraw the values that a rollback has restored with an unreadable page."""
-    unreadable = keyspace.cold_store.pages.unreadable
+    cold_store, unreadable = keyspace.cold_store, keyspace.cold_store.pages.unreadable
+    cold_store.withdrawn = {name: False for name, is_speculative in cold_store.withdrawn.items() if not is_speculative}
     while unreadable:
         _maybe_withdraw(keyspace, *unreadable.popitem())
 
@@ -47,12 +48,15 @@ def _maybe_withdraw(keyspace: CachedKeyspace, number: int, reason: str) -> ColdR
         for key in sorted({*database.footprint.paged, *database.footprint.uncounted}):
             value: object = database.segments[segment_of(key)].get(key)
             if isinstance(value, Paged) and cold_store.pages.has_page(value, number):
+                name = database.generation, key
+                is_speculative = keyspace.is_speculative(*name, value)
                 replace(database, key, marker_of(cast(Value, value), 0))
                 keyspace.cache_changes[database] = None
                 del value  # a traceback from `report` would keep its pages
-                name = database.generation, key
-                cold_store.withdrawn.add(name)  # first, because `report` may not return
+                cold_store.withdrawn.setdefault(name, is_speculative)  # first, because `report` may not return
+                if is_speculative:  # the key's own value is intact, and `on_rolled_back` finds the one that is not
+                    return ColdReadError(key, is_lost=cold_store.failures.report(NO_GENERATION, b"", reason))
                 if is_lost := name in cold_store.failures.lost or cold_store.failures.report(*name, reason):
-                    cold_store.withdrawn.remove(name)
+                    del cold_store.withdrawn[name]
                 return ColdReadError(key, is_lost=is_lost)
     return None

@@ -69,8 +69,9 @@ class ColdStore:
         """Whether the image's keys included the slot after the last completed flush."""
         self.failures = ReadFailures()
         self.pages = StoredPages()
-        self.withdrawn: set[tuple[int, bytes]] = set()
-        """In a halted replica, the paged values that had an unreadable page. Their records must not be used."""
+        self.withdrawn: dict[tuple[int, bytes], bool] = {}
+        """The keys that had an unreadable page but are not lost. Their records must not be used: until the rollback if
+        the flag is set, and otherwise until the halted replica is repaired."""
 
     def read_for_flush(self, generation: int, key: bytes, marker: Cold) -> bytes:
         """Like `read`, but returns a loss record for a lost value."""

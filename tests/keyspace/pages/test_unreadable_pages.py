@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from redraft.keyspace.cache.replacement import unload
 from redraft.keyspace.cold.store import ColdReadError
 from redraft.keyspace.page_flush import UnreadablePageError
 from redraft.keyspace.undo_log import KeyspaceUndoLog
@@ -16,10 +17,11 @@ MEMBERS = [f"{number:04}" for number in range(300)]
 
 
 def damaged_shell(add: str = "RPUSH", *, is_alone: bool = True, missing: bytes = b"bad0299") -> PagedShell:
-    """The keys `good` and `bad`. The image lacks the page with one member."""
+    """The collections `good` and `bad`, and the string `target`. The image lacks the page with one member."""
     shell = PagedShell()
     for key in ("good", "bad"):
         shell(add, key, *[key + each for each in MEMBERS])
+    shell("SET", "target", "intact")
     shell.restart()
     shell.reports = []
     shell.keyspace.cold_store.failures.handler = lambda _, key, _reason: shell.reports.append(key) or is_alone
@@ -72,6 +74,19 @@ def test_a_rollback_does_not_bring_it_back() -> None:
     undo_log.undo()
     assert_unreadable(shell, "LPUSH bad x")
     assert shell.reports == [b"bad"]
+
+
+def test_a_rolled_back_rename_does_not_lose_its_target() -> None:
+    shell = damaged_shell()
+    unload(shell.keyspace.database(0), b"target")
+    undo_log = KeyspaceUndoLog(shell.keyspace)
+    shell.run("RENAME bad target")
+    assert shell.run("RPOP target") == ColdReadError(b"target", is_lost=True).text
+    assert isinstance(shell.run("GET target"), str)
+    undo_log.undo()
+    assert shell.run("GET target") == b"intact"
+    assert b"target" not in shell.reports
+    assert_unreadable(shell, "LLEN bad")
 
 
 def test_a_new_image_is_not_completed_without_a_page_that_was_trimmed_meanwhile() -> None:

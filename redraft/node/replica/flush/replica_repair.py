@@ -18,6 +18,7 @@ from collections.abc import Callable
 
 from redraft.errors import CorruptDataError
 from redraft.ids import NodeId
+from redraft.keyspace.cache.lost_pages import NO_GENERATION
 from redraft.keyspace.cache.replacement import unload
 from redraft.keyspace.cold.lost_values import loss_record
 from redraft.keyspace.cold.marker import ChangeSet, Cold
@@ -83,7 +84,7 @@ class ReplicaRepair:
             self.started.emit()
         if is_lost:
             self._require_no_other_copy()
-            self._integrity.lost_values += 1
+            self._integrity.lost_values += generation != NO_GENERATION
             self._journal(generation, key)
         else:
             self._shard.halt()

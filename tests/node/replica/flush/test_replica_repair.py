@@ -10,6 +10,8 @@ from redraft.error_codes import REPLICA_CORRUPT, VALUE_LOST
 from redraft.errors import CorruptDataError, DiskFullError
 from redraft.keyspace.cache.replacement import unload
 from redraft.raft.log import Gap
+from redraft.values.pages.store import PAGE_PREFIX
+from support.cross_shard import run, sharded_fleet
 from support.fleet import Fleet, say
 from support.world import World
 
@@ -59,6 +61,26 @@ def test_a_command_that_needs_a_lost_value_fails_and_changes_nothing(line: str, 
     for _ in range(2):
         replies = world.connect().pipeline(line, "GET a", "GET b", "EXISTS bad", "GET bad")
         assert losses(replies) == ["lost", b"1", b"1", 1, "lost"]
+        world.finish()
+        world.restart()
+
+
+def test_a_script_that_renames_a_value_with_a_lost_page_does_not_lose_the_target() -> None:
+    fleet = sharded_fleet("one node", paged_value_size=5000, page_size=512, value_cache_size=1)
+    world = fleet[1]
+    run(fleet, "SET {k}target intact", "RPUSH {k}bad " + " ".join(f"member{each}" for each in range(500)))
+    for _ in range(2):
+        fleet.pass_time(1000)
+        world.finish()
+    for storage in world.storages.values():
+        for name in [name for name, record in storage.records.items() if b"member499" in record]:
+            assert name.startswith(PAGE_PREFIX)
+            del storage.records[name]
+    script = "redis.call('RENAME', KEYS[1], KEYS[2]) return redis.call('RPOP', KEYS[2])"
+    assert losses(run(fleet, f'EVAL "{script}" 2 {{k}}bad {{k}}target')) == ["lost"]
+    assert world.node.storage.integrity.lost_values == 1
+    for _ in range(2):
+        assert losses(world.connect().pipeline("GET {k}target", "LLEN {k}bad")) == [b"intact", "lost"]
         world.finish()
         world.restart()
 
