@@ -305,10 +305,10 @@ def _read_json(path: Path, kind: type[T]) -> T | None:
 def _has_valid_checksum(path: Path) -> bool:
     """Whether an identity file exists and has a valid checksum."""
     try:
-        text, mark, close_if_unused = path.read_bytes().rpartition(CHECKSUM)
+        text, mark, rest = path.read_bytes().rpartition(CHECKSUM)
     except OSError:
         return False
-    return bool(mark) and close_if_unused == b"%d}\n" % zlib.crc32(text)
+    return bool(mark) and rest == b"%d}\n" % zlib.crc32(text)
 
 
 def _write_json(path: Path, content: object) -> None:
