@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
+from itertools import islice
 from typing import Any
 
 import msgspec
@@ -11,6 +12,7 @@ import msgspec
 from redraft.errors import CorruptDataError
 from redraft.values.value import Payload
 
+PIECE_PAIRS = 256
 _LENGTH = struct.Struct("<I")
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -19,6 +21,30 @@ def part(value: Any) -> bytes:
     """Encode a value as one length-prefixed part."""
     body = _encode(value)
     return _LENGTH.pack(len(body)) + body
+
+
+def part_pieces(fields: list[Any]) -> Iterator[bytes]:
+    """The bytes of `part` for up to 15 fields. Mappings are read twice, in slices, instead of being held in memory."""
+    yield _LENGTH.pack(sum(map(len, _body_pieces(fields))))
+    yield from _body_pieces(fields)
+
+
+def _body_pieces(fields: list[Any]) -> Iterator[bytes]:
+    yield bytes([0x90 + len(fields)])
+    for field in fields:
+        if not isinstance(field, Mapping):
+            yield _encode(field)
+            continue
+        yield _map_header(len(field))
+        pairs = iter(field.items())
+        while some := dict(islice(pairs, PIECE_PAIRS)):
+            yield _encode(some)[len(_map_header(len(some))) :]
+
+
+def _map_header(length: int) -> bytes:
+    if length < 16:
+        return bytes([0x80 + length])
+    return b"\xde" + length.to_bytes(2) if length < 1 << 16 else b"\xdf" + length.to_bytes(4)
 
 
 def parts(payload: Payload, start: int) -> Iterator[memoryview]:

@@ -21,7 +21,7 @@ import msgspec
 from redraft.common.integers import INT64_MAX
 from redraft.errors import CorruptDataError
 from redraft.values import codec
-from redraft.values.parts import part, parts
+from redraft.values.parts import part, part_pieces, parts
 from redraft.values.pending import PENDING_ENTRY_BYTES, Pending, within
 from redraft.values.sizes import strings_bytes, table_bytes
 from redraft.values.stream_groups import FrozenGroup, Group
@@ -482,11 +482,11 @@ class FrozenStream:
         self._nodes = []
         for producer, records in producers or ():
             yield part([producer, list(records), list(map(_packed, records.values()))])
-        for name, (header, chunks) in self._groups:
-            group = header.with_loaded_consumers()
+        for name, (group, chunks) in self._groups:
             newer = [group.polled_ms, group.active_ms, group.last_order] if group.has_redis_8_state else []
             slices = -(-sum(map(len, chunks)) // SLICE_PENDING)
-            yield part([name, _packed(group.last_id), group.entries_read, group.seen_ms, slices, *newer])
+            fields = [name, _packed(group.last_id), group.entries_read, group.seen_ms, slices, *newer]
+            yield from [part(fields)] if isinstance(group.seen_ms, dict) else part_pieces(fields)
             entries = chain.from_iterable(chunk.items() for chunk in chunks)
             while taken := list(islice(entries, SLICE_PENDING)):
                 yield part([[_packed(number), *(pending if newer else pending[:3])] for number, pending in taken])

@@ -247,7 +247,7 @@ def _written_rows(old: Mapping[bytes, Any], new: Mapping[bytes, Any]) -> Iterato
                 break
             yield None if pair is None else (*pair, False)
     elif isinstance(new, Table):
-        rest = new.pairs()
+        rest = new.items()
     else:
         later_keys, pairs = iter(() if isinstance(old, Table) else old), iter(new.items())
         for key, value in pairs:

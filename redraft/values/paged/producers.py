@@ -46,7 +46,7 @@ class PagedProducers(Producers):
         return Table(self._tables, _RECORDS + producer, length)
 
     def __iter__(self) -> Iterator[tuple[bytes, Records]]:
-        return ((producer, self._table(producer, length).copy()) for producer, length in self.lengths.pairs())
+        return ((producer, self._table(producer, length).copy()) for producer, length in self.lengths.items())
 
     def records_of(self, producer: bytes) -> Records:
         return self._table(producer, self.lengths[producer]).copy()
@@ -77,9 +77,9 @@ class PagedProducers(Producers):
         first = self._first_unexpired(now_ms)
         self._cursor = 0, 0
         for _ in range(min(RECLAIMED_PRODUCERS, len(self.lengths))):
-            producer, length = next(self.lengths.pairs())
+            producer, length = next(self.lengths.items())
             records = self._table(producer, length)
-            for idempotent_id, _ in list(takewhile(lambda item: item[1] < first, records.pairs())):
+            for idempotent_id, _ in list(takewhile(lambda item: item[1] < first, records.items())):
                 del records[idempotent_id]
             if records:
                 if len(records) < length:

@@ -100,8 +100,8 @@ class Table(MutableMapping[bytes, int]):
     def __len__(self) -> int:
         return self._length
 
-    def pairs(self) -> Iterator[tuple[bytes, int]]:
-        """Like `items`, without a lookup for each."""
+    def items(self) -> Iterator[tuple[bytes, int]]:  # type: ignore[override]
+        """One pass over the rows, without a lookup for each."""
         prefix = self._prefix
         for row in takewhile(lambda row: row.startswith(prefix), self._tables.rows.items_from(prefix)):
             yield _item_of(row, len(prefix))
@@ -141,11 +141,11 @@ class Table(MutableMapping[bytes, int]):
             yield found[len(prefix) : -SERIAL_BYTES]
 
     def __iter__(self) -> Iterator[bytes]:
-        return (key for key, _ in self.pairs())
+        return (key for key, _ in self.items())
 
     def copy(self) -> dict[bytes, int]:
         """The plain form."""
-        return dict(self.pairs())
+        return dict(self.items())
 
     def maybe_serial(self, key: bytes) -> bytes | None:
         """The serial number of a key, if it exists."""

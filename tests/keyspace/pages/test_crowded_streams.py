@@ -18,6 +18,7 @@ from redraft.resp.budget import TOO_LARGE
 from redraft.values.paged import header
 from redraft.values.paged.comparison import edits_between
 from redraft.values.pages.store import PAGE_PREFIX, scanning_store
+from redraft.values.parts import part, part_pieces
 from support.pages import PagedShell
 
 PAGE_BYTES = 2048
@@ -96,9 +97,22 @@ def test_the_short_pending_lists_of_many_groups_leave_the_header() -> None:
     assert shell.image.written_bytes < 4 * PAGE_BYTES
 
 
+@pytest.mark.parametrize("length", [0, 15, 16, 257, 65_535, 65_536])
+def test_a_part_is_the_same_in_pieces(length: int) -> None:
+    fields = [b"g", None, {b"%d" % each: each - 1 for each in range(length)}, 3, {}]
+    assert b"".join(part_pieces(fields)) == part(fields)
+
+
+PASSES = {
+    "export": lambda stream: pieces_of(stream, REDIS_8_8, 0),
+    "migration": lambda stream: bulk.portions(b"0", b"k", stream, None, 50, 9000),
+    "digest": lambda stream: stream.freeze().pieces(),
+}
+
+
 @pytest.mark.parametrize("kind", ["consumers", "producers"])
-@pytest.mark.parametrize("exports", [False, True])
-def test_a_migration_or_export_holds_a_few_pages(kind: str, exports: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("name", PASSES)
+def test_a_pass_over_all_holds_a_few_pages(kind: str, name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(encode, "PIECE_BYTES", 1000)
     costs = []
     for size in SIZES:
@@ -108,7 +122,7 @@ def test_a_migration_or_export_holds_a_few_pages(kind: str, exports: bool, monke
         (stream,) = [header.decode(each, store)[0] for key, each in image.records.items() if key < PAGE_PREFIX]
         tracemalloc.start()
         try:
-            for _ in pieces_of(stream, REDIS_8_8, 0) if exports else bulk.portions(b"0", b"k", stream, None, 50, 9000):
+            for _ in PASSES[name](stream):
                 pass
             costs.append((tracemalloc.get_traced_memory()[1], image.read_bytes))
         finally:
