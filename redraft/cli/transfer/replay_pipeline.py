@@ -1,7 +1,8 @@
 """Applies changes to one shard exactly once and in order, across reconnects.
 
 Each batch is a transaction whose last command sets a *marker* key to the batch number and the source position. One
-batch is in flight while the next is built. After a reconnect, the marker shows whether the batch was executed.
+batch is in flight while the next is built. After a reconnect, the marker shows whether the batch was executed. The
+earlier attempt may still be waiting to commit, so the new one watches the marker.
 """
 
 from __future__ import annotations
@@ -57,6 +58,8 @@ class ReplayPipeline:
         self._next_bytes = 0
         self._sent: list[Command] = []
         """The batch in flight."""
+        self._attempted = 0
+        """The number of the last batch that may have reached the target."""
 
     def add(self, commands: list[Command], position: bytes) -> None:
         """Queue commands to execute atomically; `position` is the source position after them. Raises UserError if the
@@ -184,15 +187,29 @@ class ReplayPipeline:
     def _is_done(self) -> bool:
         """Whether the marker shows that the batch was executed although its reply was lost."""
         assert self._node is not None
+        is_watched = self._attempted == self._number and self._watch_marker(self._node)
         if self._node("GET", self._marker) != self._mark:
             return False
+        if is_watched:
+            self._node("UNWATCH")
         self._on_executed({})
+        return True
+
+    def _watch_marker(self, node: NodeClient) -> bool:
+        """Returns False if the user may not run WATCH. Raises UserError."""
+        try:
+            node("WATCH", self._marker)
+        except RefusedError as error:
+            if is_transient(error):
+                raise
+            return False
         return True
 
     def _put(self) -> None:
         """Send the batch. Raises UserError."""
         if self._node is None:
             return  # `wait` connects, and sends it
+        self._attempted = self._number
         parts, selected = [MULTI], 0
         for database, argv in self._sent:
             if database != selected:
@@ -224,7 +241,7 @@ class ReplayPipeline:
             if text.startswith(FATAL_ERRORS):
                 raise UserError(f"the target stopped accepting writes: {text}", exit_code=EXIT_REFUSED)
         if done is None:
-            raise UserError("the shard's leader has changed", exit_code=EXIT_UNREACHABLE)
+            raise UserError("the shard's leader or the import's marker has changed", exit_code=EXIT_UNREACHABLE)
         refused = {at for at, reply in enumerate(queued) if isinstance(reply, ErrorReply)}
         if isinstance(done, ErrorReply) and not refused:
             raise UserError(f"the target refuses a transaction: {done}", exit_code=EXIT_REFUSED)

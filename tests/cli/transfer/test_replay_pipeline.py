@@ -9,6 +9,7 @@ import pytest
 
 from redraft.cli.common.client import RefusedError
 from redraft.cli.transfer.replay_pipeline import ReplayPipeline
+from redraft.errors import EXIT_UNREACHABLE, UserError
 from redraft.resp.client import ErrorReply
 
 
@@ -52,3 +53,34 @@ def test_reading_the_marker_is_retried_until_the_node_is_ready(monkeypatch: pyte
     pipeline.send()
     pipeline.wait()
     assert (len(ready.sent), ready.replies) == (1, [])
+
+
+class SlowNode(Node):
+    """Loses the connection of the first transaction, and commits it only just before the second."""
+
+    executions, is_watched = 0, False
+
+    def __call__(self, *words: str | bytes) -> object:
+        if words[0] != "GET":
+            self.is_watched = words == ("WATCH", b"marker")
+        return b"1 position" if self.executions else None
+
+    def send(self, data: bytes) -> None:
+        super().send(data)
+        if len(self.sent) == 1:
+            raise UserError("timed out", exit_code=EXIT_UNREACHABLE)
+        self.executions += 1 if self.is_watched else 2
+        self.replies = [b"OK", b"QUEUED", b"QUEUED", None if self.is_watched else [2, b"OK"]]
+
+    def close(self) -> None:
+        self.is_watched = False
+
+
+def test_a_batch_that_commits_after_the_marker_was_read_is_not_repeated(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("redraft.cli.transfer.replay_pipeline.RETRY_DELAY_SECONDS", 0)
+    node: Any = SlowNode()
+    pipeline = ReplayPipeline(lambda: node, b"marker", print, print)
+    pipeline.add([(0, [b"INCR", b"a"])], b"position")
+    pipeline.send()
+    pipeline.wait()
+    assert (node.executions, node.is_watched) == (1, False)
