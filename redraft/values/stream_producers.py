@@ -45,6 +45,11 @@ def _rotated(word: int) -> int:
     return (word << 1 & MASK64) | word >> 63
 
 
+def first_unexpired(duration_s: int, now_ms: int) -> int:
+    """The lowest entry id whose record has not expired."""
+    return now_ms - duration_s * 1000 + 1 << 64
+
+
 class Producers:
     """The settings, counters and records of idempotent XADD. Its length counts the records, expired ones included."""
 
@@ -82,7 +87,7 @@ class Producers:
         return self.duration_s, self.max_size, self.added, self.duplicates
 
     def _first_unexpired(self, now_ms: int) -> int:
-        return now_ms - self.duration_s * 1000 + 1 << 64
+        return first_unexpired(self.duration_s, now_ms)
 
     def maybe_entry_id(self, producer: bytes, idempotent_id: bytes, now_ms: int) -> int | None:
         """The id of the entry that was added for an idempotent id, unless the record has expired."""

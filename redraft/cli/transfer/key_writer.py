@@ -5,7 +5,7 @@ and replaces an existing key, but costs the node twice as much. A large collecti
 about 64 KB, so that no command blocks the node. Other clients can see it partly written, and its TTL is set last.
 
 Every batch must be idempotent (see `pipeline`): a list is first trimmed to its previous length, and a stream's errors
-for duplicate entries are ignored.
+for duplicate entries are ignored. A stream that is short after a retry is written again.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typing import assert_never
 
 from redraft.cli.transfer.deadlines import Deadlines
 from redraft.cli.transfer.field_commands import expire_each
-from redraft.cli.transfer.large_stream import Command, stream_chunks
+from redraft.cli.transfer.large_stream import Command, GapCheck, stream_chunks
 from redraft.cli.transfer.target import Target
 from redraft.cli.transfer.target_features import Features
 from redraft.rdb import newer, payload, types
@@ -59,18 +59,18 @@ class KeyWriter:
         *,
         is_empty: bool,
         keeps: bool,
-        has: Callable[[int, bytes], bool],
+        query: Callable[[int, Command], int],
         features: Features,
         deadlines: Deadlines | None,
     ) -> None:
-        """`is_empty` says that the target has no keys; `keeps` leaves existing keys alone; `has(database, key)` tells
-        whether a key exists. `deadlines` postpones the expiry of hash fields if commands will follow."""
+        """`is_empty` says that the target has no keys; `keeps` leaves existing keys alone; `query` executes a read
+        command in a database. `deadlines` postpones the expiry of hash fields if commands will follow."""
         self._features = features
         self._deadlines = deadlines
         self._target = target
         self._is_empty = is_empty
         self._keeps = keeps
-        self._has = has
+        self._query = query
         self._set_options: Command = (b"NX",) if keeps else ()
         self._restore_options: Command = (b"ABSTTL",) if keeps else (b"ABSTTL", b"REPLACE")
         self.kept = 0
@@ -110,13 +110,20 @@ class KeyWriter:
         return reduced(content, self._features)
 
     def _put_large(self, database: int, key: LargeKey) -> None:
-        if self._keeps and self._has(database, key.name):
+        if self._keeps and self._query(database, (b"EXISTS", key.name)):
             self.kept += 1
             return
         pipeline = self._target.pipeline_of(key.name)
+        disconnects = pipeline.disconnects
+
+        def has_gap(sent: int) -> bool:
+            nonlocal disconnects
+            has_retried, disconnects = pipeline.disconnects > disconnects, pipeline.disconnects
+            return has_retried and self._query(database, (b"XLEN", key.name)) < sent
+
         commands: list[Command] = [(b"DEL", key.name)]
         parts = (self._adapted(key.name, part) for part in key.parts)
-        for number, chunk in enumerate(chunks(key.name, key.kind, parts)):
+        for number, chunk in enumerate(chunks(key.name, key.kind, parts, time.time_ns() // 1_000_000, has_gap)):
             if number and commands:
                 pipeline.add(database, key.name, *commands, keys=0)
                 commands.clear()
@@ -130,11 +137,13 @@ class KeyWriter:
         pipeline.add(database, key.name, *commands)
 
 
-def chunks(name: bytes, kind: int, parts: Iterable[Content]) -> Iterator[list[Command]]:
+def chunks(
+    name: bytes, kind: int, parts: Iterable[Content], now_ms: int = 0, has_gap: GapCheck = lambda _: False
+) -> Iterator[list[Command]]:
     """The commands that create a large value, in chunks; see `stream_chunks` for empty ones. Raises UserError,
     PayloadError."""
     if kind in types.STREAM_VERSIONS:
-        yield from stream_chunks(name, parts)
+        yield from stream_chunks(name, parts, now_ms, has_gap)
         return
     count = 0
     for part in parts:

@@ -7,7 +7,7 @@ entries, and then filled. Meanwhile its entries, and all that exceeds the allowa
 from __future__ import annotations
 
 import marshal
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
 from heapq import merge
 from itertools import chain, groupby
@@ -21,11 +21,14 @@ from redraft.rdb import payload
 from redraft.rdb.contents import Content, StreamContent, StreamGroup
 from redraft.rdb.part_size import batches
 from redraft.values.stream_node import ID_BYTES, format_id
+from redraft.values.stream_producers import first_unexpired
 
 if TYPE_CHECKING:
     from sqlite3 import Connection
 
 Command = tuple[bytes, ...]
+GapCheck = Callable[[int], bool]
+"""Takes the number of entries that were sent, and tells whether a retry has left some out."""
 
 SPOOL_BYTES = 64 << 20
 """Entries beyond this size wait on disk."""
@@ -61,7 +64,7 @@ class _Spooled:
 class _Division:
     """Divides a stream's groups and producers between RESTORE and the commands that follow its entries."""
 
-    def __init__(self, name: bytes, header: StreamContent, spool: IO[bytes], database: Connection) -> None:
+    def __init__(self, name: bytes, header: StreamContent, spool: IO[bytes], database: Connection, now_ms: int) -> None:
         self._name, self._database = name, database
         self._groups = {
             each.name: StreamGroup(each.name, each.last_id, each.entries_read, {}, []) for each in header.groups
@@ -69,6 +72,7 @@ class _Division:
         self._limit = MAX_RESTORED_PENDING // max(1, len(header.groups))
         self._producers = replace(header.producers, records={})
         self._records = self._deferred_records = 0
+        self._first_unexpired = first_unexpired(header.producers.duration_s, now_ms)
         self.deferred = _Spooled(spool)
         database.execute("CREATE TABLE needed (id PRIMARY KEY) WITHOUT ROWID")
 
@@ -81,8 +85,8 @@ class _Division:
             self._records += len(records)
             if self._records <= MAX_RESTORED_PENDING:
                 self._producers.records[producer] = records
-            else:
-                rest += [(producer, *each) for each in records.items()]
+            else:  # a repeated XIDMPRECORD would count an expired record twice
+                rest += [(producer, *each) for each in records.items() if each[1] >= self._first_unexpired]
         self._deferred_records += len(rest)
         commands = ((b"XIDMPRECORD", self._name, *each[:2], format_id(each[2])) for each in rest)
         self._defer(commands, map(itemgetter(2), rest))
@@ -125,31 +129,37 @@ class _Division:
         return StreamContent([], 0, 0, 0, [*self._groups.values()], replace(self._producers, added=added))
 
 
-def stream_chunks(name: bytes, parts: Iterable[Content]) -> Iterator[list[Command]]:
-    """The commands that create a stream, in chunks. At an empty chunk, the caller must wait for all replies, since the
-    earlier commands cannot be repeated after the later ones. Raises UserError, PayloadError."""
+def stream_chunks(name: bytes, parts: Iterable[Content], now_ms: int, has_gap: GapCheck) -> Iterator[list[Command]]:
+    """The commands that create a stream, in chunks. At an empty chunk, the caller must wait for all replies. Raises
+    UserError, PayloadError."""
     from redraft.rdb.disk_join import temporary_database
 
     try:
         with SpooledTemporaryFile(SPOOL_BYTES) as spool, temporary_database() as database:
-            yield from _chunks(name, cast("Iterator[StreamContent]", iter(parts)), spool, database)
+            yield from _chunks(name, cast("Iterator[StreamContent]", iter(parts)), spool, database, now_ms, has_gap)
     except OSError as error:
         raise UserError(f"cannot buffer a stream: {error.strerror or error}; set TMPDIR") from error
 
 
 def _chunks(
-    name: bytes, parts: Iterator[StreamContent], spool: IO[bytes], database: Connection
+    name: bytes, parts: Iterator[StreamContent], spool: IO[bytes], database: Connection, now_ms: int, has_gap: GapCheck
 ) -> Iterator[list[Command]]:
-    nodes, removals = _Spooled(spool), _Spooled(spool)
+    nodes = _Spooled(spool)
     while (stream := next(parts)).nodes:
         for node in stream.nodes:
             nodes.extend(node.entries)
-    division = _Division(name, stream, spool, database)
+    division = _Division(name, stream, spool, database, now_ms)
     for part in chain([stream], parts):
         division.add(part)
-    yield [(b"RESTORE", name, b"0", payload.dump(division.restored()), b"REPLACE")]
-    needed = ((number, None) for number in division.needed_ids())
-    yield from _additions(name, merge(chain.from_iterable(nodes.runs()), needed, key=itemgetter(0)), removals)
+    while True:
+        yield [(b"RESTORE", name, b"0", payload.dump(division.restored()), b"REPLACE")]
+        needed, removals, sent = ((number, None) for number in division.needed_ids()), _Spooled(spool), 0
+        for chunk in _additions(name, merge(chain.from_iterable(nodes.runs()), needed, key=itemgetter(0)), removals):
+            sent += len(chunk)
+            yield chunk
+        yield []
+        if not has_gap(sent):  # an XADD that failed cannot be repeated once a later one has succeeded
+            break
     yield from division.deferred.runs()
     if removals:
         yield []  # a repeated XCLAIM would drop the pending entry of a deleted placeholder

@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import time
 from collections.abc import Callable, Collection, Iterator
+from contextlib import closing
 
 from redraft.cli.common.client import Connector, NodeClient, RefusedError
 from redraft.cli.common.progress import ProgressLine, bar
@@ -14,6 +15,7 @@ from redraft.cli.transfer.pipeline import FATAL_ERRORS, Batch
 from redraft.cli.transfer.search_indexes import command_line, creation_command
 from redraft.cli.transfer.shards import Shards, select_database
 from redraft.cli.transfer.target import Target
+from redraft.cli.transfer.target_database import TargetDatabase
 from redraft.cli.transfer.target_features import Features
 from redraft.common.plural import counted
 from redraft.errors import EXIT_REFUSED, EXIT_USAGE, UserError
@@ -61,13 +63,14 @@ class Loader:
         self.errors: list[str] = []
         self.indexes: list[bytes] = []
         """The search indexes that were created."""
+        self._connector = connector
         self._control = connector()
         self.target = Target(shards, self, self._notify)
         self._writer = KeyWriter(
             self.target,
             is_empty=existing == REFUSE,
             keeps=existing == KEEP,
-            has=self._has,
+            query=self._query,
             features=features,
             deadlines=deadlines,
         )
@@ -75,9 +78,9 @@ class Loader:
     def _notify(self, sentence: str) -> None:
         self._line.say(f"redraft: {sentence}")
 
-    def _has(self, database: int, key: bytes) -> bool:
-        self._control("SELECT", str(database))
-        return bool(self._control("EXISTS", key))
+    def _query(self, database: int, command: tuple[bytes, ...]) -> int:
+        with closing(TargetDatabase(self._connector, database)) as target:
+            return int(target.execute([command])[0] or 0)
 
     def load(self, records: Iterator[tuple[int, Key | LargeKey | Library]]) -> None:
         """Write all records and wait for the replies. Raises UserError."""

@@ -82,6 +82,7 @@ class Pipeline:
         """The batch of each expected reply; None for the pipeline's own SELECT and DEL."""
         self._selected = 0
         self.socket: socket | None = None
+        self.disconnects = 0
         self.heard_at = 0.0
         """When data last arrived, or a command was sent on an idle connection."""
         self.advanced_at = time.monotonic()
@@ -172,6 +173,7 @@ class Pipeline:
         if self.socket is not None:
             self.socket.close()
             self.socket = None
+            self.disconnects += 1
 
     def write(self) -> None:
         """Send as much as possible without blocking. Raises BrokenPipelineError."""

@@ -5,10 +5,12 @@ from __future__ import annotations
 import tracemalloc
 from collections.abc import Iterator
 from dataclasses import replace
+from types import SimpleNamespace
+from unittest.mock import patch
 
 import pytest
 
-from redraft.cli.transfer import large_stream
+from redraft.cli.transfer import key_writer, large_stream
 from redraft.cli.transfer.key_writer import DUPLICATE_ERRORS, KeyWriter
 from redraft.commands.dump_contents import content_of
 from redraft.rdb.contents import StreamContent, StreamGroup, StreamPending, StreamProducers
@@ -29,7 +31,7 @@ def small_buffers(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def chunks_of(body: bytes) -> Iterator[list[large_stream.Command]]:
-    return large_stream.stream_chunks(b"k", read_parts(Reader(body[1:]), body[0]))
+    return large_stream.stream_chunks(b"k", read_parts(Reader(body[1:]), body[0]), 0, lambda _: False)
 
 
 def body_with(pending: int) -> bytes:
@@ -106,10 +108,21 @@ def test_the_memory_does_not_grow_with_consumers_released_entries_or_producers(c
 class ResendingTarget:
     """A target and its pipeline, which loses the replies from the first XCLAIM on and sends those commands again."""
 
-    is_full = False
+    is_full, disconnects = False, 0
 
     def __init__(self) -> None:
         self.shell, self._unanswered = BareShell(), []
+        self.refused: list[large_stream.Command] = []
+        """Commands that get a retryable error, one in each round."""
+
+    def load(self, body: bytes, features: frozenset[str] = frozenset(Feature)) -> None:
+        key = LargeKey(name=b"k", deadline_ms=None, kind=body[0], parts=read_parts(Reader(body[1:]), body[0]))
+        writer = KeyWriter(
+            self, is_empty=True, keeps=False, query=lambda _, argv: self.shell(*argv), features=features, deadlines=None
+        )
+        with patch.object(key_writer, "time", SimpleNamespace(time_ns=lambda: self.shell.now_ms * 1_000_000)):
+            writer.put(0, key)
+        self.finish()
 
     def pipeline_of(self, key: bytes) -> ResendingTarget:
         return self
@@ -120,7 +133,11 @@ class ResendingTarget:
     def finish(self) -> None:
         commands, self._unanswered = self._unanswered, []
         lost = next((at for at, each in enumerate(commands) if each[0] == b"XCLAIM"), 0)
-        for command in commands + commands[lost:]:
+        executed = commands.copy()
+        if self.refused:
+            del executed[lost := commands.index(self.refused.pop())]
+        self.disconnects += 1
+        for command in executed + commands[lost:]:
             assert not isinstance(reply := self.shell(*command), str) or DUPLICATE_ERRORS[0] in reply
 
 
@@ -135,12 +152,29 @@ def test_a_crowded_stream_with_deleted_entries_survives_a_reconnect(features: fr
     for number in reversed(range(200)):
         source("XNACK", "k", "g", "FAIL", "IDS", 1, ids[number], "RETRYCOUNT", number // 7)
     source("XDEL", "k", *ids[::3])
-    body = source.run("DUMP k")
-    key = LargeKey(name=b"k", deadline_ms=None, kind=body[0], parts=read_parts(Reader(body[1:]), body[0]))
-    KeyWriter(target, is_empty=True, keeps=False, has=None, features=features, deadlines=None).put(0, key)
-    target.finish()
+    target.load(source.run("DUMP k"), features)
     old, new = (content_of(each.keyspace.database(0).stored(b"k")) for each in (source, target.shell))
     old = reduced(old, features)
     assert (new.canonical(), new.producers) == (old.canonical(), old.producers)
     before, after = (replace(each.groups[0], seen_ms={*each.groups[0].seen_ms}, activity={}) for each in (old, new))
     assert after == before
+
+
+def test_an_entry_that_is_refused_while_later_ones_succeed_is_not_lost() -> None:
+    source, target = BareShell(), ResendingTarget()
+    for number in range(1, 10):
+        source("XADD", "k", number, "f", "v")
+    target.refused = [(b"XADD", b"k", each, b"f", b"v") for each in (b"3-0", b"7-0")]
+    target.load(source.run("DUMP k"))
+    assert target.shell.run("XRANGE k - +") == source.run("XRANGE k - +")
+
+
+def test_a_reconnect_does_not_count_expired_idempotent_ids_again() -> None:
+    source, target = BareShell(), ResendingTarget()
+    for number in range(300):
+        source("XADD", "k", "IDMP", number, "i", "*", "f", "v")
+    source.run("XGROUP CREATE k g 0")
+    source.run("XREADGROUP GROUP g c STREAMS k >")
+    target.shell.now_ms += 1000 * StreamProducers().duration_s
+    target.load(source.run("DUMP k"))
+    assert target.shell.keyspace.database(0).stored(b"k").producers.added == 300
