@@ -7,9 +7,9 @@ from typing import TypeVar
 
 PART_BYTES = 64 * 1024
 """A part ends with the member that brings it to this size."""
-BUCKET_MEMBERS = 1000
-_MEMBER_BYTES = PART_BYTES // BUCKET_MEMBERS
-"""Minimum size charged per member, which limits a part to about `BUCKET_MEMBERS`."""
+PART_MEMBERS = 1000
+_MEMBER_BYTES = PART_BYTES // PART_MEMBERS
+"""Minimum size charged per member, which limits a part to about `PART_MEMBERS`."""
 
 T = TypeVar("T")
 

@@ -288,7 +288,7 @@ def _locate(value: bytearray, register: int, near: _SearchHint) -> tuple[int, in
         spans = match[1].translate(_SPANS)
         covered = sum(spans)
         if register < first + covered:
-            index, reached = _bisect_opcodes(spans, first, covered, register)
+            index, reached = _bisect_opcodes(spans, first, register)
         elif match[2] and register < first + covered + _span(match[2]):
             index, reached = len(spans), first + covered
         else:
@@ -304,7 +304,7 @@ def _locate(value: bytearray, register: int, near: _SearchHint) -> tuple[int, in
     raise CorruptedError
 
 
-def _bisect_opcodes(spans: bytes, first: int, covered: int, register: int) -> tuple[int, int]:
+def _bisect_opcodes(spans: bytes, first: int, register: int) -> tuple[int, int]:
     """Bisect one-byte opcodes that start at register `first`. Returns the index and first register of the opcode that
     covers `register`."""
     index = 0

@@ -26,7 +26,7 @@ class Set(Members):
     (False, True)
     """
 
-    __slots__ = ("_integers",)
+    __slots__ = ()
 
     type_name: ClassVar[bytes] = b"set"
     tag: ClassVar[int] = codec.TAG_SET
