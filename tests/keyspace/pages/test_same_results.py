@@ -107,7 +107,7 @@ def assert_same_export(plain, paged, now_ms: int) -> None:
 def joined_portions(value):
     if not bulk.is_divisible(value):
         return bytes(value)
-    length = getattr(value, "positions", len(value))
+    length = value.positions if value.type_name == b"stream" else len(value)
     first, *others = [
         codec.decode(codec.encode(value.portion(start, start + 37), None))[0] for start in range(0, length or 1, 37)
     ]
