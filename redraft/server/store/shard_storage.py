@@ -8,7 +8,7 @@ from __future__ import annotations
 import shutil
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
@@ -288,12 +288,21 @@ class DiskShardStorage:
         try:
             point = point_of_snapshot(image, meta)
             live = point.keyspace.prefixes()
-            records = with_verified_pages((each for each in image.items() if each[0][:4] in live), image.get)
+            generations = set(point.keyspace.image_generations())
+
+            def live_records() -> Iterator[tuple[bytes, bytes]]:
+                for key, record in image.items():
+                    if key[:4] in live:
+                        yield key, record
+                    else:
+                        generations.add(int.from_bytes(key[:4]))
+
+            records = with_verified_pages(live_records(), image.get)
             with gc_suspended():
                 keyspace = Keyspace.load(point.keyspace, records, cache_bytes=cache_bytes, validates=True)
         finally:
             image.close()
-        self._prepared = _Prepared(keyspace, point)
+        self._prepared = _Prepared(keyspace, point, generations)
 
     def install(self, meta: SnapshotMeta) -> tuple[Keyspace, AppliedPoint]:
         """Install the prepared snapshot as the image and reset the log to follow it. Raises StorageError.
@@ -311,7 +320,7 @@ class DiskShardStorage:
             complete_install(path, self._store, self._group, is_whole=True)
             self.image.reopen()
             self.image.open_for_writing()
-        self._generations = prepared.point.keyspace.image_generations()
+        self._generations = prepared.generations
         return prepared.keyspace, prepared.point.applied
 
     def replace_image(self) -> tuple[Keyspace, AppliedPoint]:
@@ -324,6 +333,7 @@ class DiskShardStorage:
             sync_directory(self.image.path.parent)
         applied = prepared.point.applied
         self._swap_in(SnapshotMeta(applied.index, applied.term, applied.conf), prepared.point)
+        self._generations = prepared.generations
         return prepared.keyspace, applied
 
     def mark_corrupt(self) -> None:
@@ -514,6 +524,8 @@ class _Prepared(NamedTuple):
 
     keyspace: Keyspace
     point: FlushPoint
+    generations: set[int]
+    """Includes those that the sender had not dropped yet."""
 
 
 class _NewImageWriter:

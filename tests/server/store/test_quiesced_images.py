@@ -57,6 +57,17 @@ def bring(storage: DiskShardStorage, source: DiskShardStorage) -> SnapshotMeta:
     return meta
 
 
+def test_the_next_flush_drops_a_snapshots_dead_generations(storages: list[DiskShardStorage]) -> None:
+    source, receiver = storages
+    flush(source, 7)
+    dead_key, writer = (99).to_bytes(4) + b"\0\0k", source.image.writer()
+    writer.put(dead_key, b"\0v")
+    writer.finish(source.image.meta())
+    receiver.install(bring(receiver, source))
+    flush(receiver, 8)
+    assert (source.read(dead_key), receiver.read(dead_key)) == (b"\0v", None)
+
+
 def test_a_shard_that_never_had_an_image_takes_a_snapshot(storages: list[DiskShardStorage]) -> None:
     source, resting = storages
     flush(source, 7)

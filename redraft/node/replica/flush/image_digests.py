@@ -25,7 +25,15 @@ class ImageDigests:
         self._flusher.request(lambda: self._compute(on_done, on_failed), on_failed)
 
     def _compute(self, on_done: Callable[[ImageDigest], None], on_failed: Callable[[str], None]) -> None:
-        compute = self._storage.digest()
+        def repair_and_retry(error: CorruptDataError) -> None:
+            self._flusher.repair.on_corrupt(error)
+            self.request(on_done, on_failed)
+
+        try:
+            compute = self._storage.digest()
+        except CorruptDataError as error:
+            repair_and_retry(CorruptDataError(str(error)))
+            return
         found: list[ImageDigest | CorruptDataError] = []
         using = ExitStack()
         using.enter_context(self._flusher.using_image())
@@ -40,8 +48,7 @@ class ImageDigests:
         def on_computed() -> None:
             using.close()
             if isinstance(found[0], CorruptDataError):
-                self._flusher.repair.on_corrupt(found[0])
-                self.request(on_done, on_failed)
+                repair_and_retry(found[0])
             else:
                 on_done(found[0])
 

@@ -39,6 +39,19 @@ def test_replicas_have_the_same_digest_as_of_the_same_entry(fleet: Fleet) -> Non
     assert int(str(after[b"applied-index"])) > int(str(before[b"applied-index"]))
 
 
+def test_a_digest_rebuilds_an_image_whose_meta_record_is_corrupt(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
+    def fail_once(storage):
+        monkeypatch.setattr(DictStorage, "digest", original)
+        raise CorruptDataError("the meta record is corrupt")
+
+    fleet[1].connect().ask("SET k v")
+    fleet.pass_time(1000)
+    original = DictStorage.digest
+    monkeypatch.setattr(DictStorage, "digest", fail_once)
+    assert digest(fleet, 2) == digest(fleet, 1)
+    assert DictStorage.digest is original
+
+
 def test_an_old_format_snapshot_is_accepted_and_rewritten_in_the_new_format() -> None:
     """The sender may not know yet that the feature level has risen."""
     fleet = Fleet(log_retain_entries=1)
