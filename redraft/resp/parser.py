@@ -8,9 +8,9 @@ between requests), waits where Redis fails (`$600000000`), and preallocates ever
   and it does not declare too many elements (`_declares_too_many`). Before AUTH it must also pass
   `_is_safe_before_auth`.
 * The hiredis result is trusted if no argument contains CR, `$` or `*` (so every `\r\n$` and `\r\n*` starts a header),
-  and the chunk has one `\r\n$` per argument and one `\r\n*` per command after the first. All commands were then arrays
-  of bulk strings. If the last command is incomplete, the check covers the bytes before the last `\r\n*`, where the
-  preceding argument must end.
+  and the chunk has one `\r\n$` per argument and one `\r\n*` per command after the first, and no other type byte outside
+  the arguments. All commands were then arrays of bulk strings. If the last command is incomplete, the check covers the
+  bytes before the last `\r\n*`, where the preceding argument must end.
 * Otherwise (for example with XADD's `*`), the complete commands are re-encoded to verify them and find their end.
 * An incomplete tail goes to the strict parser, which finishes that command and enforces all limits. The bytes after it
   are treated as a new chunk.
@@ -38,6 +38,8 @@ _LARGE_REPLY_HEADER = re.compile(rb"[~>%|]([0-9]{4,19})\r")
 """Large RESP3 set, push, map and attribute headers. This search is slow, so memchr checks run first."""
 _CR, _BULK, _ARRAY, _SET, _PUSH, _MAP, _ATTRIBUTE = b"\r$*~>%|"
 """Searching bytes for an integer is several times as fast as for a string of one byte."""
+_PLAIN_BYTES = bytes({*range(256)} - {*b"$*+=(~>%|"})
+"""All but the type bytes of what hiredis returns as a string or a container."""
 SMALL_BYTES = 1024
 SMALL_ARGUMENTS = 31
 """Limits of the chunks that are split at CRLF. For a few commands that takes half the time of hiredis plus
@@ -93,6 +95,12 @@ def _declares_too_many(data: bytes) -> bool:
     if _SET in data or _PUSH in data or _MAP in data or _ATTRIBUTE in data:
         counts += _LARGE_REPLY_HEADER.findall(data)
     return bool(counts) and sum(map(int, counts)) >= MAX_DECLARED_ELEMENTS
+
+
+def _has_only_headers(data: bytes, headers: int, arguments: bytes) -> bool:
+    """Whether `data` has just this many type bytes apart from those in `arguments`, which must all be within it."""
+    surplus = len(data.translate(None, _PLAIN_BYTES)) - headers
+    return not surplus or surplus == len(arguments.translate(None, _PLAIN_BYTES))
 
 
 def _is_safe_before_auth(data: bytes) -> bool:
@@ -258,10 +266,11 @@ class RequestParser:
             arguments = b"".join(chain.from_iterable(commands))
             # The start of the incomplete command, if any.
             end = data.rfind(b"\r\n*") + 2 if unfinished else len(data)
-            last = commands[-1] if commands else []
+            last, count = commands[-1] if commands else [], sum(map(len, commands))
             verified = (
                 not (_CR in arguments or _BULK in arguments or _ARRAY in arguments)
-                and data.count(b"\r\n$", 0, end) == sum(map(len, commands))
+                and _has_only_headers(data[:end], len(commands) + count, b"" if unfinished else arguments)
+                and data.count(b"\r\n$", 0, end) == count
                 and (are_counted or data.count(b"\r\n*", 0, end) == len(commands) - 1)
                 and type(last) is list
                 and data.endswith(b"\r\n" + _pack(tuple(last[-1:]))[4:], 0, end)
