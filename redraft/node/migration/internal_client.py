@@ -98,7 +98,7 @@ class InternalClient:
         return answer
 
     def close(self) -> None:
-        """Close the internal sessions."""
+        """Close the internal session."""
         self._registry.close(self._session)
 
 
@@ -214,6 +214,6 @@ def leads(shard_ctx: ShardContext, term: Term) -> bool:
 
 
 def expect(answer: bytes, wanted: object = None) -> None:
-    """Raise FailedError unless the answer is `wanted`, by default OK."""
+    """Raise OperationFailedError unless the answer is `wanted`, by default OK."""
     if answer != (ENCODED_OK if wanted is None else encode(wanted, 2)):
         raise OperationFailedError(answer)

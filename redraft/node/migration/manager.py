@@ -155,9 +155,9 @@ class MigrationManager:
                 del self._operations[number]
                 is_stuck = number in self.progress and self.progress[number].is_stuck
                 self._retry_ticks[number] = STUCK_TICKS if is_stuck else PAUSE_TICKS
-        for number in [each for each in self.progress if each not in table.moves]:
-            del self.progress[number]
-            self._retry_ticks.pop(number, None)
+        for number in [each for each in self._retry_ticks if each not in table.moves]:
+            del self._retry_ticks[number]
+            self.progress.pop(number, None)
         if table.moves or self._clearing:
             self._pauses.keep(table.moves)
             self._sample_load()

@@ -25,8 +25,8 @@ Cancellation works the same way. The destination's log alone decides the outcome
 Only the leader that has tracked changes since the attempt began knows what remains to be copied. So it must propose the
 source's commands itself, in its own term, or abandon the attempt; they are never forwarded to a later leader.
 
-The seal waits for the source's cross-shard transactions. Other steps wait only for a lock on their whole shard.
-Its writes therefore precede the seal and are copied as changes. After the seal, no transaction can use the source until
+Most steps wait only for a lock on their whole shard, but the seal waits for all the source's cross-shard transactions.
+Their writes precede the seal and are copied as changes. After the seal, no transaction can use the source until
 the slots have an owner. A flush or swap of a source database restarts the attempt.
 
 See `manager` for scheduling, `chunks` for chunk contents, and `payload_elision` for nodes that host both shards.
@@ -57,7 +57,7 @@ from redraft.levels import TRANSACTIONS, USAGE_HISTORY
 from redraft.node.base.slot_map import SlotMap, shard_index_of
 from redraft.node.migration.chunks import InitialCopy, cold_keys, record_chunks
 from redraft.node.migration.internal_client import InternalCommand, OperationFailedError, Steps, Wait, expect
-from redraft.node.migration.paged_copies import PagedCopies
+from redraft.node.migration.paged_copies import NamedKey, PagedCopies
 from redraft.node.migration.payload_elision import PayloadElision
 from redraft.node.migration.throttle import MAX_URGENCY, MigrationThrottle
 from redraft.node.migration.usage_transfer import UsageTransfer
@@ -175,6 +175,8 @@ class MigrationTask:
         """Number of consecutive elision misses (`payload_elision`)."""
         self._unelided_until = 0
         """Chunks numbered below this are sent in full."""
+        self._last_divided: NamedKey | None = None
+        """The key of the last portion in a BULK."""
         self._next_chunk = 0
         """The number of the next chunk."""
         self._is_invalidated = False
@@ -489,6 +491,8 @@ class MigrationTask:
         origin = (
             self._payload_elision.encode_origin(self._move, recipe, found, data) if self._may_elide(recipe) else b""
         )
+        if type(recipe) is Portion:
+            self._last_divided = recipe.database, recipe.key
 
         def handle_reply(answer: bytes) -> None:
             self._last_key = keys[-1]
@@ -528,6 +532,8 @@ class MigrationTask:
             return False  # probably cold on the other replicas too
         if type(recipe) is Portion and (recipe.database, recipe.key) in self._changed:
             return False  # it is of an earlier state
+        if type(recipe) is Portion and not recipe.start and (recipe.database, recipe.key) == self._last_divided:
+            return False  # after a miss, the next portions would add members that the abandoned copy already has
         source, to = (self._node.config.metadata.shards[group].replicas for group in (self._move.source, self._move.to))
         return self._next_chunk >= self._unelided_until and not {*source}.isdisjoint(to)
 
@@ -552,7 +558,7 @@ class MigrationTask:
         )
 
     def _on_time_answer(self, sent_ms: int, answer: bytes) -> None:
-        """Narrow the clock offset bounds using the timestamp in the destination's reply. Raises FailedError."""
+        """Narrow the clock offset bounds using the time in the destination's reply. Raises OperationFailedError."""
         if not answer.startswith(b":"):
             raise OperationFailedError(answer)
         time_ms = int(answer[1:])
@@ -568,7 +574,7 @@ class MigrationTask:
         return offset_ms if abs(offset_ms) > CLOCK_TOLERANCE_MS else 0
 
     def _check_not_aborted(self) -> None:
-        """Raise FailedError if the attempt was invalidated or the migration cancelled."""
+        """Raise OperationFailedError if the attempt was invalidated or the migration cancelled."""
         move = self._node.config.metadata.moves.get(self._number)
         is_cancelled = move is None or (move.is_cancelled and not is_sealed(self._shard_ctx, self._number))
         if self._is_invalidated or is_cancelled or self._shard_ctx.shard.keyspace is not self._keyspace:

@@ -7,12 +7,16 @@ from collections.abc import Callable
 import pytest
 
 from redraft.cluster.slot_moves import MoveSlots
+from redraft.commands import slot_moves
 from redraft.ids import FIRST_SHARD_GROUP, GroupId, Index, NodeId
-from redraft.node.migration import chunks, task
+from redraft.keyspace.cache import paging
+from redraft.node.migration import chunks, payload_elision, task
 from redraft.node.transport.framing import FrameError
 from redraft.node.transport.outbox import Frame, Request
 from redraft.raft.messages import Entry
 from redraft.slots import key_slot
+from redraft.values import codec
+from redraft.values.paged.header import maybe_paged
 from support.fleet import RAFT_TICK_MS, Fleet, say
 from support.shards import OneShardWorld, PartiallyReplicatedWorld, finish_moves, fleet_of_four, know_each_other
 
@@ -166,6 +170,39 @@ def test_a_large_value_with_one_missed_chunk_arrives_intact() -> None:
     finish_moves(fleet)
     assert b"slot_move_misses:1\r\n" in fleet[1].connect()("INFO", "shards")
     assert say(fleet, fleet[1].connect(), f"GET {key}") == [TEXT.encode() * 600]
+
+
+def test_the_portions_of_a_restarted_value_never_extend_its_earlier_copy(monkeypatch: pytest.MonkeyPatch) -> None:
+    fleet, key = fleet_of_four(), KEYS[0].encode()
+    monkeypatch.setattr(chunks, "CHUNK_KEYS", 20)
+    members = [f"member{number:03}" for number in range(600)]
+    say(fleet, fleet[3].connect(), f"SADD {KEYS[0]} {' '.join(members)}")
+    fleet.pass_time(RAFT_TICK_MS)
+    at_source_leader = fleet[2].node.shards[1].shard.keyspace.databases[0]
+    build, rebuild, add = task.MigrationTask._bulk, payload_elision._rebuild_bulk, slot_moves._add
+    starts, repeated = [], []
+
+    def page_midway(self, recipe, found):
+        starts.append(recipe.start)
+        if len(starts) == 12:
+            paged = maybe_paged(at_source_leader.stored(key), at_source_leader.cold_store.pages.store)
+            paging.replace(at_source_leader, key, paged)
+        return build(self, recipe, found)
+
+    def miss_the_restart(source, recipe):
+        return None if len(starts) > 12 and not recipe.start else rebuild(source, recipe)
+
+    def note_repeated_members(database, name, record, now_ms):
+        repeated.extend(database.get(name, 0).common(codec.decode(record)[0].members))
+        return add(database, name, record, now_ms)
+
+    monkeypatch.setattr(task.MigrationTask, "_bulk", page_midway)
+    monkeypatch.setattr(payload_elision, "_rebuild_bulk", miss_the_restart)
+    monkeypatch.setattr(slot_moves, "_add", note_repeated_members)
+    move(fleet)
+    finish_moves(fleet)
+    assert (starts.count(0), repeated) == (2, [])
+    assert sorted(*say(fleet, fleet[1].connect(), f"SMEMBERS {KEYS[0]}")) == [*map(str.encode, members)]
 
 
 def test_only_a_node_that_does_not_hold_the_source_is_sent_the_keys(monkeypatch: pytest.MonkeyPatch) -> None:
