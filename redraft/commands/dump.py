@@ -18,7 +18,7 @@ from redraft.commands.table import command
 from redraft.common.integers import INT64_MAX
 from redraft.errors import CommandError
 from redraft.keyspace.sizes import plain_bytes
-from redraft.levels import ASKING, JSON_AND_SEARCH, KEEPS_REDIS_7, REDIS_8
+from redraft.levels import ASKING, JSON_AND_SEARCH, REDIS_8
 from redraft.rdb import payload
 from redraft.rdb.contents import has_expired
 from redraft.rdb.errors import FooterError, PayloadError, UnsupportedTypeError
@@ -84,7 +84,7 @@ def restore(context: Context, argv: list[bytes]) -> Any:
     deadline_ms = parse.integer(argv[2])
     if deadline_ms < 0:
         raise CommandError(_INVALID_TTL)
-    reads_json = context.level % KEEPS_REDIS_7 >= JSON_AND_SEARCH
+    reads_json = context.level >= JSON_AND_SEARCH
     load = partial(payload.load, reads_json=reads_json) if context.level >= REDIS_8 else payload.load_legacy
     try:
         value = value_of(load(argv[3]), context.keyspace.thresholds)

@@ -71,7 +71,7 @@ def unlink(context: Context, argv: list[bytes]) -> Any:
 
 
 @command(
-    "EXISTS", -2, "readonly fast", group="generic", since="1.0.0", summary="Mark keys as recently used",
+    "EXISTS", -2, "readonly fast", group="generic", since="1.0.0", summary="Count the given keys that exist",
     complexity="O(N) where N is the number of keys to check.",
     keys=(1, -1, 1), access="RO", acl="keyspace", tips=_MULTI_SHARD, syntax="key...",
     history="3.0.3 Takes several keys", traits="no_touch",
