@@ -21,7 +21,7 @@ from redraft.search.expressions import Record, Scope
 from redraft.search.messages import Load, Row
 from redraft.search.work import Work
 
-KEY, SCORE, EVERYTHING = b"__key", b"__score", (b"*", b"*")
+KEY, SCORE = b"__key", b"__score"
 MAX_ROWS = 1_000_000
 ROW_BYTES = 300
 DEFAULT_CURSOR_ROWS = 1000
@@ -30,11 +30,12 @@ cursor_count = bounded(1, "ERR COUNT must be a positive number")
 ResultRow = list[tuple[bytes, Any]]
 
 
-def _load(argv: list[bytes], at: int, steps: list[Step]) -> tuple[list[tuple[bytes, bytes]], int]:
+def _load(argv: list[bytes], at: int, steps: list[Step]) -> tuple[list[tuple[bytes, bytes]] | None, int]:
+    """The fields with their names, or None for `LOAD *`. After a count, `*` is an ordinary name."""
     if any(isinstance(each, Group) for each in steps):
         raise CommandError("ERR LOAD cannot follow GROUPBY")
     if argv[at] == b"*":
-        return [EVERYTHING], at + 1
+        return None, at + 1
     words, at = listed("LOAD")(argv, at, None)
     return renamed(words, b"@"), at
 
@@ -93,10 +94,11 @@ def _record(row: Row, fields: list[tuple[bytes, bytes]], options: Found) -> Reco
 def aggregate(shards: Shards, argv: list[bytes]) -> Reply:
     steps: list[Step] = []
     options = parse_options(_OPTIONS, argv, 3, steps)
-    query, loaded = search_of(argv[2], options), [each for fields in options.get(b"load", ()) for each in fields]
+    query, loads = search_of(argv[2], options), options.get(b"load", ())
+    loaded = [each for fields in loads for each in fields or ()]
     implicit = _unloaded(steps, {name for _, name in loaded} | ({SCORE} if b"addscores" in options else set()))
-    fields = [each for each in loaded if each != EVERYTHING] + [(each, each) for each in implicit]
-    is_whole = EVERYTHING in loaded
+    fields = loaded + [(each, each) for each in implicit]
+    is_whole = None in loads
     required = [] if is_whole else [each for each in implicit if each != KEY]
     load = Load([each for each in fields if each[0] != KEY], is_whole, query.dialect > 2, True, required)
     first, wanted = steps[0] if steps else None, MAX_ROWS

@@ -214,3 +214,9 @@ def test_each_value_of_a_document_counts_as_work(client, kind, value, query):
     client("JSON.SET", "k", "$", json.dumps([9] * (kind == "NUMERIC") + [value] * 3000))
     assert "work limit" in str(client("FT.SEARCH", "many", f"@f:{query}", "NOCONTENT", "TIMEOUT", "1"))
     assert client("FT.SEARCH", "many", f"@f:{query}", "NOCONTENT")[0] == (kind == "NUMERIC")
+
+
+def test_a_star_after_a_count_is_the_name_of_a_field(client):
+    client.pipeline(CATALOG[0], "HSET item:1 name hat * star")
+    assert client("FT.AGGREGATE shop hat LOAD *") == [1, [b"name", b"hat", b"*", b"star"]]
+    assert client("FT.AGGREGATE shop hat LOAD 1 *") == [1, [b"*", b"star"]]
