@@ -427,6 +427,9 @@ class LockTable:
             taken = keys.names()
         else:
             taken = self.waiter_keys.linked(set[DbKey]().union(*map(keys.conflicting, others)))
+        if KeySet(taken, taken).has_prefixes or any(database == PREFIXES for database, _ in taken):
+            # The coordinator knows only an index's name, so that is granted with all its prefixes or not at all.
+            taken |= {name for name in keys.names() if name[0] in (DOCUMENTS, PREFIXES)}
         request.denied |= taken
         keys.reads -= taken
         keys.writes -= taken
