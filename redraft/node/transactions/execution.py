@@ -22,6 +22,7 @@ from redraft.node.transactions.coverage import Coverage, Discovered
 from redraft.node.transactions.footprint import keys_by_shard, shards_of
 from redraft.node.transactions.multikey.dispatch import execute_spanning
 from redraft.node.transactions.remote_shard import RemoteShard
+from redraft.node.transactions.repeated_searches import PROBES_PER_SEARCH, reindex_rolled_back
 from redraft.node.transactions.reply_limits import ReplyLimit
 from redraft.node.transactions.script_memo import ScriptMemo
 from redraft.node.transactions.sections import EXEC, MULTI
@@ -39,6 +40,8 @@ TOO_LARGE = "ERR a cross-shard transaction may write at most 128 MiB: write less
 GUARANTEED_PROBES = 32
 MAX_PROBING_NS = 3_000_000_000
 """A unit is refused once it has exceeded both limits in one attempt, since its keys are locked meanwhile."""
+GUARANTEED_SEARCHES = 64
+"""The probes of this many searches are guaranteed in addition."""
 SLOW_PROBES, SLOW_PROBING_NS = 8, 1_000_000_000
 """Beyond both of these, a unit may copy large keys (`key_copies`), and its time starts again."""
 TOO_MANY_PROBES = "ERR the script needs too many round trips to other nodes: do less per call, or use one hash tag"
@@ -56,6 +59,8 @@ class UnitState:
     probing_since_ns: int = 0
     probing_seed: int | None = None
     """Identifies the attempt to which those two belong."""
+    searches: int = 0
+    """The most searches that a run has reached without a prediction."""
     copies_large_keys: bool = False
     script_memo: ScriptMemo | None = None
 
@@ -109,6 +114,9 @@ class Execution:
         self._unit_effects: dict[int, list[Call]] = {}
         """The current unit's effects in each shard to which it sent a write."""
         self._unit_bytes = 0
+        self._unit_searches = 0
+        """The current unit's searches before its first prediction."""
+        self._has_searched = False
         self._key_effects: list[LoggedCall] = []
         self._written: set[int] = set()
 
@@ -116,6 +124,9 @@ class Execution:
         """End the run."""
         for shard in self.used.values():
             shard.close()
+        for index, shard in self.used.items() if self._has_searched and self.is_predicting else ():
+            if isinstance(shard, Trial):
+                reindex_rolled_back(self.node.shards[index].shard.keyspace)
 
     def run_unit(self, state: UnitState, body: Callable[[], Reply]) -> Reply:
         """Run a unit and return its reply. Raises RunAborted, after setting `state.refusal` if the unit is refused."""
@@ -123,7 +134,7 @@ class Execution:
         self.unit = state
         self.seed += 1
         self._seeds_taken = 0
-        self._unit_effects, self._unit_bytes = {}, 0
+        self._unit_effects, self._unit_bytes, self._unit_searches = {}, 0, 0
         try:
             reply = body()
         except RunAborted as abort:
@@ -164,7 +175,9 @@ class Execution:
         if is_slow and not state.copies_large_keys:
             state.copies_large_keys, state.probes, state.probing_since_ns = True, SLOW_PROBES, now_ns
         self.copies_large_keys = state.copies_large_keys
-        if state.probes > GUARANTEED_PROBES and now_ns - state.probing_since_ns > MAX_PROBING_NS:
+        state.searches = max(state.searches, self._unit_searches)
+        guaranteed = GUARANTEED_PROBES + PROBES_PER_SEARCH * min(state.searches, GUARANTEED_SEARCHES)
+        if state.probes > guaranteed and now_ns - state.probing_since_ns > MAX_PROBING_NS:
             state.refusal = CommandError(TOO_MANY_PROBES)
             raise RunAborted
 
@@ -298,6 +311,9 @@ class Execution:
     def _execute_spanning(self, command: Command, argv: list[bytes], database: int) -> Reply:
         """If it raises CommandError, only some parts may have run. It then counts as it would in one shard: all its
         keys are looked up, and none emits `keymiss`."""
+        if command.is_coordinated:
+            self._has_searched = True
+            self._unit_searches += not self.is_predicting
         outer, parts = self.tally, self.tally.fresh()
         self.tally, self._spanning = parts, command
         try:

@@ -12,6 +12,7 @@ from redraft.commands.command import Reply
 from redraft.keyspace.waiters import DbKey
 from redraft.node.transactions.calls import ShardCalls
 from redraft.node.transactions.remote_shard import RemoteShard
+from redraft.resp.reply import ByProtocol
 
 MAX_NAME_BYTES = 1024
 MAX_LISTED = 1 << 18
@@ -30,7 +31,8 @@ class ExpectedKeys:
 
     def note_reply(self, reply: Reply) -> Reply:
         """Remember the strings in an array reply, and return the reply."""
-        if isinstance(reply, list) and self._listed < MAX_LISTED and (names := [*_names(reply)]):
+        items = reply.resp2 if isinstance(reply, ByProtocol) else reply
+        if isinstance(items, list) and self._listed < MAX_LISTED and (names := [*_names(items)]):
             self._lists.append(names)
             self._listed += len(names)
         return reply

@@ -9,6 +9,7 @@ from redraft.keyspace import database_memory
 from redraft.keyspace.cold.marker import Cold
 from redraft.keyspace.cold.store import ColdReadError
 from redraft.keyspace.keyspace import Keyspace
+from redraft.node.transactions.repeated_searches import is_search_step, reindex_rolled_back
 from redraft.node.transactions.shadow_keys import keys_of
 from redraft.node.transport.probe_messages import CopyRequest, Probe, Probed
 from redraft.resp.budget import GUARANTEED_BYTES, ReplyBudget, reply_bytes
@@ -53,6 +54,8 @@ def run_probe(
                     reply = too_large(command)
                     probed.omitted.add(position)
             probed.results.append((to_portable(reply), is_logged))
+    if any(is_search_step(argv) for _, argv in probe.calls):
+        reindex_rolled_back(speculator.keyspace)
     return probed
 
 

@@ -22,6 +22,7 @@ from redraft.commands.tally import Lookups
 from redraft.ids import GroupId
 from redraft.keyspace.waiters import DbKey
 from redraft.node.transactions.key_copies import KeyCopies
+from redraft.node.transactions.repeated_searches import is_search_step
 from redraft.node.transactions.shadow_keys import UNKNOWN, ShadowKeys, keys_of
 from redraft.node.transport.probe_messages import Call, Probe, Probed
 from redraft.resp.budget import SMALL_REPLY_BYTES, reply_bytes
@@ -80,10 +81,14 @@ class RemoteShard:
         self._is_current = True
         """Whether the last probe ran at the transaction's time."""
         self._sent: Probe
+        self._sent_positions: list[int] = []
+        """The position of each of its calls in the run."""
+        self._skippable: set[int] = set()
+        """The positions of the searches' steps that a probe need not repeat once they are confirmed."""
         self._history = history
         self._probed: list[Call] = []
-        self._results: list[tuple[Any, bool]] = []
-        self._durations_ns: list[int] = []
+        self._results: dict[int, tuple[Any, bool]] = {}
+        self._durations_ns: dict[int, int] = {}
         self._omitted: set[int] = set()
         self._lookups: dict[int, Lookups] = {}
         self.begin_run()
@@ -92,6 +97,8 @@ class RemoteShard:
         """Start again from the first call."""
         self.calls: list[Call] = []
         self.predictions = 0
+        self._confirmed = 0
+        """The number of calls before this run diverged from the last probe."""
         self._copied_replies: dict[int, int] = {}
         """The digests of the predictions that came from copies, by position."""
         self._guessed: dict[DbKey, None] = {}
@@ -144,10 +151,10 @@ class RemoteShard:
             if self._is_current and position < len(self._probed) and self._probed[position] == (database, argv):
                 portable, is_logged = self._results[position]
                 return from_portable(portable), is_logged
-            self._progress = max(self._progress, position)
+            self._progress, self._confirmed = max(self._progress, position), position
             self._later = defaultdict(deque)
-            for (_, probed), (portable, _) in zip(self._probed[position:], self._results[position:], strict=True):
-                self._later[tuple(probed)].append(portable)
+            for at, (_, probed) in enumerate(self._probed[position:], position):
+                self._later[tuple(probed)].append(self._results[at][0])
         if argv is END_OF_UNIT:
             return None, False
         self.predictions += 1
@@ -159,7 +166,8 @@ class RemoteShard:
         if self._shadow is None and self._copies.records:
             self._shadow = ShadowKeys(self._table, self._copies, self._time_ms, self._seed, self._level)
             for earlier in self.calls[:-1]:
-                self._shadow.call(*earlier)
+                if not is_search_step(earlier[1]):
+                    self._shadow.call(*earlier)
         reply = UNKNOWN if self._shadow is None else self._shadow.call(database, argv)
         if probed is not UNKNOWN and (reply is UNKNOWN or tuple(argv[:2]) in self._unreliable):
             return probed
@@ -183,8 +191,10 @@ class RemoteShard:
         """The request for copies, and for the real results of the last run's calls if any was predicted."""
         self._probes += 1
         self._copies.raise_ceiling(len(self.calls), fully=copies_large_keys)
+        positions = range(len(self.calls) if self.predictions else 0)
+        self._sent_positions = [at for at in positions if at >= self._confirmed or at not in self._skippable]
         self._sent = Probe(
-            group, ticket, self._time_ms, self._seed, self.calls if self.predictions else [],
+            group, ticket, self._time_ms, self._seed, [self.calls[at] for at in self._sent_positions],
             self._probes > PROBES_WITHOUT_RECORDS, self._level,
             self._copies.request(self._probes, self._guessed, self._expected, self._databases),
         )  # fmt: skip
@@ -193,16 +203,30 @@ class RemoteShard:
     def on_probed(self, probed: Probed) -> None:
         """Take the reply to `next_probe`."""
         if self._sent.calls:
-            self._probed, self._results, self._lookups = self._sent.calls, probed.results, probed.lookups
-            self._durations_ns, self._omitted = probed.durations_ns, probed.omitted
+            self._store_results(probed)
             self._is_current = self._sent.time_ms == self._time_ms
-            self._learn_replies()
+            self._learn_replies(probed)
             self._check_copies()
         self._copies.add(probed)
 
-    def _learn_replies(self) -> None:
+    def _store_results(self, probed: Probed) -> None:
+        """Combine a probe's results with those of the calls that it skipped.
+
+        Large replies are never skipped, so that the leader's limit covers them together. Nor is the first step of all,
+        from which the leader learns that the run searches."""
+        sent, kept = self._sent_positions, {at for at in self._skippable if at < self._confirmed}
+        self._probed = self.calls
+        self._results = {at: self._results[at] for at in kept} | dict(zip(sent, probed.results, strict=True))
+        self._durations_ns.update(zip(sent, probed.durations_ns, strict=True))
+        self._lookups = {sent[at]: each for at, each in probed.lookups.items()}
+        self._omitted = {sent[at] for at in probed.omitted}
+        steps = [at for at in sent if is_search_step(self.calls[at][1])][1:]
+        small = {at for at in steps if reply_bytes(self._results[at][0], is_regular=False) <= MAX_GUESS_BYTES}
+        self._skippable = kept | (small - self._omitted)
+
+    def _learn_replies(self, probed: Probed) -> None:
         last = {}
-        for (_, argv), (portable, _) in zip(self._probed, self._results, strict=True):
+        for (_, argv), (portable, _) in zip(self._sent.calls, probed.results, strict=True):
             self._history.record(argv, portable)
             last[argv[0]] = portable
         self._recent |= {
