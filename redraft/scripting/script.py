@@ -36,7 +36,7 @@ def flags_of(source: bytes) -> frozenset[str] | None:
     if not source.startswith(b"#!"):
         return None
     flags: set[str] = set()
-    for option in shebang_options(source, "script"):
+    for option in _shebang_options(source):
         if not option.startswith("flags="):
             raise CommandError(f"ERR Unknown lua shebang option: {option}")
         named = option[6:].split(",") if option[6:] else []
@@ -47,19 +47,17 @@ def flags_of(source: bytes) -> frozenset[str] | None:
     return frozenset(flags)
 
 
-def shebang_options(source: bytes, kind: str) -> list[str]:
-    """Return the options after `#!lua`, if there is a shebang. Raises CommandError."""
-    if not source.startswith(b"#!"):
-        return []
+def _shebang_options(source: bytes) -> list[str]:
+    """Return the options after `#!lua`. Raises CommandError."""
     line, newline, _ = source.partition(b"\n")
     if not newline:
-        raise CommandError(f"ERR Invalid {kind} shebang")
+        raise CommandError("ERR Invalid script shebang")
     words = split_words(line)
     if words is None:  # a quote is not closed
-        raise CommandError(f"ERR Invalid engine in {kind} shebang")
+        raise CommandError("ERR Invalid engine in script shebang")
     engine, *options = [word.decode("latin-1") for word in words]
     if engine != "#!lua":
-        raise CommandError(f"ERR Unexpected engine in {kind} shebang: {engine}")
+        raise CommandError(f"ERR Unexpected engine in script shebang: {engine}")
     return options
 
 
