@@ -18,7 +18,7 @@ batch with an `index` was proposed in `term` and accepts only unlogged items, un
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any, NamedTuple
 
 import msgspec
@@ -89,6 +89,14 @@ class Transaction(NamedTuple):
             if isinstance(answer, KnownAnswer) and answer.script is not None:
                 steps[position] = TransactionStep(answer.script, argv, database)
         return self._replace(steps=steps)
+
+    def commands(self) -> Iterator[Command]:
+        """Its data commands, including the scripts that speculation has replaced."""
+        for command, _, _, answer in self.steps:
+            if command is not None:
+                yield command
+            elif isinstance(answer, KnownAnswer) and answer.script is not None:
+                yield answer.script
 
 
 class EffectReplay(NamedTuple):
@@ -440,9 +448,7 @@ class Batch:
     def has_client_writes(self) -> bool:
         """Whether any write is a client's rather than the shard's own."""
         return any(
-            isinstance(run.command, EffectReplay) or any(call[0].kind is Kind.DATA_WRITE for call in run.calls())
-            for run in self.items
-            if any(owner is not None for owner, _ in run.recipients)
+            not _is_read(run.command) for run in self.items if any(owner is not None for owner, _ in run.recipients)
         )
 
     def add_speculative(
@@ -578,7 +584,7 @@ def _is_read(command: Command | Mixed | Transaction | EffectReplay) -> bool:
         return command.kind is not Kind.DATA_WRITE
     if isinstance(command, Mixed):
         return not command.logged
-    return isinstance(command, Transaction) and not _writes_of(command)
+    return isinstance(command, Transaction) and all(map(_is_read, command.commands()))
 
 
 def _writes_of(transaction: Transaction) -> list[TransactionStep]:

@@ -214,11 +214,11 @@ class Speculator:
             for _, action in self._reports:
                 action()
             self._undo.unexecuted = ((each.database, each.argv[each.command.first_key]) for each in self._blind)
+            batch.touched = self._undo
         finally:
             self.roll_back()
         batch.speculative = []
         batch.reserved_bytes, batch.expected_bytes = self._meter.total_bytes(), 0
-        batch.touched = self._undo
         self.services.on_speculated(batch)
 
     def begin(self, batch: Batch, time_ms: int, seed: int, level: int) -> KeyspaceUndoLog:
@@ -253,6 +253,7 @@ class Speculator:
         self._blind, self._spent_ns, self._uncharged_ns = [], {}, 0
         self._parts, self._effects, self._reports, self.current_owner = {}, [], [], _no_owner
         self._undo.undo()
+        del self._undo  # it holds the values that the writes replace
         self._reading.tally, self._context.served = self._executor.tally, []
         self._context.in_transaction = self._reading.in_transaction = False
 
@@ -269,7 +270,8 @@ class Speculator:
         """Execute the writes of an item that is logged verbatim."""
         command, self._reading.tally = run.command, self._executor.tally
         if isinstance(command, Transaction):
-            self._executor.transaction(None, Transaction([step for step in command.steps if step.command]))
+            writes = [step for step in command.steps if step.command and step.command.kind is WRITE]
+            self._executor.transaction(None, Transaction(writes))
         elif isinstance(command, Mixed):
             self._executor.execute([], *command.without_reads(run.argvs), run.database)
         elif isinstance(command, Command) and command.kind is WRITE:

@@ -5,7 +5,7 @@ leadership. It can serve reads directly if it also holds a lease or is the sole 
 leases entirely, so nothing may wait for one.
 
 Client reads need a lease or a read index. The lease is checked after the request is received, never before: a request
-that arrived during a process pause may postdate another leader's election (`read_permit`).
+that arrived during a process pause may postdate another leader's election (`permit`).
 
 Work that only proposes entries needs a ready leader, but no lease. If the leader has been deposed without knowing it,
 its proposals never commit. If an entry does commit, it was based on a state that included all entries of other leaders.
@@ -21,7 +21,7 @@ In particular:
 * `leader_balancer` transfers leadership through Raft, which ignores stale terms.
 * `auto_split` proposes to the metadata group, which validates the request against its own state.
 
-Invariant: on loss of leadership, all dependent components are notified (`on_lost`) before anything else executes.
+Invariant: on loss of leadership, all dependent components are notified (`lost`) before anything else executes.
 """
 
 from __future__ import annotations
@@ -176,7 +176,7 @@ class Leadership:
         return ReadPermit(_LEADER, sequence_number) if self._state.holds_lease else None
 
     def is_lost(self) -> bool:
-        """Whether this node has lost leadership and `on_lost` has not been called yet."""
+        """Whether this node has lost leadership and `lost` has not been emitted yet."""
         return self._shard.raft.leader is None and self._leader_and_term[0] == self._node.id
 
     def defer_commit_broadcast(self) -> None:

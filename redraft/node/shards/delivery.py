@@ -40,7 +40,7 @@ def _may_write(command: Command | Mixed | Transaction | EffectReplay, calls: sli
     if isinstance(command, Mixed):
         return any(map(changes_data, command.commands[calls]))
     if isinstance(command, Transaction):
-        return any(step.command is not None and changes_data(step.command) for step in command.steps)
+        return any(map(changes_data, command.commands()))
     return isinstance(command, EffectReplay) or changes_data(command)
 
 

@@ -73,7 +73,7 @@ class ActiveExpiry:
         self._volatile_keys: dict[int, int] = {}
         """Each database's count of keys with a TTL at the last check, minus those that its cycle deletes."""
         self._in_flight: dict[int, Batch] = {}
-        """The batch that contains each database's last cycle."""
+        """The batch that contains each database's last cycle. An applied one is dropped: it holds clients' values."""
         self._cursors: dict[int, ExpiryCursor] = {}
         container = node.table.find(b"redraft")
         assert container is not None
@@ -94,6 +94,7 @@ class ActiveExpiry:
         node = self._node
         if node.steady_ms - self._checked_ms < INTERVAL_MS and not self.is_behind():
             return
+        self._in_flight = {number: batch for number, batch in self._in_flight.items() if not batch.applied}
         if not self._may_expire():
             self._behind.clear()
             self._volatile_keys.clear()

@@ -220,8 +220,8 @@ class Watches:
         if batch.is_abandoned:
             return True  # its commands are no longer known
         if batch.touched is not None and batch.touched.has_touched(db_key):
-            return True  # commands after the last script were not executed speculatively; see below
-        for run in batch.items:
+            return True
+        for run in batch.items:  # the commands after the last script were not executed speculatively
             for step, arguments, number in run.calls():
                 if step.kind is not Kind.DATA_WRITE or step.is_speculative:
                     continue  # `on_speculated` handles scripts
