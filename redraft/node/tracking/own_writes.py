@@ -137,7 +137,7 @@ class OwnWrites:
         return self._node.shards[change.shard_index].blocking.last_served_index >= change.log_index
 
     def _read(self, change: Change) -> list[LoggedCall]:
-        """The writes of an applied entry; none if it is not available."""
+        """The writes of an applied entry; none if it is not available, or if it may change keys without naming them."""
         shards = self._node.shards
         if change.shard_index >= len(shards) or change.log_index > shards[change.shard_index].shard.applied.index:
             return []
@@ -147,7 +147,9 @@ class OwnWrites:
         except CompactedError:
             return []
         logged = [call for each in entries for call in entry.commands(each.data)]
-        return [(self._node.table.lookup_logged(argv), argv, database) for database, argv in logged]
+        calls = [(self._node.table.lookup_logged(argv), argv, database) for database, argv in logged]
+        scopes = (scope for call in calls if call[0].footprint_rule is not None for scope in footprint(*call).writes)
+        return [] if any(key is None for _, key in scopes) else calls
 
 
 def _answer(digest_entry: Callable[[Change], Writes], _sender: NodeId, question: Question) -> Writes:

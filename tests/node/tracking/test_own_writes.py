@@ -65,3 +65,16 @@ def test_noloop_reports_the_equal_write_that_aborts_a_transaction(topology: str,
     replies = say(fleet, client, "EXEC")
     replicate(fleet)
     assert invalidated("a") in replies + client.replies() or replies == [[1]]
+
+
+@pytest.mark.parametrize("topology", TOPOLOGIES)
+@pytest.mark.parametrize("options", ["", "BCAST NOLOOP"])
+def test_a_document_that_another_client_drops_with_its_index_is_invalidated(topology: str, options: str) -> None:
+    fleet = start_fleet(topology)
+    write(fleet, "FT.CREATE i SCHEMA t TAG")
+    client, other = tracking_client(fleet, options), fleet[len(fleet.worlds)].connect()
+    client.ask("MULTI", "FT._LIST", "HSET a t 1", "HGET a t", "EXEC")
+    client.world.connect().ask("FT.DROPINDEX i DD")
+    replicate(fleet)
+    assert say(fleet, other, "EXISTS a") == [0]
+    assert client.replies()[-1] == invalidated("a")
