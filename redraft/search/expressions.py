@@ -70,8 +70,10 @@ def _constant(value: Value) -> Expression:
 
 
 def _metered(value: Value, scope: Scope) -> Value:
-    if isinstance(value, (bytes, tuple)):
-        scope.work.charge(len(value) / (50 if isinstance(value, bytes) else 2))
+    if isinstance(value, bytes):
+        scope.work.charge(len(value) / 50)
+    elif isinstance(value, tuple):
+        scope.work.charge(len(value) / 2 + sum([len(each) for each in value if isinstance(each, bytes)]) / 50)
     return value
 
 

@@ -196,13 +196,11 @@ _PARSERS = [TextParser(_COMMON + rules, _Builder(), MAX_TOKENS) for rules in (_D
 @lru_cache(maxsize=32)
 def parse_query(text: bytes, dialect: int) -> Query:
     """Parse a query. Raises CommandError."""
-    if text.strip() == b"*":
-        return Query(query.Everything(), None, False)
-    if not text.strip():
-        return Query(AnyOf([]), None, False)
     try:
         if len(text) > MAX_QUERY_BYTES:
             raise TextError(f"it has more than {MAX_QUERY_BYTES} bytes")
+        if (stripped := text.strip()) in (b"*", b""):
+            return Query(query.Everything() if stripped else AnyOf([]), None, False)
         return _PARSERS[dialect > 1].parse(text.decode("latin-1"))  # type: ignore[no-any-return]
     except TextError as error:
         raise CommandError(

@@ -68,3 +68,16 @@ def test_long_values_count_as_the_work_of_an_aggregation(client, step):
 
 def test_a_schema_is_not_parsed_beyond_its_limit(client):
     assert "1024 fields" in str(client(f"FT.CREATE i SCHEMA {' '.join(f'f{n} TAG' for n in range(1100))} bad"))
+
+
+def test_the_strings_of_a_list_count_as_work(client):
+    client.pipeline("FT.CREATE i SCHEMA n TAG", f"HSET k n {'a' * 10_000},b")
+    aggregation = "FT.AGGREGATE i * TIMEOUT 1 APPLY split(@n) AS parts"
+    assert client(aggregation)[0] == 1
+    assert "work limit" in str(client(aggregation + " FILTER @parts>1" * 20))
+
+
+@pytest.mark.parametrize("query", ["", "*"])
+def test_spaces_count_toward_the_size_of_a_query(client, query):
+    client("FT.CREATE i SCHEMA n TAG")
+    assert "too complex" in str(client("FT.SEARCH", "i", query + " " * 300_000))
