@@ -5,12 +5,12 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Collection, Sequence
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from redraft.common import glob
 from redraft.errors import CommandError
 from redraft.search import matchers, query
-from redraft.search.columns import Column, GeoColumn, NumberColumn, TagColumn, TermColumn, TextColumn
+from redraft.search.columns import GeoColumn, NumberColumn, TagColumn, TermColumn, TextColumn
 from redraft.search.index import Index
 from redraft.search.matchers import Among, Matcher, Term, WithinDistance
 from redraft.search.messages import Search
@@ -21,7 +21,6 @@ from redraft.search.schema import GEO, NUMERIC, TAG, TEXT, VECTOR
 from redraft.search.words import lowered, unescaped, words_of
 from redraft.search.work import Work
 
-C = TypeVar("C", bound=Column)
 METERS = {b"m": 1.0, b"km": 1000.0, b"mi": 1609.34, b"ft": 0.3048}
 VECTOR_ATTRIBUTES = (b"yield_distance_as", b"ef_runtime", b"epsilon", b"hybrid_policy", b"batch_size")
 """All but the first only tune an approximate search."""

@@ -55,6 +55,10 @@ class Source:
         none. Raises CommandError."""
         raise NotImplementedError
 
+    def operand(self, path: bytes) -> Cell:
+        """The first match of a JSON path that has one, or the first element of that array. Raises CommandError."""
+        raise NotImplementedError
+
     def everything(self, *, as_array: bool) -> Iterator[tuple[bytes, bytes]]:
         """All of the value, as names and texts."""
         raise NotImplementedError
@@ -123,12 +127,21 @@ class _JsonSource(Source):
             return ABSENT
         if as_array:
             return b"[%b]" % b",".join(_bounded(map(encode, matches), MAX_REPEATS * self._document.text_bytes))
-        if isinstance(value := matches[0], str):
-            return str.encode(value)
-        return None if value is None else encode(int(value) if type(value) is bool else value)
+        return _text(matches[0])
+
+    def operand(self, path: bytes) -> Cell:
+        if type(value := self._matches(path)[0]) is list:
+            value = value[0] if value else None
+        return float(value) if isinstance(value, (int, float)) else _text(value)
 
     def everything(self, *, as_array: bool) -> Iterator[tuple[bytes, bytes]]:
         yield b"$", b"[%b]" % self._document.text() if as_array else self._document.text()
+
+
+def _text(value: Json) -> bytes | None:
+    if isinstance(value, str):
+        return value.encode()
+    return None if value is None else encode(int(value) if type(value) is bool else value)
 
 
 def _length(value: Json) -> int:

@@ -95,6 +95,13 @@ def _progress_of_build(index: Index) -> Progress:
     )
 
 
+def _may_differ_from_operand(text: Cell, column: object, load: Load) -> bool:
+    """Whether a text from a JSON document may stand for another value. This spares most strings a second lookup."""
+    if not isinstance(text, bytes):
+        return False
+    return load.as_arrays or type(column) is NumberColumn or maybe_number(text) is not None
+
+
 class _Execution:
     """One request, on an index that is up to date."""
 
@@ -112,7 +119,7 @@ class _Execution:
                 total, rows = self._rank(request)
                 return Answer(definition, total=total, rows=rows)
             case Fetch():
-                return Answer(definition, rows=[Row(key, fields=self._load(key, request.load)) for key in request.keys])
+                return Answer(definition, rows=[self._load(Row(key), request.load) for key in request.keys])
         return Answer(definition, progress=self._progress())
 
     def _progress(self) -> Progress:
@@ -181,7 +188,7 @@ class _Execution:
             row.sort_value = value
             row.distances = {name: found[number] for name, found in distances.items() if number in found}
             if request.load is not None:
-                row.fields = self._load(row.key, request.load)
+                self._load(row, request.load)
         return total, rows
 
     def _first(self, numbers: list[int], values: Sequence[Any], count: int, *, descending: bool) -> list[int]:
@@ -224,22 +231,27 @@ class _Execution:
         self._work.charge(source.take_work())
         return value
 
-    def _load(self, key: bytes, load: Load) -> dict[bytes, Cell]:
-        fields: dict[bytes, Cell] = {}
-        source = None
+    def _load(self, row: Row, load: Load) -> Row:
+        """Fill in a row's fields and operands."""
+        key, fields, source = row.key, row.fields, None
+        operands = {*load.operands} if self._index.schema.is_json else ()
         self._work.charge(len(load.fields))
         for identifier, name in load.fields:
             column = self._index.columns.get(identifier)
             if (value := self._maybe_stored(column, key, load)) is None:
-                source = source or self._source(key)
-                value = self._get(source, column.field.identifier if column else identifier, as_array=load.as_arrays)
+                source, path = source or self._source(key), column.field.identifier if column else identifier
+                value = self._get(source, path, as_array=load.as_arrays)
+                if name in operands and _may_differ_from_operand(value, column, load):
+                    row.operands = row.operands or {}
+                    row.operands[name] = self._counted(name, source.operand(path))
+                    self._work.charge(source.take_work())
             if value is not ABSENT:
                 fields[name] = self._counted(name, value)
         for name, text in (source or self._source(key)).everything(as_array=load.as_arrays) if load.is_whole else ():
             column = self._index.columns.get(name) if load.as_numbers else None
             number = maybe_number(text) if column is not None and column.field.kind == NUMERIC else None
             fields.setdefault(name, self._counted(name, text if number is None else number))
-        return fields
+        return row
 
     def _maybe_stored(self, column: Any, key: bytes, load: Load) -> Any:
         """A field's value, if the index has it exactly."""

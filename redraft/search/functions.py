@@ -22,16 +22,41 @@ _START, _END = -30610224000, 253402300800
 """The years with four digits, in Unix time."""
 
 
+class Loaded:
+    """A number or string from a JSON document. A reply shows `text` instead: from dialect 3 on, all matches."""
+
+    text: Value
+
+
+class _LoadedNumber(Loaded, float):
+    pass
+
+
+class _LoadedString(Loaded, bytes):
+    pass
+
+
+def with_text(value: float | bytes | None, text: Value) -> Value:
+    """A value as `Loaded`. What is calculated from it is an ordinary value."""
+    if value is None:
+        return None
+    loaded = _LoadedNumber(value) if isinstance(value, float) else _LoadedString(value)
+    loaded.text = text
+    return loaded
+
+
 def as_number(value: Value) -> float | None:
     """A number, or the number that a string spells. The empty string is 0."""
-    return value if type(value) is float else maybe_number(value or b"0") if type(value) is bytes else None
+    if isinstance(value, float):
+        return float(value)
+    return maybe_number(value or b"0") if isinstance(value, bytes) else None
 
 
 def as_text(value: Value) -> bytes:
     """The text of a value."""
     if isinstance(value, tuple):
         return b",".join(map(as_text, value))
-    return format_number(value) if isinstance(value, float) else b"(null)" if value is None else value
+    return format_number(value) if isinstance(value, float) else b"(null)" if value is None else bytes(value)
 
 
 def is_true(value: Value) -> bool:

@@ -47,6 +47,8 @@ class Load(msgspec.Struct, frozen=True, array_like=True):
     """Whether NUMERIC fields are converted."""
     required: list[bytes] = []
     """Those of the fields that must be in the schema, or be a distance."""
+    operands: list[bytes] = []
+    """The names of the fields that an aggregation calculates with."""
 
 
 class _Request(msgspec.Struct, frozen=True, array_like=True):
@@ -102,6 +104,8 @@ class Row(msgspec.Struct, array_like=True):
     sort_value: Cell = None
     distances: dict[bytes, float] = {}
     fields: dict[bytes, Cell] = {}
+    operands: dict[bytes, Cell] | None = None
+    """The values of those `Load.operands` that are not their texts in `fields`."""
 
 
 class Progress(msgspec.Struct, frozen=True, array_like=True):

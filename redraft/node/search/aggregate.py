@@ -18,6 +18,7 @@ from redraft.resp.budget import reply_bytes
 from redraft.resp.reply import ByProtocol, Map
 from redraft.search.aggregation import Apply, Arrange, Group, Step, properties_of, run_steps
 from redraft.search.expressions import Record, Scope
+from redraft.search.functions import with_text
 from redraft.search.messages import Load, Row
 from redraft.search.work import Work
 
@@ -76,6 +77,8 @@ def _record(row: Row, fields: list[tuple[bytes, bytes]], options: Found) -> Reco
             record[name] = row.key
         elif identifier in row.distances:
             record[name] = row.distances[identifier]
+        elif row.operands and name in row.operands:
+            record[name] = with_text(row.operands[name], row.fields[name])
         elif name in row.fields:
             record[name] = row.fields[name]
     return record | {name: value for name, value in row.fields.items() if name not in record}
@@ -100,7 +103,9 @@ def aggregate(shards: Shards, argv: list[bytes]) -> Reply:
     fields = loaded + [(each, each) for each in implicit]
     is_whole = None in loads
     required = [] if is_whole else [each for each in implicit if each != KEY]
-    load = Load([each for each in fields if each[0] != KEY], is_whole, query.dialect > 2, True, required)
+    read = {name for step in steps for name in properties_of(step)}
+    stored = [each for each in fields if each[0] != KEY]
+    load = Load(stored, is_whole, query.dialect > 2, True, required, [name for _, name in stored if name in read])
     first, wanted = steps[0] if steps else None, MAX_ROWS
     if isinstance(first, Arrange) and not first.keys and first.count is not None:
         wanted = min(wanted, first.offset + first.count)

@@ -11,6 +11,7 @@ from redraft.commands.grammar import Found
 from redraft.node.search.arguments import SCORERS, max_work, result_count
 from redraft.node.search.shards import Shards
 from redraft.resp.reply import Map
+from redraft.search.functions import Loaded
 from redraft.search.messages import Count, Load, Rank, Row, Search, Statistics
 from redraft.search.numbers import format_number
 from redraft.search.ordering import first_positions
@@ -63,6 +64,8 @@ def _sum(parts: list[Any]) -> Statistics:
 
 def shown(value: Any) -> Reply:
     """A field's value in a reply."""
+    if isinstance(value, Loaded):
+        return shown(value.text)
     if isinstance(value, tuple):
         return list(map(shown, value))
     return format_number(value) if isinstance(value, float) else value

@@ -43,7 +43,9 @@ def _arrangement(steps: list[Step]) -> Arrange:
 
 
 def _limit(values: tuple[int, int], steps: list[Step]) -> None:
-    step = _arrangement(steps)
+    """As in Redis, it replaces the default limit of a SORTBY even if APPLY or FILTER is between them."""
+    last = next((each for each in reversed(steps) if isinstance(each, (Arrange, Group))), None)
+    step = last if isinstance(last, Arrange) and last.count is None else _arrangement(steps)
     step.offset, step.count = values
 
 
