@@ -30,11 +30,12 @@ BROKEN = (exceptions.ConnectionError, exceptions.TimeoutError, OSError)
 class Client:
     """A connection that sends pipelines and reads their replies in order."""
 
-    def __init__(self, host: str, port: int, timeout: float) -> None:
+    def __init__(self, host: str, port: int, timeout: float, *, ssl: bool = False, **options: Any) -> None:
         """Connect. Raises one of BROKEN."""
-        self._connection = redis.Connection(
-            host=host, port=port, socket_timeout=timeout, socket_connect_timeout=timeout, retry=Retry(NoBackoff(), 0)
-        )
+        self._connection = (redis.SSLConnection if ssl else redis.Connection)(
+            host=host, port=port, socket_timeout=timeout, socket_connect_timeout=timeout, retry=Retry(NoBackoff(), 0),
+            **options,
+        )  # fmt: skip
         self._connection.connect()
 
     def pipeline(self, commands: list[list[str]]) -> list[Any]:

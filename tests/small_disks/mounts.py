@@ -5,9 +5,21 @@ from __future__ import annotations
 import os
 import shutil
 import subprocess
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
+
+IN_NAMESPACE = "REDRAFT_MOUNT_NAMESPACE"
+
+
+def enter_namespace() -> None:
+    """Re-execute in a mount namespace if possible, which needs no root and leaves no mounts behind."""
+    unshare = ["unshare", "-rm" if os.geteuid() else "-m"]
+    if IN_NAMESPACE in os.environ or not shutil.which("unshare"):
+        return
+    if not subprocess.run([*unshare, "true"], capture_output=True, check=False).returncode:
+        os.execvpe("unshare", [*unshare, sys.executable, *sys.argv], {**os.environ, IN_NAMESPACE: "1"})
 
 
 class CannotMountError(Exception):

@@ -1,0 +1,152 @@
+"""The nodes, with users, TLS, an archive and small disks, and what an operator does to them."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+import time
+from contextlib import ExitStack, closing
+from pathlib import Path
+from typing import Any
+
+import redis
+from chaos.shards import wait_until
+from chaos.verdict import LOG_WORDS
+from small_disks.mounts import mounted
+
+from endurance.links import HOST, Links
+from support.certificates import Authority
+from support.processes import Server, free_port
+
+NODES, SHARDS = 5, 8
+REPLACEMENT, RESTORED = NODES + 1, NODES + 2
+PASSWORD = "endurance"
+ONCE_SECONDS = 120
+SETTLE_SECONDS = 600
+CONFIGURATION = f"""
+bind {HOST}
+tls-cluster yes
+cluster-secret endurance-peers
+once-window {ONCE_SECONDS}
+user default off
+user admin on >{PASSWORD} ~* &* +@all
+user app on >{PASSWORD} ~app:* +@all -@admin
+"""
+
+
+class Cluster(ExitStack):
+    """Leaving the context kills the nodes, saves their logs and unmounts their disks."""
+
+    def __init__(self, directory: Path, cache_mb: int) -> None:
+        super().__init__()
+        self.directory, self.archive = directory, directory / "archive"
+        self.ports, self._announced = ({node: free_port() for node in range(1, RESTORED + 1)} for _ in range(2))
+        self.servers: dict[int, Server] = {}
+        """The nodes that should be running."""
+        self.problems: list[str] = []
+        self._authority = Authority(directory / "tls")
+        self.client_options = {**self._authority.client_options(), "password": PASSWORD}
+        self._configuration = directory / "redraft.conf"
+        self._configuration.write_text(f"{CONFIGURATION}value-cache-size {cache_mb}mb\n")
+
+    def bootstrap(self, disk_mb: int, file_system: str, delay_seconds: float) -> None:
+        targets = {self._announced[node]: port for node, port in self.ports.items()}
+        self.links = self.enter_context(closing(Links(targets, delay_seconds)))
+        for node in range(1, REPLACEMENT + 1):
+            self.enter_context(mounted(self.disk(node), disk_mb, file_system))
+        self.callback(self.kill_all)
+        members = ",".join(f"{node}={self._address(node)}" for node in range(1, NODES + 1))
+        for node in range(1, NODES + 1):
+            self.start(node, "--node-id", str(node), "--initial-cluster", members, "--initial-shards", str(SHARDS))
+        self.wait_healthy()
+
+    def disk(self, node: int) -> Path:
+        return self.directory / f"n{node}"
+
+    def _address(self, node: int) -> str:
+        return f"{HOST}:{self._announced[node]}"
+
+    def start(self, node: int, *options: str) -> None:
+        archive = ["--archive-log", str(self.archive)] if node != RESTORED else []
+        self.servers[node] = Server(
+            self.disk(node) / "data", "--tls-port", str(self.ports[node]), "--announce-address", self._address(node),
+            *self._authority.options(f"n{node}"), *archive, *options, config=self._configuration,
+        )  # fmt: skip
+        self.servers[node].wait_ready()
+
+    def kill(self, node: int) -> None:
+        server = self.servers.pop(node)
+        if (status := server.process.poll()) is not None:
+            self.problems.append(f"node {node} exited by itself with status {status}")
+        server.kill()
+        self.problems += [f"node {node}: {line}" for line in server.lines if any(word in line for word in LOG_WORDS)]
+        with (self.directory / f"n{node}.log").open("a") as log:
+            print(server.output, file=log)
+
+    def kill_all(self) -> None:
+        for node in list(self.servers):
+            self.kill(node)
+
+    def isolate(self, node: int) -> None:
+        self.links.isolate(self.ports[node], self.servers[node].process.pid)
+
+    def ask(self, node: int, *words: object) -> Any:
+        options = {"username": "admin", "protocol": 3, "decode_responses": True, "socket_timeout": SETTLE_SECONDS}
+        with redis.Redis(HOST, self.ports[node], **options, **self.client_options) as client:
+            return client.execute_command(*words)
+
+    def administer(self, *words: object) -> None:
+        """Run a subcommand of `redraft` at node 1."""
+        files = self.client_options
+        _redraft(
+            *words, "-a", f"rediss://admin:{PASSWORD}@{HOST}:{self.ports[1]}", "--cacert", files["ssl_ca_certs"],
+            "--cert", files["ssl_certfile"], "--key", files["ssl_keyfile"],
+        )  # fmt: skip
+
+    def wait_healthy(self) -> None:
+        deadline = time.monotonic() + SETTLE_SECONDS
+        while True:
+            try:
+                return self.administer("health")
+            except ChildProcessError:
+                if time.monotonic() > deadline or any(each.process.poll() for each in self.servers.values()):
+                    raise
+            time.sleep(2)
+
+    def replace(self, node: int) -> None:
+        self.kill(node)
+        self.start(REPLACEMENT, "--join", self._address(1))
+        self.administer("replace", node, REPLACEMENT)
+
+    def check_replicas(self) -> None:
+        """Compare each shard's replicas at one index."""
+        for shard in self.ask(1, "REDRAFT", "SHARDS"):
+
+            def has_converged(shard: dict[str, Any] = shard) -> bool:
+                digests = [self.ask(node, "REDRAFT", "DIGEST", shard["id"]) for node in shard["replicas"]]
+                if len({each["applied-index"] for each in digests}) > 1:
+                    return False
+                assert [each["digest"] for each in digests] == [digests[0]["digest"]] * 3, (shard, digests)
+                return True
+
+            wait_until(has_converged, f"the replicas of shard {shard['id']} have not converged", SETTLE_SECONDS)
+
+    def restore(self) -> None:
+        """Replace the whole cluster by one node that is restored from the archive."""
+        now_ms = time.time() * 1000
+
+        def is_archived() -> bool:
+            return any(self.ask(node, "INFO", "storage")["archive_log_until_ms"] > now_ms for node in self.servers)
+
+        wait_until(is_archived, "the archive lacks the last writes", SETTLE_SECONDS)
+        self.kill_all()
+        _redraft("backup", "verify", self.archive)
+        _redraft("restore", "--from", self.archive, "--dir", self.disk(RESTORED) / "data")
+        self.start(RESTORED)
+
+
+def _redraft(*words: object) -> None:
+    command = [sys.executable, "-m", "redraft", *map(str, words)]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=3 * SETTLE_SECONDS, check=False)
+    if done.returncode:
+        raise ChildProcessError(f"redraft {words[0]} exited with status {done.returncode}: {done.stdout}{done.stderr}")

@@ -1,0 +1,82 @@
+"""An application's connection, which moves between nodes and records its latencies and errors."""
+
+from __future__ import annotations
+
+import time
+import uuid
+from collections import Counter
+from random import Random
+from typing import Any
+
+from chaos.client import BROKEN, Client
+from linearizability.list_append import Outcome
+
+from endurance.cluster import ONCE_SECONDS, Cluster
+from endurance.links import HOST
+from support.processes import ReplyError
+
+TIMEOUT_SECONDS = 20
+MAX_OUTAGE_SECONDS = ONCE_SECONDS / 2
+REQUESTS_PER_CONNECTION = 100
+NOT_EXECUTED = {"CLUSTERDOWN", "LOADING", "TRYAGAIN", "EXECABORT"}
+
+
+class Session:
+    """For one thread. Any error that a failover does not explain raises AssertionError."""
+
+    def __init__(self, cluster: Cluster, random: Random) -> None:
+        self._cluster, self.random = cluster, random
+        self._client: Client | None = None
+        self.latencies: list[tuple[float, float]] = []
+        """The monotonic start and the milliseconds of each successful request."""
+        self.errors: Counter[str] = Counter()
+
+    def attempt(self, *commands: list[Any]) -> tuple[Outcome, list[Any]]:
+        """Send a pipeline once."""
+        if not self.random.randrange(REQUESTS_PER_CONNECTION):
+            self.close()
+        try:
+            if self._client is None:
+                port = self._cluster.ports[self.random.choice(list(self._cluster.servers))]
+                options = {"username": "app", "protocol": 3, **self._cluster.client_options}
+                self._client = Client(HOST, port, TIMEOUT_SECONDS, **options)
+            began = time.monotonic()
+            replies = self._client.pipeline(list(commands))
+        except BROKEN:
+            codes = {"connection"}
+        else:
+            parts = replies[-1] if isinstance(replies[-1], list) else []
+            errors = [str(each) for each in (*replies, *parts) if isinstance(each, ReplyError)]
+            if not errors:
+                self.latencies.append((began, (time.monotonic() - began) * 1000))
+                return Outcome.DONE, replies
+            codes = {each.split()[0] for each in errors}
+            assert codes <= {*NOT_EXECUTED, "UNKNOWN"}, f"{set(errors)} for {commands!r:.300}"
+        self.errors.update(codes)
+        self.close()
+        return Outcome.FAILED if codes <= NOT_EXECUTED else Outcome.UNKNOWN, []
+
+    def pipeline(self, *commands: list[Any]) -> list[Any]:
+        """Repeat idempotent commands until they succeed."""
+        deadline = time.monotonic() + MAX_OUTAGE_SECONDS
+        while not (replies := self.attempt(*commands)[1]):
+            assert time.monotonic() < deadline, f"no success in {MAX_OUTAGE_SECONDS} s for {commands!r:.300}"
+            time.sleep(0.1)
+        return replies
+
+    def __call__(self, *words: Any) -> Any:
+        return self.pipeline(list(words))[0]
+
+    def once(self, *words: Any) -> Any:
+        """Execute a write exactly once."""
+        return self(*once(*words))
+
+    def close(self) -> None:
+        if self._client is not None:
+            self._client.close()
+            self._client = None
+
+
+def once(*words: Any) -> list[Any]:
+    """The idempotent form of a write."""
+    return ["REDRAFT", "ONCE", uuid.uuid4().hex, *words]
