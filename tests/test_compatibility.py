@@ -1,65 +1,45 @@
-"""docs/compatibility.md and the reported version match the command table and the oracles."""
+"""The documented support of commands and the reported version match the command table and the oracles."""
 
 from __future__ import annotations
 
-import re
 from pathlib import Path
 
 import pytest
 
 from oracle.command_tables import ORACLES, history, release_table, tokens
-from redraft.commands import absent, syntax
+from redraft.commands import syntax
 from redraft.config.ignored_options import ALTERNATE_SPELLINGS, UNENFORCEABLE
 from redraft.config.options import BY_NAME
 from redraft.node.commands.all import TABLE
 from redraft.redis_version import NEWEST_REDIS, parse_version
+from support.tools import load
+from support.world import World
 
 PAGE = (Path(__file__).parents[1] / "docs" / "compatibility.md").read_text()
-ROWS = [
-    (name.lower().replace(" ", "|"), support, note.strip())
-    for name, support, note in re.findall(r"^\| ([A-Z_ -]+) \| ([a-z ]+) \| (.*)\|$", PAGE, re.MULTILINE)
-]
-DOCUMENTED = {name for name, _, _ in ROWS}
-IMPLEMENTED = {each.name for command in TABLE for each in (command, *(command.subcommands or {}).values())}
+references = load("references")
 
 
-def test_the_documented_support_matches_the_command_table() -> None:
-    for name, support, _ in ROWS:
-        assert support in ({"supported", "differs"} if name in IMPLEMENTED else {"unsupported"}), name
+def test_each_note_belongs_to_a_declared_command_with_no_other_note() -> None:
+    names = [name for notes in references.NOTES.values() for name in notes]
+    assert sorted(names) == sorted(set(names) & set(references.COMMANDS))
 
 
-def test_every_difference_is_explained() -> None:
-    assert [name for name, support, note in ROWS if support != "supported" and not note] == []
+def test_no_unsupported_command_is_declared() -> None:
+    unsupported = {name for name, support in references.core_support().items() if support == "unsupported"}
+    assert unsupported & set(references.COMMANDS) == set()
 
 
-def test_errors_for_missing_commands_give_the_documented_reason() -> None:
-    assert {name.encode(): note for name, support, note in ROWS if support == "unsupported"} == absent.REASONS
+def test_commands_listed_as_refused_are_refused() -> None:
+    client = World().connect()
+    for name in references.NOTES["refused"]:
+        arguments = [1] * (abs(references.COMMANDS[name].arity) - 2)
+        reply = str(client(*name.split(), *arguments))
+        assert f"ERR {name} is not supported" in reply or "MODULE command not allowed" in reply
 
 
-def test_commands_without_a_row_are_named_in_the_introduction() -> None:
-    introduction = " ".join(PAGE.partition("\n## ")[0].split())
-    named = {name.lower().replace(" ", "|") for name in re.findall(r"[A-Z-]{2,}(?: [A-Z-]{2,})?", introduction)}
-    assert {
-        name
-        for name in IMPLEMENTED - DOCUMENTED - named
-        if not name.startswith(("redraft|", "debug|", "sentinel|", "json.", "ft."))
-    } == set()
-
-
-def test_the_totals_match_the_tables() -> None:
-    kinds = [support for _, support, _ in ROWS]
-    supported, differing = kinds.count("supported"), kinds.count("differs")
-    text = " ".join(PAGE.split())
-    assert f"Of the {len(ROWS)} " in text
-    assert (
-        f" {supported} are supported, {differing} differ and {len(ROWS) - supported - differing} are unsupported"
-        in text
-    )
-
-
-def test_the_page_lists_each_command_of_redis_and_valkey_once() -> None:
-    names = {name.decode().lower() for release in ORACLES for name in release_table(release).entries}
-    assert sorted(name for name, _, _ in ROWS) == sorted(names)
+def test_the_reference_covers_exactly_the_commands_of_redis_and_valkey() -> None:
+    names = {references.shown(name.decode()) for release in ORACLES for name in release_table(release).entries}
+    assert set(references.core_support()) == names
 
 
 @pytest.mark.parametrize("release", ORACLES)

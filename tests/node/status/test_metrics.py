@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from pathlib import Path
 
 import pytest
 
@@ -14,7 +13,6 @@ from support.fleet import Fleet, say
 from support.shards import FourShardWorld, ShardedWorld
 from support.world import World
 
-PAGE = Path(__file__).parents[3] / "docs" / "metrics.md"
 BASE_UNITS = ("seconds", "bytes", "ratio")
 
 
@@ -37,11 +35,6 @@ def test_names_follow_prometheus_conventions(metric: Metric) -> None:
     assert not re.search(r"_(ms|us|milliseconds|kb|mb|percent)\b", metric.name)
     assert metric.kind != HISTOGRAM or metric.name.endswith("_seconds")
     assert metric.help.endswith(".")
-
-
-def test_the_documentation_has_all_metrics() -> None:
-    rows = [f"| `{each.name}` | {each.kind} | {', '.join(each.labels)} | {each.help} |" for each in METRICS]
-    assert re.findall(r"^\| `.*$", PAGE.read_text(), re.MULTILINE) == rows
 
 
 def test_a_scrape_returns_all_declared_metrics_in_order(world: World) -> None:
