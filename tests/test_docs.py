@@ -6,17 +6,18 @@ import re
 from pathlib import Path
 
 import pytest
-from chaos.faults import DESCRIPTIONS
 from sim.mutations import MUTATIONS
 
 ROOT = Path(__file__).parents[1]
 DOCS = ROOT / "docs"
-TESTING = DOCS / "testing.md"
+REGRESSIONS = ROOT / "tests" / "README.md"
 REPOSITORY_PATH = re.compile(r"`((?:redraft|tests|tools)/[a-z0-9_/.-]+)(?:::(\w+))?`")
 RELATIVE_TEST_PATH = re.compile(r"`(?!redraft/|tests/|tools/)(\w+/[\w/]+\.(?:py|txt))(?:::(\w+))?`")
 LOCAL_LINK = re.compile(r"\]\(([\w./-]*)(?:#([\w-]+))?\)")
 
-each_page = pytest.mark.parametrize("page", [ROOT / "README.md", *sorted(DOCS.glob("*.md"))], ids=lambda p: p.name)
+each_page = pytest.mark.parametrize(
+    "page", [ROOT / "README.md", REGRESSIONS, *sorted(DOCS.glob("*.md"))], ids=lambda p: p.name
+)
 
 
 def exists(path: Path, name: str) -> bool:
@@ -50,22 +51,16 @@ def test_local_links_resolve(page: Path) -> None:
 
 
 def test_listed_regression_tests_exist() -> None:
-    references = RELATIVE_TEST_PATH.findall(TESTING.read_text())
+    references = RELATIVE_TEST_PATH.findall(REGRESSIONS.read_text())
     assert len(references) > 30
     assert [(path, name) for path, name in references if not exists(ROOT / "tests" / path, name)] == []
 
 
 def test_listed_seeded_bugs_exist() -> None:
-    table = TESTING.read_text().partition("| Seeded bugs |")[2].partition("\n\n")[0]
+    table = REGRESSIONS.read_text().partition("| Seeded bugs |")[2].partition("\n\n")[0]
     names = set(re.findall(r"`([a-z]+(?:-[a-z]+)+)`", table))
     assert names
     assert names <= {mutation.name for mutation in MUTATIONS}
-
-
-def test_the_outage_table_uses_the_chaos_report_descriptions() -> None:
-    rows = re.findall(r"^\| ([^|]+) \| \d+ \| \d+\.\d+ \| \d+\.\d+ \|$", TESTING.read_text(), re.MULTILINE)
-    assert rows
-    assert set(rows) <= set(DESCRIPTIONS.values())
 
 
 def test_the_raft_page_answers_nineteen_questions_with_references() -> None:

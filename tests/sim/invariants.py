@@ -18,7 +18,7 @@ After every event, for each group of the affected node:
 * No node is removed from the cluster metadata while it is still a voter.
 * The slot map is up to date after a membership change.
 * A read index reaches only its own shard, and an image with imported keys equals the state at its index (`watched`).
-* No handler accesses a key outside its call's footprint (`support.footprint_check`; not in compiled runs).
+* No handler accesses a key outside its call's footprint (`support.footprint_check`).
 * The Raft core's `check()` passes.
 
 Across shards: no slot has two owners, no log has a client write to a slot that its shard does not own (`owners`), and

@@ -4,6 +4,9 @@ A mutation replaces text in a copy of the sources. Each text must occur exactly 
 and the mutation needs an update. Seeds run in order until one ends in a violation, and that seed must pass without the
 bug. A single run cannot reveal a dependency on hash order, because all simulated nodes share one process, so such bugs
 are detected by comparing runs under two hash seeds.
+
+A bug without a scenario runs under the profile `core`, which leaves out optional workloads, so adding a workload
+invalidates no seed in `mutation_seeds.json`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Starts a cluster at the feature level of a release, and upgrades it node by node under load."""
+"""Starts a cluster at the feature level of a release, and upgrades it node by node under load.
+
+Level 1 needs a single initial shard. If the release already has the newest level, the nodes are upgraded to a test
+version with one more. The cluster must reach the new level.
+"""
 
 from __future__ import annotations
 
