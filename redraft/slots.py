@@ -69,6 +69,9 @@ def slots_of(keys: Collection[bytes]) -> Iterable[int]:
 
 SlotRanges = tuple[tuple[int, int], ...]
 """Sorted inclusive (first, last) slot ranges that neither overlap nor touch."""
+MAX_CACHED_SLOTS = 32 * SLOT_COUNT
+"""Limits the cache of `in_ranges`. A set of all slots takes 1 MB, and each migration makes new sets."""
+_cached_slots = [0]
 
 
 @lru_cache(maxsize=256)
@@ -78,7 +81,12 @@ def in_ranges(ranges: SlotRanges) -> frozenset[int]:
     >>> sorted(in_ranges(((0, 2), (7, 7))))
     [0, 1, 2, 7]
     """
-    return frozenset(slot for first, last in ranges for slot in range(first, last + 1))
+    slots = frozenset(slot for first, last in ranges for slot in range(first, last + 1))
+    _cached_slots[0] += len(slots)
+    if _cached_slots[0] > MAX_CACHED_SLOTS:
+        in_ranges.cache_clear()
+        _cached_slots[0] = len(slots)
+    return slots
 
 
 def ranges_of(slots: Iterable[int]) -> SlotRanges:

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import weakref
 from pathlib import Path
 from random import Random
 
 import pytest
 
 from redraft.ids import SLOT_COUNT
-from redraft.slots import key_slot
+from redraft.slots import in_ranges, key_slot
 from support.processes import Connection, RedisServer
 
 ALPHABET = b"{}ab\x00\xff1"
@@ -50,3 +51,8 @@ def test_slots_match_a_real_redis_cluster(tmp_path: Path) -> None:
         assert [key_slot(key) for key in keys] == replies
     finally:
         real.stop()
+
+
+def test_the_slot_sets_of_past_migrations_are_freed() -> None:
+    sets = [weakref.ref(in_ranges(((first, 16383),))) for first in range(100)]
+    assert sum(each() is not None for each in sets) <= 33
