@@ -74,7 +74,7 @@ def parse_endpoint(text: str) -> Endpoint:
         raise ValueError(f"the path of '{shown}' is not a database number")
     user, colon, password = (unquote(part, errors="surrogateescape") for part in credentials.partition(":"))
     return Endpoint(
-        address=f"[{host}]:{port}" if ":" in host else f"{host}:{port}",
+        address=join_address(host, port),
         tls=_USES_TLS.get(scheme.lower()),
         database=int(database) if database else None,
         user=user,
@@ -113,6 +113,11 @@ def split_address(address: str) -> tuple[str, int]:
     if not host or "@" in host or "/" in host or host.startswith("[") != host.endswith("]") or not is_port:
         raise ValueError(f"'{redact(address)}' is not HOST:PORT")
     return host.removeprefix("[").removesuffix("]"), int(port)
+
+
+def join_address(host: str, port: int) -> str:
+    """The inverse of `split_address`."""
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def is_wildcard(address: str) -> bool:

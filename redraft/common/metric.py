@@ -39,7 +39,7 @@ class Family(NamedTuple):
 
 
 def histogram(log2_buckets: Sequence[int], bits: range, unit_seconds: float, total_seconds: float) -> Histogram:
-    """Build a histogram from power-of-two counts, with one bucket per exponent in `bits`. `by_bits[b]` counts durations
-    in [2**(b-1), 2**b) units."""
+    """Build a histogram from power-of-two counts, with one bucket per exponent in `bits`. `log2_buckets[b]` counts
+    durations in [2**(b-1), 2**b) units."""
     buckets = [(2**each * unit_seconds, sum(log2_buckets[: each + 1])) for each in bits]
     return Histogram(buckets, sum(log2_buckets), total_seconds)

@@ -49,6 +49,8 @@ class ArchiveLocation(OptionType):
     """A backup location, or the empty string for none."""
 
     def parse_word(self, word: str) -> str:
+        if word.encode(errors="replace").decode() != word:
+            raise OptionError("the backup location is not valid UTF-8")
         if word:
             parse_location(word)
         return word

@@ -1,7 +1,7 @@
 """Single-valued option types: parsing and formatting.
 
-A `OptionType` parses an option's arguments from a file, the command line or CONFIG SET. It formats the value for CONFIG
-GET (`show`: `1073741824`) or for a file (`lines`: `1gb`, or several lines for `save`). Invalid input raises
+An `OptionType` parses an option's arguments from a file, the command line or CONFIG SET. It formats the value for
+CONFIG GET (`show`: `1073741824`) or for a file (`lines`: `1gb`, or several lines for `save`). Invalid input raises
 `OptionError` with the exact text of Redis 7.0, whatever its source.
 
 Invariants: parsing the output of `lines(value)` yields `value`; values are immutable.

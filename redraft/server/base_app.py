@@ -74,7 +74,7 @@ class BaseApp:
         def start_work(task: Callable[[], Awaitable[None]]) -> None:
             start(reactor.track_busy_task(task), stops_server=False)
 
-        reactor.on_job = lambda job: start_work(lambda: run_job(node, reactor, job))
+        reactor.on_job = lambda job: start_work(lambda: run_job(reactor, job))
         start(reactor.run)
         # Install the handlers before announcing readiness, since a signal may follow immediately.
         listening = ExitStack()
@@ -182,7 +182,7 @@ def _follow_version(node: Node) -> None:
     refresh()
 
 
-async def run_job(node: Node, reactor: Reactor, job: Job) -> None:
+async def run_job(reactor: Reactor, job: Job) -> None:
     """Run a job in a worker thread, then call its completion callback."""
     with trio.CancelScope(shield=True):
         # A running flush must finish or fail before the stores are closed.

@@ -396,6 +396,7 @@ class Reactor:
     def _serve_while_busy(self) -> None:
         """Called during a long-running script: flush output and serve the clients that can be answered now."""
         busy, registry = self._node.scripting.busy, self._node.registry
+        self.acceptor.handshakes.seen = 0
         for fd, event in self._epoll.poll(0, EVENTS_PER_TICK):
             if fd in self.relays:
                 self.relays.handle_event(fd, event)
@@ -556,7 +557,8 @@ class Reactor:
     def close_idle(self) -> None:
         """Close clients that exceed the soft output limit, the handshake timeout or the idle `timeout`.
 
-        Blocked, monitoring and subscribed clients are exempt from the idle timeout.
+        Peers, monitors and subscribers are exempt from the idle timeout. For others, the time spent waiting for the
+        node or reading a long reply does not count.
         """
         limits = self._node.settings.client_output_buffer_limit
         if limits.normal.soft_bytes or limits.pubsub.soft_bytes:
@@ -567,11 +569,15 @@ class Reactor:
         timeout_ms = self._node.settings.timeout * 1000
         if not timeout_ms:
             return
-        before_ms = self._node.clock.monotonic_ns() // 1_000_000 - timeout_ms
+        now_ms = self._node.clock.monotonic_ns() // 1_000_000
         for connection in list(self._connections.values()):
             session = connection.session
-            may_be_silent = session.blocked is not None or session.monitor or session.subscriptions is not None
-            if session.last_active_ms < before_ms and not may_be_silent:
+            is_peer = session.link is not None and not isinstance(session.link, SentinelLink)
+            if is_peer or session.monitor or session.subscriptions is not None:
+                continue
+            if session.blocked is not None or session.has_pending_replies() or connection in self._paused:
+                connection.last_served_ms = now_ms
+            elif now_ms - max(session.last_active_ms, connection.last_served_ms) > timeout_ms:
                 self.close(connection)
 
     def close(self, connection: Connection) -> None:

@@ -11,6 +11,7 @@ Not supported: `tls-ciphersuites` (see `config/options.py`) and revocation lists
 from __future__ import annotations
 
 import logging
+import os
 import ssl
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -125,16 +126,13 @@ def peer_context(settings: Settings) -> ssl.SSLContext:
 
 
 def peer_options(settings: Settings) -> dict[str, Any]:
-    """Export the TLS options that a sidecar process needs to dial peers."""
-    return {name: getattr(settings, name) for name in (each.replace("-", "_") for each in RELOAD_OPTIONS)}
+    """Export the TLS options that a sidecar process needs to dial peers, as bytes: a path need not be UTF-8."""
+    return {name: os.fsencode(value) for name, value in settings.get(map(str.encode, RELOAD_OPTIONS))}
 
 
 def peer_context_of(options: dict[str, Any]) -> ssl.SSLContext:
     """Build a `peer_context` in a sidecar from the result of `peer_options`. Raises UserError."""
-    settings = Settings()
-    for name, value in options.items():
-        setattr(settings, name, value)
-    return peer_context(settings)
+    return peer_context(Settings(**options))
 
 
 def _choose_protocols(context: ssl.SSLContext, settings: Settings) -> None:
@@ -151,7 +149,7 @@ def _choose_protocols(context: ssl.SSLContext, settings: Settings) -> None:
     if settings.tls_ciphers:
         try:
             context.set_ciphers(settings.tls_ciphers)
-        except ssl.SSLError as error:
+        except (ssl.SSLError, ValueError) as error:
             raise UserError(f"tls-ciphers: OpenSSL finds no cipher in '{settings.tls_ciphers}'") from error
 
 
@@ -183,7 +181,7 @@ def _load_cas(context: ssl.SSLContext, settings: Settings, when: str) -> None:
         raise UserError(f"TLS needs a tls-ca-cert-file or a tls-ca-cert-dir {when}")
     if file:
         _check_readable("tls-ca-cert-file", file)
-    if directory and not Path(directory).is_dir():
+    if directory and not os.path.isdir(directory):
         raise UserError(f"tls-ca-cert-dir: '{directory}' is not a directory")
     try:
         context.load_verify_locations(file or None, directory or None)

@@ -14,7 +14,7 @@ from collections.abc import Iterable
 from typing import NamedTuple, Protocol
 
 from redraft.commands import errors
-from redraft.common.addresses import is_loopback
+from redraft.common.addresses import is_loopback, join_address
 from redraft.config.settings import Settings
 from redraft.errors import CommandError
 from redraft.node.clients.session import Session
@@ -27,6 +27,8 @@ RETRY_ERRNOS = (errno.EAGAIN, errno.EWOULDBLOCK, errno.EINTR)
 """Error codes that mean "try again" on a non-blocking socket."""
 RECEIVE_BYTES = 16 * 1024
 """Initial read size; it grows after a read that fills the buffer."""
+MAX_KEEPALIVE_SECONDS = 32767
+"""Linux rejects a longer idle time."""
 
 PROTECTED_MODE_REFUSAL = (
     b"-DENIED Redis is running in protected mode because protected mode is enabled and no password is set for the "
@@ -84,6 +86,7 @@ class Connection:
     __slots__ = (
         "ended",
         "fd",
+        "last_served_ms",
         "receive_bytes",
         "recv",
         "send",
@@ -108,6 +111,8 @@ class Connection:
         self.unsent_bytes = 0
         self.watching = select.EPOLLIN
         self.soft_limit_since_ns = 0
+        self.last_served_ms = session.last_active_ms
+        """When the client was last seen waiting for the node, or reading buffered replies."""
 
 
 def refusal_of(
@@ -151,6 +156,7 @@ def prepare(sock: socket.socket, listener: Listener, peer: object, keepalive_sec
 
 def keep_alive(sock: socket.socket, seconds: int) -> None:
     """Enable TCP keepalive: up to three probes, starting after `seconds` of idle time."""
+    seconds = min(seconds, MAX_KEEPALIVE_SECONDS)
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, seconds)
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, max(1, seconds // 3))
@@ -160,5 +166,4 @@ def keep_alive(sock: socket.socket, seconds: int) -> None:
 def _format_address(address: object) -> str:
     """An address as CLIENT LIST shows it."""
     assert isinstance(address, tuple)
-    host, port = address[0], address[1]
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+    return join_address(*address[:2])

@@ -17,7 +17,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from redraft import __version__
-from redraft.common.addresses import is_loopback
+from redraft.common.addresses import is_loopback, join_address
 from redraft.config.scalar_types import OptionError
 from redraft.config.settings import Settings
 from redraft.errors import UserError
@@ -198,6 +198,8 @@ def _bind_tcp(
         try:
             sock.bind((host, port))
             sock.listen(backlog)
+        except TypeError as error:  # Python cannot encode the host name
+            raise OSError(errno.EINVAL, str(error)) from error
         finally:
             for each in () if shared else reusing:
                 each.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 0)
@@ -238,10 +240,7 @@ def own_address(listeners: list[Listener], *, tls: bool) -> str:
 def address_of(listener: Listener) -> str:
     """HOST:PORT, or the path of a Unix socket."""
     name = listener.socket.getsockname()
-    if listener.unix:
-        return str(name)
-    host, port = name[:2]
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+    return str(name) if listener.unix else join_address(*name[:2])
 
 
 def announce(listeners: list[Listener]) -> None:

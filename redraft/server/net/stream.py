@@ -67,9 +67,10 @@ async def do_handshake(sock: TlsSocket) -> None:
 
 async def connect(address: str, context: ssl.SSLContext | None = None) -> Stream:
     """Connect to HOST:PORT, over TLS if `context` is given. Raises OSError."""
-    host, port = split_address(address)
     try:
-        opened = await trio.open_tcp_stream(host, port)
+        opened = await trio.open_tcp_stream(*split_address(address))
+    except ValueError as error:  # a malformed host, or the empty address of a peer that was just removed
+        raise socket.gaierror(socket.EAI_NONAME, str(error)) from error
     except OSError as error:
         tried = error.__cause__
         if isinstance(tried, ExceptionGroup) and isinstance(last := tried.exceptions[-1], OSError) and last.errno:

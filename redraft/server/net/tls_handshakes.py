@@ -43,7 +43,7 @@ class Handshakes:
         self._certificates = certificates
         self._pending: dict[int, Handshake] = {}
         self.seen = 0
-        """Handshakes advanced in this tick. The reactor resets it."""
+        """Handshakes advanced in this tick, or in this poll during a script. The reactor resets it."""
 
     def __len__(self) -> int:
         return len(self._pending)

@@ -142,6 +142,7 @@ class Writer:
             return
         self._counters.output_bytes += sent
         connection.unsent_bytes -= sent
+        connection.last_served_ms = self._node.steady_ms
         self.backpressure.on_sent(connection.session, connection.unsent_bytes)
         while sent:
             size = len(unsent[0])

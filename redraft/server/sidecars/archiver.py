@@ -100,7 +100,7 @@ class Archive:
         if not settings.archive_log or not self._node.config.is_ready_leader():
             return None
         listeners, tls = self._reactor.acceptor.listeners, settings.tls_cluster
-        if any(listener.socket.fileno() < 0 for listener in listeners):  # the node is shutting down
+        if not listeners or any(listener.socket.fileno() < 0 for listener in listeners):  # the node is shutting down
             return None
         if not (address := own_address(listeners, tls=tls)):
             address, tls = own_address(listeners, tls=True), True

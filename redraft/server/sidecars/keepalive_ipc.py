@@ -30,7 +30,7 @@ class KeepaliveConfig(msgspec.Struct, frozen=True):
     peers: dict[NodeId, str]
     """The addresses of the other nodes."""
     tls: dict[str, Any] = {}
-    """TLS options by attribute name; empty without TLS."""
+    """The result of `certificates.peer_options`; empty without TLS."""
     relays: dict[NodeId, NodeId] = {}
     """The relay of each peer whose direct link is broken."""
 

@@ -33,7 +33,7 @@ LEVELS = {
     "nothing": logging.CRITICAL,
 }
 _MARKS = {logging.DEBUG: ".", VERBOSE: "-", logging.INFO: "*", logging.WARNING: "#"}
-_NAMES = {number: name for name, number in LEVELS.items()}
+_NAMES = {number: name for name, number in LEVELS.items() if name != "nothing"}
 
 
 class HumanFormatter(logging.Formatter):

@@ -20,6 +20,7 @@ from typing import Any
 import trio
 
 from redraft.commands.dump import WRONG_SEAL
+from redraft.common.addresses import join_address
 from redraft.errors import CommandError
 from redraft.node.clients.migrate_request import (
     CONNECTING,
@@ -110,7 +111,11 @@ class MigrateRunner:
 
     async def _migrate(self, migration: Migration) -> Any:
         """Migrate all keys and return the reply. Raises CommandError, StepError."""
-        async with connect_in_process(self._reactor.acceptor, MIGRATE_CLIENT_ADDRESS) as stream:
+        try:
+            stream = connect_in_process(self._reactor.acceptor, MIGRATE_CLIENT_ADDRESS)
+        except OSError as error:
+            raise StepError(CONNECTING) from error
+        async with stream:
             own = Client(stream)
             await _ask(own, [(b"SELECT", b"%d" % migration.source)])
             found, refusals = 0, []
@@ -206,11 +211,11 @@ class MigrateRunner:
     async def _connect(self, migration: Migration) -> Client:
         if not migration.port:
             raise StepError(WRITING)
-        host = f"[{migration.host}]" if ":" in migration.host else migration.host
+        address = join_address(migration.host, migration.port)
         try:
             with trio.fail_after(migration.timeout_ms / 1000):
-                return Client(await connect(f"{host}:{migration.port}", self._reactor.peer_context()))
-        except (socket.gaierror, UnicodeError, trio.TooSlowError) as error:
+                return Client(await connect(address, self._reactor.peer_context()))
+        except (socket.gaierror, trio.TooSlowError) as error:
             raise StepError(CONNECTING) from error
         except OSError as error:
             raise StepError(WRITING) from error

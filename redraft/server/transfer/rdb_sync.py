@@ -112,12 +112,13 @@ class CheckpointExporter:
 
     def keep(self, session: Session, group: GroupId, cut: CutPosition | None = None) -> None:
         """Pin a shard's checkpoint for a session: a new one, or the one at a cut."""
+        self._pinned.pop(session, None)  # the previous checkpoint may hold the permit that this one needs
         self._start(partial(self._pin, session, group, cut))
 
     def read(self, session: Session, name: str, offset: int, size: int) -> None:
         """Reply with a byte range of a file in the session's checkpoint. Raises CommandError."""
         directory = self._pinned.get(session)
-        if directory is None or not (path := directory / name).is_file() or path.parent != directory:
+        if directory is None or not os.path.isfile(path := directory / name) or path.parent != directory:
             raise CommandError("ERR no such file: create a checkpoint with REDRAFT IMAGE first")
         self._start(partial(self._read, session, path, offset, size))
 

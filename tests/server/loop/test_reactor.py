@@ -34,6 +34,7 @@ from redraft.server.net.connection import Connection, Listener
 from redraft.server.net.listeners import bind_listeners
 from redraft.server.net.peer_sockets import COPIED_BYTES, STUCK_SECONDS, OutgoingLink
 from redraft.server.startup import member_probe
+from redraft.server.transfer.snapshots import SnapshotReceiver
 from redraft.shard.batch import Batch
 from support.world import World
 
@@ -801,3 +802,37 @@ async def test_peer_links_do_not_count_as_clients(
     assert await read(await house.connect(), 100) == TOO_MANY
     house.reactor.stopping = True
     house.reactor.wake()
+
+
+@pytest.mark.parametrize(("command", "reply"), [(b"SET key 1\r\n", b"+OK\r\n"), (b"BLPOP list 0\r\n", b"*-1\r\n")])
+async def test_waiting_for_a_reply_is_not_idle_time(
+    house: House, nursery: trio.Nursery, command: bytes, reply: bytes
+) -> None:
+    nursery.start_soon(house.reactor.run)
+    house.world.node.settings.timeout = 5
+    house.disk.held = True
+    client = await house.connect()
+    await client.send_all(command)
+    await house.until(house.disk.waiting)
+    (session,) = [each.session for each in house.reactor._connections.values()]
+    session.last_active_ms = session.transport.last_served_ms = session.last_active_ms - 6000
+    house.reactor.close_idle()
+    house.disk.release()
+    await (await house.connect()).send_all(b"SET other 1\r\nCLIENT UNBLOCK %d\r\n" % session.id)
+    assert await read(client, len(reply)) == reply
+    house.reactor.close_idle()
+    assert not session.closed
+    session.transport.last_served_ms -= 6000
+    house.reactor.close_idle()
+    assert session.closed
+
+
+def test_the_idle_timeout_spares_a_peer_that_waits_for_its_snapshot_to_load(house: House) -> None:
+    house.world.node.settings.timeout = 5
+    here, there = socket.socketpair()
+    with here, there:
+        session = house.reactor.acceptor.adopt(here, "peer")
+        session.link = SnapshotReceiver(house.world.node, {}, session, NodeId(2))
+        session.last_active_ms = session.transport.last_served_ms = session.last_active_ms - 6000
+        house.reactor.close_idle()
+        assert not session.closed

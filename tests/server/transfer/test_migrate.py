@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import errno
 import socket
 from collections.abc import Sequence
+from types import SimpleNamespace
 from typing import Any, cast
 
 import hiredis
@@ -107,3 +109,14 @@ def test_a_connection_is_reused_and_closed_when_idle() -> None:
             there.close()
 
     trio.run(keep_for_a_while, clock=MockClock(autojump_threshold=0))
+
+
+async def test_migrate_fails_if_no_descriptor_is_free(monkeypatch: pytest.MonkeyPatch) -> None:
+    def exhausted() -> None:
+        raise OSError(errno.EMFILE, "Too many open files")
+
+    runner = MigrateRunner(cast(Reactor, SimpleNamespace(acceptor=None, wake=lambda: None)), lambda task: None)
+    replies: list[Any] = []
+    monkeypatch.setattr(socket, "socketpair", exhausted)
+    await runner._run(Migration("127.0.0.1", 0, 0, 0, 100, [b"key"]), replies.append)
+    assert str(replies[0]).startswith("IOERR")

@@ -11,6 +11,7 @@ import pytest
 
 from redraft.error_codes import NO_REPLICAS
 from redraft.rdb.file import FileReader, Key
+from redraft.server.transfer.rdb_sync import MAX_CONCURRENT
 from support.processes import Connection, ReplyError, Server
 
 TIMEOUT_SECONDS = 30
@@ -127,3 +128,11 @@ def test_invalid_requests_are_rejected(server: Server) -> None:
         reply = connection(*words)
         assert isinstance(reply, ReplyError)
         assert sentence in str(reply)
+
+
+def test_concurrent_backups_do_not_wait_for_their_previous_checkpoints(server: Server) -> None:
+    clients = [Connection(server.port, timeout=TIMEOUT_SECONDS) for _ in range(MAX_CONCURRENT)]
+    clients[0]("SET", "k", "v")
+    for client in [*clients, clients[0]]:
+        name, size, _ = client("REDRAFT", "IMAGE", 1)[3][0]
+        assert len(client("REDRAFT", "IMAGE-READ", name, 0, size)) == size
