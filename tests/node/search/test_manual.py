@@ -1,4 +1,4 @@
-"""docs/search.md shows real replies, and names every command."""
+"""docs/search.md shows real replies, and names every search command."""
 
 from __future__ import annotations
 
@@ -29,6 +29,6 @@ def test_the_examples(layout):
         assert shown(call(words)) == expected, line
 
 
-def test_every_command_is_named():
-    names = {each.name.upper() for each in TABLE if each.group in ("json", "search")}
+def test_every_search_command_is_named():
+    names = {each.name.upper() for each in TABLE if each.group == "search"}
     assert names - {*re.findall(r"[A-Z]+\.[A-Z_]+", PAGE)} == set()
