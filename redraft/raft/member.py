@@ -37,7 +37,14 @@ from redraft.ids import NO_NODE, Index, NodeId, Term
 from redraft.raft import quorum
 from redraft.raft.amnesia import AmnesiaState
 from redraft.raft.config import RaftConfig
-from redraft.raft.errors import DivergedError, NotLeaderError, RaftError, TransferInProgressError, UnreadableError
+from redraft.raft.errors import (
+    DivergedError,
+    NotLeaderError,
+    RaftError,
+    TransferInProgressError,
+    UncommittedFullError,
+    UnreadableError,
+)
 from redraft.raft.follower import Follower
 from redraft.raft.leader import Leader
 from redraft.raft.log import Log, LogStorage, PauseReason
@@ -348,16 +355,12 @@ class RaftNode:
             self.leader.reconfigure(config)
 
     def reset(self) -> None:
-        """Restart with an empty log after removal from the group. The term, vote, vote promise and amnesiac state carry
-        over."""
-        on_wake_needed, position_at_removal, amnesia, leader_id = (
-            self.on_wake_needed,
-            self.position_at_removal,
-            self._amnesia,
-            self.leader_id,
-        )
+        """Restart with an empty log after removal from the group. The term, vote, vote promise, amnesiac state and the
+        driver's callbacks carry over."""
+        kept = self.on_wake_needed, self.apply_gate, self.position_at_removal, self.leader_id
+        amnesia = self._amnesia
         RaftNode.__init__(self, self._config, self._storage, Index(0), None, self._random)
-        self.on_wake_needed, self.position_at_removal, self.leader_id = on_wake_needed, position_at_removal, leader_id
+        self.on_wake_needed, self.apply_gate, self.position_at_removal, self.leader_id = kept
         self._amnesia.amnesiac_peers.update(amnesia.amnesiac_peers)
         if amnesia.amnesiac:
             self.mark_amnesiac()
@@ -1012,10 +1015,10 @@ class RaftNode:
 
     @staticmethod
     def _leave_joint(leader: Leader) -> None:
-        """Propose leaving the joint configuration. During a leadership transfer, the next tick retries."""
+        """Propose leaving the joint configuration. If no entry can be proposed now, the next tick retries."""
         try:
             leader.propose_change(LEAVE_JOINT)
-        except TransferInProgressError:
+        except (TransferInProgressError, UncommittedFullError):
             return
 
     def check(self) -> None:

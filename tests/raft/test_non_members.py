@@ -190,3 +190,10 @@ def test_without_pre_vote_an_unrecognized_candidate_still_learns_the_term() -> N
     assert third.raft.conf.voters == (1, 2, 3)
     cluster.tick(2 * ELECTION, of=(4,))
     assert fourth.raft.leader is not None
+
+
+def test_a_member_keeps_its_apply_gate_when_it_drops_its_log() -> None:
+    raft = grown(4).members[NodeId(4)].raft
+    raft.apply_gate = len
+    raft.reset()
+    assert raft.apply_gate is len
