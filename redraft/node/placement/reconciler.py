@@ -148,6 +148,8 @@ class Reconciler:
             self._remove_departed()
             self._raise_feature_level()
             self._auto_rebalance()
+        else:
+            self._silent_since_ns.clear()  # these nodes may return before this one leads again
         if self._node.config.metadata.version:
             self._announce()
             self._reconcile_groups()
