@@ -21,6 +21,7 @@ from redraft.levels import MOVES
 from redraft.node.base.state import NodeState
 from redraft.node.peers.metadata_proposals import MetadataProposals
 from redraft.node.shards.context import ShardContext
+from redraft.shard.executor import Executor
 from redraft.shard.slot_figures import SlotStats, SlotUsage
 from redraft.slots import in_ranges, ranges_of
 
@@ -29,7 +30,7 @@ log = logging.getLogger("redraft.cluster")
 CHECK_INTERVAL_TICKS = 100
 """Raft ticks between two checks of the shards."""
 OVERLOADED_CHECKS = 6
-"""Consecutive overloaded checks before a shard is split (one minute)."""
+"""Consecutive overloaded checks before a shard is split: 30 seconds at the default `heartbeat-interval`."""
 MAX_LOAD_FRACTION = 0.8
 """A shard is not split if one half would get more than this fraction of the load."""
 
@@ -44,6 +45,13 @@ class Load:
         """Number of consecutive overloaded checks."""
         self.sample: SlotStats | None = None
         """The load by slot, sampled during the last of those checks."""
+
+    def end_sample(self, executor: Executor) -> SlotStats | None:
+        """Stop sampling, and return the sample if there is one."""
+        sample, self.sample = self.sample, None
+        if sample is not None and executor.slots is sample:
+            executor.slots = None
+        return sample
 
 
 class AutoSplit:
@@ -74,7 +82,7 @@ class AutoSplit:
             slots = sorted(in_ranges(record.slots))
             parts = self._split_by_size(shard_ctx, slots) or self._split_by_load(shard_ctx, slots, passed_ms)
             if may_propose and parts is not None and parts[1]:
-                self._loads.pop(group, None)
+                self._loads.pop(group, Load()).end_sample(shard_ctx.shard.executor)
                 self._proposals.propose(SplitShard(group, (ranges_of(parts[1]),), table.last_move), self._on_decided)
                 may_propose = False
 
@@ -100,9 +108,7 @@ class AutoSplit:
         done, load.commands = executor.commands - load.commands, executor.commands
         is_busy = bool(limit) and shard_ctx.is_effective_leader() and done * 1000 > limit * passed_ms > 0
         load.overloaded_checks = load.overloaded_checks + 1 if is_busy else 0
-        sample, load.sample = load.sample, None
-        if sample is not None and executor.slots is sample:
-            executor.slots = None
+        sample = load.end_sample(executor)
         if load.overloaded_checks == OVERLOADED_CHECKS - 1 and executor.slots is None:
             load.sample = executor.slots = SlotStats()
         if load.overloaded_checks < OVERLOADED_CHECKS:
