@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Collection
+from itertools import islice
 
 from redraft.common.addresses import is_wildcard
 from redraft.error_codes import REMOVED
@@ -45,8 +46,8 @@ class Members:
         """The random id assigned to this node's data directory at creation."""
         self._non_replicas: tuple[int, dict[GroupId, Collection[NodeId]]] = (0, {})
         """A cache: the metadata version, and the nodes without a replica of each shard in that version."""
-        self._removed: tuple[int, tuple[NodeId, ...]] = (0, ())
-        """A cache: the metadata version, and the nodes removed as of that version."""
+        self._removed: tuple[tuple[int, int], tuple[NodeId, ...]] = ((0, 0), ())
+        """A cache for `removed`: the metadata version and the limit, and the result."""
         self.incarnations: dict[NodeId, str] = {}
         """The incarnation of every peer that this node has ever seen."""
         self.save_incarnation: Callable[[NodeId, str], None] = lambda node, incarnation: None
@@ -198,9 +199,9 @@ class Members:
         return 0 < node <= table.last_node and node not in table.nodes
 
     def removed(self, most: int) -> tuple[NodeId, ...]:
-        """The last nodes that were removed from the cluster."""
+        """The last nodes that were removed from the cluster. Ids that the initial members skipped count too."""
         table = self._node.config.metadata
-        if self._removed[0] != table.version:
-            nodes = map(NodeId, range(1, table.last_node + 1))
-            self._removed = table.version, tuple(node for node in nodes if self.is_removed(node))
-        return self._removed[1][-most:]
+        if self._removed[0] != (table.version, most):
+            descending = filter(self.is_removed, map(NodeId, range(table.last_node, 0, -1)))
+            self._removed = (table.version, most), tuple(sorted(islice(descending, most)))
+        return self._removed[1]
