@@ -15,6 +15,7 @@ from redraft.ids import NodeId, is_gateway
 from redraft.node.base.events import Event
 from redraft.node.clients.session import Session
 from redraft.node.peers.inbound import IncomingLink
+from redraft.node.peers.routes import MIN_PONG_TIMEOUT_TICKS
 from redraft.node.shards.context import ShardContext
 from redraft.node.shards.services import NodeServices
 from redraft.node.transport.framing import frame_header
@@ -104,7 +105,8 @@ class GatewayLinks:
     def tick(self) -> None:
         """Close the links that have been silent for `node-stall-timeout`: a connection can outlive its machine."""
         settings = self._node.settings
-        before = self._node.network.fencing.now - settings.node_stall_timeout // settings.heartbeat_interval
+        ticks = max(MIN_PONG_TIMEOUT_TICKS, settings.node_stall_timeout // settings.heartbeat_interval)
+        before = self._node.network.fencing.now - ticks
         for peer in self._inbound.linked_from():
             if isinstance(link := self._inbound.link_of(peer), DuplexLink) and link.heard_at < before:
                 log.info("closing the silent link of %s %d", "gateway" if is_gateway(peer) else "node", peer)

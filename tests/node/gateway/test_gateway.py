@@ -317,3 +317,11 @@ def test_a_read_that_stalls_the_leader_is_not_repeated(fleet: GatewayFleet, line
     fleet.stalled.clear()
     fleet.pass_time(300)
     assert (client.replies(), gateway.node.transactions.statistics.retries) == ([reply], 0)
+
+
+def test_links_stay_open_if_the_stall_timeout_is_below_the_heartbeat_interval() -> None:
+    timing = {"heartbeat_interval": 2000, "election_timeout": 20_000, "node_stall_timeout": 1000}
+    fleet = GatewayFleet(OneShardWorld, **timing)
+    gateway = fleet.add_gateway(**timing)
+    fleet.pass_time(500)
+    assert gateway.node.peers.linked_to() == [1, 2, 3]
