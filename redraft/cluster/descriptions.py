@@ -91,7 +91,7 @@ def describe_change(change: Change) -> str:
 def format_slots(slots: SlotRanges) -> str:
     """Format slot ranges as a comma-separated list.
 
-    >>> slots_in_words(((0, 4095), (5000, 5000)))
+    >>> format_slots(((0, 4095), (5000, 5000)))
     '0-4095,5000'
     """
     return ",".join(str(first) if first == last else f"{first}-{last}" for first, last in slots)

@@ -319,9 +319,7 @@ class ClusterMetadata(msgspec.Struct, frozen=True, array_like=True):
         if shard is not None and change.node in shard.leaving:
             if change.placed != shard.placed:
                 return self
-            leaves_cluster = self.nodes[
-                change.node
-            ].leaving  # it leaves the cluster, so nobody waits for it to delete data
+            leaves_cluster = self.nodes[change.node].leaving  # if so, nobody waits for it to delete its data
             left = shard.left if leaves_cluster else tuple(sorted((*shard.left, change.node)))
             leaving = _without(shard.leaving, change.node)
             return self._with(change.group, structs.replace(shard, leaving=leaving, left=left))

@@ -118,7 +118,7 @@ class OutboundHandshake:
     """The state of one outbound handshake."""
 
     def __init__(self, dialer: DialerIdentity, peer: NodeId, purpose: bytes, nonce: bytes) -> None:
-        """`purpose` is FRAMES, SNAPSHOT or PULSE."""
+        """`purpose` is FRAMES, SNAPSHOT, PULSE or a `relay_purpose`."""
         self._dialer = dialer
         self._peer = peer
         self._purpose = purpose

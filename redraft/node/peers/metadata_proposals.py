@@ -41,7 +41,6 @@ class MetadataProposals:
     """A node's pending metadata proposals."""
 
     def __init__(self, config: MetadataGroup, peers: Outbox, running: RunningClock, random: Random) -> None:
-        """`on_change` is called when the metadata may have changed."""
         self._config = config
         self._peers = peers
         self._running = running

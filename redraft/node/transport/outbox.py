@@ -4,7 +4,7 @@ Frames are msgpack and are decoded strictly; invalid input closes the link. Mess
 Raft retransmits what it needs, and the `forwarder` answers waiting clients.
 
 Invariant: nothing is queued for a peer without a link. Queues are drained every tick; the link's send buffer is bounded
-in `server.loop.peer_dialer`.
+in `server.net.peer_sockets`.
 """
 
 from __future__ import annotations
