@@ -52,11 +52,12 @@ class ClientFilter(msgspec.Struct):
     skips_caller: bool = False
 
     def select(self, clients: Mapping[int, Session], steady_ms: int) -> list[Session]:
-        """Return the matching sessions, which never include peer links."""
+        """Return the matching sessions, which never include peer links or killed clients."""
         return [
             session
             for session in filter(None, map(clients.get, clients if self.ids is None else self.ids))
             if session.link is None
+            and not session.killed
             and not (self.skips_caller and session.id == self.caller)
             and all(_matches(session, name, value, steady_ms) for name, value in self.attributes)
         ]

@@ -17,6 +17,7 @@ from redraft.commands.command import Command, Kind
 from redraft.commands.traits import DURING_PAUSE, EXECUTES_QUEUE, PAUSES_WITH_WRITES
 from redraft.common.clock import Clock
 from redraft.node.base.shared_config import PauseChange
+from redraft.node.base.timers import Timer
 from redraft.node.clients.blocked import Blocked
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import NO_REPLY, Session
@@ -40,7 +41,8 @@ class Pause:
         self._commanded_ns = 0
         """When the last PAUSE or UNPAUSE was issued."""
         self._is_stalled = False
-        self._sessions: list[Session] = []
+        self._sessions: dict[Session, None] = {}
+        self._timer = Timer(None)
 
     @property
     def is_active(self) -> bool:
@@ -79,7 +81,8 @@ class Pause:
         self._writes_only = writes_only
         self._until_ns = max(until, self._until_ns)
         self._on_change()
-        self._registry.timers.at(self._until_ns, self._end_when_over)
+        self._timer.cancel()
+        self._timer = self._registry.timers.at(self._until_ns, self._end)
 
     def end(self) -> None:
         """End the pause and resume the paused sessions."""
@@ -87,19 +90,16 @@ class Pause:
         self._end()
 
     def _end(self) -> None:
+        self._timer.cancel()
         self._until_ns = 0
         self._on_change()
         self._resume()
 
     def _resume(self) -> None:
-        sessions, self._sessions = self._sessions, []
+        sessions, self._sessions = self._sessions, {}
         for session in sessions:
             if session.blocked is not None and session.blocked.kind == "pause":
                 self._registry.unblock(session, NO_REPLY)
-
-    def _end_when_over(self) -> None:
-        if self._until_ns and self._clock.monotonic_ns() >= self._until_ns:
-            self._end()
 
     def defers(
         self,
@@ -118,8 +118,8 @@ class Pause:
 
     def defer(self, session: Session) -> None:
         """Block a session until the pause ends; its command stays in its backlog."""
-        self._sessions.append(session)
-        self._registry.block(session, Blocked("pause"))
+        self._sessions[session] = None
+        self._registry.block(session, Blocked("pause", on_cancel=lambda: self._sessions.pop(session, None)))
 
     def _is_write(self, command: Command) -> bool:
         return changes_data(command) or (self.is_active and PAUSES_WITH_WRITES in command.traits)

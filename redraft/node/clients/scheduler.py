@@ -91,7 +91,6 @@ class Scheduler:
     """Assigns time slices to a node's sessions."""
 
     def __init__(self, settings: Settings, clock: Clock, registry: SessionRegistry, log_throttle: LogThrottle) -> None:
-        """`parse` processes one piece of a session's input."""
         self._settings = settings
         self._clock = clock
         self._registry = registry
@@ -232,6 +231,8 @@ class Scheduler:
             return
         ends_ns = self._clock.monotonic_ns() + ROUND_NS
         for session in list(self.preempted):
+            if session not in self.preempted:  # it closed during an earlier session's slice
+                continue
             del self.preempted[session]
             if session in self._paused:
                 self._paused[session] = True

@@ -167,8 +167,7 @@ def _kill(node: Node, wanted: ClientFilter) -> int:
             node.registry.end_wait(session)
             session.close_when_answered()
         else:
-            session.killed = True
-            session.pin_pending_calls()
+            session.kill()
         node.registry.outgoing[session] = None
     return len(victims)
 

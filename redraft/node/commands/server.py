@@ -137,10 +137,10 @@ def shutdown(context: SessionContext, argv: list[bytes]) -> Any:
     node, flush = context.node, b"nosave" not in words
     shared = node.server.shared_config if node.clients.siblings.is_shared(context.session) else None
     if shared is not None and shared.stop_all(flush=flush):
-        node.registry.block(context.session, Blocked("peer"))
         node.scripting.busy.stop()
     else:
         node.shutdown_requested = ShutdownRequest(flush)
+    node.registry.block(context.session, Blocked("peer"))  # a later reply would be mistaken for this command's
     return NO_REPLY
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from redraft.commands.command import Command
-from redraft.commands.traits import EXECUTES_QUEUE, NOT_QUEUED, SAVES_FIRST, WATCHES
+from redraft.commands.traits import EXECUTES_QUEUE, NOT_QUEUED, SAVES_FIRST, UNWATCHES, WATCHES
 from redraft.errors import CommandError
 from redraft.node.clients.session import Session
 from redraft.node.shards.context import ShardContext
@@ -43,6 +43,8 @@ class BusyInput:
         return SAVES_FIRST not in command.traits or b"nosave" in [word.lower() for word in argv]
 
     def _answer(self, session: Session, argv: list[bytes]) -> None:
+        if session.close_after_reply or session.blocked is not None:  # after QUIT or SHUTDOWN
+            return
         node = self._node
         try:
             command = node.table.lookup(argv)
@@ -52,6 +54,8 @@ class BusyInput:
         except CommandError as error:
             session.reply(self._first.dispatcher.refuse(session, argv, error))
             return
+        if UNWATCHES in command.traits:  # the call was not routed to the shard or the leader that has the watches
+            self._registry.unwatching.emit(session)
         session.reply(self._first.session_commands.execute(session, command, argv, None))
         if node.shutdown_requested is not None:
             self._busy.is_aborting = True
