@@ -94,31 +94,31 @@ def changes(context: SessionContext, argv: list[bytes]) -> Any:
     while found and not any(map(_is_change, found)):
         first = found[-1].index + 1  # An empty reply means the end of the log, so skip batches without a change.
         found = _read(raft, first)
-    if b"BLOCK" not in options or (reply := _format_changes(found, count)):
+    if found or b"BLOCK" not in options:
         return _format_changes(found, count)
     now_ns = node.clock.monotonic_ns()
     deadline_ns = now_ns + options[b"BLOCK"] * 1_000_000 if options[b"BLOCK"] else None
-    blocked = Blocked("changes", deadline_ns, lambda: node.registry.unblock(session, reply))
+    blocked = Blocked("changes", deadline_ns, lambda: node.registry.unblock(session, []))
     node.registry.block(session, blocked)
-    _schedule_poll(node, session, blocked, raft, Index(max(first, *(each.index + 1 for each in found), 1)), count)
+    _schedule_poll(node, session, blocked, argv[2], max(1, first), count)
     return NO_REPLY
 
 
-def _schedule_poll(node: Node, session: Session, blocked: Blocked, raft: RaftNode, first: Index, count: int) -> None:
-    """Poll the log until there is a change."""
+def _schedule_poll(node: Node, session: Session, blocked: Blocked, shard: bytes, first: int, count: int) -> None:
+    """Poll the log until there is a change or the replica has left."""
 
     def poll() -> None:
         if session.blocked is not blocked or session.closed:
             return
         try:
-            found = _read(raft, first)
+            found = _read(_group(node, shard, 1), first)
         except CommandError as error:
             node.registry.unblock(session, error)
             return
         if reply := _format_changes(found, count):
             node.registry.unblock(session, reply)
         else:
-            _schedule_poll(node, session, blocked, raft, found[-1].index + 1 if found else first, count)  # type: ignore[arg-type]
+            _schedule_poll(node, session, blocked, shard, found[-1].index + 1 if found else first, count)
 
     node.registry.timers.at(node.clock.monotonic_ns() + POLL_NS, poll)
 

@@ -39,7 +39,9 @@ def keyslot(context: SessionContext, argv: list[bytes]) -> Any:
 
 
 def _keys_in(context: SessionContext, slot: int) -> Iterator[bytes]:
-    shard = context.node.shards[context.node.slot_map.owners[slot]].shard
+    if (shard_index := context.node.slot_map.owners[slot]) >= len(context.node.shards):  # not created here yet
+        return iter(())
+    shard = context.node.shards[shard_index].shard
     database = shard.keyspace.databases[0]
     keys = database.keys_in_slot(slot)
     return (key for key in keys if database.exists(key, shard.read_clock.expiry_cutoff_ms))
@@ -119,7 +121,7 @@ def _slot_stats(node: Node, first: int, last: int) -> Generator[None, None, list
     owners = node.slot_map.owners
     metrics = len(_METRICS) if node.settings.cluster_slot_stats_enabled else 1
     found = [[0] * metrics for _ in range(first, last + 1)]
-    for shard_index in sorted({*owners[first : last + 1]}):
+    for shard_index in sorted({*owners[first : last + 1]}.intersection(range(len(node.shards)))):
         shard = node.shards[shard_index].shard
         while shard.keyspace.databases[0].count_slots(COUNTED_KEYS):
             yield

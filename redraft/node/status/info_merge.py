@@ -42,6 +42,7 @@ _MAXIMA = (
 _RULES: dict[str, Callable[[list[Any]], object]] = {
     **dict.fromkeys(_MAXIMA, max),
     "rdb_last_save_time": min,
+    "rdb_last_bgsave_status": lambda statuses: "err" if "err" in statuses else "ok",
     "scrub_last_pass_time": min,
     "scrub_passes": min,
     "instantaneous_input_kbps": _sum_decimals,
