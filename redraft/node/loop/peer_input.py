@@ -95,14 +95,14 @@ class PeerInput:
             self._peers.busy.pop(sender, None)
         if frame.is_elided:
             frame = self._payload_elision.restore(frame)
-        words = None
+        reports = None
         if frame.clocks is not None:
-            words = ReportsByShard(frame.clocks)
+            reports = ReportsByShard(frame.clocks)
             self._wall_clocks.on_report(sender, frame.clocks)
             link = self._inbound.link_of(sender)
             is_late = link is not None and bool(link.run_id) and not link.is_fresh(node.clock.monotonic_ns())
             for shard_ctx in node.awake:
-                shard_ctx.clocks.on_report(words[shard_ctx.shard.group], is_late=is_late)
+                shard_ctx.clocks.on_report(reports[shard_ctx.shard.group], is_late=is_late)
         if not frame.busy:  # BUSY replies must not prevent replacing a blocked leader
             self._liveness.on_frame(sender)
         self._quiescence.on_frame(sender)
@@ -121,10 +121,10 @@ class PeerInput:
                 raise FrameError("Raft message has the wrong sender or recipient")
             if not is_bootstrapping:
                 self._step_group(group, message, frame.table_version)
-        if words is not None:
+        if reports is not None:
             for shard_ctx in node.awake:
                 if sender == shard_ctx.shard.raft.leader_id:
-                    shard_ctx.clocks.on_leader_report(words[shard_ctx.shard.group], is_late=is_late)
+                    shard_ctx.clocks.on_leader_report(reports[shard_ctx.shard.group], is_late=is_late)
         for group_led, term in frame.leads:
             self._on_leader_announced(sender, group_led, term)
         self._fencing.on_frame(sender, frame)
@@ -136,8 +136,8 @@ class PeerInput:
         # Deliver these before requests and replies, which may publish later messages.
         if frame.published:
             self._on_published(sender, frame)
-        for word in frame.slow:
-            self._recorder.remote_slowlog.on_report(sender, word)
+        for slow in frame.slow:
+            self._recorder.remote_slowlog.on_report(sender, slow)
         for query in frame.queries:
             self._queries.receive(sender, query)
         self._dispatch_to_shards(sender, frame)

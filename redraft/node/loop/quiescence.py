@@ -273,15 +273,14 @@ class Quiescence:
             return 1
         if any(self._liveness.is_in_grace(each.leader_id) for each in (raft, node.config.raft)):
             return 1  # a stalled leader's grace period is counted in ticks (`liveness`)
-        expiry_index = min(part.ticks_to_deadline() for part in (raft, node.config.raft, self._fencing))
+        ticks = min(part.ticks_to_deadline() for part in (raft, node.config.raft, self._fencing))
         is_standalone = raft.is_alone and len(table.nodes) == 1 and idle_ticks > self.idle_threshold_ticks
-        if is_standalone and expiry_index > 1 and not self._has_work(shard_ctx, STANDALONE_SLEEP_MS):
-            return max(expiry_index, STANDALONE_SLEEP_MS // node.settings.heartbeat_interval)
+        if is_standalone and ticks > 1 and not self._has_work(shard_ctx, STANDALONE_SLEEP_MS):
+            return max(ticks, STANDALONE_SLEEP_MS // node.settings.heartbeat_interval)
         if heard := [heard for peer, heard in self._heard_at.items() if peer not in self._silent]:
-            expiry_index = min(
-                expiry_index, min(heard) + self._silence_timeout_ticks() + 1 - self._ticks
-            )  # detect silent peers on time
-        return max(1, expiry_index)
+            # Detect silent peers on time.
+            ticks = min(ticks, min(heard) + self._silence_timeout_ticks() + 1 - self._ticks)
+        return max(1, ticks)
 
     def has_heartbeats(self) -> bool:
         """Whether the first shard or the metadata group is awake, so that heartbeats wake the node."""
