@@ -24,6 +24,14 @@ def test_a_killed_client_is_gone_for_the_next_command(client: Client, other: Cli
     assert client.pipeline(kill, kill, f"CLIENT LIST ID {other.id}") == [1, 0, b""]
 
 
+@pytest.mark.parametrize("lines", [["{kill}"], ["MULTI", "SET key 1", "{kill}", "EXEC"]])
+def test_a_killed_client_pops_nothing_from_a_later_push(client: Client, other: Client, lines: list[str]) -> None:
+    assert other.pipeline("BLPOP jobs 0") == []
+    client.pipeline(*[line.format(kill=f"CLIENT KILL ID {other.id}") for line in lines], "RPUSH jobs a")
+    assert (other.closed, other.replies()) == (True, [])
+    assert client("LRANGE jobs 0 -1") == [b"a"]
+
+
 def test_commands_behind_a_shutdown_are_not_executed(client: Client, other: Client) -> None:
     assert client.pipeline("SHUTDOWN", "SET key 1") == []
     assert other("GET key") is None
