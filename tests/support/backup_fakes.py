@@ -61,7 +61,16 @@ class FakeCluster(Source):
     def config(self) -> bytes:
         return b"%d shards" % len(self.logs)
 
-    def checkpoint(self) -> Checkpoint:
+    def _is_cut(self, indexes: dict[int, int]) -> bool:
+        return False
+
+    def _supports_cuts(self) -> bool:
+        return True
+
+    def _cut(self, polled: Checkpoint) -> Checkpoint:
+        return polled
+
+    def _poll(self) -> Checkpoint:
         self.now_ms += 1
         indexes = {shard: len(log) for shard, log in self.logs.items()}
         if self.leaderless:

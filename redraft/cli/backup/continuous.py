@@ -19,6 +19,7 @@ from redraft.cli.backup.capture import BackupWriter
 from redraft.cli.backup.coverage import Coverage, coverage
 from redraft.cli.backup.follower import Follower, start_chain
 from redraft.cli.backup.objects import InUseError, StoreError
+from redraft.cli.backup.pacing import CutPacer
 from redraft.cli.backup.pruning import prune
 from redraft.cli.backup.records import Backup, Head
 from redraft.cli.backup.source import GapError, Source
@@ -97,7 +98,7 @@ class BackupScheduler:
         """`keep` is the number of backups to keep, 0 for all."""
         self._store, self._source, self._writer, self._reporter = store, source, writer, reporter
         self._keep, self._spawn, self._clock = keep, spawn, clock
-        self._lock = ExitStack()
+        self._lock, self._pacer = ExitStack(), CutPacer(clock)
         self._chain: _Chain | None = None
         self._is_attached = self._had_backups = self._has_started = False
         self._broken: set[str] = set()
@@ -183,7 +184,7 @@ class BackupScheduler:
             if head is None:
                 self._broken.add(newest.chain)
                 self._abandon(f"{head_key(newest.chain)} is missing or corrupt")
-        follower = Follower(self._source, self._store, head or start_chain(self._source, self._store))
+        follower = Follower(self._source, self._store, head or start_chain(self._source, self._store), self._pacer)
         return _Chain(follower, newest if head else None)
 
     def _drop_chain(self) -> None:

@@ -2,13 +2,17 @@
 
 A round makes a checkpoint, copies a bounded amount of every shard's log towards it in parallel, and then writes the
 head. A busy or failing shard therefore delays the restorable time, but never keeps other shards from being archived.
+While cuts are paused (`pacing`), a round only copies the logs.
 """
 
 from __future__ import annotations
 
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext
+from functools import partial
 
 from redraft.cli.backup.objects import StoreError
+from redraft.cli.backup.pacing import CutPacer
 from redraft.cli.backup.records import Backup, Checkpoint, Head, Position, config_file
 from redraft.cli.backup.segments import LogId, LogWriter, new_chain
 from redraft.cli.backup.source import GapError, NoCheckpointError, Source
@@ -36,8 +40,9 @@ def start_chain(source: Source, store: Store) -> Head:
 class Follower:
     """Extends one chain."""
 
-    def __init__(self, source: Source, store: Store, head: Head) -> None:
+    def __init__(self, source: Source, store: Store, head: Head, pacer: CutPacer | None = None) -> None:
         self._source, self._store = source, store
+        self._cut_permission = pacer.attempt if pacer else partial(nullcontext, enter_result=True)
         self.head = head
         """The last head known to be stored."""
         self._config = head.config
@@ -71,7 +76,7 @@ class Follower:
         images = [(copy.shard, copy.position()) for copy in newest.shards] if newest else []
         archived = [*self._positions().items(), *images]
         try:
-            checkpoint = self._source.checkpoint()
+            checkpoint, is_cut = self._source.log_ends(self._cut_permission())
         except NoCheckpointError as error:  # archive what is committed, before the nodes discard it
             lagging = {shard for shard, position in archived if error.indexes.get(shard, -1) < position.index}
             ends = {shard: error.indexes[shard] for shard in self._writers if shard not in lagging}
@@ -92,7 +97,8 @@ class Follower:
         elif self._active_ms + IDLE_MS < checkpoint.time_ms < self.head.checkpoint.time_ms + IDLE_MS:
             return 0
         self._add_shards(checkpoint)
-        self._pending = [*self._pending[:MAX_PENDING], checkpoint]
+        if is_cut:
+            self._pending = [*self._pending[:MAX_PENDING], checkpoint]
         return self._advance(checkpoint.indexes)
 
     def _advance(self, ends: dict[int, int]) -> int:

@@ -23,6 +23,8 @@ from redraft.server.store.snapshot_files import File
 
 PIECE_BYTES = 1 << 20
 REPLY_SECONDS = 10.0
+CUT_SECONDS = 60.0
+"""Abandoning a slow cut would only make the next one stop the same shards again."""
 CATCH_UP_SECONDS = 20.0
 POLL_SECONDS = 0.05
 REDIAL_SECONDS = 600.0
@@ -102,14 +104,28 @@ class Source:
     def checkpoint(self) -> Checkpoint:
         """A time, and log indexes that include every write acknowledged by then and, if the cluster supports cuts,
         belong to one instant. Raises NoCheckpointError."""
+        return self.log_ends(nullcontext(enter_result=True))[0]
+
+    def log_ends(self, permission: AbstractContextManager[bool]) -> tuple[Checkpoint, bool]:
+        """Like `checkpoint`, but makes a cut only within `permission`, if that yields True. Also returns whether the
+        result is a valid checkpoint."""
         checkpoint = self._poll()
         if not self._is_cut(checkpoint.indexes) and self._supports_cuts():
-            try:
-                checkpoint = Checkpoint(checkpoint.time_ms, make_cut(self._entry()).indexes)
-            except RefusedError as error:
-                raise NoCheckpointError(str(error), checkpoint.indexes) from error
+            with permission as may_cut:
+                if not may_cut:
+                    return checkpoint, False
+                checkpoint = self._cut(checkpoint)
         self._last_cut = checkpoint.indexes
-        return checkpoint
+        return checkpoint, True
+
+    def _cut(self, polled: Checkpoint) -> Checkpoint:
+        (node := self._entry()).wait(CUT_SECONDS)
+        try:
+            indexes = make_cut(node).indexes
+        except RefusedError as error:
+            raise NoCheckpointError(str(error), polled.indexes) from error
+        node.wait(REPLY_SECONDS)
+        return Checkpoint(polled.time_ms, indexes)
 
     def _is_cut(self, indexes: dict[int, int]) -> bool:
         """Whether polled indexes belong to one instant, because all shards but one stood still from the last cut until

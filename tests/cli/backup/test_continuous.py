@@ -23,6 +23,26 @@ def test_backups_and_pruning_continue_while_every_request_meets_new_writes() -> 
     assert (restored(archiver.settle().store), archiver.gaps) == (cluster.state(), [])
 
 
+@pytest.mark.parametrize(("cut_seconds", "cuts"), [(0.01, 30), (0.25, 7), (20, 4)])
+def test_slow_cuts_are_spaced_while_the_logs_are_still_copied(cut_seconds: float, cuts: int) -> None:
+    def cut(polled):
+        archiver._seconds += cut_seconds
+        states.append(cluster.state())
+        return polled
+
+    archiver, states = Archiver(cluster := FakeCluster(2), MemoryObjects(is_local=True)).settle(), []
+    cluster._cut = cut
+    for count in range(1, 31):
+        cluster.write(1)
+        cluster.write(2)
+        archiver._seconds += 1
+        archiver.scheduler.step(float("inf"))
+        cluster.compacted = {1: count, 2: count}
+        assert restored(archiver.store) == states[-1]
+    assert (len(states), archiver.gaps, archiver.trouble) == (cuts, [], "")
+    assert restored(archiver.settle().store) == cluster.state()
+
+
 def test_store_errors_are_retried_with_backoff() -> None:
     def throttle(_: str) -> None:
         raise StoreError("SlowDown")
