@@ -44,6 +44,8 @@ class Cluster(ExitStack):
         self.servers: dict[int, Server] = {}
         """The nodes that should be running."""
         self.problems: list[str] = []
+        self.archive_gaps = 0
+        """Those that stopped nodes have logged. A small disk limits how far the archiver may lag."""
         self._authority = Authority(directory / "tls")
         self.client_options = {**self._authority.client_options(), "password": PASSWORD}
         self._configuration = directory / "redraft.conf"
@@ -80,6 +82,7 @@ class Cluster(ExitStack):
             self.problems.append(f"node {node} exited by itself with status {status}")
         server.kill()
         self.problems += [f"node {node}: {line}" for line in server.lines if any(word in line for word in LOG_WORDS)]
+        self.archive_gaps += server.output.count("point-in-time restore is unavailable")
         with (self.directory / f"n{node}.log").open("a") as log:
             print(server.output, file=log)
 

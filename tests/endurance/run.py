@@ -57,6 +57,7 @@ class Run:
         self._cluster.check_replicas()
         _log("the replicas are equal")
         self._cluster.restore()
+        _log(f"restored from an archive with {self._cluster.archive_gaps} gaps")
         self._verify("the restored node")
 
     def _fill(self) -> None:
@@ -93,7 +94,7 @@ class Run:
         try:
             while not self._stopping.wait(random.uniform(0, 2 * mean_pause_seconds)):
                 step()
-        except Exception:
+        except Exception:  # noqa: BLE001  (reported at the end)
             self._cluster.problems.append(f"at {time.strftime('%X')}: {traceback.format_exc()}")
             self._stopping.set()
 

@@ -48,7 +48,7 @@ class Values(Workload):
 
     def fill(self, session: Session) -> None:
         for batch in batches(self._numbers):
-            session.pipeline(*(["SET", f"app:value:{each}", payload(each, 0), "NX"] for each in batch))
+            session("MSET", *(word for each in batch for word in (f"app:value:{each}", payload(each, 0))))
 
     def _step(self, session: Session) -> None:
         numbers, version = session.random.sample(self._numbers, 16), next(self._next_version)
