@@ -40,7 +40,7 @@ USAGES = {
     "BALANCE-LEADERS": "",
     "CHANGES": "<shard> FROM <index | $ | -> [COUNT <count>] [BLOCK <milliseconds>]",
     "CANCEL": "<move-id>",
-    "DIGEST": "",
+    "DIGEST": "[<shard-id>]",
     "FOUND": "<node-id> <id>=<host>:<port>[,...] <shards> <replicas>",
     "HELP": "",
     "INVITE": "<host>:<port>",

@@ -1,7 +1,4 @@
-"""Reports a run's violations, outages and errors, as text and JSON.
-
-docs/testing.md reproduces the first lines and the table.
-"""
+"""Reports a run's violations, outages and errors, as text and JSON."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """What Jepsen found in Redis-Raft in 2020 (jepsen.io/analyses/redis-raft-1b3fbf6) and no other test here looks for.
 
-docs/testing.md has the whole list, with the test that would catch each.
+tests/README.md has the whole list, with the test that would catch each.
 """
 
 from __future__ import annotations
