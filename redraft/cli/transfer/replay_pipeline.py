@@ -2,7 +2,8 @@
 
 Each batch is a transaction whose last command sets a *marker* key to the batch number and the source position. One
 batch is in flight while the next is built. After a reconnect, the marker shows whether the batch was executed. The
-earlier attempt may still be waiting to commit, so the new one watches the marker.
+earlier attempt may still be in the network or waiting to commit. So each attempt is sent only after the target has
+acknowledged a WATCH of the marker, and the first to commit aborts the others.
 """
 
 from __future__ import annotations
@@ -116,11 +117,9 @@ class ReplayPipeline:
             try:
                 if self._node is None:
                     self._node = self._connect()
-                    if self._is_done():
-                        return
                     self._put()
-                if self._read_replies():
-                    return
+                else:
+                    self._read_replies()
             except UserError as error:
                 self._on_lost(error)
                 if time.monotonic() - began > RETRY_TIMEOUT_SECONDS:
@@ -134,10 +133,12 @@ class ReplayPipeline:
         try:
             if self._node is None:
                 self._node = self._connect()
-            self._node(*self._marker_command())
-        except RefusedError as error:
-            if not is_transient(error):
-                raise
+            self._watch_marker(self._node)  # a delayed write must not move the marker back
+            self._node.send(MULTI + pack(self._marker_command()) + EXEC)
+            begun, queued, done = (self._node.read() for _ in range(3))
+            for reply in (begun, queued, *(done if isinstance(done, list) else [done])):
+                if isinstance(reply, ErrorReply):
+                    raise RefusedError(str(reply), exit_code=EXIT_REFUSED)
         except UserError as error:
             self._on_lost(error)
 
@@ -184,17 +185,6 @@ class ReplayPipeline:
             self._node.close()
             self._node = None
 
-    def _is_done(self) -> bool:
-        """Whether the marker shows that the batch was executed although its reply was lost."""
-        assert self._node is not None
-        is_watched = self._attempted == self._number and self._watch_marker(self._node)
-        if self._node("GET", self._marker) != self._mark:
-            return False
-        if is_watched:
-            self._node("UNWATCH")
-        self._on_executed({})
-        return True
-
     def _watch_marker(self, node: NodeClient) -> bool:
         """Returns False if the user may not run WATCH. Raises UserError."""
         try:
@@ -206,9 +196,15 @@ class ReplayPipeline:
         return True
 
     def _put(self) -> None:
-        """Send the batch. Raises UserError."""
+        """Send the batch, unless the marker shows that an earlier attempt was executed. Raises UserError."""
         if self._node is None:
             return  # `wait` connects, and sends it
+        is_watched = self._watch_marker(self._node)
+        if self._attempted == self._number and self._node("GET", self._marker) == self._mark:
+            if is_watched:
+                self._node("UNWATCH")
+            self._on_executed({})
+            return
         self._attempted = self._number
         parts, selected = [MULTI], 0
         for database, argv in self._sent:
@@ -221,9 +217,9 @@ class ReplayPipeline:
         parts += pack(self._marker_command()), EXEC
         self._node.send(b"".join(parts))
 
-    def _read_replies(self) -> bool:
-        """Read the batch's replies, and return whether it is done. If the node refuses to queue some commands, they are
-        reported and left out, and the others are sent again. Raises UserError."""
+    def _read_replies(self) -> None:
+        """Read the batch's replies. If the node refuses to queue some commands, they are reported and left out, and the
+        others are sent again. Raises UserError."""
         assert self._node is not None
         owners: list[list[bytes] | None] = []
         selected = 0
@@ -254,9 +250,8 @@ class ReplayPipeline:
                 self._on_refused(owner, "the key expired at the target, or was deleted there, before this arrived")
         if not refused:
             self._on_executed(dict(zip(map(id, owners), done, strict=True)))
-            return True
+            return
         left_out = [owners[at] for at in refused]
         self._sent = [each for each in self._sent if not any(each[1] is argv for argv in left_out)]
         if self._sent:
             self._put()
-        return not self._sent

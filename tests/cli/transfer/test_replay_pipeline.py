@@ -1,16 +1,18 @@
-"""The replay pipeline of one shard matches replies to requests."""
+"""The replay pipeline of one shard matches replies to requests, and executes each batch once."""
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Any
 from unittest.mock import Mock
 
 import pytest
 
-from redraft.cli.common.client import RefusedError
+from redraft.cli.common.client import NodeClient, RefusedError
 from redraft.cli.transfer.replay_pipeline import ReplayPipeline
 from redraft.errors import EXIT_UNREACHABLE, UserError
 from redraft.resp.client import ErrorReply
+from support.processes import Server
 
 
 class Node:
@@ -84,3 +86,73 @@ def test_a_batch_that_commits_after_the_marker_was_read_is_not_repeated(monkeypa
     pipeline.send()
     pipeline.wait()
     assert (node.executions, node.is_watched) == (1, False)
+
+
+@pytest.fixture(scope="module", params=["1", "2"], ids=["one-shard", "two-shards"])
+def address(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    server = Server(tmp_path_factory.mktemp("node"), "--bootstrap", "--initial-shards", request.param).wait_ready()
+    yield f"127.0.0.1:{server.port}"
+    server.kill()
+
+
+class DelayedClient(NodeClient):
+    """Times out on the request that sets the marker to the position "delayed", which arrives only with `deliver`."""
+
+    held = b""
+
+    def send(self, data: bytes) -> None:
+        if b"delayed" in data and b"UNSUPPORTED" not in data:
+            self.held = data
+            raise UserError("timed out", exit_code=EXIT_UNREACHABLE)
+        super().send(data)
+
+    def close(self) -> None:
+        pass
+
+    def deliver(self) -> None:
+        assert self.held
+        super().send(self.held + b"PING\r\n")
+        while self.read() != b"PONG":
+            pass
+        super().close()
+
+
+@pytest.mark.parametrize("positions", [[b"delayed"], [b"first", b"delayed"]])
+@pytest.mark.parametrize("refused", [[], [(0, [b"UNSUPPORTED"])]])
+def test_a_batch_that_arrives_after_its_repetition_is_not_executed(
+    address: str, monkeypatch: pytest.MonkeyPatch, positions: list[bytes], refused: list[Any]
+) -> None:
+    monkeypatch.setattr("redraft.cli.transfer.replay_pipeline.RETRY_DELAY_SECONDS", 0)
+    delayed = DelayedClient(address)
+    delayed("FLUSHALL")
+    pipeline = ReplayPipeline(Mock(side_effect=[delayed, NodeClient(address)]), b"marker", print, print)
+    for position in positions:
+        pipeline.add([(0, [b"INCR", b"a"]), (0, [b"INCR", b"b"]), *refused], position)
+        pipeline.send()
+    pipeline.wait()
+    pipeline.close()
+    delayed.deliver()
+    with NodeClient(address) as node:
+        assert node("MGET", "a", "b", "marker") == [b"%d" % len(positions), b"%d" % len(positions), None]
+
+
+def test_a_delayed_marker_does_not_replace_a_later_one(address: str) -> None:
+    delayed = DelayedClient(address)
+    with NodeClient(address) as node:
+        pipeline = ReplayPipeline(Mock(side_effect=[delayed, node]), b"marker", print, print)
+        pipeline.save_marker(b"delayed")
+        pipeline.save_marker(b"later")
+        delayed.deliver()
+        assert node("GET", "marker") == b"2 later"
+
+
+def test_a_user_without_watch_can_import(address: str) -> None:
+    with NodeClient(address) as node:
+        node("ACL", "SETUSER", "importer", "on", "nopass", "~*", "+@all", "-watch")
+        node("AUTH", "importer", "")
+        pipeline = ReplayPipeline(lambda: node, b"marker", print, print)
+        pipeline.add([(0, [b"INCR", b"unwatched"])], b"first")
+        pipeline.send()
+        pipeline.wait()
+        pipeline.save_marker(b"second")
+        assert node("MGET", "unwatched", "marker") == [b"1", b"2 second"]
