@@ -12,6 +12,7 @@ import select
 import socket
 import ssl
 import sys
+import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field, replace
@@ -183,7 +184,10 @@ class NodeClient:
         self.send(
             pack(tuple(word if isinstance(word, bytes) else word.encode(errors="surrogateescape") for word in words))
         )
+        began = time.monotonic()
         while on_wait is not None and not select.select([self._socket], [], [], PROGRESS_SECONDS)[0]:
+            if time.monotonic() - began > (self._socket.gettimeout() or TIMEOUT_SECONDS):
+                raise self._connection_error(TimeoutError("timed out"))
             on_wait()
         reply = self.read()
         if isinstance(reply, ErrorReply):
@@ -240,7 +244,7 @@ class NodeAddresses(argparse.Action):
     def __call__(
         self, parser: argparse.ArgumentParser, options: argparse.Namespace, values: Any, flag: str | None = None
     ) -> None:
-        """Build the TLS context. Raises UserError."""
+        """Store the option's value. Raises UserError."""
         try:
             self._store(options, [values] if isinstance(values, str) else values)
         except ValueError as error:
@@ -311,12 +315,17 @@ def _listed(addresses: str) -> list[str]:
 
 
 def connect_any(
-    addresses: str, credentials: Credentials | str, tls: TlsProvider | None, reported: set[str] | None = None
+    addresses: str,
+    credentials: Credentials | str,
+    tls: TlsProvider | None,
+    reported: set[str] | None = None,
+    check: Callable[[NodeClient], None] = lambda _: None,
 ) -> NodeClient:
     """Connect to the first reachable node in a comma-separated list of `HOST[:PORT]`.
 
     Skipped nodes are reported on standard error, unless the message is already in `reported`. A missing password
-    is read from the environment, or prompted for if the node requires one. Raises UserError.
+    is read from the environment, or prompted for if the node requires one. `check` may reject a node as unreachable.
+    Raises UserError.
     """
     each = _listed(addresses)
     credentials = Credentials.of(credentials)
@@ -327,6 +336,7 @@ def connect_any(
             node = NodeClient(address, "", tls, TIMEOUT_SECONDS if len(each) == 1 else PROBE_TIMEOUT_SECONDS)
             try:
                 _handshake(node, credentials)
+                check(node)
             except BaseException:
                 node.close()
                 raise
@@ -359,19 +369,39 @@ class Connector:
         self._reported: set[str] = set()
         self._others: list[str] = []
         """The addresses of all members, as of the last connection."""
+        self._incarnations: set[str] = set()
 
     def __call__(self, address: str = "") -> NodeClient:
         """Connect to `address`, or by default to any reachable node. Raises UserError."""
         named = _listed(self.addresses)
         others = [each for each in self._others if each not in named]
         with nullcontext() if address or self._others else hide_unresolved():
-            node = connect_any(address or ",".join(named + others), self._credentials, self._tls, self._reported)
+            addresses = address or ",".join(named + others)
+            node = connect_any(addresses, self._credentials, self._tls, self._reported, self._require_member)
         self._credentials = node.credentials
         if not address:
             with suppress(RefusedError):
-                nodes = maps(pairs(node("REDRAFT", "TABLE"))["nodes"])
-                self._others = [each["address"] for each in nodes if each["address"]]
+                self._others, self._incarnations = _read_members(node)
         return node
+
+    def _require_member(self, node: NodeClient) -> None:
+        """Raise UserError if an announced address leads to another server, as it may behind a tunnel."""
+        if not self._others or node.address in _listed(self.addresses):
+            return
+        try:
+            _, incarnations = _read_members(node)
+        except RefusedError as error:
+            raise UserError(
+                f"cannot confirm that {node.address} belongs to the cluster: {error}", exit_code=EXIT_UNREACHABLE
+            ) from error
+        if incarnations and self._incarnations and incarnations.isdisjoint(self._incarnations):
+            raise UserError(f"{node.address} belongs to another cluster", exit_code=EXIT_UNREACHABLE)
+
+
+def _read_members(node: NodeClient) -> tuple[list[str], set[str]]:
+    """The addresses and incarnations that the members have announced. Raises RefusedError, UserError."""
+    nodes = maps(pairs(node("REDRAFT", "TABLE"))["nodes"])
+    return [each["address"] for each in nodes if each["address"]], {each["incarnation"] for each in nodes} - {""}
 
 
 class CommandSender(Protocol):

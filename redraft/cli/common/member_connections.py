@@ -48,9 +48,10 @@ def connect_members(connector: Connector, tls: TlsProvider | None) -> Iterator[l
         first = stack.enter_context(connector())
         here = pairs(first("REDRAFT", "STATUS"))
         members = {each["id"]: Member(each["id"], each["address"]) for each in read_table(first)["nodes"]}
-        if here["node-id"] not in members:
+        if here["node-id"] in members:
+            members[here["node-id"]].client = first
+        elif not members or here.get("gateway-problem") is None:  # only a gateway has that field
             raise UserError(f"{first.address} is not a member of a cluster yet; try again", exit_code=EXIT_REFUSED)
-        members[here["node-id"]].client = first
 
         def attach(address: str) -> None:
             client = stack.enter_context(NodeClient(address, first.credentials, tls, PROBE_TIMEOUT_SECONDS))

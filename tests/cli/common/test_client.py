@@ -7,6 +7,8 @@ import socket
 import sys
 import threading
 from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from itertools import repeat
 from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
@@ -266,3 +268,48 @@ def test_a_connection_stays_open_while_a_shard_has_no_leader(monkeypatch: pytest
         with pytest.raises(RefusedError, match="CLUSTERDOWN"):
             node("SET", B, "1")
         assert node("ECHO", "open") == b"open"
+
+
+@pytest.mark.parametrize("stranger", ["redis", "another cluster"])
+def test_another_server_at_an_announced_address_is_skipped(monkeypatch: pytest.MonkeyPatch, stranger: str) -> None:
+    """Behind a tunnel or a port mapping, that address may even be the source of an import."""
+
+    def table(incarnation: bytes) -> list[Any]:
+        return [b"nodes", [[b"address", each, b"incarnation", incarnation] for each in (b"db1:1", b"db2:1")]]
+
+    foreign = RefusedError("ERR unknown command", exit_code=4) if stranger == "redis" else table(b"other")
+    tables = {"tunnel:1": table(b"own"), "db1:1": foreign, "db2:1": table(b"own")}
+
+    def connect(address: str, *_: object) -> Mock:
+        if address not in tables:
+            raise UserError("no node answers", exit_code=3)
+        read = Mock(side_effect=repeat(tables[address]))
+        return Mock(address=address, side_effect=lambda *words: read() if "TABLE" in words else b"OK")
+
+    monkeypatch.setattr("redraft.cli.common.client.NodeClient", connect)
+    connector = Connector("tunnel:1", "", None)
+    assert connector().address == "tunnel:1"
+    del tables["tunnel:1"]
+    assert connector().address == "db2:1"
+    with pytest.raises(UserError, match="db1:1"):
+        connector("db1:1")
+
+
+def test_the_timeout_applies_while_progress_is_shown(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("redraft.cli.common.client.PROGRESS_SECONDS", 0.001)
+    with socket.create_server(("127.0.0.1", 0)) as silent, NodeClient(f"127.0.0.1:{silent.getsockname()[1]}") as node:
+        node.wait(0.01)
+        with pytest.raises(UserError, match="does not answer: timed out"):
+            node("PING", on_wait=Mock(side_effect=range(100)))
+
+
+def test_config_reaches_the_members_through_a_gateway(redraft: Callable[..., Any], tmp_path: Path) -> None:
+    secret = ("--cluster-secret", "s" * 20)
+    with ExitStack() as stack:
+        member = Server(tmp_path / "member", "--bootstrap", "--timeout", "77", *secret).wait_ready()
+        stack.callback(member.kill)
+        gateway = Server(tmp_path / "gateway", "--gateway", f"127.0.0.1:{member.port}", *secret).wait_ready()
+        stack.callback(gateway.kill)
+        done = redraft("config", "get", "timeout", "--json", "-a", f"127.0.0.1:{gateway.port}")
+    assert (done.status, done.err) == (0, "")
+    assert done.records[0]["settings"][0]["values"] == [{"value": "77", "nodes": [1]}]
