@@ -34,6 +34,8 @@ from redraft.errors import EXIT_REFUSED, EXIT_UNREACHABLE, UserError
 BLOCK_MS = 5000
 RETRY_DELAY_SECONDS = 0.5
 """The delay between connection attempts."""
+TEMPORARY_REFUSALS = ("LOADING", "ERR this node has no replica")
+"""The replies after which `--follow` looks for a replica again."""
 
 
 def build_parser() -> Parser:
@@ -73,8 +75,11 @@ def run(arguments: list[str]) -> int:
                 continue
             found = node("REDRAFT", "CHANGES", str(options.shard), "FROM", first, *block)
         except UserError as error:
-            if error.exit_code != EXIT_UNREACHABLE or not options.follow:
+            is_temporary = error.exit_code == EXIT_UNREACHABLE or str(error).startswith(TEMPORARY_REFUSALS)
+            if not (is_temporary and options.follow):
                 raise
+            if node is not None:
+                node.close()
             node = None
             time.sleep(RETRY_DELAY_SECONDS)
             continue

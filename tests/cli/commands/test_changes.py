@@ -18,6 +18,7 @@ class Node:
 
     def __init__(self, *found: list[Any]) -> None:
         self.found = list(found)
+        self.error = UserError("it has closed the connection", exit_code=EXIT_UNREACHABLE)
 
     def __call__(self, *words: str) -> Any:
         if words[:2] == ("REDRAFT", "SHARDS"):
@@ -26,8 +27,11 @@ class Node:
         assert verb == "CHANGES"
         later = [each for each in self.found if each[0] >= int(first)]
         if not later:
-            raise UserError("it has closed the connection", exit_code=EXIT_UNREACHABLE)
+            raise self.error
         return later[:1] if "COUNT" in options else later
+
+    def close(self) -> None:
+        pass
 
     def __enter__(self) -> Node:
         return self
@@ -97,3 +101,20 @@ def test_a_replica_is_found_and_must_be_up_to_date(
     done = redraft("changes", "--json")
     assert (done.status, [each["index"] for each in done.records]) == (4, [3])
     assert "may lack the latest changes" in done.err
+
+
+@pytest.mark.parametrize(
+    ("reply", "indexes"),
+    [
+        ("ERR this node has no replica of shard 1; see REDRAFT TABLE", [3, 5]),
+        ("LOADING this node has not received the cluster's users yet", [3, 5]),
+        ("GONE the log is compacted", [3]),
+    ],
+)
+def test_following_continues_after_a_temporary_refusal(
+    follow: Callable[..., Any], reply: str, indexes: list[int]
+) -> None:
+    refusing = Node(change(3, b"1"))
+    refusing.error = RefusedError(reply, exit_code=4)
+    done = follow(refusing, Node(change(3, b"1"), change(5, b"2")))
+    assert [each["index"] for each in done.records] == indexes
