@@ -23,7 +23,7 @@ from redraft.errors import EXIT_USAGE, StorageError, UserError
 from redraft.server.net.listeners import check_ports
 from redraft.server.processes.local_cluster import Child, LocalCluster
 from redraft.server.processes.supervisor_lock import supervisor_lock
-from redraft.storage.directory import make_directory, read_identity
+from redraft.storage.directory import make_directory, read_identity, sync_directory, sync_file
 
 FILE, PROCESSES_FILE = "local.json", "processes.json"
 """The files in which `redraft local` and `redraft server --processes` store their `Plan`."""
@@ -141,8 +141,8 @@ def check_directory_mode(path: Path, file: str = "") -> None:
 def make_plan(
     path: Path, nodes: int | None, port: int | None, check: Callable[[list[int]], None], *, has_secret: bool = True
 ) -> Plan:
-    """Choose the nodes' ports, pass them to `check`, which may refuse them, and write the plan to `path`. A new plan
-    gets a random secret if `has_secret`. Raises UserError, StorageError, OSError."""
+    """Choose the nodes' ports, pass them to `check`, which may refuse them, and durably write the plan to `path`. A new
+    plan gets a random secret if `has_secret`. Raises UserError, StorageError, OSError."""
     known = _read(path)
     count = nodes if nodes is not None else len(known.ports) if known is not None else 3
     if not 1 <= count <= MAX_NODES:
@@ -162,7 +162,9 @@ def make_plan(
     temporary.unlink(missing_ok=True)
     with open(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
         file.write(msgspec.json.encode(plan) + b"\n")
+    sync_file(temporary)
     temporary.replace(path)
+    sync_directory(path.parent)
     return plan
 
 
