@@ -38,7 +38,7 @@ class _ServerTls(NamedTuple):
     orders: ArchiverConfig
 
     def context(self) -> SSLContext:
-        """Archive until interrupted, retrying while another archiver holds the lock. Raises UserError."""
+        """Build the TLS context. Raises UserError."""
         return peer_context_of(self.orders.tls)
 
 

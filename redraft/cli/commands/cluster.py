@@ -9,7 +9,6 @@ from __future__ import annotations
 import argparse
 import json
 import sys
-from collections.abc import Callable
 from functools import partial
 from socket import gethostname
 from typing import Any
@@ -39,7 +38,6 @@ from redraft.cli.commands.slots import (
 )
 from redraft.cli.commands.transactions import format_transactions, read_transactions
 from redraft.cli.common.client import (
-    PROBE_TIMEOUT_SECONDS,
     Connector,
     FailoverClient,
     NodeClient,
@@ -62,6 +60,7 @@ from redraft.cli.common.health_check import (
     shard_rows,
 )
 from redraft.cli.common.parser import Parser
+from redraft.cli.common.survey import peer_connector
 from redraft.cli.common.tables import format_cell, format_table, size
 from redraft.cli.common.versions import (
     is_unsupported,
@@ -275,7 +274,7 @@ def _no_op_reason(name: str, options: argparse.Namespace) -> str:
 def _query(name: str, node: NodeClient, options: argparse.Namespace, tls: Tls | None) -> Any:
     """Run a read-only subcommand against one node."""
     if name == "members":
-        found, is_leaders = members(node, _peer_connector(node, tls))
+        found, is_leaders = members(node, peer_connector(node, tls))
         if not is_leaders:
             print("redraft: no leader; showing the queried node's view", file=sys.stderr)
         return found
@@ -283,7 +282,7 @@ def _query(name: str, node: NodeClient, options: argparse.Namespace, tls: Tls | 
         return _status(_check_cluster(node, tls))
     if name == "shards":
         require_sharding(node, name)
-        return shard_rows(node, _peer_connector(node, tls))
+        return shard_rows(node, peer_connector(node, tls))
     if name == "transactions":
         return read_transactions(node, as_json=options.json)
     if name == "table":
@@ -362,12 +361,7 @@ def _remove_node(name: str, node: NodeClient, again: Connector, options: argpars
 
 
 def _check_cluster(node: NodeClient, tls: Tls | None) -> HealthReport:
-    return check_cluster(node, _peer_connector(node, tls))
-
-
-def _peer_connector(node: NodeClient, tls: Tls | None) -> Callable[[str], NodeClient]:
-    """A function that connects to other nodes with this connection's password and TLS settings."""
-    return lambda address: NodeClient(address, node.credentials, tls, PROBE_TIMEOUT_SECONDS)
+    return check_cluster(node, peer_connector(node, tls))
 
 
 def _health(options: argparse.Namespace, tls: Tls | None) -> int:

@@ -18,7 +18,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from redraft.cli.commands.local import PROCESSES_FILE, Plan, check_directory_mode, make_plan
-from redraft.common.addresses import LAST_PORT, split_address
+from redraft.common.addresses import LAST_PORT, join_address, split_address
 from redraft.config.file import quote
 from redraft.config.options import MAX_PROCESSES, OPTIONS
 from redraft.config.settings import Settings
@@ -86,7 +86,13 @@ def run(settings: Settings) -> int:
         children = _children(settings, plan, port, local_host, machines)
         secret = _generated_secret(settings, plan).encode()
         return LocalCluster(
-            children, lock, settings.requirepass, _address(local_host, port), context, ControlServer(settings), secret
+            children,
+            lock,
+            settings.requirepass,
+            join_address(local_host, port),
+            context,
+            ControlServer(settings),
+            secret,
         ).run()
 
 
@@ -116,7 +122,7 @@ def _port(settings: Settings) -> int:
 
 def _machine(settings: Settings, port: int, machines: dict[NodeId, str]) -> tuple[NodeId, str]:
     """This machine's number and the announced address of its shared port. Raises UserError."""
-    here = settings.announce_address or _address(_bound_host(settings), port)
+    here = settings.announce_address or join_address(_bound_host(settings), port)
     machine = initial_member_id(settings, machines, here) if machines else NodeId(1)
     here = machines.get(machine, here)
     if split_address(here)[0] in ANY_HOST:
@@ -157,7 +163,7 @@ def _children(settings: Settings, plan: Plan, port: int, local_host: str, machin
             "http-port": settings.http_port + (number - 1 if settings.http_port > 0 else 0),
         }  # fmt: skip
         lines = "".join(f"{name} {quote(str(value))}\n" for name, value in own.items())
-        children.append(Child(f"p{number}", _address(local_host, own_port), (), common + lines))
+        children.append(Child(f"p{number}", join_address(local_host, own_port), (), common + lines))
     return children
 
 
@@ -202,11 +208,7 @@ def _bound_host(settings: Settings) -> str:
     return settings.bind[0].lstrip("-") if settings.bind else "127.0.0.1"
 
 
-def _address(host: str, port: int) -> str:
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-
-
 def _process_address(address: str, number: int) -> str:
     """The address of process `number`: the shared address with `number` added to its port."""
     host, port = split_address(address)
-    return _address(host, port + number)
+    return join_address(host, port + number)

@@ -85,7 +85,7 @@ def _is_complete(move: dict[str, Any], shards: list[dict[str, Any]]) -> bool:
 def _status_line(done: int, count: int, seconds: float) -> str:
     """Format the progress of a replica rebalance.
 
-    >>> _in_a_line(1, 4, 20.0)
+    >>> _status_line(1, 4, 20.0)
     '[#####...............] 1 of 4 shards, 3 a minute, about 60 s left'
     """
     left = f", {done / seconds * 60:.0f} a minute, about {seconds / done * (count - done):.0f} s left" if done else ""

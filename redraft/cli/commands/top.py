@@ -1,6 +1,7 @@
 """`redraft top`: a live view of a cluster's nodes, load, request latency and shard leadership.
 
-If the output is not a terminal, one sample is printed. Exit status: as for `redraft health`.
+If the output is not a terminal, one sample is printed. Exit status: as for `redraft health`, but 3 if no node is
+reachable.
 """
 
 from __future__ import annotations
@@ -12,10 +13,10 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 from redraft.cli.common.argument_types import duration
-from redraft.cli.common.client import Connector, add_node_options, credentials_of, tls_of
+from redraft.cli.common.client import Connector, Tls, add_node_options, credentials_of, tls_of
 from redraft.cli.common.health_check import STATUSES, HealthReport, check_cluster
 from redraft.cli.common.parser import Parser
-from redraft.cli.common.survey import MAX_PARALLEL_QUERIES, read_overview
+from redraft.cli.common.survey import MAX_PARALLEL_QUERIES, Connect, peer_connector, read_overview
 from redraft.cli.common.tables import format_table, size
 from redraft.cluster.view import ClusterView
 from redraft.common.request_latency import STAGES
@@ -46,9 +47,10 @@ def run(words: list[str]) -> int:
     options = parser.parse_args(words)
     if options.every and not sys.stdout.isatty():
         print("redraft: --every needs a terminal; printing one sample", file=sys.stderr)
-    connector = Connector(options.node_address, credentials_of(options), tls_of(parser, options))
+    tls = tls_of(parser, options)
+    connector = Connector(options.node_address, credentials_of(options), tls)
     while True:
-        found, lines = _sample(connector)
+        found, lines = _sample(connector, tls)
         if not sys.stdout.isatty():
             print("\n".join(lines))
             return STATUSES[found.state]
@@ -56,17 +58,18 @@ def run(words: list[str]) -> int:
         time.sleep(options.every or INTERVAL_SECONDS)
 
 
-def _sample(connector: Connector) -> tuple[HealthReport, list[str]]:
+def _sample(connector: Connector, tls: Tls | None) -> tuple[HealthReport, list[str]]:
     """Sample the cluster, and return its health and the lines to display. Raises UserError."""
     with connector() as node:
-        found = check_cluster(node, connector)
+        connect = peer_connector(node, tls)
+        found = check_cluster(node, connect)
         overview = read_overview(node)  # only a node can reach the gateways
     assert found.view is not None
     shards = found.view.shards
     leads = Counter(shard.leader for shard in shards)
 
     def row(member: dict[str, Any]) -> dict[str, Any]:
-        info = _info(connector, member["address"]) if member["answers"] else {}
+        info = _info(connect, member["address"]) if member["answers"] else {}
         return {
             "node": member["id"],
             "address": member["address"],
@@ -109,10 +112,10 @@ def latency_lines(view: ClusterView, overview: ClusterView | None = None) -> lis
     return ["", *format_table(rows)] if rows else []
 
 
-def _info(connector: Connector, address: str) -> dict[str, str]:
+def _info(connect: Connect, address: str) -> dict[str, str]:
     """A node's INFO fields; empty if it is unreachable."""
     try:
-        with connector(address) as node:
+        with connect(address) as node:
             lines = node("INFO", "clients", "memory", "stats").decode().splitlines()
     except UserError:
         return {}

@@ -19,7 +19,7 @@ from redraft.errors import UserError, reason_of
 
 ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 """Where Kubernetes mounts a pod's namespace, its token, and the certificate of the API server's CA."""
-RETRY_TIMEOUT_SECONDS = 10.0
+TIMEOUT_SECONDS = 10.0
 ZONE_LABEL = "topology.kubernetes.io/zone"
 
 T = TypeVar("T")
@@ -88,7 +88,7 @@ def _get(collection: str, kind: str, name: str, shape: type[T]) -> T:
             headers={"Authorization": f"Bearer {token}", "Accept": "application/json"},
         )
         context = context_for(ACCOUNT / "ca.crt")
-        with urlopen(request, timeout=RETRY_TIMEOUT_SECONDS, context=context) as reply:
+        with urlopen(request, timeout=TIMEOUT_SECONDS, context=context) as reply:
             return msgspec.json.decode(reply.read(), type=shape)
     except HTTPError as error:
         raise UserError(f"Kubernetes rejected the request for {kind} {name}: {error}") from error

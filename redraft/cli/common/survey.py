@@ -12,7 +12,15 @@ from typing import NamedTuple
 
 import msgspec
 
-from redraft.cli.common.client import CommandSender, NodeClient, RefusedError, pairs, read_ranges
+from redraft.cli.common.client import (
+    PROBE_TIMEOUT_SECONDS,
+    CommandSender,
+    NodeClient,
+    RefusedError,
+    Tls,
+    pairs,
+    read_ranges,
+)
 from redraft.cli.common.versions import Row, read_shards, read_view
 from redraft.cluster.records import ALL_SLOTS
 from redraft.cluster.reports import MemberStatus, NodeReport, ReplicaReport, ShardReport
@@ -53,6 +61,11 @@ class Survey(NamedTuple):
         """Whether a node that answered leads the Raft group that includes all nodes, and still reaches a majority."""
         reports = [probe.report for probe in self.probes.values() if probe.report is not None]
         return any(each.leads_members() and is_majority(each.members, each.reachable()) for each in reports)
+
+
+def peer_connector(node: NodeClient, tls: Tls | None) -> Connect:
+    """A function that connects to other nodes with this connection's credentials and a short timeout."""
+    return lambda address: NodeClient(address, node.credentials, tls, PROBE_TIMEOUT_SECONDS)
 
 
 def survey(node: NodeClient, connect: Connect) -> Survey:

@@ -8,7 +8,7 @@ from typing import Any
 def format_cell(value: Any) -> str:
     """Format a table cell.
 
-    >>> shown(None), shown(0), shown([1, 2])
+    >>> format_cell(None), format_cell(0), format_cell([1, 2])
     ('-', '0', '1 2')
     """
     if isinstance(value, list):
@@ -19,7 +19,7 @@ def format_cell(value: Any) -> str:
 def format_table(rows: list[dict[str, Any]]) -> list[str]:
     """Format rows with identical keys as aligned lines under a header.
 
-    >>> lines_of([{"id": 1, "role": "leader"}, {"id": 12, "role": None}])
+    >>> format_table([{"id": 1, "role": "leader"}, {"id": 12, "role": None}])
     ['id  role', '1   leader', '12  -']
     """
     if not rows:
