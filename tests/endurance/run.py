@@ -25,7 +25,7 @@ DATA_PER_CACHE = 5
 CYCLE_SECONDS, MIN_CYCLES = 300, 4
 """Each cycle has a kill and a partition."""
 FAULT_SECONDS, RECOVERY_SECONDS = (2, 20), 10
-STEP_SECONDS, SAMPLE_SECONDS = 0.25, 2
+STEP_SECONDS, SAMPLE_SECONDS = 0.5, 2
 NEVER_KILLED = (1, 2)
 """A restart would hide a leak."""
 

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
-from functools import partial
 
 from redraft.cli.backup.objects import StoreError
 from redraft.cli.backup.pacing import CutPacer
@@ -42,7 +41,7 @@ class Follower:
 
     def __init__(self, source: Source, store: Store, head: Head, pacer: CutPacer | None = None) -> None:
         self._source, self._store = source, store
-        self._cut_permission = pacer.attempt if pacer else partial(nullcontext, enter_result=True)
+        self._cut_permission = pacer.attempt if pacer else lambda: nullcontext(enter_result=True)
         self.head = head
         """The last head known to be stored."""
         self._config = head.config
