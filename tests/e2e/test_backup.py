@@ -294,6 +294,19 @@ def test_changes_are_printed_in_order_exactly_once(server: Server) -> None:
     assert values("--from", first + 1) == [(second, "b")]
 
 
+def test_a_restore_merges_databases_unless_their_keys_collide(server: Server, tmp_path: Path) -> None:
+    where, node, merged = tmp_path / "backups", f"127.0.0.1:{server.port}", server.client(db=5)
+    for number in (0, 1):
+        server.client(db=number).mset({f"own:{number}": 1, "both": number})
+    redraft_json("backup", "--to", where, "-a", node)
+    server.client().flushall()
+    words = ("restore", "--from", where, "--into", node, "--db", "0:5", "--db", "1:5")
+    status, text = redraft(*words)
+    assert (status, "both have the key 'both'" in text, merged.dbsize()) == (2, True, 0), text
+    redraft_json(*words, "--match", "own:*")
+    assert sorted(merged.keys()) == [b"own:0", b"own:1"]
+
+
 def test_a_backup_can_be_imported_into_a_running_cluster(server: Server, tmp_path: Path) -> None:
     client, where, node = server.client(), tmp_path / "backups", f"127.0.0.1:{server.port}"
     client.mset({"user:1": "one", "user:2": "two", "other": "o"})

@@ -34,7 +34,7 @@ class Bucket(Objects):
             from botocore.config import Config
             from botocore.exceptions import BotoCoreError, ClientError
         except ImportError as error:
-            raise UserError("for s3:// install boto3 too: pip install 'redraft[s3]'") from error
+            raise UserError("for s3:// install boto3 too: pip install boto3") from error
         self.name = f"s3://{url.bucket}/{url.prefix}".rstrip("/")
         self._bucket, self._prefix = url.bucket, f"{url.prefix}/" if url.prefix else ""
         self._scratch, self._keep_downloads = scratch, keep_downloads

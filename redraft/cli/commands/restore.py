@@ -21,7 +21,7 @@ from redraft.cli.backup.plan import plan_restore
 from redraft.cli.backup.records import ShardCopy, time_of
 from redraft.cli.backup.store import Store, file_key, opened
 from redraft.cli.backup.times import parse_time
-from redraft.cli.common.client import Connector, NodeAddresses, add_access_options, credentials_of, tls_of
+from redraft.cli.common.client import Connector, NodeAddresses, NodeClient, add_access_options, credentials_of, tls_of
 from redraft.cli.common.offline import format_time
 from redraft.cli.common.parser import Parser
 from redraft.cli.common.progress import ProgressLine
@@ -29,12 +29,12 @@ from redraft.cli.common.tables import size
 from redraft.cli.common.temp_dir import scratch
 from redraft.cli.transfer import report
 from redraft.cli.transfer.live import LiveImport
-from redraft.cli.transfer.loader import EXIT_INCOMPLETE, add_existing
+from redraft.cli.transfer.loader import EXIT_INCOMPLETE, REFUSE, add_existing
 from redraft.cli.transfer.selection import Selection, add_selection
 from redraft.cli.transfer.temp_server import temporary_server
 from redraft.cluster.advice import after_recovery
 from redraft.common.plural import counted
-from redraft.errors import CommandError, DirectoryInUseError
+from redraft.errors import EXIT_USAGE, CommandError, DirectoryInUseError, UserError
 from redraft.ids import GroupId
 from redraft.node.commands.moves import read_slots
 from redraft.raft.messages import Entry
@@ -116,11 +116,31 @@ def run(words: list[str]) -> int:
         line.say("\n".join(lines))
         with temporary_server(path / "node") as connect:
             selection = Selection(options.db, options.match, slots=options.slots)
+            if selection.merges_databases and options.existing == REFUSE and not options.dry_run:
+                with connect() as node:
+                    _refuse_collisions(node, dict(options.db), selection)
             done = LiveImport(connect, connector, selection, line, path).scan(options.existing, dry_run=options.dry_run)
     line.clear()
     done["written-by"] = "all keys" if selection.is_whole else "selected keys"
     report.print_report({"source": f"backup {result['backup']}", **done}, as_json=options.json)
     return 0 if report.is_complete(done) else EXIT_INCOMPLETE
+
+
+def _refuse_collisions(node: NodeClient, databases: dict[int, int], selection: Selection) -> None:
+    """Raise UserError if merging databases would drop a key."""
+    sources: dict[tuple[int, bytes], int] = {}
+    used = node("INFO", "keyspace")
+    for source, target in databases.items():
+        if b"db%d:" % source not in used:
+            continue
+        node("SELECT", str(source))
+        cursor = b""
+        while cursor != b"0":
+            cursor, keys = node("SCAN", cursor or b"0", "COUNT", "1000")
+            for key in filter(selection.matches, keys) if selection.matches else keys:
+                if (other := sources.setdefault((target, key), source)) != source:
+                    problem = f"databases {other} and {source} both have the key {key.decode(errors='replace')!r}"
+                    raise UserError(f"{problem}; choose --existing replace or keep", exit_code=EXIT_USAGE)
 
 
 def _restore(options: argparse.Namespace, path: Path, *, dry_run: bool = False) -> tuple[dict[str, Any], list[str]]:

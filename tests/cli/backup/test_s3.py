@@ -64,4 +64,4 @@ def test_failures_name_their_cause(s3: MockS3, monkeypatch: pytest.MonkeyPatch) 
     with opened(f"s3://{BUCKET}") as store, pytest.raises(StoreError, match="SlowDown"):
         store.write("key", b"data")
     monkeypatch.setitem(sys.modules, "boto3", None)
-    assert "pip install 'redraft[s3]'" in redraft("backup", "list", f"s3://{BUCKET}")[1]
+    assert "pip install boto3" in redraft("backup", "list", f"s3://{BUCKET}")[1]
