@@ -171,6 +171,12 @@ class SessionRegistry:
         session.segments.clear()
         session.backlog.clear()
         session.unread.clear()
+        self.kill(session)
+
+    def kill(self, session: Session) -> None:
+        """Stop a session's commands. It closes only after this tick, whose later pushes must not serve its wait."""
+        if session.blocked is not None and session.blocked.kind == "keys":
+            self.end_wait(session)
         session.kill()
         self.outgoing[session] = None
 

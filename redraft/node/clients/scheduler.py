@@ -186,8 +186,7 @@ class Scheduler:
                 session.address,
                 size,
             )
-            session.kill()
-            self._registry.outgoing[session] = None
+            self._registry.kill(session)
 
     def feed(self, session: Session, data: bytes) -> None:
         """Buffer a session's input and, unless it is preempted, process it for one time slice."""

@@ -167,9 +167,7 @@ def _kill(node: Node, wanted: ClientFilter) -> int:
             node.registry.end_wait(session)
             session.close_when_answered()
         else:
-            if session.blocked is not None and session.blocked.kind == "keys":
-                node.registry.end_wait(session)  # it closes only after this tick, whose later pushes must not serve it
-            session.kill()
+            node.registry.kill(session)
         node.registry.outgoing[session] = None
     return len(victims)
 

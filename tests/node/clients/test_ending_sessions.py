@@ -5,6 +5,7 @@ from __future__ import annotations
 import hiredis
 import pytest
 
+from support.fleet import Fleet, say
 from support.shards import ShardedWorld
 from support.world import Client, World
 
@@ -84,3 +85,31 @@ def test_a_pause_keeps_neither_closed_clients_nor_old_timers(world: World, clien
     assert not world.node.clients.pause._sessions
     client("CLIENT UNPAUSE")
     assert len(world.node.registry.timers) == timers
+
+
+@pytest.mark.parametrize("wait", ["BLPOP jobs 0", "XREAD BLOCK 0 STREAMS events $"])
+@pytest.mark.parametrize("cause", ["disconnect", "query buffer"])
+def test_a_dropped_client_pops_nothing_in_its_last_tick(
+    world: World, client: Client, other: Client, wait: str, cause: str
+) -> None:
+    assert other.pipeline(wait) == []
+    if cause == "disconnect":
+        world.node.registry.disconnect(other.session)
+    else:
+        world.settings.client_query_buffer_limit = 1000
+        other.ask("ECHO " + "x" * 2000)
+    assert client("RPUSH jobs a") == 1
+    assert (other.closed, other.replies()) == (True, [])
+    assert client("LRANGE jobs 0 -1") == [b"a"]
+
+
+def test_a_dropped_client_of_a_deposed_leader_leaves_no_write_behind() -> None:
+    fleet = Fleet(on_unknown_outcome="close")
+    fleet.elect(1)
+    client = fleet[1].connect()
+    fleet.cut(1)
+    say(fleet, client, "SET key 1", "BLPOP jobs 0")
+    fleet.pass_time(12_000)
+    assert client.closed
+    assert not fleet[1].node.has_writes()
+    assert not fleet[1].node.shards[0].blocking
