@@ -195,12 +195,12 @@ class Membership:
         except RaftError as error:
             raise CommandError(f"ERR {error}") from error
         shard = self._node.default_shard.shard
-        return self._block_until(
-            session,
-            lambda: shard.applied.index >= index and not shard.applied.conf.outgoing,
-            lambda: OK,
-            "the node is being promoted",
-        )
+
+        def is_done() -> bool:
+            applied = shard.applied  # another leader may have overwritten the entry
+            return applied.index >= index and number in applied.conf.voters and not applied.conf.outgoing
+
+        return self._block_until(session, is_done, lambda: OK, "the node is being promoted")
 
     def transfer(self, number: NodeId) -> Reply:
         """Start a leadership transfer without waiting for it to finish. Raises CommandError."""

@@ -11,8 +11,11 @@ from redraft.cluster.changes import Admit, Retire
 from redraft.ids import NodeId
 from redraft.levels import NEWEST
 from redraft.node.commands.all import TABLE
+from redraft.node.placement.membership import CHANGE_TIMEOUT_MS
+from redraft.node.placement.reconciler import Reconciler
 from redraft.node.transport.handshake import join_proof
 from redraft.raft.member import RaftNode
+from redraft.raft.membership import ChangeKind, ConfChange, MemberChange
 from redraft.raft.messages import ConfState
 from support.fleet import Fleet, deaf
 from support.world import Client, World
@@ -341,3 +344,20 @@ def test_a_leader_with_stale_metadata_does_not_promote_a_removed_node(fleet: Fle
         assert behind.shards[0].shard.raft.leader is not None
         assert nodes_known_to(fleet, 2) == [1, 2, 3, 4]
         assert behind.shards[0].shard.raft.conf == ConfState(voters=(NodeId(1), NodeId(2), NodeId(3)))
+
+
+def test_an_overwritten_promotion_is_not_acknowledged() -> None:
+    fleet = Fleet(4)
+    fleet.elect(1)
+    fleet.pass_time(1000)
+    raft, client = fleet[1].node.shards[0].shard.raft, fleet[1].connect()
+    with mock.patch.object(Reconciler, "tick"):
+        raft.change_members(ConfChange((MemberChange(ChangeKind.ADD_LEARNER, NodeId(4)),), b"0"))
+        fleet.pass_time(300)
+        fleet.cut(1)
+        client.ask("REDRAFT PROMOTE 4")
+        fleet.pass_time(4000)
+        fleet.heal()
+        fleet.pass_time(CHANGE_TIMEOUT_MS)
+    assert raft.conf.learners == (4,)
+    assert str(client.replies()[0]).startswith("UNKNOWN")
