@@ -196,8 +196,10 @@ class PeerWatermarks:
         return self._known(node, group, raft)
 
     def with_full_disks(self) -> list[NodeId]:
-        """The other nodes that report a full disk."""
-        return [peer for peer, watermark in self.watermarks.items() if watermark.disk_is_full]
+        """The other members that report a full disk."""
+        return [
+            peer for peer, each in self.watermarks.items() if each.disk_is_full and not self._members.is_removed(peer)
+        ]
 
 
 def active_groups(node: NodeState[ShardState]) -> list[Group]:

@@ -312,3 +312,14 @@ def test_an_image_that_is_always_in_use_still_makes_way_for_a_snapshot() -> None
         assert not shard_ctx.repair.make_way_for(meta, lambda _: True)
         assert not shard_ctx.flusher.has_stable_image()
     assert shard_ctx.repair.make_way_for(meta, lambda _: True)
+
+
+def test_a_removed_node_no_longer_counts_as_full() -> None:
+    fleet = Fleet(3)
+    fleet.elect(1)
+    disks(fleet)[3].is_full = True
+    notice(fleet)
+    assert fleet[1].node.disk.full_nodes == {3}
+    say(fleet, fleet[1].connect(), "REDRAFT REMOVE 3")
+    fleet.pass_time(3000)
+    assert not fleet[1].node.disk.full_nodes
