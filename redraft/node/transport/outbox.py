@@ -23,7 +23,7 @@ from redraft.node.transport.eviction_messages import EvictionMessage
 from redraft.node.transport.framing import FrameError
 from redraft.node.transport.query_messages import QueryMessage
 from redraft.node.transport.slowlog_messages import SlowlogMessage
-from redraft.node.transport.transaction_messages import TransactionMessage
+from redraft.node.transport.transaction_messages import TransactionMessage, payload_bytes
 from redraft.node.transport.watermarks import Watermark
 from redraft.raft.messages import AnyMessage
 from redraft.shard.watch_record import WatchRecord
@@ -255,7 +255,7 @@ class Outbox:
         self._piggybacked: dict[NodeId, Watermark] = {}
         """The watermark to piggyback on each peer's next frame."""
         self._sizes: dict[NodeId, int] = {}
-        """How many bytes of requests and answers each node's next frame has."""
+        """The payload bytes in each node's next frame, apart from Raft messages."""
         self._full: list[tuple[NodeId, Frame]] = []
         """Full frames, in order. They are sent before the current frame."""
         self._needs_clock_report: set[NodeId] = set()
@@ -361,7 +361,7 @@ class Outbox:
 
     def send_transaction(self, peer: NodeId, message: TransactionMessage) -> None:
         """Queue a message of the cross-shard commit protocol. It is dropped without a link."""
-        queue = self._frame(peer)
+        queue = self._queue(peer, payload_bytes(message))
         if queue is not None:
             queue.transactions.append(message)
 

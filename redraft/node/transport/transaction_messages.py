@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import enum
+from itertools import chain
 
 import msgspec
 
@@ -14,6 +15,7 @@ from redraft.keyspace.waiters import DbKey, ListEnd
 from redraft.levels import TRANSACTIONS
 from redraft.node.transport.probe_messages import Probe, Probed
 from redraft.node.transport.shard_message import LockMessage, ShardMessage
+from redraft.resp.budget import reply_bytes
 from redraft.shard.watch_record import WatchRecord
 from redraft.slots import SlotRanges
 
@@ -265,3 +267,19 @@ class Withdraw(ShardMessage, frozen=True):
 ToParticipant = Lock | Renew | Release | Starved | Probe | Submit | Decide | Inquire | Capture | Poll
 LockReply = Granted | Waiting | Contended | Renewed | Revoked | Probed | Done
 TransactionMessage = ToParticipant | LockReply | Vote | Available | Wake | Withdraw | RelayedInquiries | RelayedVotes
+
+
+def payload_bytes(message: TransactionMessage) -> int:
+    """The approximate size of the commands, replies and values in a message."""
+    if type(message) is Submit:
+        return sum([sum(map(len, chain.from_iterable(section.commands))) for section in message.sections])
+    if type(message) is Done:
+        return sum(map(len, message.replies))
+    if type(message) is Vote:
+        return sum(map(len, message.preview or ()))
+    if type(message) is Probe:
+        return sum([sum(map(len, argv)) for _, argv in message.calls])
+    if type(message) is Probed:
+        replies = [reply for reply, _ in message.results]
+        return reply_bytes(replies, is_regular=False) + sum(map(len, message.records.values()))
+    return 0

@@ -10,9 +10,12 @@ from msgspec import structs
 
 from redraft.ids import FIRST_SHARD_GROUP, GroupId, Index, NodeId, Term
 from redraft.keyspace.ownership import Ownership
+from redraft.keyspace.transactions import TransactionHeader
 from redraft.node.transport.clock_messages import ClockReport
 from redraft.node.transport.framing import FrameError, framed
 from redraft.node.transport.outbox import Answer, Frame, Outbox, Request, decode_frame, encode_frame
+from redraft.node.transport.probe_messages import Probe, Probed
+from redraft.node.transport.transaction_messages import Done, Mode, Section, Submit, TransactionMessage, Vote
 from redraft.raft.messages import Heartbeat
 from redraft.shard.entry import pack
 from redraft.slots import key_slot
@@ -209,3 +212,22 @@ def test_a_clock_message_with_an_invalid_time_is_rejected(wrong: int) -> None:
         shown[place] = wrong
         with pytest.raises(FrameError):
             decode_frame(encode_frame(Frame(clocks=ClockReport(*shown))))
+
+
+def test_large_transaction_messages_are_split_over_frames(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("redraft.node.transport.outbox.FULL_BYTES", 1000)
+    group, data, peers = FIRST_SHARD_GROUP, b"x" * 600, Outbox()
+    header = TransactionHeader(1, NodeId(1), {}, 0)
+    messages: list[TransactionMessage] = [
+        Submit(group, 1, Mode.COMMIT, header, 0, [Section(0, 2, [[b"SET", b"k", data]])], False),
+        Done(group, 1, [data], Index(1)),
+        Vote(group, 1, True, preview=[data]),
+        Probe(group, 1, 0, 0, [(0, [b"SET", b"k", data])]),
+        Probed(group, 1, [(["list", data], False)]),
+        Probed(group, 1, [], records={(0, b"k"): data}),
+    ]
+    peers.open(NodeId(2))
+    for message in messages:
+        peers.send_transaction(NodeId(2), message)
+    frames = [decode_frame(frame) for _, frame in peers.take_frames(lambda: ClockReport(0, 0))]
+    assert [frame.transactions for frame in frames] == [[message] for message in messages]
