@@ -91,6 +91,14 @@ class DroppingQueueHandler(logging.handlers.QueueHandler):
             )
 
 
+class _DrainingListener(logging.handlers.QueueListener):
+    """Waits for room in a full queue when it stops."""
+
+    def enqueue_sentinel(self) -> None:
+        assert isinstance(self.queue, queue.Queue)
+        self.queue.put(None)
+
+
 class _TolerantHandler(logging.Handler):
     """A handler that survives write errors and reports them, rate-limited, on standard error."""
 
@@ -146,7 +154,7 @@ def start_logging(settings: Settings) -> Iterator[None]:
     records: queue.Queue[logging.LogRecord] = queue.Queue(QUEUE_RECORDS)
     handler = DroppingQueueHandler(records)
     handler.addFilter(UserDataFilter(settings))
-    listener = logging.handlers.QueueListener(records, target)
+    listener = _DrainingListener(records, target)
     root = logging.getLogger("redraft")
     before = root.propagate, root.level
     root.propagate = False
