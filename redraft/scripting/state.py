@@ -39,6 +39,8 @@ FILES = (
     "redis", "libraries", "run",
 )  # fmt: skip
 """The Lua modules of this package, in dependency order."""
+_SOURCES = [Path(__file__).with_name(f"{name}.lua").read_bytes() for name in FILES]
+"""Read at startup: later there may be no free descriptor, or an upgrade may have replaced the files."""
 CHUNK_NAME = b"=redraft"
 PATTERN_STEPS = 10**8
 """Step limit for Lua's native pattern matcher, which cannot be interrupted: under half a second."""
@@ -158,8 +160,8 @@ class State:
             host[b"replay_options"] = replay.options
             host[b"clock_s"], host[b"memory_kb"] = replay.clock_s, replay.memory_kb
         load = runtime.eval(b"loadstring")
-        for name in FILES:
-            functions = load(Path(__file__).with_name(f"{name}.lua").read_bytes(), CHUNK_NAME)(private, host)
+        for source in _SOURCES:
+            functions = load(source, CHUNK_NAME)(private, host)
         private[b"seed"](seed)
         self._compile, self._load, self._add, self._run, self._more, self._rest = (
             functions[name] for name in (b"compile", b"load", b"add", b"run", b"more", b"rest")

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import errno
+from unittest import mock
+
 import pytest
 
 from redraft.rdb import payload
@@ -89,3 +92,9 @@ def test_scripts_use_the_random_seed_of_their_entry_unless_they_set_one(world: W
         last = world.log.entries(world.log.last_index(), world.log.last_index() + 1, 1)[0]
         assert drawn[0] != drawn[1]
         assert client("EVAL", f"math.randomseed({entry.header(last.data).seed % 2**32}) {draws}", 0) == drawn
+
+
+def test_a_script_needs_no_free_file_descriptor(client: Client) -> None:
+    with mock.patch("io.open", side_effect=OSError(errno.EMFILE, "Too many open files")):
+        replies = client.pipeline("SCRIPT FLUSH", "EVAL return(1) 0")
+    assert replies == [b"OK", 1]
