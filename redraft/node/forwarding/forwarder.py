@@ -34,7 +34,6 @@ from redraft.errors import CommandError
 from redraft.ids import NO_NODE, NodeId, Term
 from redraft.keyspace.reply_cache import RequestId
 from redraft.levels import EXACTLY_ONCE, MIXED_TRANSACTIONS, WATCH_RECORDS
-from redraft.node.admission.redirect import gets_redirects
 from redraft.node.base.read_permit import ReadPermit
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.base.state import NodeState, ShardState
@@ -285,7 +284,7 @@ class Forwarder:
                 continue
             if (
                 not request.is_internal
-                and gets_redirects(request.session, self._node.settings)
+                and request.session.gets_redirects(self._node.settings)
                 and self._answer_moved(request)
             ):
                 continue
@@ -394,7 +393,9 @@ class Forwarder:
         request.number, request.sent_ns = self._next_number, self._node.running.now_ns()
         self._next_number += 1
         self.held.pop(session.id, None)
-        if self._proxy_nodes.get(session) != leader:
+        proxy_node = self._proxy_nodes.get(session)
+        # SCRIPT KILL may go to a busy follower, while the proxy stays at the leader.
+        if proxy_node != leader and (proxy_node is None or leader == self._shard.raft.leader_id):
             self._proxy_nodes[session] = leader
             if self._state.shard_index not in session.forwarding.shards:
                 session.forwarding.shards += (self._state.shard_index,)
@@ -414,7 +415,7 @@ class Forwarder:
                 session.protocol if request.split is None else request.split.protocol, packed,
                 request.split is not None,
                 session.written.get(group, 0), request.token, term if sender or request.token or request.watches else 0,
-                group, request.began_ms, epoch, request.is_internal, gets_redirects(session, self._node.settings),
+                group, request.began_ms, epoch, request.is_internal, session.gets_redirects(self._node.settings),
                 session.user, permissions, session.reports_reads, self._node.table.log_level,
                 is_no_touch=NO_TOUCH_FLAG in session.flags, is_shared=self._is_shared(request), sender=sender,
                 watch_records=() if request.split is None else (*session.watch.portable_records(),),

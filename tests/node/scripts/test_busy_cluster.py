@@ -181,3 +181,21 @@ def test_a_link_that_lost_frames_is_cut(fleet: Fleet, data: bytes, monkeypatch: 
     link.intercept(data, lambda frame: frame)
     with pytest.raises(FrameError):
         link.receive(b"")
+
+
+def test_a_kill_at_a_follower_leaks_no_proxy_at_the_leader(fleet: Fleet) -> None:
+    blocked, client = Blocked(fleet, 3), fleet[2].connect()
+    proxies = fleet[1].node.registry.proxies
+    say(fleet, client, "BLPOP k 0.01")
+    fleet.pass_time(100)
+    assert (client.replies(), len(proxies)) == ([None], 1)
+
+    def kill_while_held() -> list[str]:
+        fleet[2].node.receive(client.session, b"SCRIPT KILL\r\n")
+        fleet[2].node.shards[0].forwarder.tick()
+        return blocked.say(client, "PING")
+
+    assert blocked.run(("EVAL_RO", LOOP, 0), kill_while_held)[1] == ["b'OK'", "b'PONG'"]
+    client.hang_up()
+    fleet.settle()
+    assert not proxies
