@@ -155,8 +155,10 @@ _EFFECTIVE = (
     _row(NETWORK, "protected-mode", _YES_NO, "yes",
          "Accept only local clients while no password is set, regardless of bind."),
     _row(NETWORK, "tcp-keepalive", Int(), "300",
-         "Idle seconds before TCP keepalive probes are sent; 0 disables them."),
-    _row(NETWORK, "timeout", Int(), "0", "Disconnect clients after this many idle seconds; 0 disables the timeout."),
+         "Idle seconds before TCP keepalive probes are sent; 0 disables them. Values above 32767 act as 32767."),
+    _row(NETWORK, "timeout", Int(), "0",
+         "Disconnect clients after this many idle seconds; 0 disables the timeout. Waiting for a reply or reading a "
+         "long one is not idle time. Links between nodes are exempt."),
 
     _row(CLIENTS, "requirepass", Secret(), "",
          "Password of the default user; empty disables authentication. Without cluster-secret it also authenticates "
@@ -255,8 +257,11 @@ _EFFECTIVE = (
     _row(LOG, "log-rotate-size", _SIZE, "0",
          "Rotate the log file at this size; 0 disables rotation by size.", is_fixed=True),
     _row(LOG, "log-rotate-interval", Int(), "0",
-         "Rotate the log file after this many seconds; 0 disables rotation by time.", is_fixed=True),
-    _row(LOG, "log-rotate-keep", Int(0, 10_000), "5", "Number of rotated log files to keep.", is_fixed=True),
+         "Rotate the log file after this many seconds; 0 disables rotation by time. It overrides log-rotate-size.",
+         is_fixed=True),
+    _row(LOG, "log-rotate-keep", Int(0, 10_000), "5",
+         "Number of rotated log files to keep. 0 disables rotation by size, and keeps all files rotated by time.",
+         is_fixed=True),
 
     _row(DURABILITY, "appendfsync", Enum(("everysec", "always", "no")), "always",
          "When to fsync the Raft log. always: before acknowledging a write, with one fsync per batch; no "
@@ -282,7 +287,7 @@ _EFFECTIVE = (
     _row(ARCHIVE, "archive-log", ArchiveLocation(), "",
          "Directory or s3://BUCKET/PREFIX for continuous backup; empty disables it. It receives the committed log "
          "of every shard and a daily full backup. The metadata leader runs the archiver, so set this on all nodes, "
-         "to a location that all can reach."),
+         "to a location that all can reach. Give a re-created cluster a new location. It must be valid UTF-8."),
     _row(ARCHIVE, "archive-keep", _COUNT, "0",
          "Number of archived backups to keep; 0 keeps all. Older backups and their logs are deleted."),
 
@@ -303,8 +308,9 @@ _EFFECTIVE = (
          "Split a shard when its keys exceed this size; 0 disables it. Half of the slots migrate to a new shard. "
          "The shard leader's value applies, so set it on all nodes."),
     _row(RAFT, "auto-split-load", Int(0, LONG_MAX), "0",
-         "Split a shard that exceeds this many commands per second for a minute; 0 disables it. The split divides "
-         "the load in half, and is skipped if one slot causes most of it. Set it on all nodes."),
+         "Split a shard that exceeds this many commands per second for 600 heartbeat intervals (30 seconds by "
+         "default); 0 disables it. The split divides the load in half, and is skipped if one slot causes most of it. "
+         "Set it on all nodes."),
     _row(RAFT, "move-rest", Int(0, 1000), "60",
          "Milliseconds between slot migration chunks while the node is busy with clients. A chunk is 128 KB or 250 "
          "keys. Lower values speed up migration at the expense of clients; 0 disables throttling."),

@@ -901,8 +901,8 @@ class RaftNode:
         self._count_votes()
 
     def _on_vote(self, message: Vote) -> None:
-        watermark = self.leader_id != NO_NODE or self._promise.ticks > 0
-        free = self._vote == message.sender or (self._vote == NO_NODE and not watermark)
+        has_leader = self.leader_id != NO_NODE or self._promise.ticks > 0
+        free = self._vote == message.sender or (self._vote == NO_NODE and not has_leader)
         free = free or (message.pre and message.term > self.term)
         granted = free and self._amnesia.counts_vote_of(message.sender) and self._is_log_up_to_date(message)
         # A member without a log votes only against the minimum log of a recovery quorum.

@@ -42,7 +42,7 @@ class MemoryLog:
     def entries(self, low: Index, high: Index, max_bytes: int) -> list[Entry]:
         """Entries [low, high), at least one, about `max_bytes` at most."""
         if low <= self.start.index:
-            raise CompactedError(f"entry {low} was let go")
+            raise CompactedError(f"entry {low} is compacted")
         if high > self.last_index() + 1 or low >= high:
             raise UnavailableError(f"entries {low} to {high - 1} are not all there")
         found = self._entries[low - self.start.index - 1 : high - self.start.index - 1]

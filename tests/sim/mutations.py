@@ -73,7 +73,7 @@ MUTATIONS = (
         ("node/peers/bootstrap.py", "return bool(self.awaited)", "return False"),
     ), only="wipe"),
     Mutation("votes-twice", "a member votes for every candidate in a term", (
-        ("raft/member.py", "free = self._vote == message.sender or (self._vote == NO_NODE and not watermark)",
+        ("raft/member.py", "free = self._vote == message.sender or (self._vote == NO_NODE and not has_leader)",
          "free = True"),
     )),
     Mutation("votes-for-the-ignorant", "a vote is granted without comparing logs", (

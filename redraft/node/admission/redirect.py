@@ -13,7 +13,6 @@ from redraft.common.addresses import is_wildcard
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE, NodeId, Slot
 from redraft.node.base.state import NodeState, ShardState
-from redraft.node.clients.session import Session
 from redraft.node.peers.members import Members
 from redraft.node.transport.outbox import Outbox
 from redraft.slots import key_slot
@@ -49,9 +48,6 @@ class Redirect:
             return None
         host, port = host_and_port(self._members.address(leader))
         return CommandError(f"MOVED {slot} {host}:{port}")
-
-
-gets_redirects = Session.gets_redirects
 
 
 def server_mode(node: NodeState[ShardState]) -> str:

@@ -43,7 +43,7 @@ class PermitKind(enum.Enum):
 class ReadPermit(msgspec.Struct, frozen=True, gc=False):
     """Allows the local execution of commands that arrived before `as_of`."""
 
-    right: PermitKind
+    kind: PermitKind
     as_of: int
     """The permit covers commands with a lower arrival sequence number."""
 

@@ -178,7 +178,7 @@ class Dispatcher:
                 self._route_each(session, command, commands, permit)
             elif len(commands) > 1 and len(commands) > self._scheduler.reads_until_check(command):
                 self._read_long_run(session, command, commands, permit)
-            elif self._registry.should_batch_reads and permit.right is LEADER:
+            elif self._registry.should_batch_reads and permit.kind is LEADER:
                 self._read_batcher.enqueue(session, commands, command)
             elif replies := self._access.read([(session, len(commands))], command, commands, session.database):
                 session.out.append(encode_all(replies, session.protocol))

@@ -48,7 +48,7 @@ from redraft.errors import CommandError
 from redraft.ids import NO_NODE
 from redraft.levels import PEER_QUERIES
 from redraft.node.admission.checks import Admission
-from redraft.node.admission.redirect import Redirect, gets_redirects
+from redraft.node.admission.redirect import Redirect
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.level_wait import LevelPendingError, LevelWait
@@ -242,7 +242,7 @@ class Resolver:
         """Return the redirect for a command, or None if this node handles it. Internal sessions are never
         redirected."""
         is_clients_own = session.parent is None and not session.is_internal
-        if not (gets_redirects(session, self._node.settings) and is_clients_own) or self._may_read_stale(
+        if not (session.gets_redirects(self._node.settings) and is_clients_own) or self._may_read_stale(
             session, command, argv
         ):
             return None

@@ -29,7 +29,6 @@ from redraft.node.dispatch.transaction import Transactions
 from redraft.node.dispatch.transaction_plan import TransactionPlan
 from redraft.node.forwarding.forwarder import HOLD_MS, Forwarder
 from redraft.node.forwarding.outcome_inquiries import OutcomeInquiries
-from redraft.node.forwarding.write_batcher import WriteBatcher
 from redraft.node.replica.access.blocking import FOLLOW_MS, BlockedCall, Blocking
 from redraft.node.replica.access.lock_gate import UNSHARE
 from redraft.node.scripts.handover import Handover
@@ -74,7 +73,6 @@ class AnswerHandler:
         state: ShardState,
         forwarder: Forwarder,
         blocking: Blocking,
-        write_batcher: WriteBatcher,
         registry: SessionRegistry,
         exec: Transactions,
         recorder: StatsRecorder,
@@ -86,7 +84,6 @@ class AnswerHandler:
         self._shard = state.shard
         self._forwarder = forwarder
         self._blocking = blocking
-        self._write_batcher = write_batcher
         self._registry = registry
         self._exec = exec
         self._recorder = recorder

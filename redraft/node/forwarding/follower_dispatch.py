@@ -11,7 +11,6 @@ from __future__ import annotations
 from redraft.commands.command import Command, Kind
 from redraft.commands.traits import STATELESS, UNWATCHES, WATCHES
 from redraft.node.admission.checks import Admission
-from redraft.node.admission.redirect import gets_redirects
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.scheduler import CHECK_INTERVAL_NS, Scheduler, walk_ns
 from redraft.node.clients.session import ReplyMode, Session
@@ -98,7 +97,7 @@ class FollowerDispatch:
 
     def _route_chunk(self, session: Session, commands: list[list[bytes]], packed: bytes | None) -> bool:
         """Route ordinary data commands as a unit, without resolving or encoding each. Returns whether it did."""
-        if self._shard.raft.leader is not None or gets_redirects(session, self._node.settings):
+        if self._shard.raft.leader is not None or session.gets_redirects(self._node.settings):
             return False
         if (run := self._admission.admit_run(session, commands)) is not None:
             if run.is_unbatched:
@@ -192,7 +191,7 @@ class FollowerDispatch:
     def _transaction_step(self, session: Session, argv: list[bytes]) -> bool:
         """Queue a data command or start EXEC without the resolver, unless it may be redirected. Returns whether it
         did."""
-        if session.multi is None or gets_redirects(session, self._node.settings):
+        if session.multi is None or session.gets_redirects(self._node.settings):
             return False
         return self._dispatcher.transaction_step(session, None, argv, None)
 

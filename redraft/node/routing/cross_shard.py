@@ -14,7 +14,6 @@ from redraft.commands import errors
 from redraft.commands.command import Command, Kind, Role
 from redraft.commands.traits import EXECUTES_QUEUE, READS_LIBRARY, SELECTS
 from redraft.errors import CommandError
-from redraft.node.admission.redirect import gets_redirects
 from redraft.node.clients.scheduler import TIME_SLICE_NS
 from redraft.node.clients.session import Session
 from redraft.node.dispatch.transaction_plan import database_after
@@ -60,7 +59,7 @@ class CrossShardRequests:
 
     def serves(self, session: Session) -> bool:
         """Whether a session sees one server. Cluster-aware clients get Redis Cluster's rules instead."""
-        return self._service.is_enabled and (session.is_internal or not gets_redirects(session, self._node.settings))
+        return self._service.is_enabled and (session.is_internal or not session.gets_redirects(self._node.settings))
 
     def keeps_order(self, session: Session) -> bool:
         """Whether a session's pipelined commands take effect in order across shards."""

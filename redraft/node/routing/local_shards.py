@@ -22,7 +22,6 @@ from __future__ import annotations
 from redraft.commands.command import Command, Kind
 from redraft.commands.traits import NOT_TWICE
 from redraft.ids import NO_NODE
-from redraft.node.admission.redirect import gets_redirects
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.base.state import NodeState
 from redraft.node.clients.session import Session
@@ -60,7 +59,7 @@ class LocalShards:
         if "admin" in command.flags:  # an operator asks one node about the cluster (REDRAFT MOVES)
             return [shard_ctx.shard_index for shard_ctx in self._node.listed_shards()]
         everything = self._all_created()
-        if gets_redirects(session, self._node.settings):
+        if session.gets_redirects(self._node.settings):
             led = [shard_index for shard_index in everything if self._leads(shard_index)]
             if led and not (
                 _allows_duplicates(command) and self._node.steady_ms <= self._changed_ms() + STALE_TOPOLOGY_MS

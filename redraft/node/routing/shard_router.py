@@ -40,7 +40,6 @@ from redraft.error_codes import IS_MOVING
 from redraft.errors import CommandError
 from redraft.ids import SLOT_COUNT
 from redraft.node.admission.checks import Admission
-from redraft.node.admission.redirect import gets_redirects
 from redraft.node.base.read_permit import ReadPermit
 from redraft.node.base.slot_map import FROZEN, SlotMap
 from redraft.node.clients.registry import SessionRegistry
@@ -428,7 +427,7 @@ class ShardRouter:
     def _is_cluster_aware(self, session: Session) -> bool:
         """Whether a session is a cluster-aware client. Proxy sessions are not: the sender has checked their
         commands."""
-        return gets_redirects(session, self._node.settings) and not session.is_internal
+        return session.gets_redirects(self._node.settings) and not session.is_internal
 
     def _is_led_here(self, shard_index: int) -> bool:
         return shard_index >= 0 and self._node.shards[shard_index].shard.raft.leader is not None

@@ -22,7 +22,6 @@ from redraft.config.settings import Settings
 from redraft.error_codes import NOT_PROPOSED
 from redraft.errors import CommandError
 from redraft.levels import TRANSACTIONS
-from redraft.node.admission.redirect import gets_redirects
 from redraft.node.clients.level_wait import LevelWait
 from redraft.node.clients.registry import HELD, SessionRegistry
 from redraft.node.clients.session import NO_REPLY, Segment, Session
@@ -70,7 +69,7 @@ class Handover:
         """Raise LeftShard if the running script may use other shards."""
         owner = self._shard.speculator.current_owner()
         session = owner.session if type(owner) is Segment else self._reader
-        if session is not None and self.is_enabled and not gets_redirects(session, self._settings):
+        if session is not None and self.is_enabled and not session.gets_redirects(self._settings):
             raise LeftShard
 
     def check_locks(self, command: Command, argv: list[bytes], database: Callable[[], int]) -> None:

@@ -255,7 +255,7 @@ class ShardContext(ShardState):
             node.inquiries,
         )
         self.answer_handler = AnswerHandler(
-            node, self, self.forwarder, self.blocking, self.write_batcher, node.registry, self.exec,
+            node, self, self.forwarder, self.blocking, node.registry, self.exec,
             node.stats.recorder, node.peers, self.handover, node.inquiries,
         )  # fmt: skip
         self.answer_handler.script_spans.subscribe(node.scripting.spanning.record_by_name)

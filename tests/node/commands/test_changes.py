@@ -64,7 +64,7 @@ def test_compacted_entries_and_invalid_arguments_are_errors(fleet: Fleet) -> Non
     assert say(fleet, client, "SET a 1", "SET b 1") == [b"OK"] * 2
     fleet[1].log.compact(fleet[1].node.shards[0].shard.raft.commit_index)
     for line, text in {
-        "REDRAFT CHANGES 1 FROM 1": "GONE entry 1 was let go",
+        "REDRAFT CHANGES 1 FROM 1": "GONE entry 1 is compacted",
         "REDRAFT CHANGES 2 FROM 1": "shard must be between 1 and 1",
         "REDRAFT CHANGES 1 TO 1": "syntax error",
         "REDRAFT CHANGES 1 FROM 1 SIZE 3": "syntax error",
