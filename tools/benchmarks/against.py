@@ -11,6 +11,7 @@ their whole lifetime, so both versions are restarted several times.
 
 Each start yields the median ratio of its rounds; the table shows the median over starts and its standard error. Ratios
 are working tree / commit: higher is better for requests/s, lower for CPU. Both versions use this clone's dependencies.
+With few --starts, results vary more than the standard error suggests.
 """
 
 from __future__ import annotations

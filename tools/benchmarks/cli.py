@@ -9,6 +9,7 @@ from in_venv import enter
 
 SUBCOMMANDS = {
     "node": "single-node throughput compared with Redis; memory and restart time (default)",
+    "report": "every table and plot of docs/performance.md, and the README's headline figures",
     "mixes": "application mixes and redis-benchmark compared with Redis, Valkey and Kvrocks: throughput, CPU, latency",
     "job-queue": "CPU per BullMQ job, compared with Redis, Valkey and Kvrocks",
     "light-load": "CPU of a cluster at 10 and 100 SET/s, compared with a replicated Redis",
@@ -16,6 +17,7 @@ SUBCOMMANDS = {
     "memory": "bytes per key and restart time for each type, compared with Redis",
     "cluster": "cluster throughput; cost of more processes or shards",
     "latency": "latency of one unpipelined client",
+    "failover": "write outage after a leader is killed: tools/failover with default settings",
     "forwarding": "CPU cost of a forwarded command, compared with a local one",
     "heavy": "expensive commands on large collections",
     "cold": "more data than the value cache: random GETs, memory, load and restart time",

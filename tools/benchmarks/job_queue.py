@@ -65,7 +65,7 @@ class Trial:
         before = self._system.cpu_seconds()
         self.rates.append(jobs / self.complete(jobs))
         self.cpu_us.append((self._system.cpu_seconds() - before) * 1e6 / jobs)
-        self._system.wait_idle()
+        self._system.end_round()
 
     def close(self) -> None:
         """Stop the client."""

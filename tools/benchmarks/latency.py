@@ -1,4 +1,4 @@
-"""Compare the latency of one unpipelined client with Redis under `appendfsync always`.
+"""Compare the latency of one unpipelined client with Redis and Kvrocks, which sync every write.
 
 The systems receive short interleaved bursts of SET and GET, so that machine noise affects them equally. Reports p50,
 p99 and the ratio of p50 to Redis's. Two components of SET latency are measured separately: the round trip (PING) and an
@@ -10,15 +10,11 @@ fsync on the same disk.
 
 from __future__ import annotations
 
-import shutil
 import statistics
 import sys
 import time
 from contextlib import ExitStack
 from pathlib import Path
-
-from chaos.network import Network
-from chaos.nodes import Nodes
 
 from benchmarks.common import (
     add_directory_option,
@@ -28,8 +24,10 @@ from benchmarks.common import (
     temporary_directory,
     write_json,
 )
+from benchmarks.systems import BASELINE, running, running_cluster
 from redraft.storage.log_store import measure_fsync_us
-from support.processes import Connection, RedisServer, Server
+from support.processes import Connection
+from support.releases import find_server
 
 BURST_SIZE = 100
 """Consecutive calls of one command on one system."""
@@ -39,25 +37,13 @@ REDIS = "Redis, AOF always"
 
 def systems(base: Path, size: int, stack: ExitStack) -> dict[str, Connection]:
     """Start the systems under test and return a connection to each."""
-    nodes = Nodes(size, base / "cluster", Network(), "--flush-dirty-keys", "500000")
-    stack.callback(nodes.close)
-    for node in nodes.ids:
-        nodes.start(node)
-    leader = nodes.wait_for_leader()
-    nodes.wait_for_agreement()
-    follower = next(node for node in nodes.ids if node != leader)
-    single_node = Server(base / "alone").wait_ready()
-    stack.callback(single_node.kill)
-    found = {
-        f"redraft, {size} nodes, leader": Connection(nodes.places[leader][1], nodes.places[leader][0]),
-        f"redraft, {size} nodes, follower": Connection(nodes.places[follower][1], nodes.places[follower][0]),
-        "redraft, 1 node": Connection(single_node.port),
-    }
-    if shutil.which("redis-server"):
-        redis = RedisServer(base / "redis", "--appendonly", "yes", "--appendfsync", "always")
-        stack.callback(redis.stop)
-        found[REDIS] = Connection(redis.port)
-    return found
+    cluster = stack.enter_context(running_cluster(base / "cluster", size, 1))
+    follower = next(server for server in cluster.servers if server.port != cluster.port)
+    ports = {f"redraft, {size} nodes, leader": cluster.port, f"redraft, {size} nodes, follower": follower.port}
+    for name, label in (("node", "redraft, 1 node"), (BASELINE, REDIS), ("kvrocks", "Kvrocks")):
+        if name == "node" or find_server(name):
+            ports[label] = stack.enter_context(running(name, base / name)).port
+    return {label: Connection(port) for label, port in ports.items()}
 
 
 def measure(connections: dict[str, Connection], seconds: float) -> dict[tuple[str, str], list[float]]:

@@ -1,11 +1,11 @@
-"""Compare redraft with Redis, Valkey and Kvrocks on application mixes and redis-benchmark. Takes about four minutes.
+"""Compare redraft with Redis, Valkey and Kvrocks on application mixes and redis-benchmark. Takes about five minutes.
 
 redraft runs as one node (`node`), three nodes with the clients at the leader (`cluster`), and one node with 8 shards
 (`shards`). The baseline is the redis-server on PATH (`redis7`); the peers `redis8`, `valkey9` and `kvrocks` are
 included if tools/install-servers has installed them. All sync every write, and get 50 connections and 100-byte values.
 A workload that a peer refuses is shown as such, and left out of that peer's mean.
 
-Throughput and CPU are the medians of interleaved closed-loop rounds, so they exclude occasional flushes; see
+Throughput and CPU are the medians of interleaved closed-loop rounds. redraft flushes between them; see
 `tools/bench flushes`. CPU is the user and system time of all nodes. The mixes use a Python client, which can limit
 Redis's throughput: compare their CPU.
 
@@ -76,12 +76,13 @@ class Trial:
         self._estimated_rate = 0.0
         self._rates: list[float] = []
         self._cpu_us: list[float] = []
+        self._latencies: list[float] = []
 
     def warm_up(self, seconds: float) -> None:
         """Run unmeasured, and estimate the throughput, since redis-benchmark takes a count and not a duration."""
         with closing(Pool(self._system.port)) as pool:
             _, self._estimated_rate = closed_loop(pool, self._requests, seconds)
-        self._system.wait_idle()
+        self._system.end_round()
 
     def run_round(self, seconds: float) -> None:
         """Measure throughput and CPU once."""
@@ -99,18 +100,21 @@ class Trial:
                 used = system.cpu_seconds() - before
         self._rates.append(rate)
         self._cpu_us.append(used * 1e6 / commands)
-        system.wait_idle()
+        system.end_round()
 
     @property
     def commands_per_s(self) -> float:
         return median(self._rates)
 
-    def finish(self, rate: float, seconds: float) -> Result:
-        """Measure latency at `rate` requests per second and return all results."""
+    def run_latency_round(self, rate: float, seconds: float) -> None:
+        """Collect latencies at `rate` requests per second."""
         with closing(Pool(self._system.port)) as pool:
-            latency = Latency.of(latency for _, latency in open_loop(pool, self._requests, rate, seconds))
-        self._system.wait_idle()
-        return Result(self.commands_per_s, median(self._cpu_us), rate, latency)
+            self._latencies += [latency for _, latency in open_loop(pool, self._requests, rate, seconds)]
+        self._system.end_round()
+
+    def result(self, rate: float) -> Result:
+        """Return the results of all rounds."""
+        return Result(self.commands_per_s, median(self._cpu_us), rate, Latency.of(self._latencies))
 
 
 def find_refusals(workload: Workload, systems: dict[str, System], keys: int) -> dict[str, str]:
@@ -138,7 +142,9 @@ def measure(workload: Workload, systems: dict[str, System], options: argparse.Na
     for trial in [*trials.values()] * options.rounds:
         trial.run_round(options.seconds)
     rate = options.rate or min(trial.commands_per_s for trial in trials.values()) / depth / 2
-    return {name: trial.finish(rate, options.latency_seconds) for name, trial in trials.items()}
+    for trial in [*trials.values()] * options.rounds:
+        trial.run_latency_round(rate, options.latency_seconds / options.rounds)
+    return {name: trial.result(rate) for name, trial in trials.items()}
 
 
 def run(options: argparse.Namespace) -> Report:
@@ -164,9 +170,9 @@ def parse_options(argv: list[str]) -> argparse.Namespace:
     add_systems_option(parser)
     add("--restricted", action="store_true", help="also run each redraft system with a user restricted by ACL rules")
     add("--keys", type=positive(int), default=50_000, help="number of cached strings (default: %(default)s)")
-    add("--rounds", type=positive(int), default=3, help="closed-loop rounds (default: %(default)s)")
+    add("--rounds", type=positive(int), default=3, help="rounds of each phase (default: %(default)s)")
     add("--seconds", type=positive(float), default=0.3, help="duration of a round (default: %(default)s)")
-    add("--latency-seconds", type=positive(float), default=0.8, help="open-loop duration (default: %(default)s)")
+    add("--latency-seconds", type=positive(float), default=0.8, help="total open-loop time (default: %(default)s)")
     add("--rate", type=positive(float), help="open-loop requests per second")
     add("--plot", type=writable_file, metavar="FILE.svg", help="plot the results; needs `tools/venv bench`")
     add_json_option(parser)

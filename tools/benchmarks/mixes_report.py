@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from math import nan
 from operator import attrgetter
 from pathlib import Path
 from statistics import geometric_mean
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from benchmarks.common import UNSUPPORTED, markdown_table
 from benchmarks.load import Latency
@@ -108,25 +109,34 @@ class Report:
         refusals = {workload: row for workload, row in self.refusals.items() if row}
         return {"systems": self.labels, "results": results, "geometric_means": means, "refusals": refusals}
 
-    def plot(self, path: Path) -> None:
+    @classmethod
+    def from_json(cls, saved: dict[str, Any]) -> Report:
+        """The inverse of `json`."""
+        results: dict[str, dict[str, Result]] = {}
+        for row in saved["results"]:
+            result = Result(*(row[name] for name in Result._fields))._replace(latency=Latency(**row["latency"]))
+            results.setdefault(row["workload"], {})[row["system"]] = result
+        return cls(saved["systems"], results, saved["refusals"])
+
+    def plot(self, path: Path, metrics: Sequence[str] = tuple(PANELS)) -> None:
         """Write a dot plot with one panel per metric and one row per workload."""
         from matplotlib import rc_context, ticker
         from matplotlib.figure import Figure
 
-        figure = Figure(figsize=(14, 1.3 + 0.32 * len(self.results)), layout="constrained")
-        panels = figure.subplots(1, len(PANELS), sharey=True)
+        figure = Figure(figsize=(6.5 + 1.5 * len(metrics), 1.3 + 0.32 * len(self.results)), layout="constrained")
+        panels = figure.subplots(1, len(metrics), sharey=True)
         rows = [WORKLOADS[name].description for name in self.results]
-        for panel, (metric, title) in zip(panels, PANELS.items(), strict=True):
+        for panel, metric in zip(panels, metrics, strict=True):
             for system, label in self.labels.items():
                 values = [attrgetter(metric)(row[system]) if system in row else nan for row in self.results.values()]
                 name = f"redraft, {label}" if system in TOPOLOGIES else label
                 panel.semilogx(values, rows, MARKERS[system], label=name, alpha=0.85, markeredgewidth=1.4)
-            panel.set_title(title, fontsize=10)
+            panel.set_title(PANELS[metric], fontsize=10)
             panel.xaxis.set_major_locator(ticker.LogLocator(subs=(1, 3)))
             panel.xaxis.set_major_formatter(lambda value, _: f"{value / 1000:g}k" if value >= 1000 else f"{value:g}")
             panel.xaxis.set_minor_locator(ticker.NullLocator())
             panel.grid(color="0.9")
         panels[0].invert_yaxis()
         figure.legend(handles=list(panels[0].lines), loc="outside upper center", ncols=len(self.labels), frameon=False)
-        with rc_context({"svg.fonttype": "none"}):
-            figure.savefig(path)
+        with rc_context({"svg.fonttype": "none", "svg.hashsalt": "redraft"}):  # equal results give equal files
+            figure.savefig(path, metadata={"Date": None})

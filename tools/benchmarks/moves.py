@@ -342,6 +342,7 @@ def half_load_move(cluster: RealCluster, start_load: Load, half_rate: float, meg
     wait_until_idle(cluster)
     for name, samples in (("calm", calm + baseline()), ("copying", during)):
         others = [each.took_ms for each in samples if not each.is_moved]
+        results[f"others_{name}_samples"] = len(others)
         results[f"others_{name}_p50_ms"] = percentile(others, 0.5)
         results[f"others_{name}_p99_ms"] = percentile(others, 0.99)
     return results | {"others_p99_ratio": results["others_copying_p99_ms"] / results["others_calm_p99_ms"]}
@@ -441,7 +442,7 @@ def main(argv: list[str]) -> None:
         cluster, names, value = RealCluster(Path(name)), slot_tags(), b"v" * options.value_bytes
         stack.callback(cluster.stop)
         for node in cluster.ports:
-            cluster.start(node, "--initial-shards", "2", "--flush-dirty-keys", "500000", *pacing)
+            cluster.start(node, "--initial-shards", "2", "--loglevel", "notice", *pacing)
         ports = [*cluster.ports.values()]
         eventually(lambda: can_migrate(ports[0]))
         fill(ports[0], names, range(SLOT_COUNT), value, 8 * SLOT_COUNT)

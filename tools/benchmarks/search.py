@@ -79,7 +79,7 @@ def measure_json(directory: Path, size: int) -> Figures:
             for name in names * ROUNDS:
                 with closing(Pool(systems[name].port)) as pool:
                     rates[name].append(closed_loop(pool, requests, SECONDS / ROUNDS)[1])
-                systems[name].wait_idle()
+                systems[name].end_round()
             yield from ((f"{command} {arguments[0]} per second, {name}", median(rates[name])) for name in names)
 
 

@@ -84,6 +84,15 @@ class System(NamedTuple):
         """Wait for background saves, which would take CPU time from the next measurement."""
         eventually(lambda: not self.is_saving())
 
+    def end_round(self) -> None:
+        """Flush now, because a node flushes when writes pause, which would be during the next system's round."""
+        self.wait_idle()
+        for server in self.servers:
+            if isinstance(server, Server):
+                with closing(Connection(server.port)) as connection:
+                    connection("SAVE")  # may be refused if a flush has just begun
+        self.wait_idle()
+
     def wait_quiet(self) -> None:
         """Wait for all background work after a load: for two seconds with under a tenth of a core."""
         used = -1.0

@@ -23,7 +23,15 @@ from random import Random
 
 import hiredis
 
-from benchmarks.common import cpu_seconds, exit_on_signals, make_parser, redis_benchmark, temporary_directory
+from benchmarks.common import (
+    add_json_option,
+    cpu_seconds,
+    exit_on_signals,
+    make_parser,
+    redis_benchmark,
+    temporary_directory,
+    write_json,
+)
 from redraft.ids import SLOT_COUNT
 from redraft.slots import key_slot
 from support.real_cluster import RealCluster, eventually
@@ -94,17 +102,20 @@ def pipelines(cluster: RealCluster, test: str, order: str, seconds: float) -> tu
     return redis_benchmark("127.0.0.1", cluster.ports[1], test, 16, count, 100_000), count
 
 
-def compare(cluster: RealCluster, name: str, rounds: int, *variants: Measurement) -> None:
-    """Print one row: the baseline, the cross-shard variant and their ratio."""
+def compare(cluster: RealCluster, name: str, rounds: int, *variants: Measurement) -> dict[str, float]:
+    """Print and return one row: the baseline, the cross-shard variant, and the fewest requests in a round."""
+    counts = []
 
     def measure(variant: Measurement) -> tuple[float, float]:
         before = sum(cpu_seconds(each.process.pid) for each in cluster.servers.values())
         figure, count = variant()
+        counts.append(count)
         return figure, (sum(cpu_seconds(each.process.pid) for each in cluster.servers.values()) - before) / count * 1e6
 
     results = [[value for variant in variants for value in measure(variant)] for _ in range(rounds)]
     base, base_cpu, cross, cross_cpu = map(statistics.median, zip(*results, strict=True))
     print(f"{name:28}{base:10,.0f}{cross:13,.0f}{cross / base:7.2f}{base_cpu:10.1f}{cross_cpu:9.1f}", flush=True)
+    return {"baseline": base, "cross_shard": cross, "samples": min(counts)}
 
 
 def main(argv: list[str]) -> None:
@@ -113,12 +124,14 @@ def main(argv: list[str]) -> None:
     parser.add_argument("--nodes", type=int, default=3, choices=(1, 3, 5), help="cluster size (default: 3)")
     parser.add_argument("--seconds", type=float, default=2, help="duration of a measurement (default: 2)")
     parser.add_argument("--rounds", type=int, default=3, help="measurements of each variant (default: 3)")
+    add_json_option(parser)
     options = parser.parse_args(argv)
+    results = {}
     exit_on_signals()
     with temporary_directory() as directory, ExitStack() as stack:
         cluster = RealCluster(Path(directory), options.nodes)
         stack.callback(cluster.stop)
-        cluster.start_empty("--initial-shards", str(SHARDS))
+        cluster.start_empty("--initial-shards", str(SHARDS), "--loglevel", "notice")
         cluster.ask(1, "REDRAFT", "BALANCE-LEADERS")
         eventually(lambda: all(cluster.leaders(1).count(node) >= SHARDS // options.nodes for node in cluster.ports))
         ports = cycle(cluster.ports.values())
@@ -130,9 +143,11 @@ def main(argv: list[str]) -> None:
             ("MULTI per second, hot key", throughput, True),
         ):
             loads = [transactions(spans=spans, is_hot=is_hot) for spans in (False, True)]
-            compare(
+            results[name] = compare(
                 cluster, name, options.rounds, *[partial(measure, clients, each, options.seconds) for each in loads]
             )
         for test in ("SET", "GET", "INCR"):
             variants = [partial(pipelines, cluster, test, order, options.seconds) for order in ("relaxed", "strict")]
-            compare(cluster, f"pipelined {test} per second", options.rounds, *variants)
+            name = f"pipelined {test} per second"
+            results[name] = compare(cluster, name, options.rounds, *variants)
+    write_json(options.json, results)

@@ -18,7 +18,7 @@ KEYS_PER_USER = 5
 """Ratio of cached strings to sessions, counters, locks and collection members."""
 
 KEY_PREFIXES = ("key", "session", "counter", "board", "events", "quota", "jobs", "queue", "online", "lock", "window")
-RESTRICTED_RULES = ("resetkeys", *(f"~{prefix}:*" for prefix in KEY_PREFIXES), "+@all", "-@dangerous", "+info")
+RESTRICTED_RULES = ("resetkeys", *(f"~{each}:*" for each in KEY_PREFIXES), "+@all", "-@dangerous", "+info", "+save")
 """The ACL rules of an application that runs all workloads."""
 
 LIMIT_SCRIPT = """

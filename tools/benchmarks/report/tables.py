@@ -1,0 +1,265 @@
+"""Formats the results of each section. The arguments are what its commands wrote with --json."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from statistics import fmean
+from typing import Any
+
+from sim import scale_out, scale_report
+from sim.scale_cluster import ROUND_TRIP_NS
+from sim.scale_workloads import SET
+
+from benchmarks.common import UNSUPPORTED, markdown_table
+from benchmarks.load import CONNECTIONS
+from benchmarks.mixes_report import Report
+from benchmarks.systems import BASELINE, RELEASES, TOPOLOGIES
+from benchmarks.workloads import WORKLOADS
+
+Json = dict[str, Any]
+
+MIN_SAMPLES = {"p50": 20, "p99": 1000, "p99.9": 10_000}
+"""A percentile needs ten samples above it."""
+TOO_FEW = "too few samples"
+
+
+def number(value: float) -> str:
+    """Round to three significant digits and at most two decimals."""
+    rounded = float(f"{value:.3g}")
+    return f"{rounded:,.{0 if rounded >= 100 else 1 if rounded >= 10 else 2}f}"
+
+
+def percentile_cell(name: str, value: float, samples: int) -> str:
+    """Format a percentile, unless it rests on too few samples."""
+    return number(value) if samples >= MIN_SAMPLES[name] else TOO_FEW
+
+
+def _table(header: list[str], rows: list[list[Any]]) -> str:
+    return markdown_table(header, [[cell if isinstance(cell, str) else number(cell) for cell in row] for row in rows])
+
+
+def _systems(found: Json) -> dict[str, str]:
+    """The labels of a run of `tools/bench mixes`, with redraft last."""
+    return {name: found["systems"][name] for name in (*RELEASES, *TOPOLOGIES) if name in found["systems"]}
+
+
+def _rate_row(found: Json, workload: str, systems: dict[str, str]) -> list[Any]:
+    row, (title, _, test) = Report.from_json(found).results[workload], WORKLOADS[workload]
+    if test:
+        title = _request_title(*test)
+    return [title, *(row[name].commands_per_s if name in row else UNSUPPORTED for name in systems)]
+
+
+def _request_title(test: str, depth: int) -> str:
+    return test.upper() + (", pipelined" if depth > 1 else "")
+
+
+def _mean_row(title: str, found: Json, ratio: str) -> list[str]:
+    return [title, *(f"{found['geometric_means'][ratio][name]:.2f}×" for name in _systems(found))]
+
+
+def throughput(found: Json) -> str:
+    systems = _systems(found)
+    rows = [_rate_row(found, workload, systems) for workload in Report.from_json(found).results]
+    return _table(["Commands/s", *systems.values()], rows)
+
+
+def light_load(found: Json) -> str:
+    rows = [[row["system"], row["requests_per_s"], row["cores"]] for row in found["results"]]
+    return _table(["System", "SET/s", "Cores"], rows)
+
+
+def mixes(found: Json) -> str:
+    rows = [_mean_row("Throughput", found, "throughput_ratio"), _mean_row("CPU per command", found, "cpu_ratio")]
+    notes = [
+        f"{found['systems'][system]} {UNSUPPORTED} the mix “{WORKLOADS[workload].description}”, so its means omit it."
+        for workload, systems in found["refusals"].items()
+        for system in systems
+    ]
+    return "\n\n".join([_table(["Geometric mean", *_systems(found).values()], rows), *notes])
+
+
+def plot_mixes(path: Path, found: Json) -> str:
+    Report.from_json(found).plot(path, ("commands_per_s", "cpu_us"))
+    return "Throughput and CPU time of each mix"
+
+
+def job_queue(found: Json) -> str:
+    results = found["results"].values()
+    rows = [
+        ["Jobs/s", *(each["jobs_per_s"] for each in results)],
+        ["CPU ms/job", *(each["cpu_us"] / 1000 for each in results)],
+    ]
+    return _table(["BullMQ", *(each["label"] for each in results)], rows)
+
+
+def latency(found: Json) -> str:
+    results = {(row["system"], row["command"]): row for row in found["rows"]}
+    columns = [(command, name) for command in ("SET", "GET") for name in ("p50", "p99")]
+
+    def cell(row: Json, name: str) -> str:
+        return percentile_cell(name, row[f"{name}_us"] / 1000, row["count"])
+
+    rows = [
+        [system.removeprefix("redraft, "), *(cell(results[system, command], name) for command, name in columns)]
+        for system in sorted({system for system, _ in results})
+    ]
+    return _table(["Milliseconds", *map(" ".join, columns)], rows)
+
+
+def _distributions(title: str, latencies: dict[str, Json]) -> str:
+    rows = [
+        [label, *(percentile_cell(name, each[f"{name.replace('.', '')}_ms"], each["samples"]) for name in MIN_SAMPLES)]
+        for label, each in latencies.items()
+    ]
+    return _table([title, *MIN_SAMPLES], rows)
+
+
+def _at_rate(found: Json) -> str:
+    return f"Milliseconds at {number(found['offered_requests_per_s'])} requests/s"
+
+
+def tail_latency(found: Json) -> str:
+    rows = found["results"]
+    return _distributions(_at_rate(rows[0]), {found["systems"][row["system"]]: row["latency"] for row in rows})
+
+
+def flushes(found: Json) -> str:
+    periods = found["latency"]
+    return _distributions(_at_rate(found), {"Overall": periods["all"], "During flushes": periods["flushing"]})
+
+
+def _scale_results(printed: str) -> list[scale_out.Result]:
+    """Read the table that tools/scale-out prints."""
+    results = []
+    for line in printed.partition(scale_report.HEADER)[2].strip().splitlines():
+        nodes, workload, *figures, share = (cell.strip(" %").replace(",", "") for cell in line.split("|")[1:-1])
+        results.append(scale_out.Result(int(nodes), workload, *map(float, figures), float(share) / 100))
+    return results
+
+
+def scaling(printed: str) -> str:
+    results = _scale_results(printed)
+    sizes = results[0].nodes, results[-1].nodes
+    small, large = ([each for each in results if each.nodes == nodes] for nodes in sizes)
+    rows = [
+        [few.workload, few.latency, many.latency, f"{many.per_second / few.per_second:.1f}×"]
+        for few, many in zip(small, large, strict=True)
+    ]
+    return _table(["Simulated", *(f"Round trips, {nodes} nodes" for nodes in sizes), "Throughput gain"], rows)
+
+
+def plot_scaling(path: Path, printed: str) -> str:
+    path.write_text(scale_report.plot(_scale_results(printed)))
+    return "Simulated throughput by cluster size"
+
+
+def cpu_per_request(found: list[Json]) -> str:
+    costs: dict[str, dict[str, float]] = {}
+    for row in found:
+        costs.setdefault(row["system"].capitalize(), {})[_request_title(row["test"], row["pipeline"])] = row["cpu_us"][
+            0
+        ]
+    requests = next(iter(costs.values()))
+    return _table(["CPU µs/command", *requests], [[system, *row.values()] for system, row in costs.items()])
+
+
+def transactions(found: Json) -> str:
+    variants, wait = ("baseline", "cross_shard"), found["MULTI latency, µs"]
+    rows = [["MULTI p50, ms", *(percentile_cell("p50", wait[each] / 1000, wait["samples"]) for each in variants)]]
+    for name in ("MULTI per second", "MULTI per second, hot key", "pipelined SET per second"):
+        title = name.replace(" per second", "/s").replace("pipelined", "Pipelined")
+        rows.append([title, *(found[name][each] for each in variants)])
+    return _table(["Workload", "Baseline", "Cross-shard"], rows)
+
+
+def idle(found: Json) -> str:
+    rows = [
+        [title, *(found[f"{setup}_{unit}"] + found[f"{setup}_pulse_{unit}"] for unit in ("cpu_percent", "mb"))]
+        for title, setup in (("1", "three_nodes"), (f"{found['shards']:,}", "many_shards"))
+    ]
+    return (
+        f"{_table(['Idle shards', '% of a core', 'RSS, MB'], rows)}\n\n"
+        f"When the leader of {found['shards_of_the_dead']} of them goes silent, "
+        f"all accept writes after {found['all_serve_again_s']:.1f} s."
+    )
+
+
+def failover(*runs: Json) -> str:
+    rows = [
+        [str(run["shards"]), str(len(outages := run["outage_seconds"])), fmean(outages), max(outages)] for run in runs
+    ]
+    return _table(["Shards", "Kills", "Mean outage, s", "Longest, s"], rows)
+
+
+def memory(found: Json) -> str:
+    rows = [
+        [kind, *(row[name][figure] for figure in ("bytes_per_key", "restart_seconds") for name in ("redraft", "redis"))]
+        for kind, row in found.items()
+    ]
+    return _table(["Type", "Bytes/key", "Redis", "Restart, s", "Redis"], rows)
+
+
+def cold(found: Json) -> str:
+    places = {"Value cache": "in memory", "Page cache": "warm page cache", "Disk": "cold page cache"}
+    rates = ["GET/s", *(found[f"{place}, pipeline 1: GET/s"] for place in places.values())]
+    peak_mb = max(found["peak RSS while loading, MB"], found["peak RSS since the restart, MB"])
+    return (
+        f"{_table(['Read from', *places], [rates])}\n\n"
+        f"RSS peaks at {peak_mb:,.0f} MB. Loading takes {found['load, s']:.0f} s and writes "
+        f"{found['bytes written per byte loaded']:.1f} bytes per byte; a restart takes {found['restart, s']:.1f} s."
+    )
+
+
+def large_values(found: Json) -> str:
+    rows = []
+    for kind in dict.fromkeys(case.partition(",")[0] for case in found):
+        ours, redis, kvrocks = (found[f"{kind}, {name}"] for name in ("node", BASELINE, "kvrocks"))
+        sizes = ours["memory"], redis["memory"], ours["change"], kvrocks["change"]
+        rows.append([kind, *sizes, ours["read"], ours["cold read"]])
+    return _table(["Type", "Bytes/element", "Redis", "kB/change", "Kvrocks", "Read, µs", "Cold, µs"], rows)
+
+
+def search(documents: Json, vectors: Json) -> str:
+    rates = [
+        [f"`{command}`", *(documents[f"{command} per second, {name}"] for name in ("kvrocks", "node"))]
+        for command in ("JSON.SET $", "JSON.GET $", "JSON.GET $.items[3].sku")
+    ]
+    queries = [
+        [name.removesuffix(", ms").replace("selective query on", "Ten matches among"), value]
+        for name, value in (documents | vectors).items()
+        if name.startswith(("selective", "KNN"))
+    ]
+    return f"{_table(['Commands/s', 'Kvrocks', '1 node'], rates)}\n\n{_table(['Query', 'Median, ms'], queries)}"
+
+
+def moves(found: Json) -> str:
+    rows = [
+        [f"{name.title()}, idle", found[f"{name}_mb"] / found[f"{name}_s"], found[f"{name}_pause_ms"]]
+        for name in ("split", "merge")
+    ]
+    rows.append(["Move, half load", found["half_load_mb_a_second"], found["half_load_pause_ms"]])
+    calm, copying = (
+        percentile_cell("p99", found[f"others_{period}_p99_ms"], found[f"others_{period}_samples"])
+        for period in ("calm", "copying")
+    )
+    table = _table(["Operation", "MB/s", "Cutover pause, ms"], rows)
+    if TOO_FEW in (calm, copying):
+        return table
+    return f"{table}\n\nThe move changes other slots' p99 from {calm} to {copying} ms."
+
+
+def headline(cores: int, plain: Json, mixed: Json, printed: str) -> str:
+    """The README's summary of the sections `throughput`, `mixes` and `scaling`."""
+    systems = _systems(mixed)
+    rows = [_rate_row(plain, workload, systems) for workload in ("set-1", "get-1", "set-16")]
+    rows.append(_mean_row("Application mixes, relative", mixed, "throughput_ratio"))
+    labels = [f"redraft, {label}" if name in TOPOLOGIES else label for name, label in systems.items()]
+    few, *_, many = (each for each in _scale_results(printed) if each.workload == SET)
+    return (
+        f"{_table(['Commands/s', *labels], rows)}\n\n"
+        f"Every system fsyncs each write, and all its nodes share {cores} cores with {CONNECTIONS} clients. "
+        "Scaling is simulated, without CPU limits:\n"
+        f"with {ROUND_TRIP_NS // 10**6} ms round trips and equally many clients per node, {many.nodes} nodes complete "
+        f"{many.per_second / few.per_second:.1f} times the SETs of {few.nodes}."
+    )
