@@ -319,7 +319,7 @@ _EFFECTIVE = (
          "Lengthen it up to four times while the node is saturated or commits slow down."),
     _row(RAFT, "replicas", Int(1, 9), "3",
          "Replicas per shard in a new multi-shard cluster, capped by the number of nodes. Use the same value on all "
-         "initial members. A single-shard cluster replicates to every node.",
+         "initial members. A cluster created with one shard replicates to every node, even after a split.",
          is_fixed=True),
     _row(RAFT, "auto-rebalance", BoolFlag(), "yes",
          "Automatically balance replicas across nodes and replace those of failed nodes. The metadata leader's "

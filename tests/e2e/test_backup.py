@@ -28,7 +28,7 @@ from redraft.cli.backup.store import Store
 from redraft.cli.common.client import Connector
 from support.command_line import redraft, redraft_json
 from support.processes import Server
-from support.real_cluster import eventually, now_ms
+from support.real_cluster import RealCluster, eventually, now_ms
 
 KEYS = [f"key:{number}" for number in range(60)]
 
@@ -292,6 +292,29 @@ def test_changes_are_printed_in_order_exactly_once(server: Server) -> None:
     (first, _), (second, _) = values()
     assert values() == [(first, "a"), (second, "b")]
     assert values("--from", first + 1) == [(second, "b")]
+
+
+@pytest.mark.parametrize("size", [1, 3])
+def test_a_recreated_cluster_keeps_its_predecessors_backups(tmp_path: Path, size: int) -> None:
+    cluster, where = RealCluster(tmp_path, size), tmp_path / "backups"
+    for name in ("old", "new"):
+        cluster.directory = tmp_path / name
+        try:
+            cluster.start_empty()
+            cluster.client(1).set("k", name)
+            for _ in range(2):
+                status, text = redraft("backup", "--to", where, "--keep", 1, "-a", f"127.0.0.1:{cluster.ports[1]}")
+                assert status == 0 or (name == "new" and "another cluster" in text), text
+        finally:
+            cluster.stop()
+    manifests = sorted(where.glob("*.json"))
+    assert len(manifests) == (1 if status else 2)
+    redraft_json("restore", "--from", where, "--backup", manifests[0].name, "--dir", tmp_path / "restored")
+    restored = Server(tmp_path / "restored")
+    try:
+        assert restored.wait_ready().client().get("k") == b"old"
+    finally:
+        restored.kill()
 
 
 def test_a_restore_merges_databases_unless_their_keys_collide(server: Server, tmp_path: Path) -> None:

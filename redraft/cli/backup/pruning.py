@@ -10,9 +10,11 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 
+import msgspec
+
 from redraft.cli.backup import legacy
-from redraft.cli.backup.objects import UNFINISHED
-from redraft.cli.backup.records import Backup
+from redraft.cli.backup.objects import UNFINISHED, MissingError
+from redraft.cli.backup.records import Backup, MetadataLog
 from redraft.cli.backup.segments import batches, segments_in
 from redraft.cli.backup.store import CHAINS, FILES, LOG, Store, file_key
 from redraft.errors import CorruptDataError
@@ -33,7 +35,9 @@ def prune(store: Store, keep: int) -> None:
     if not backups:
         return
     cluster = backups[-1].cluster
-    own = [each for each in backups if each.cluster == cluster]
+    history = _metadata_history(store, backups[-1])
+    # A cluster that is created again at the same addresses has the same id, but its nodes have new incarnations.
+    own = [each for each in backups if each.cluster == cluster and _is_prefix(_metadata_history(store, each), history)]
     newest = list(dict.fromkeys(map(_identity, own)))[-keep:]
     removed = [each for each in own if _identity(each) not in newest]
     for backup in removed:
@@ -56,6 +60,19 @@ def prune(store: Store, keep: int) -> None:
         *sorted(key for key, chain in chain_files.items() if chain in ended),
     ):
         store.delete(key)
+
+
+def _metadata_history(store: Store, backup: Backup) -> list[bytes]:
+    """The entries of a backup's metadata log; none if it is unreadable."""
+    try:
+        log = msgspec.msgpack.decode(store.read(file_key(0, backup.config)), type=MetadataLog)
+    except (MissingError, msgspec.MsgspecError):
+        return []
+    return [entry.data for entry in log.entries]
+
+
+def _is_prefix(older: list[bytes], newer: list[bytes]) -> bool:
+    return newer[: len(older)] == older
 
 
 def _superseded_metadata(store: Store, chains: set[str]) -> Iterator[str]:
