@@ -9,7 +9,7 @@ import multiprocessing
 import socket
 import time
 from contextlib import suppress
-from threading import Thread
+from threading import Lock, Thread
 
 import psutil
 
@@ -23,6 +23,7 @@ class Links:
         context = multiprocessing.get_context("fork")
         self._delay_seconds = delay_seconds
         self._isolated_port, self._isolated_pid = context.RawValue("i"), context.RawValue("i")
+        self._listing_lock, self._listed_pid, self._listed_at, self._ports = Lock(), 0, 0.0, set()
         self._process = context.Process(target=self._serve, args=(targets,), daemon=True)
         self._process.start()
 
@@ -55,13 +56,13 @@ class Links:
             replies.join()
 
     def _copy(self, reader: socket.socket, writer: socket.socket, source: int, target: int) -> None:
-        is_cut = {0: False}
+        is_cut, opened_at = {0: False}, time.monotonic()
         with suppress(OSError):
             writer.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             while data := reader.recv(1 << 18):
                 time.sleep(self._delay_seconds)
                 if (pid := self._isolated_pid.value) not in is_cut:
-                    is_cut[pid] = (target == self._isolated_port.value) != _has_port(pid, source)
+                    is_cut[pid] = (target == self._isolated_port.value) != (source in self._ports_of(pid, opened_at))
                 while is_cut[pid] and self._isolated_pid.value == pid:
                     time.sleep(0.05)
                 writer.sendall(data)
@@ -69,18 +70,12 @@ class Links:
             with suppress(OSError):
                 each.shutdown(socket.SHUT_RDWR)
 
-
-def _has_port(pid: int, port: int) -> bool:
-    for process in family(pid):
-        with suppress(psutil.Error):
-            if any(each.laddr.port == port for each in process.net_connections("tcp4")):
-                return True
-    return False
-
-
-def family(pid: int) -> list[psutil.Process]:
-    """A process and its descendants, or nothing if it has exited."""
-    try:
-        return [process := psutil.Process(pid), *process.children(recursive=True)]
-    except psutil.NoSuchProcess:
-        return []
+    def _ports_of(self, pid: int, since: float) -> set[int]:
+        """The local ports of a process and its children. Connections share a listing, since making one is slow."""
+        with self._listing_lock:
+            if self._listed_pid != pid or self._listed_at < since:
+                self._listed_pid, self._listed_at, self._ports = pid, time.monotonic(), set()
+                for process in (node := psutil.Process(pid), *node.children()):
+                    with suppress(psutil.Error):
+                        self._ports |= {each.laddr.port for each in process.net_connections("tcp4")}
+            return self._ports
