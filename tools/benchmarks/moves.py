@@ -399,6 +399,7 @@ def split_and_merge(cluster: RealCluster, megabytes: int) -> dict[str, float]:
 
     def measure(name: str, change: Callable[[], list[dict[str, int]]]) -> dict[str, int]:
         wait_until_idle(cluster)
+        keys = stored_keys()
         with pinging(cluster, results, name):
             before, (done,) = received(cluster), change()
             results[f"{name}_mb"] = done["bytes"] / 1e6
@@ -406,8 +407,13 @@ def split_and_merge(cluster: RealCluster, megabytes: int) -> dict[str, float]:
             results[f"{name}_pause_ms"] = done["pause-us"] / 1000
             results[f"{name}_mb_between_nodes"] = (received(cluster) - before) / 1e6
             eventually(lambda: not any(map(is_flushing, cluster.ports)))
-            wait_until_idle(cluster)
+            eventually(lambda: stored_keys() == keys)  # the PINGs keep the nodes from becoming idle
         return done
+
+    def stored_keys() -> int:
+        """Includes the source's copies of migrated keys."""
+        rows = (row for node in cluster.ports for row in cluster.info(node, "everything").values())
+        return sum(row["keys"] for row in rows if isinstance(row, dict) and "applied_index" in row)
 
     def is_flushing(node: int) -> bool:
         return bool(cluster.info(node, "persistence")["current_save_keys_total"])
