@@ -150,7 +150,7 @@ def _choose_protocols(context: ssl.SSLContext, settings: Settings) -> None:
         try:
             context.set_ciphers(settings.tls_ciphers)
         except (ssl.SSLError, ValueError) as error:
-            raise UserError(f"tls-ciphers: OpenSSL finds no cipher in '{settings.tls_ciphers}'") from error
+            raise UserError(f"tls-ciphers: OpenSSL finds no cipher in {settings.tls_ciphers!r}") from error
 
 
 def _load_pair(context: ssl.SSLContext, settings: Settings, certificate: str, key: str) -> None:
