@@ -16,7 +16,8 @@ from oracle import test_sets_against_redis as sets
 from oracle import test_sort_against_redis as sort
 from oracle import test_sorted_sets_against_redis as sorted_sets
 from oracle import test_streams_against_redis as streams
-from oracle.commands import Command, sequence
+from oracle.commands import Command
+from oracle.commands import sequence as session_sequence
 from oracle.comparing import agree, same_examples
 from support.processes import Connection, RedisServer, Server, free_port
 from support.real_cluster import eventually
@@ -36,6 +37,11 @@ SEQUENCES = {
     "streams": streams.sequence,
 }
 ALLOWANCES = hashes.ALLOWANCES | sets.ALLOWANCES | sort.ALLOWANCES | sorted_sets.ALLOWANCES | streams.ALLOWANCES
+
+
+def sequence(max_length: int) -> st.SearchStrategy[list[Command]]:
+    """The family for `tools/fuzz`. Session commands, such as HELLO, need `sessions.compare` instead of `agree`."""
+    return st.one_of([each(max_length) for each in SEQUENCES.values()])
 
 
 @pytest.fixture(scope="module", params=[1, 2], ids=["one process", "two processes"])
@@ -71,7 +77,7 @@ def test_data_commands_match_redis(
     agree(port, oracle.port, protocol, data.draw(SEQUENCES[family](60)), ALLOWANCES)
 
 
-@given(turns=st.lists(st.tuples(st.integers(0, 1), sequence(12)), max_size=6))
+@given(turns=st.lists(st.tuples(st.integers(0, 1), session_sequence(12)), max_size=6))
 @settings(same_examples, max_examples=tries(3))
 def test_key_commands_and_transactions_of_two_clients_match_redis(
     port: int, oracle: RedisServer, turns: list[tuple[int, list[Command]]]
