@@ -93,6 +93,10 @@ LOCK_MUTATIONS = (
              (LOCK_SET, "if is_long or self.claims[shard].is_contended]", "if False]")),
     directed("stalled-lock-never-expires", "a stalled coordinator keeps a lock that others wait for", "stalled-holder",
              (BRANCHES, " and self._delays_others(branch):", " and False:")),
+    directed("cut-does-not-preempt", "a cut and a transaction keep the locks that the other needs", "contended-cuts",
+             (LOCK_SET, "claim.is_preempted = True", "pass")),
+    directed("cuts-keep-priority", "two cuts keep the locks that the other needs", "contended-cuts",
+             (LOCK_SET, "self._keeps_order = True", "pass")),
     # Blocked commands.
     directed("linked-keys-not-locked", "a push serves a BLMOVE whose destination is locked", "linked-keys",
              ("node/replica/locks/waiter_keys.py", "return self._reach(keys)", "return keys")),

@@ -1,7 +1,4 @@
-"""Limits the share of time in which the archiver's cuts delay writes.
-
-Under cross-shard load a cut may get its shards one after another, and stops each until it has the last.
-"""
+"""Limits the share of time in which the archiver's cuts delay writes, which matters with slow links or busy nodes."""
 
 from __future__ import annotations
 

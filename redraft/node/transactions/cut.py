@@ -44,7 +44,7 @@ class CutOperation(Operation):
         on_done: Callable[[Cut | CommandError], None],
     ) -> None:
         super().__init__(session)
-        self.is_read_only = self.needs_locks = self.ignores_reservations = True
+        self.is_read_only = self.needs_locks = self.has_priority = True
         self.keys = whole_shard(is_shared=True)
         self._node = node
         self._messenger = messenger

@@ -2,6 +2,9 @@
 
 Invariant: while it waits for a shard, it holds no lock in a higher-numbered shard that another request is known to
 want. While that wait may be long, this applies to all other shards.
+
+An attempt that locks every shard would thus get busy shards one by one. With *priority* it keeps its locks, and those in
+its way give up theirs. Both exceptions end after a time, so progress depends only on the invariant.
 """
 
 from __future__ import annotations
@@ -39,6 +42,7 @@ class Claim:
     group: GroupId
     ticket: int
     is_contended: bool = False
+    is_preempted: bool = False
     silent_ticks: int = 0
     waiting: Waiting | None = None
     """The leader's last report, until the lock is granted."""
@@ -56,7 +60,9 @@ class LockSet:
         self._locks_keys = locks_keys
         self._is_speculative = any(each.is_speculative for each in operations)
         self._is_read_only = all(each.is_read_only or each.declares_no_writes for each in operations)
-        self._serves_waiter = operations[0].serves_waiter or operations[0].ignores_reservations or not locks_keys
+        self._serves_waiter = operations[0].serves_waiter or operations[0].has_priority or not locks_keys
+        self._has_priority = operations[0].has_priority and locks_keys
+        self._keeps_order = not self._has_priority
         self._operations = operations
         self._ticks = self._reserved_ticks()
         self._has_met_reservation = self._is_starved = False
@@ -112,7 +118,7 @@ class LockSet:
             claim.group, claim.ticket, self.is_shared, self._is_speculative, [*watchers], self._is_read_only,
             keys if self._locks_keys else None, self._transaction_id, self._serves_waiter,
             may_wait=shard not in self.extending, extends=extends, keeps_time=keeps_time,
-            feeds_waiter=self._feeds_waiter, watch_records=watchers,
+            feeds_waiter=self._feeds_waiter, watch_records=watchers, has_priority=self._has_priority,
         )  # fmt: skip
         self._messenger.send(claim.leader, lock)
 
@@ -127,7 +133,11 @@ class LockSet:
             is_long = any(each.blocked_ticks > 1 for each in blocked)
             self.release([shard for shard in self.grants if is_long or self.claims[shard].is_contended])
             return False
-        self.release([shard for shard in self.grants if shard > missing[0] and self.claims[shard].is_contended])
+        if preempted := [shard for shard in self.grants if self.claims[shard].is_preempted]:
+            self.release(preempted)
+            missing = sorted(missing + preempted)
+        if self._keeps_order:
+            self.release([shard for shard in self.grants if shard > missing[0] and self.claims[shard].is_contended])
         if missing[0] not in self.claims:
             for shard in missing:
                 if shard not in self.claims:
@@ -185,11 +195,19 @@ class LockSet:
                 self.grants[shard] = message
         elif isinstance(message, Contended):
             claim.is_contended = True
+            if message.preempts:
+                self._on_preempted(claim)
         elif isinstance(message, Waiting):
             claim.waiting = message
             self._has_met_reservation |= message.is_reserved
         elif isinstance(message, Granted | Revoked):
             self.lose([shard])
+
+    def _on_preempted(self, claim: Claim) -> None:
+        if self._has_priority:
+            self._keeps_order = True  # that decides between two such attempts
+        elif not self._messenger.is_late(self._ticks):
+            claim.is_preempted = True
 
     def _on_extended(self, shard: int, grant: Granted) -> None:
         keys = self.extending.pop(shard)
@@ -227,6 +245,9 @@ class LockSet:
             else:
                 self._messenger.send(claim.leader, Renew(claim.group, claim.ticket))
         self._ticks += 1
+        if not self._keeps_order:
+            is_unanswered = any(each.silent_ticks > 2 for each in self.claims.values())
+            self._keeps_order = is_unanswered or self._messenger.is_late(2 * self._ticks)
         if self._has_met_reservation and self._lacks_only_reserved_keys():
             for operation in self._operations:
                 operation.reserved_ticks += 1

@@ -31,8 +31,9 @@ class Operation(ABC):
         """What to lock in them."""
         self.serves_waiter = False
         """Whether it tries a blocked command again, for which a key may be reserved."""
-        self.ignores_reservations = False
-        """Whether it may come between a push and the blocked command that gets the element."""
+        self.has_priority = False
+        """Whether it preempts attempts that still lack a lock, and may come between a push and the blocked command that
+        gets the element."""
         self.feeds_waiter = False
         """Whether it continues with a push that had to wait for a blocked command."""
         self.contended: Hashable = None
@@ -79,7 +80,7 @@ class Operation(ABC):
     def kind(self) -> Hashable:
         """Equal for operations that need the same kind of lock."""
         only_reads = self.is_read_only or self.declares_no_writes
-        return only_reads, self.keys.is_whole, self.serves_waiter, self.feeds_waiter, self.ignores_reservations
+        return only_reads, self.keys.is_whole, self.serves_waiter, self.feeds_waiter, self.has_priority
 
     @abstractmethod
     def plan(self, slot_map: SlotMap) -> None:

@@ -76,6 +76,7 @@ class Lock(LockMessage, frozen=True):
     feeds_waiter: bool = False
     watch_records: dict[int, list[WatchRecord]] = {}
     """The records of each watcher's keys in this shard. Without any, only the leader's own count."""
+    has_priority: bool = False
 
 
 class Renew(LockMessage, frozen=True):
@@ -176,6 +177,9 @@ class Waiting(LockMessage, frozen=True):
 
 class Contended(LockMessage, frozen=True):
     """Another request is waiting for this lock."""
+
+    preempts: bool = False
+    """Whether a request with priority is waiting in this shard, possibly behind that one."""
 
 
 class Renewed(LockMessage, frozen=True):

@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+from itertools import count, pairwise
+
 import pytest
 
+from redraft.ids import SLOT_COUNT
 from redraft.keyspace.transactions import TransactionHeader, encode_header, missing_commits
 from redraft.node.replica.flush import flush_queue
 from redraft.shard.entry import encode, pack
+from redraft.slots import key_slot
 from support.cross_shard import LAYOUTS, A, B, C, D, sharded_fleet, two_phases
-from support.fleet import deaf, say
+from support.fleet import Fleet, deaf, say
+from support.shards import FourShardWorld, know_each_other
 
 
 def replicas(fleet, coordinator):
@@ -61,6 +66,42 @@ def test_reserved_replicas_flush_one_instant_whenever_the_cut_arrives(layout, mo
         finish_flushes(fleet)
         assert all(each.shard.flushed == each.shard.applied.index for each in chosen)
     assert seen == {0, 1}
+
+
+def ticks_per_cut(shards):
+    """The slowest of several cuts, while clients write to all pairs of adjacent shards."""
+    fleet = Fleet(3, world=type("World", (FourShardWorld,), {"shards": shards}))
+    for shard in range(shards):
+        shard_ctx = fleet[shard % 3 + 1].node.shards[shard]
+        shard_ctx.shard.raft.campaign()
+        shard_ctx.activate()
+    fleet[1].node.config.raft.campaign()
+    know_each_other(fleet)
+    fleet.pass_time(100)
+    admin, writers, numbers, durations = fleet[1].connect(), {}, count(), []
+    for pair in pairwise(range(shards)):
+        keys = [next(n for n in numbers if key_slot(b"%d" % n) * shards // SLOT_COUNT == shard) for shard in pair]
+        writers[fleet[2 + pair[0] % 2].connect()] = b"MSET %d 1 %d 1\r\n" % (*keys,)
+    for writer, request in writers.items():
+        writer.send(request)
+
+    def tick():
+        fleet.tick_all()
+        for writer, request in writers.items():
+            if replies := writer.replies():
+                assert replies == [b"OK"]
+                writer.send(request)
+
+    for pause in range(10, 18):
+        for _ in range(pause):
+            tick()
+        admin.send(b"REDRAFT CUT\r\n")
+        durations.append(next(ticks for ticks in range(500) if tick() or admin.replies()))
+    return max(durations)
+
+
+def test_a_cut_gets_busy_shards_in_parallel():
+    assert ticks_per_cut(12) <= 1.25 * ticks_per_cut(3) < 20
 
 
 def test_a_lagging_follower_flushes_at_the_cut_without_delaying_writes():

@@ -1,7 +1,8 @@
 """Directed, seeded runs that bring a small cluster into one rare state (`tools/simulate --scenario`).
 
 * `availability`: unaffected operations succeed within 250 ms beside a transaction in doubt, a lost shard, a failed node
-  or a broken link. A stalled node's unprepared lock ends within 1.5 election timeouts. Hot keys do not deadlock.
+  or a broken link. A stalled node's unprepared lock ends within 1.5 election timeouts. Hot keys and cuts do not
+  deadlock.
 * `failover`: clients of live nodes and gateways get every predicted reply, and all replicas record the same ones.
 * `isolation`: reads, writes, scripts, WATCH, expiry, eviction, migration and cuts respect locks. Messages arrive in
   commit order.

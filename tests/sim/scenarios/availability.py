@@ -7,6 +7,7 @@ from functools import partial
 from itertools import product
 from typing import Any
 
+from sim.backup_cuts import check_cut
 from sim.invariants import require
 from sim.scenarios.driver import (
     COMMITTED,
@@ -128,3 +129,18 @@ def hot_keys(driver: Driver) -> None:
         for request in [driver.send(node, *random.choice(choices)(*random.sample(keys, 3))) for node in NODES * 2]:
             request.result(PROMPT_NS)
     expect(driver.call(3, "MGET", *keys), [b"%d" % (2 * len(NODES) * len(kinds))] * 3, "an update is lost")
+
+
+def contended_cuts(driver: Driver) -> None:
+    """One or two cuts meet transactions that have only some of their locks. None may wait for a timeout."""
+    random, keys, rounds = driver.random, driver.keys(*SHARDS), 12
+    for _ in range(rounds):
+        nodes, count = random.sample(NODES, len(NODES)), random.randint(1, 2)
+        cuts = [driver.send(node, ("REDRAFT", "CUT")) for node in nodes[:count]]
+        writes = [driver.send(node, *random.choice((*KEYED, whole_shards))(*keys)) for node in nodes[2:]]
+        writes += [driver.send(shard, ("INCR", key)) for shard, key in zip(SHARDS, keys, strict=True)]
+        for cut in cuts:
+            check_cut(driver.cluster.invariants.transactions.steps, dict(cut.result(PROMPT_NS)[1]))
+        for request in writes:
+            request.result(PROMPT_NS)
+    expect(driver.call(3, "MGET", *keys), [b"%d" % (3 * rounds)] * 3, "a preempted update is lost")

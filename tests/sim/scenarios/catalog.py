@@ -31,6 +31,7 @@ SCENARIOS = {
         Scenario(availability.blocked_request, (1,)),
         Scenario(availability.stalled_holder),
         Scenario(availability.hot_keys),
+        Scenario(availability.contended_cuts),
         Scenario(failover.killed_leader, (0, 1, 3)),
         Scenario(failover.served_pop, (0,)),
         Scenario(failover.absent_leader, (0, 1, 3)),

@@ -38,7 +38,8 @@ class Branch:
     """Set by the first grant."""
     waits_since_ns: int = 0
     silent_ticks: int = 0
-    knows_contention: bool = False
+    contention: Contended | None = None
+    """The last such notice."""
     knows_blocked: bool = False
     submit: Submit | None = None
     submitted_ms: int = 0
@@ -134,11 +135,17 @@ class Branches:
                 self._statistics.lock_waits += 1
             if lock.is_blocked and not branch.knows_blocked:
                 self._report_wait(branch)
-        for branch in self.by_ticket.values() if locks.contended else ():
-            if branch.submit is None and branch.queued is None and not branch.knows_contention:
-                branch.knows_contention = branch.lock.keys.conflicts(locks.contended)
-                if branch.knows_contention:
-                    self._messenger.send(branch.sender, Contended(self._shard.group, branch.request.ticket))
+        if locks.contended:
+            self._report_contention()
+
+    def _report_contention(self) -> None:
+        preempts = any(branch.request.has_priority and not lock.is_blocked for lock, branch in self.waiting.items())
+        for branch in self.by_ticket.values():
+            if branch.submit is None and branch.queued is None:
+                is_new = branch.contention is None or (preempts and not branch.contention.preempts)
+                if is_new and branch.lock.keys.conflicts(self._locks.contended):
+                    branch.contention = Contended(self._shard.group, branch.request.ticket, preempts)
+                    self._messenger.send(branch.sender, branch.contention)
 
     def _report_wait(self, branch: Branch) -> None:
         lock = branch.lock
