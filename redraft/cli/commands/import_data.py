@@ -1,7 +1,8 @@
 """`redraft import FILE|URL`: copy the data of a Redis or Valkey server into a running node or cluster.
 
 Exit status: 0 everything selected was imported; 1 the source file is unusable; 2 the command line is wrong; 3 a server
-does not answer; 4 the import is incomplete, or the cut-over did not happen.
+does not answer; 4 the import is incomplete, or the cut-over did not happen; 5 some changes were not confirmed, and
+cannot be sent again without WATCH.
 """
 
 from __future__ import annotations

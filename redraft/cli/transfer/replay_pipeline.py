@@ -3,7 +3,8 @@
 Each batch is a transaction whose last command sets a *marker* key to the batch number and the source position. One
 batch is in flight while the next is built. After a reconnect, the marker shows whether the batch was executed. The
 earlier attempt may still be in the network or waiting to commit. So each attempt is sent only after the target has
-acknowledged a WATCH of the marker, and the first to commit aborts the others.
+acknowledged a WATCH of the marker, and the first to commit aborts the others. If the user may not run WATCH, an attempt
+with an unknown outcome is never repeated: the import stops unless the marker confirms it.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from redraft.cli.transfer.early_expiry import ExpiryWatch, Step
 from redraft.cli.transfer.pipeline import FATAL_ERRORS, RETRYABLE_ERRORS, is_transient
 from redraft.cli.transfer.resume_offset import PARTIAL, expiry_fields
 from redraft.cli.transfer.target import RETRY_DELAY_SECONDS, RETRY_TIMEOUT_SECONDS
-from redraft.errors import EXIT_REFUSED, EXIT_UNREACHABLE, UserError
+from redraft.errors import EXIT_REFUSED, EXIT_UNKNOWN_OUTCOME, EXIT_UNREACHABLE, UserError
 from redraft.resp.client import ErrorReply
 from redraft.shard.entry import EXEC, MULTI, pack
 
@@ -55,12 +56,15 @@ class ReplayPipeline:
         """The source position after the last added change."""
         self._mark = b""
         """The most recently generated marker value."""
+        self._has_marker = False
         self._next: list[Command] = []
         self._next_bytes = 0
         self._sent: list[Command] = []
         """The batch in flight."""
         self._attempted = 0
         """The number of the last batch that may have reached the target."""
+        self._in_doubt: list[bool] = []
+        """For each attempt at the batch in flight whose outcome is unknown, whether it watched the marker."""
 
     def add(self, commands: list[Command], position: bytes) -> None:
         """Queue commands to execute atomically; `position` is the source position after them. Raises UserError if the
@@ -104,6 +108,7 @@ class ReplayPipeline:
         self.wait()
         if self._next:
             self._sent, self._next, self._next_bytes = self._with_probes(self._next), [], 0
+            self._in_doubt.clear()
             self._make_mark()
             try:
                 self._put()
@@ -154,6 +159,7 @@ class ReplayPipeline:
 
     def _make_mark(self) -> None:
         self._number += 1
+        self._has_marker = True
         self._mark = b"%d %b" % (self._number, self._position)
         if self._watch is not None:  # if the import dies now, nobody reads the probes of this batch
             suspects = len(self._watch.suspects) + sum(step.is_at_risk for step in self._steps)
@@ -170,9 +176,13 @@ class ReplayPipeline:
 
     def close(self) -> None:
         """Delete the marker and close the connection, at the end of an import."""
-        if self._node is not None:
-            with suppress(UserError):  # the marker expires eventually
+        with suppress(UserError):  # the marker expires eventually
+            if self._node is None and self._has_marker:
+                self._node = self._connect()
+            if self._node is not None:
                 self._node("DEL", self._marker)
+                self._has_marker = False
+        if self._node is not None:
             self._node.close()
             self._node = None
 
@@ -202,9 +212,18 @@ class ReplayPipeline:
         is_watched = self._watch_marker(self._node)
         if self._attempted == self._number and self._node("GET", self._marker) == self._mark:
             if is_watched:
-                self._node("UNWATCH")
+                with suppress(RefusedError):  # the next EXEC also ends the watch
+                    self._node("UNWATCH")
             self._on_executed({})
             return
+        if self._in_doubt and not (is_watched and all(self._in_doubt)):
+            self.close()  # a resumed import could repeat the batch too
+            raise UserError(
+                "the target did not confirm a batch of changes, and sending it again without WATCH could apply it"
+                " twice; allow the target's user to run WATCH, empty the target and start over",
+                exit_code=EXIT_UNKNOWN_OUTCOME,
+            )
+        self._in_doubt.append(is_watched)
         self._attempted = self._number
         parts, selected = [MULTI], 0
         for database, argv in self._sent:
@@ -230,6 +249,8 @@ class ReplayPipeline:
         begun = self._node.read()
         queued = [self._node.read() for _ in owners]
         done = self._node.read()
+        if not (isinstance(done, ErrorReply) and str(done).startswith("UNKNOWN")):
+            self._in_doubt.pop()
         for reply in (begun, *queued, done):
             text = str(reply) if isinstance(reply, ErrorReply) else ""
             if text.startswith(RETRYABLE_ERRORS):

@@ -10,7 +10,7 @@ import pytest
 
 from redraft.cli.common.client import NodeClient, RefusedError
 from redraft.cli.transfer.replay_pipeline import ReplayPipeline
-from redraft.errors import EXIT_UNREACHABLE, UserError
+from redraft.errors import EXIT_UNKNOWN_OUTCOME, EXIT_UNREACHABLE, UserError
 from redraft.resp.client import ErrorReply
 from support.processes import Server
 
@@ -156,3 +156,65 @@ def test_a_user_without_watch_can_import(address: str) -> None:
         pipeline.wait()
         pipeline.save_marker(b"second")
         assert node("MGET", "unwatched", "marker") == [b"1", b"2 second"]
+
+
+def without(command: str, node: NodeClient) -> NodeClient:
+    node("ACL", "SETUSER", f"no-{command}", "on", "nopass", "~*", "+@all", f"-{command}")
+    node("AUTH", f"no-{command}", "")
+    return node
+
+
+def increment(*connections: object) -> None:
+    pipeline = ReplayPipeline(Mock(side_effect=connections), b"marker", print, print)
+    pipeline.add([(0, [b"INCR", b"a"])], b"delayed")
+    pipeline.send()
+    pipeline.wait()
+
+
+@pytest.fixture
+def target(address: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[NodeClient]:
+    monkeypatch.setattr("redraft.cli.transfer.replay_pipeline.RETRY_DELAY_SECONDS", 0)
+    with NodeClient(address) as node:
+        node("FLUSHALL")
+        yield node
+
+
+@pytest.mark.parametrize("denied", [("watch", "watch"), ("watch", "echo"), ("echo", "watch")])
+def test_a_batch_in_doubt_stops_the_import_without_watch(target: NodeClient, denied: tuple[str, str]) -> None:
+    target("SET", "marker", "earlier")
+    delayed = DelayedClient(target.address)
+    with pytest.raises(UserError, match="allow the target's user to run WATCH") as raised:
+        increment(*map(without, denied, (delayed, NodeClient(target.address))))
+    assert (raised.value.exit_code, target("MGET", "a", "marker")) == (EXIT_UNKNOWN_OUTCOME, [None, None])
+    delayed.deliver()
+    assert target("GET", "a") == (b"1" if denied[0] == "watch" else None)
+
+
+@pytest.mark.parametrize("denied", ["watch", "unwatch"])
+def test_the_marker_confirms_a_batch_for_a_restricted_user(
+    target: NodeClient, monkeypatch: pytest.MonkeyPatch, denied: str
+) -> None:
+    delayed = DelayedClient(target.address)
+    monkeypatch.setattr(delayed, "close", delayed.deliver)
+    increment(without(denied, delayed), without(denied, target))
+    assert target("GET", "a") == b"1"
+
+
+def test_without_watch_only_a_batch_that_certainly_failed_is_resent(target: NodeClient) -> None:
+    def failing(error: str) -> Mock:
+        read = Node(b"OK", b"QUEUED", b"QUEUED", ErrorReply(error)).read
+        return Mock(side_effect=RefusedError("NOPERM", exit_code=4), read=read)
+
+    with pytest.raises(UserError, match="did not confirm"):
+        increment(failing("UNKNOWN outcome"), without("watch", NodeClient(target.address)))
+    increment(failing("CLUSTERDOWN no leader"), without("watch", target))
+    assert target("GET", "a") == b"1"
+
+
+def test_the_marker_is_deleted_even_if_its_last_update_failed(target: NodeClient) -> None:
+    target("SET", "marker", "earlier")
+    leaderless = Mock(side_effect=RefusedError("CLUSTERDOWN no leader", exit_code=4))
+    pipeline = ReplayPipeline(Mock(side_effect=[leaderless, NodeClient(target.address)]), b"marker", print, print)
+    pipeline.save_marker(b"last")
+    pipeline.close()
+    assert target("GET", "marker") is None
