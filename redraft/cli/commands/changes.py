@@ -103,7 +103,13 @@ def _connect_to_replica(connector: Connector, shard: int) -> NodeClient:
     with node:
         table = pairs(node("REDRAFT", "TABLE"))
     replicas = next((row for row in maps(table["shards"]) if row["id"] == shard), status)["replicas"]
-    return connector(",".join(row["address"] for row in maps(table["nodes"]) if row["id"] in replicas))
+    addresses = [row["address"] for row in maps(table["nodes"]) if row["id"] in replicas]
+    while True:
+        node = connector(",".join(addresses))
+        if len(addresses) < 2 or shard_status(node, shard)["applied-index"] is not None:
+            return node
+        node.close()  # its replica has halted, or has no data yet
+        del addresses[0]
 
 
 def _start(connector: Connector, node: NodeClient, shard: int, first: int, *, follow: bool) -> str:

@@ -118,3 +118,16 @@ def test_following_continues_after_a_temporary_refusal(
     refusing.error = RefusedError(reply, exit_code=4)
     done = follow(refusing, Node(change(3, b"1"), change(5, b"2")))
     assert [each["index"] for each in done.records] == indexes
+
+
+def test_a_halted_replica_is_skipped(redraft: Callable[..., Any], monkeypatch: pytest.MonkeyPatch) -> None:
+    members = [[b"id", 1, b"address", b"db1:1"], [b"id", 2, b"address", b"db2:1"]]
+    replies = {
+        "SHARDS": [[b"id", 1, b"applied-index", None, b"commit-index", 2]],
+        "TABLE": [b"nodes", members, b"shards", [[b"id", 1, b"replicas", [1, 2]]]],
+    }
+    halted, healthy = MagicMock(address="db1:1", side_effect=lambda *words: replies[words[1]]), Node(change(3, b"1"))
+    halted.__enter__.return_value = halted
+    healthy.error = UserError("the end")
+    monkeypatch.setattr(changes, "Connector", lambda *_: lambda address="": healthy if address == "db2:1" else halted)
+    assert [each["index"] for each in redraft("changes", "--follow", "--json").records] == [3]
