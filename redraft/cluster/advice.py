@@ -57,6 +57,8 @@ def after_recovery(directory: str, lost: dict[int, SlotRanges]) -> list[str]:
     empty because no replica survived."""
     steps = [
         f"give the node the old nodes' options, except {_IDENTITY_OPTIONS}, processes",
+        "if they include archive-log, point it to a new directory or S3 prefix on every node, since this is a new "
+        "cluster",
         f"start it with: redraft server --dir {shlex.quote(directory)}",
     ]
     if slots := ranges_of(slot for ranges in lost.values() for slot in in_ranges(ranges)):

@@ -16,7 +16,7 @@ from redraft.cli.backup.records import Checkpoint, MetadataLog, Position, ShardC
 from redraft.cli.common.client import Connector, NodeClient, RefusedError, maps, pairs
 from redraft.cli.common.versions import read_all_shards
 from redraft.cluster.metadata_group import user_changes
-from redraft.errors import EXIT_UNREACHABLE, UserError
+from redraft.errors import EXIT_REFUSED, EXIT_UNREACHABLE, UserError
 from redraft.levels import TRANSACTIONS
 from redraft.raft.messages import ConfState, Entry
 from redraft.server.store.snapshot_files import File
@@ -307,6 +307,8 @@ class Source:
         try:
             node.wait(REPLY_SECONDS)
             status = pairs(node("REDRAFT", "STATUS"))
+            if "gateway-problem" in status:  # only a gateway has that field
+                raise UserError(f"{node.address} is a gateway; give the address of a member", exit_code=EXIT_REFUSED)
             if not status["cluster-id"] or self._cluster not in ("", status["cluster-id"]):
                 raise _unavailable(f"{node.address} is not a member of the cluster {self._cluster or 'yet'}")
         except UserError:

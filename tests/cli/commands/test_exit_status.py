@@ -5,6 +5,7 @@ from __future__ import annotations
 import shlex
 import shutil
 from collections.abc import Callable, Iterator
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
@@ -126,3 +127,24 @@ def test_split_needs_no_warning_and_a_scan_survives_it(redraft: Callable[..., An
             found += more
     assert {*found} == keys
     assert "given twice" in redraft("replicas", 1, 1, 1, "-a", f"127.0.0.1:{server.port}").err
+
+
+def test_a_backup_through_a_gateway_is_refused(redraft: Callable[..., Any], tmp_path: Path) -> None:
+    secret = ("--cluster-secret", "s" * 20)
+    with ExitStack() as stack:
+        member = Server(tmp_path / "member", "--bootstrap", "--initial-shards", "2", *secret).wait_ready()
+        stack.callback(member.kill)
+        gateway = Server(tmp_path / "gateway", "--gateway", f"127.0.0.1:{member.port}", *secret).wait_ready()
+        stack.callback(gateway.kill)
+        address = f"127.0.0.1:{gateway.port}"
+        for more in ((), ("--follow",)):
+            done = redraft("backup", "--to", tmp_path / "backups", "-a", address, *more)
+            assert done == (4, "", f"redraft: {address} is a gateway; give the address of a member\n")
+        assert redraft("export", "--rdb", tmp_path / "dump.rdb", "-a", address).status == 4
+
+
+def test_a_restore_advises_a_new_archive_location(redraft: Callable[..., Any], server: Server, tmp_path: Path) -> None:
+    assert redraft("backup", "--to", tmp_path / "backups", "-a", f"127.0.0.1:{server.port}").status == 0
+    done = redraft("restore", "--from", tmp_path / "backups", "--dir", tmp_path / "restored")
+    assert done.status == 0
+    assert "archive-log, point it to a new directory" in done.out.partition("start it with")[0]
