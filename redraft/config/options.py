@@ -257,11 +257,9 @@ _EFFECTIVE = (
     _row(LOG, "log-rotate-size", _SIZE, "0",
          "Rotate the log file at this size; 0 disables rotation by size.", is_fixed=True),
     _row(LOG, "log-rotate-interval", Int(), "0",
-         "Rotate the log file after this many seconds; 0 disables rotation by time. It overrides log-rotate-size.",
-         is_fixed=True),
+         "Rotate the log file after this many seconds; 0 disables rotation by time.", is_fixed=True),
     _row(LOG, "log-rotate-keep", Int(0, 10_000), "5",
-         "Number of rotated log files to keep. 0 disables rotation by size, and keeps all files rotated by time.",
-         is_fixed=True),
+         "Number of rotated log files to keep; 0 keeps all.", is_fixed=True),
 
     _row(DURABILITY, "appendfsync", Enum(("everysec", "always", "no")), "always",
          "When to fsync the Raft log. always: before acknowledging a write, with one fsync per batch; no "

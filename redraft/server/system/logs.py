@@ -11,10 +11,12 @@ import logging
 import logging.handlers
 import os
 import queue
+import re
 import sys
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from itertools import count
 
 from redraft.config.settings import Settings
 from redraft.errors import UserError
@@ -122,7 +124,10 @@ class _Rotating(_TolerantHandler, logging.handlers.BaseRotatingHandler):
             if self.stream is None:
                 self.stream = self._open()
             return False
-        return super().shouldRollover(record)  # type: ignore[misc, no-any-return]
+        return self._is_due(record)
+
+    def _is_due(self, record: logging.LogRecord) -> bool:
+        return bool(super().shouldRollover(record))  # type: ignore[misc]
 
     def doRollover(self) -> None:
         try:
@@ -139,11 +144,45 @@ class _StreamHandler(_TolerantHandler, logging.StreamHandler):  # type: ignore[t
 
 
 class _SizedFiles(_Rotating, logging.handlers.RotatingFileHandler):
-    """Rotates the log file by size."""
+    """Rotates the log file by size. Old files are numbered from the newest."""
+
+    def __init__(self, path: str, max_bytes: int, keep: int) -> None:
+        super().__init__(path, maxBytes=max_bytes, backupCount=keep, encoding="utf-8")
+        self._keeps_all = not keep
+
+    def doRollover(self) -> None:
+        if self._keeps_all:
+            self.backupCount = next(n for n in count(1) if not os.path.exists(f"{self.baseFilename}.{n}"))
+        super().doRollover()
 
 
 class _TimedFiles(_Rotating, logging.handlers.TimedRotatingFileHandler):
-    """Rotates the log file at fixed intervals."""
+    """Rotates the log file by age or size. Old files are named by their start, and numbered within one second."""
+
+    def __init__(self, path: str, seconds: int, max_bytes: int, keep: int) -> None:
+        super().__init__(path, when="S", interval=seconds, backupCount=keep, encoding="utf-8")
+        self._max_bytes = max_bytes
+
+    def _is_due(self, record: logging.LogRecord) -> bool:
+        if self._max_bytes and self.stream is not None and os.path.isfile(self.baseFilename):
+            size = os.fstat(self.stream.fileno()).st_size
+            if size and size + len(self.format(record)) >= self._max_bytes:
+                return True
+        return super()._is_due(record)
+
+    def rotation_filename(self, default_name: str) -> str:
+        taken = [number for start, number, _ in self._old_files() if default_name.endswith(start)]
+        return f"{default_name}.{taken[-1] + 1}" if taken else default_name
+
+    def getFilesToDelete(self) -> list[str]:
+        return [path for _, _, path in self._old_files()[: -self.backupCount]]
+
+    def _old_files(self) -> list[tuple[str, int, str]]:
+        """The start, number and path of each rotated file, oldest first. It may have been compressed since."""
+        directory, name = os.path.split(self.baseFilename)
+        pattern = re.compile(re.escape(name) + r"\.(\d{4}-\d\d-\d\d_\d\d-\d\d-\d\d)(?:\.(\d+))?(?:\.\w+)*")
+        found = filter(None, map(pattern.fullmatch, os.listdir(directory)))
+        return sorted((each[1], int(each[2] or 0), os.path.join(directory, each[0])) for each in found)
 
 
 @contextmanager
@@ -180,15 +219,7 @@ def _target(settings: Settings) -> logging.Handler:
         if os.path.dirname(path):
             os.makedirs(os.path.dirname(path), exist_ok=True)
         if settings.log_rotate_interval:
-            return _TimedFiles(
-                path,
-                when="S",
-                interval=settings.log_rotate_interval,
-                backupCount=settings.log_rotate_keep,
-                encoding="utf-8",
-            )
-        return _SizedFiles(
-            path, maxBytes=settings.log_rotate_size, backupCount=settings.log_rotate_keep, encoding="utf-8"
-        )
+            return _TimedFiles(path, settings.log_rotate_interval, settings.log_rotate_size, settings.log_rotate_keep)
+        return _SizedFiles(path, settings.log_rotate_size, settings.log_rotate_keep)
     except OSError as error:
         raise UserError(f"the log file {path} cannot be written: {error.strerror}") from error
