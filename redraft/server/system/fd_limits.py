@@ -1,6 +1,6 @@
 """Divides the file descriptor limit among clients, storage and peers.
 
-Without free descriptors the node cannot flush, reach peers or read its memory usage, so some are reserved. Like Redis,
+Without free descriptors the node cannot flush, reach peers or import a module, so some are reserved. Like Redis,
 startup raises the soft limit as far as needed and allowed, then lowers `maxclients` to fit. The remainder goes to shard
 images; if it is small, images are opened on demand.
 """
@@ -22,6 +22,9 @@ RESERVED = 96
 """Descriptors for listeners, peer links, reserved connections, snapshots, the log file and temporary use."""
 HTTP = 160
 """Descriptors for the HTTP port, if enabled: its clients and its internal connections to the node."""
+HTTP_CLIENTS = 100
+MIN_HTTP_SHARE = 16
+"""The HTTP port keeps at least one client per this many descriptors. A client takes three while its command runs."""
 DATABASES = 2
 """The log has one share of descriptors, and all images together have at least another."""
 MIN_SHARE = 4
@@ -42,6 +45,15 @@ def apply_fd_limits(settings: Settings, images: OpenImages) -> None:
         settings.maxclients = fits
     images.limit_files(_left_for_images(settings, limit))
     settings.on_change("maxclients", _maxclients_hook(settings, images))
+
+
+def max_http_clients(settings: Settings) -> int:
+    """Return how many connections the HTTP port may keep: fewer if the limit does not cover all reserves."""
+    limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+    if limit == resource.RLIM_INFINITY:
+        return HTTP_CLIENTS
+    lacking = _clients_within(settings, limit) + _reserved(settings, limit) - limit
+    return min(HTTP_CLIENTS, max(HTTP_CLIENTS - lacking, limit // MIN_HTTP_SHARE))
 
 
 def _maxclients_hook(settings: Settings, images: OpenImages) -> Callable[[], None]:

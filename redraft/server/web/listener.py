@@ -43,13 +43,13 @@ from redraft.server.loop.reactor import Reactor
 from redraft.server.net.certificates import Certificates
 from redraft.server.net.connection import Listener
 from redraft.server.net.listeners import address_of, bind_http
+from redraft.server.system.fd_limits import max_http_clients
 from redraft.server.web.connections import ConnectionPool
 from redraft.server.web.fallback_responder import BUSY, STARTING, FallbackResponder
 from redraft.server.web.node_view import NodeView
 
 log = logging.getLogger("redraft.http")
 
-MAX_CONNECTIONS = 100
 IDLE_SECONDS = 5
 """Idle timeout between requests, and the deadline for the first request's headers."""
 REQUEST_SECONDS = 60
@@ -76,6 +76,7 @@ class HttpPort:
         self._fallback: FallbackResponder | None = FallbackResponder(self._listeners, certificates, STARTING)
         self.connections: dict[Stream, None] = {}
         """Open connections, oldest first."""
+        self._max_connections = max_http_clients(settings)
         self._read_lock = trio.Lock()
         self._config = _config()
         self._context = WorkerContext(None)
@@ -133,7 +134,7 @@ class HttpPort:
                 log.debug("cannot accept an HTTP connection: %s", error)
                 await trio.sleep(RETRY_SECONDS)
                 continue
-            if len(self.connections) >= MAX_CONNECTIONS:
+            if len(self.connections) >= self._max_connections:
                 self._evict_connection()
             stream = Stream(trio.SocketStream(accepted), self._read_lock)
             self.connections[stream] = None

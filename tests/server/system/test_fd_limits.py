@@ -18,7 +18,7 @@ from redraft.server.process_info import SystemProcess
 from redraft.server.system import fd_limits
 from redraft.server.system.fd_limits import apply_fd_limits
 from redraft.server.system.logs import start_logging
-from redraft.server.web import connections, listener
+from redraft.server.web import connections
 from redraft.storage.open_images import FILES_PER_IMAGE, MAX_OPEN, OpenImages
 from redraft.storage.rocks import max_open_files
 from redraft.storage.sizes import bytes_of_files
@@ -68,7 +68,16 @@ def test_maxclients_is_lowered_and_logged_if_the_limit_cannot_be_raised(
 
 
 def test_an_http_port_has_descriptors_of_its_own() -> None:
-    assert listener.MAX_CONNECTIONS + 2 * connections.MAX_CONCURRENT < fd_limits.HTTP
+    assert fd_limits.HTTP_CLIENTS + 2 * connections.MAX_CONCURRENT < fd_limits.HTTP
+
+
+@pytest.mark.parametrize(("limit", "expected"), [(64, 4), (128, 8), (256, 16), (400, 44), (512, 100), (4096, 100)])
+def test_http_clients_cannot_exhaust_a_low_limit(monkeypatch: pytest.MonkeyPatch, limit: int, expected: int) -> None:
+    made, settings = Limit(monkeypatch, limit, limit), Settings(http_port=0)
+    apply_fd_limits(settings, OpenImages())
+    assert fd_limits.max_http_clients(settings) == expected
+    left = limit - settings.maxclients - expected - 2 * min(expected, connections.MAX_CONCURRENT)
+    assert left >= min(limit // 2, fd_limits.RESERVED + files_of_databases(made))
 
 
 def test_maxclients_cannot_exceed_the_descriptor_limit(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -213,7 +213,7 @@ async def silent(house: HttpHarness) -> trio.SocketStream:
 
 async def test_a_new_connection_displaces_an_idle_one(monkeypatch: pytest.MonkeyPatch, nursery: trio.Nursery) -> None:
     """Idle connections cannot lock others out; a connection with an active request is kept."""
-    monkeypatch.setattr(listener, "MAX_CONNECTIONS", 3)
+    monkeypatch.setattr(listener, "max_http_clients", lambda _: 3)
     house = HttpHarness(World())
     await nursery.start(house.run)
     asking = await silent(house)
