@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import re
 from math import ceil, floor, log10
 
 from sim.scale_out import Result
 
 COLUMNS = ("Nodes", "Workload     ", "Per second", "Latency", "Maximum", "Bystander", "Frames each", "Busiest node")
 HEADER = f"| {' | '.join(COLUMNS)} |\n|{'|'.join(['-' * (len(column) + 2) for column in COLUMNS])}|"
-TABLE = re.compile(re.escape(HEADER) + r"(\n\|.*)*")
 
 WIDTH, HEIGHT = 720, 400
 LEFT, RIGHT, TOP, BOTTOM = 70, 550, 45, 345
@@ -29,11 +27,6 @@ def table_row(result: Result) -> str:
         f"{result.busiest_share:.1%}",
     )
     return f"| {' | '.join([cell.rjust(len(column)) for cell, column in zip(cells, COLUMNS, strict=True)])} |"
-
-
-def with_table(page: str, results: list[Result]) -> str:
-    """Replace the rows under `HEADER` in a Markdown page."""
-    return TABLE.sub("\n".join([HEADER, *map(table_row, results)]), page, count=1)
 
 
 def plot(results: list[Result]) -> str:

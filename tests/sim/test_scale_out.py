@@ -5,7 +5,7 @@ from __future__ import annotations
 from xml.etree import ElementTree
 
 from sim.scale_out import Result, Setup, measure
-from sim.scale_report import HEADER, plot, table_row, with_table
+from sim.scale_report import HEADER, plot, table_row
 from sim.scale_workloads import SET, WORKLOADS
 
 SETUPS = (Setup(nodes=3, seconds=2), Setup(nodes=6, seconds=1.5), Setup(nodes=24, seconds=0.4))
@@ -15,7 +15,7 @@ SAMPLES = [Result(nodes, SET, 25 * nodes, 2, 3, 2, 10, 1 / nodes) for nodes in (
 def test_operations_on_unrelated_keys_scale_out() -> None:
     """One test for all limits, so that parallel workers do not repeat the runs."""
     results = {(each.nodes, each.workload): each for setup in SETUPS for each in measure(setup, WORKLOADS)}
-    print(with_table(HEADER, list(results.values())))
+    print(HEADER, *map(table_row, results.values()), sep="\n")
     failures = []
     for (nodes, workload), result in results.items():
         plain = results[nodes, SET]
@@ -26,11 +26,6 @@ def test_operations_on_unrelated_keys_scale_out() -> None:
         if nodes == 24 and result.per_second < 3 * results[6, workload].per_second:
             failures.append(f"{workload} has under 3 times the throughput of 6 nodes on 24")
     assert not failures
-
-
-def test_only_the_rows_of_the_scale_out_table_are_replaced() -> None:
-    page = f"| other |\n\n{HEADER}\n{{}}\n\n| other |\n"
-    assert with_table(page.format("| old |\n| old |"), SAMPLES[:1]) == page.format(table_row(SAMPLES[0]))
 
 
 def test_the_plot_has_a_point_for_each_result() -> None:
