@@ -328,7 +328,7 @@ class Image:
 
         return read_items(), read_page
 
-    def verify(self) -> Iterator[object]:
+    def verify(self) -> Iterator[tuple[bytes, bytes]]:
         """Read all records and pages, one per step. Raises CorruptDataError."""
         yield from self.items()
         if self._exists:

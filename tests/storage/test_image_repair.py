@@ -14,10 +14,13 @@ from redraft.errors import CorruptDataError
 from redraft.ids import FIRST_SHARD_GROUP
 from redraft.node.replica.flush.flusher import Phase
 from redraft.server.store import replacement, shard_storage
+from redraft.server.store.image_state import check_snapshot
 from redraft.server.store.replacement import complete_install
 from redraft.storage.directory import write_file
 from redraft.storage.image import Image
 from redraft.storage.log_store import LogStore
+from redraft.values.pages.kinds import LEAF_MARK
+from redraft.values.pages.store import PAGE_PREFIX
 
 KEYS = 300
 IMAGE = Path(f"shard-{FIRST_SHARD_GROUP}") / "image"
@@ -82,6 +85,32 @@ def test_a_snapshot_is_verified_before_it_is_sent(
     run_until_idle(node)
     assert node.storage.checkpoint(tmp_path / "sending").index == node.shard.flushed
     assert_made_anew(node, open_node, caplog)
+
+
+def test_sender_and_receiver_both_refuse_a_snapshot_that_lacks_a_page(
+    open_node: Callable[..., Any], tmp_path: Path
+) -> None:
+    node, members = open_node(paged_value_size=1, page_size=64), [b"%04d" % number for number in range(1000)]
+    node.node.memory.guard.reset()
+    node.call(b"RPUSH", b"list", *members)
+    node.flush()
+    node.node.memory.value_cache.tick()
+    node.flush()
+    leaves = [key for key, page in node.image.verify() if key.startswith(PAGE_PREFIX) and page.startswith(LEAF_MARK)]
+    writer = node.image.writer()
+    writer.delete(leaves[1])
+    writer.finish(node.image.meta())
+    meta = node.storage.copy_to(node.storage.incoming)
+    check_snapshot(node.storage.incoming, meta)  # all checksums are right
+    with pytest.raises(CorruptDataError, match="of a large value is missing"):
+        node.storage.prepare(meta)
+    with pytest.raises(CorruptDataError, match="of a large value is missing") as found:
+        node.storage.checkpoint(tmp_path / "sending")
+    node.node.shards[0].flusher.repair.on_corrupt(found.value)
+    run_until_idle(node)
+    node.storage.prepare(node.storage.checkpoint(node.storage.incoming))
+    node.close()
+    assert open_node().call(b"LRANGE", b"list", b"0", b"-1") == members
 
 
 def test_a_reload_that_finds_corruption_resumes_after_the_rebuild(

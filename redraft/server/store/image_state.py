@@ -6,6 +6,8 @@ import hashlib
 import time
 from collections import deque
 from collections.abc import Iterable, Iterator
+from contextlib import closing
+from itertools import count
 from pathlib import Path
 
 import msgspec
@@ -106,8 +108,26 @@ def point_of_snapshot(image: Image, expected: SnapshotMeta) -> FlushPoint:
 
 
 def verify_checkpoint(directory: Path, taken: SnapshotMeta) -> None:
-    """Verify the result of `copy_to` in a worker thread. Raises CorruptDataError."""
-    check_snapshot(directory, taken, yields=True)
+    """Verify the result of `copy_to` in a worker thread. Raises CorruptDataError.
+
+    Checksums do not reveal a missing page. The receiver would refuse every attempt, and only the sender can repair it.
+    """
+    reads = count(1)
+
+    def pace() -> None:
+        if next(reads) % YIELD_EVERY == 0:
+            time.sleep(YIELD_SECONDS)
+
+    def read_page(key: bytes) -> bytes | None:
+        pace()
+        return image.get(key)
+
+    with closing(Image(directory)) as image:
+        live, store = point_of_snapshot(image, taken).keyspace.prefixes(), scanning_store(read_page)
+        for key, record in image.verify():
+            pace()
+            if key[:4] in live and header.is_header(record):
+                header.verify(record, store)
 
 
 def check_snapshot(path: Path, expected: SnapshotMeta, *, yields: bool = False) -> None:
