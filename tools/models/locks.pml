@@ -23,6 +23,9 @@
 #ifndef REPEAT
 #define REPEAT 0    /* Table: 1 for an operation that repeats. */
 #endif
+#ifndef CUT
+#define CUT 0       /* Table: 1 for an operation with priority. Its timeouts are left out, so none may be needed. */
+#endif
 #ifndef ANY
 #define ANY 0       /* Table: 1 for an operation that may also ask for any smaller lock at each shard. */
 #endif
@@ -31,9 +34,9 @@
 byte queued[SHARDS], holders[SHARDS], blocked[SHARDS], earlier[PARTS];
 
 /* Sets of shards, for each operation. `parked` has the shard of the one request that a blocked attempt keeps. */
-byte missing[TXNS], yielded[TXNS], parked[TXNS], told_contended[TXNS], told_blocked[TXNS];
+byte missing[TXNS], yielded[TXNS], parked[TXNS], told_contended[TXNS], told_blocked[TXNS], told_preempted[TXNS];
 
-byte wanted[PARTS], started, submitted, finished, stalled, lost, stalls = STALLS, losses = LOSSES;
+byte wanted[PARTS], keeps_order, started, submitted, finished, stalled, lost, stalls = STALLS, losses = LOSSES;
 bool frozen;
 hidden byte exclusion, shard;
 
@@ -41,6 +44,8 @@ hidden byte exclusion, shard;
 #define RIVALS_FOR(t, s, keys) ((RIVAL(0, s, keys) | RIVAL(1, s, keys) | RIVAL(2, s, keys) | RIVAL(3, s, keys)) & ~BIT(t))
 #define IS_ORDINARY(u) ((u < TXNS && ROW(ORDINARY, u % TXNS)) << u)
 #define ORDINARIES (IS_ORDINARY(0) | IS_ORDINARY(1) | IS_ORDINARY(2) | IS_ORDINARY(3))
+#define IS_CUT(u) ((u < TXNS && ROW(CUT, u % TXNS)) << u)
+#define CUTS (IS_CUT(0) | IS_CUT(1) | IS_CUT(2) | IS_CUT(3))
 #define RIVALS(t, s) (RIVALS_FOR(t, s, wanted[AT(t, s)]) & ~(ROW(ORDINARY, t) -> ORDINARIES : 0))
 #define WAITING(s) (queued[s] & ~(BUG_BLOCKED_DELAYS_OTHERS -> 0 : blocked[s]))
 #define LOCKING(t) HAS(started & ~submitted, t)
@@ -57,7 +62,11 @@ inline review(s, notify) {
         fi
     }
     EACH(u, TXNS) {
-        WHEN(HAS(holders[s] & (notify), u) && LACKS_LOWER(u, s) && (RIVALS(u, s) & WAITING(s)), ADD(told_contended[u], s))
+        WHEN(HAS(holders[s] & (notify), u) && LACKS_LOWER(u, s) && (RIVALS(u, s) & WAITING(s)), ADD(told_contended[u], s));
+#if CUT
+        WHEN(HAS(holders[s] & ~keeps_order, u) && missing[u] && (WAITING(s) & CUTS) &&
+             (RIVALS(u, s) & WAITING(s) & (BUG_PREEMPT_ONLY_RIVALS -> CUTS : 15)), ADD(told_preempted[u], s))
+#endif
     }
     skip
 }
@@ -74,6 +83,7 @@ inline release(t, shards) {
     EACH(i, SHARDS) {
         WHEN(HAS(shards, i) && wanted[AT(t, i)],
              dequeue(t, i); REMOVE(holders[i], t); ADD(missing[t], i); REMOVE(told_contended[t], i);
+             REMOVE(told_preempted[t], i);
              WHEN(!BUG_CANCEL_BOTH_BLOCKED, REMOVE(told_blocked[t], i)))
     }
     review_all()
@@ -101,7 +111,11 @@ end:
         dequeue(T, S); hold(T, S); REMOVE(missing[T], S); REMOVE(parked[T], S);
         j = EVERYONE | (BUG_CONTENDED_ONLY_ON_ARRIVAL -> 0 : BIT(T)); review(S, j)
     }
-    :: d_step { HAS(told_contended[T], S) && !BUG_NEVER_YIELD -> release(T, BIT(S)); ADD(yielded[T], S) }
+    :: d_step {
+        HAS(told_contended[T], S) && !HAS(CUTS & ~keeps_order, T) && !BUG_NEVER_YIELD ||
+        HAS(told_preempted[T], S) && !HAS(CUTS, T) -> release(T, BIT(S)); ADD(yielded[T], S)
+    }
+    :: d_step { HAS(told_preempted[T], S) && HAS(CUTS, T) && !BUG_CUTS_KEEP_PRIORITY -> told_preempted[T] = 0; ADD(keeps_order, T) }
     :: d_step { HAS(told_blocked[T], S) && !BUG_BLOCKED_KEEPS_LOCKS -> park(T, S) }
     :: d_step { HAS(missing[T] & lost, S) && !parked[T] && !BUG_HOLD_FOR_LOST_SHARD -> park(T, S) }
     :: d_step { HAS(holders[S] & submitted & ~stalled, T) -> REMOVE(holders[S], T); wanted[_pid] = 0; review(S, EVERYONE) }
@@ -148,7 +162,10 @@ end:
         fi
     }
 #endif
-    :: d_step { LOCKING(T) && !missing[T] && !UNDECLARED(T) -> ADD(submitted, T); told_contended[T] = 0; told_blocked[T] = 0 }
+    :: d_step {
+        LOCKING(T) && !missing[T] && !UNDECLARED(T) ->
+        ADD(submitted, T); told_contended[T] = 0; told_blocked[T] = 0; told_preempted[T] = 0
+    }
     :: d_step {
         HAS(submitted & ~finished, T) && !HOLDS_ANY(T) ->
         if

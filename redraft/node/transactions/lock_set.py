@@ -63,6 +63,7 @@ class LockSet:
         self._serves_waiter = operations[0].serves_waiter or operations[0].has_priority or not locks_keys
         self._has_priority = operations[0].has_priority and locks_keys
         self._keeps_order = not self._has_priority
+        self._first_preempted_tick: int | None = None
         self._operations = operations
         self._ticks = self._reserved_ticks()
         self._has_met_reservation = self._is_starved = False
@@ -206,8 +207,12 @@ class LockSet:
     def _on_preempted(self, claim: Claim) -> None:
         if self._has_priority:
             self._keeps_order = True  # that decides between two such attempts
-        elif not self._messenger.is_late(self._ticks):
+            return
+        if self._first_preempted_tick is None:
+            self._first_preempted_tick = self._ticks
+        if not self._messenger.is_late(self._ticks - self._first_preempted_tick):
             claim.is_preempted = True
+            self._feeds_waiter = False  # or the next request would go first again
 
     def _on_extended(self, shard: int, grant: Granted) -> None:
         keys = self.extending.pop(shard)

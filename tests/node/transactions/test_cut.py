@@ -11,7 +11,7 @@ from redraft.keyspace.transactions import TransactionHeader, encode_header, miss
 from redraft.node.replica.flush import flush_queue
 from redraft.shard.entry import encode, pack
 from redraft.slots import key_slot
-from support.cross_shard import LAYOUTS, A, B, C, D, sharded_fleet, two_phases
+from support.cross_shard import LAYOUTS, A, B, C, D, sharded_fleet, start, two_phases
 from support.fleet import Fleet, deaf, say
 from support.shards import FourShardWorld, know_each_other
 
@@ -102,6 +102,20 @@ def ticks_per_cut(shards):
 
 def test_a_cut_gets_busy_shards_in_parallel():
     assert ticks_per_cut(12) <= 1.25 * ticks_per_cut(3) < 20
+
+
+@pytest.mark.parametrize("node", [3, 1])
+@pytest.mark.parametrize("delay", range(8, 12))
+def test_a_preempted_push_for_a_waiter_does_not_overtake_the_cut(node, delay):
+    fleet = sharded_fleet()
+    waiters = [start(fleet, f"BLPOP {A} {C} 0") for _ in range(3)]
+    fleet.settle()
+    start(fleet, *["MULTI", f"RPUSH {A} x", f"INCR {B}", "EXEC"] * 3, node=node)
+    for _ in range(delay):
+        fleet.tick_all()
+    ((_, indexes),) = say(fleet, fleet[2].connect(), "REDRAFT CUT")
+    assert len(indexes) == 4
+    assert [each.replies() for each in waiters] == [[[A.encode(), b"x"]]] * 3
 
 
 def test_a_lagging_follower_flushes_at_the_cut_without_delaying_writes():
