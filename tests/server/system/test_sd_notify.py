@@ -29,6 +29,15 @@ def test_a_server_notifies_systemd_of_its_state(tmp_path: Path) -> None:
         assert server.wait(TIMEOUT_SECONDS) == 0
 
 
+def test_keepalives_are_dropped_while_systemd_does_not_read(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path / "notify"))
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notify:
+        notify.bind(str(tmp_path / "notify"))
+        for _ in range(2000):
+            sd_notify.notify("WATCHDOG=1")
+        assert notify.recv(100) == b"WATCHDOG=1"
+
+
 def test_notifications_are_skipped_without_a_listener(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path / "nothing"))
     sd_notify.notify("READY=1")
