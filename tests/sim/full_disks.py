@@ -80,6 +80,8 @@ class FullDisks:
         full = [number for number in self._cluster.machines if self._random.random() < share]
         for number, machine in self._cluster.machines.items():
             machine.space.free_bytes = self._random.choice(FEW_BYTES) if number in full else DISK_BYTES
+            if machine.space.free_bytes < FEW_BYTES[-1]:
+                self._cluster.invariants.has_exhausted_disks = True
             machine.space.random, machine.space.can_reclaim = self._random, self._random.random() < 0.3
             machine.space.on_discard = partial(self._on_discard, machine)
         self._cluster.note_event(None, f"the disks of {full} are nearly full")

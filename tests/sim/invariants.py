@@ -140,6 +140,8 @@ class Invariants:
         """Whether every node has `appendfsync always`. Otherwise power loss can drop acknowledged entries, and only
         election safety and log matching are checked."""
         self.expects_stable_leader = False
+        self.has_exhausted_disks = False
+        """Whether a leader may have resigned for lack of space."""
         """Whether the run has no faults that justify a leader change."""
 
     def add_group(self, group: GroupId) -> None:
@@ -386,6 +388,7 @@ class Invariants:
     def _became_leader(self, machine: Machine, group: GroupId, raft: RaftNode) -> None:
         facts = self.groups[group]
         may_lead = not self.expects_stable_leader or self._cluster.moves_slots  # new shards trigger leader balancing
+        may_lead |= self.has_exhausted_disks
         require(may_lead, f"group {group}: load alone made node {machine.id} leader in term {raft.term}")
         known = facts.leaders.setdefault(raft.term, machine.id)
         require(known == machine.id, f"group {group}: nodes {known} and {machine.id} lead in term {raft.term}")
