@@ -55,7 +55,9 @@ MIGRATION_MUTATIONS = (
     ), shards=2, only="move", profiles="light migrations idle"),
     Mutation("guests-pop-follows-key", "a forwarded pop blocks in a shard other than the one its origin tracks", (
         ("node/routing/shard_router.py", "if session.forwarding.wait_token and self._node", "if False and self._node"),
-    ), shards=3, only="move"),
+        ("node/routing/shard_router.py", "if self._registry.cut_short(session):",
+         "if not session.forwarding.wait_token and self._registry.cut_short(session):"),
+    ), scenario="migrating-waiter"),
     Mutation("map-before-membership", "a new member of a shard still routes as a non-member", (
         ("node/shards/ready_loop.py", " or shard.applied.conf is not lifecycle.conf:", ":"),
     ), shards=3, copies=3, only="move change_members flush lagging_replica", profiles="light migrations"),

@@ -61,6 +61,7 @@ SCENARIOS = {
         Scenario(waiters.waiter_order),
         Scenario(waiters.busy_queues),
         Scenario(waiters.departed_waiter),
+        Scenario(waiters.migrating_waiter, (0,)),
         Scenario(waiters.late_timeout),
         Scenario(waiters.linked_keys),
         Scenario(waiters.promised_waiter, (0,)),

@@ -9,6 +9,7 @@ from typing import Any
 
 from redraft.config.settings import Settings
 from redraft.ids import GroupId
+from redraft.slots import key_slot
 from sim.cluster import Cluster
 from sim.events import MS, SECOND
 from sim.gateways import FIRST_HOST, Gateways
@@ -121,6 +122,13 @@ class Driver:
     def call(self, node: int, *words: object) -> Any:
         """Execute a command that must succeed."""
         return self.send(node, words).result()
+
+    def start_move(self, key: str, shard: int) -> None:
+        """Run until the migration of a key's slot has taken its first step."""
+        steps: list[bytes] = []
+        self.cluster.on_move = [lambda word, *_: steps.append(word)]
+        self.send(1, ("REDRAFT", "MOVE", key_slot(key.encode()), shard))
+        self.cluster.run_until(lambda: bool(steps), RECOVERY_NS, "a migration does not start")
 
     def run(self, duration_ms: int) -> None:
         """Let virtual time pass."""

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-from functools import partial
 from itertools import product
 
-from redraft.slots import key_slot
 from sim.backup_cuts import check_cut
 from sim.events import MS
 from sim.invariants import require
-from sim.scenarios.driver import COMMITTED, COORDINATOR, GRANTED, NODES, PREPARED, RECOVERY_NS, SHARDS, Driver, expect
+from sim.scenarios.driver import COMMITTED, COORDINATOR, GRANTED, NODES, PREPARED, SHARDS, Driver, expect
 from sim.scenarios.operations import KEYED, script, transaction, undeclared, whole_shards
 from sim.transaction_round import in_multi
 
@@ -156,10 +154,7 @@ def locked_migration(driver: Driver) -> None:
     for hold in GRANTED, PREPARED:
         first, second = driver.keys(1, 2)
         driver.call(1, "SET", first, 1)
-        steps: list[bytes] = []
-        driver.cluster.on_move = [lambda word, *_, steps=steps: steps.append(word)]
-        driver.send(1, ("REDRAFT", "MOVE", key_slot(first.encode()), 3))
-        driver.cluster.run_until(partial(bool, steps), RECOVERY_NS, "a migration does not start")
+        driver.start_move(first, 3)
         holder = driver.send(COORDINATOR, *transaction(first, second))
         with driver.holding(hold):
             driver.run(800)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from sim.events import MS
 from sim.invariants import require
-from sim.scenarios.driver import COORDINATOR, GRANTED, NODES, PREPARED, Driver, expect
+from sim.scenarios.driver import COORDINATOR, GRANTED, NODES, PREPARED, RECOVERY_NS, Driver, expect
 from sim.scripted_client import Command
 from sim.transaction_round import in_multi
 
@@ -88,6 +88,26 @@ def departed_waiter(driver: Driver) -> None:
             driver.run(10)
         driver.run(50)
         expect(driver.call(3, "LPOP", first), b"x", "an element is popped for a client that has left")
+
+
+def migrating_waiter(driver: Driver) -> None:
+    """A forwarded pop is paused, and its key migrates before it runs. Then its reply is lost."""
+    (key,) = driver.keys(1)
+    driver.call(3, "REDRAFT", "TRANSFER-SHARD", 3, 1)
+    driver.cluster.settle()
+    driver.start_move(key, 3)
+    driver.cluster.network.slow[3, 1] = 20 * MS
+    waiter = driver.send(3, ("BLPOP", key, 0))
+    driver.run(5)
+    driver.call(1, "CLIENT", "PAUSE", 5000, "WRITE")
+    driver.cluster.run_until(lambda: driver.cluster.group_of(key) == 3, RECOVERY_NS, "a migration does not end")
+    driver.call(1, "CLIENT", "UNPAUSE")
+    driver.run(300)
+    driver.block([1], [3])
+    driver.call(1, "RPUSH", key, "x", "y")
+    driver.disconnect(1, 3)
+    driver.machines[1].kill()
+    expect(waiter.result(), [key.encode(), b"x"], "a popped element is lost")
 
 
 def linked_keys(driver: Driver) -> None:
