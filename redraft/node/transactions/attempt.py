@@ -199,6 +199,8 @@ class Attempt:
         for operation in self._replanned(operations):
             operation.retries += 1
             operation.expired_attempts += self._has_expired
+            if self._has_expired and self.locks_keys:
+                operation.obstacles = operation  # retry alone, so as not to fail with another client's slow script
             if operation.retries > MAX_RETRIES:
                 operation.fail(NO_LEADER)
             elif operation.expired_attempts >= MAX_EXPIRED_ATTEMPTS:
