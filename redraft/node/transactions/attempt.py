@@ -47,6 +47,8 @@ from redraft.node.transport.transaction_messages import (
 MAX_RETRIES = 100
 """Only failures and migrations count as retries; contention does not."""
 MAX_EXPIRED_ATTEMPTS = 3
+COSTLY_NS, COSTLY_WEIGHT = 10_000_000, 1000
+"""An attempt below both has not caused the stall in which its locks expired, so that is an ordinary failure."""
 TOO_SLOW = "TRYAGAIN the node was busy for longer than election-timeout while other clients waited for these keys"
 
 
@@ -64,6 +66,8 @@ class Attempt:
         self.id = next(env.tickets.numbers)
         self.operations = operations
         self.weight = sum([each.weight for each in operations])
+        self.busy_ns = 0
+        """The time that its steps have taken, without their waits."""
         self._others = others
         self.locks_keys = locks_keys
         self.locks = LockSet(env, self.id, operations, locks_keys=locks_keys)
@@ -195,14 +199,14 @@ class Attempt:
     def _retried(self, operations: list[Operation]) -> list[Operation]:
         """Count a retry, and return the operations that are worth it."""
         self._env.statistics.retries += len(operations)
-        again = []
+        again, is_costly = [], self.busy_ns >= COSTLY_NS or self.weight >= COSTLY_WEIGHT
         for operation in self._replanned(operations):
             operation.retries += 1
-            operation.expired_attempts += self._has_expired
+            operation.expired_attempts += self._has_expired and is_costly
             if self._has_expired and self.locks_keys:
                 operation.obstacles = operation  # retry alone, so as not to fail with another client's slow script
             if operation.retries > MAX_RETRIES:
-                operation.fail(NO_LEADER)
+                operation.fail(TOO_SLOW if self._has_expired else NO_LEADER)
             elif operation.expired_attempts >= MAX_EXPIRED_ATTEMPTS:
                 operation.fail(TOO_SLOW)
             else:

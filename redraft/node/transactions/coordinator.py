@@ -79,13 +79,16 @@ class Coordinator:
         self._follow_slots()
         self._runnable.update(self._polling)
         self._polling.clear()
+        monotonic_ns = self._env.node.clock.monotonic_ns
         while self._runnable:
             runnable, self._runnable = self._runnable, {}
             for number in runnable:
                 try:
                     if number in self._steps:
+                        attempt, started_ns = self.attempts[number], monotonic_ns()
                         next(self._steps[number])
-                        if self.attempts[number].must_poll:
+                        attempt.busy_ns += monotonic_ns() - started_ns
+                        if attempt.must_poll:
                             self._polling[number] = None
                 except StopIteration as end:
                     del self._steps[number]

@@ -74,7 +74,7 @@ class Operation(ABC):
         self.refused_attempts = 0
         """How many of its attempts had an entry that a shard refused."""
         self.expired_attempts = 0
-        """How many lost a lock because this node was stalled."""
+        """How many lost a lock after work that may have stalled this node."""
 
     @property
     def kind(self) -> Hashable:
