@@ -14,15 +14,16 @@ from redraft.errors import CorruptDataError
 from redraft.ids import FIRST_SHARD_GROUP
 from redraft.node.replica.flush.flusher import Phase
 from redraft.server.store import replacement, shard_storage
-from redraft.server.store.image_state import check_snapshot
-from redraft.server.store.replacement import complete_install
+from redraft.server.store.replacement import complete_install, write_marker
 from redraft.storage.directory import write_file
-from redraft.storage.image import Image
+from redraft.storage.image import Image, ImageWriter
 from redraft.storage.log_store import LogStore
+from redraft.storage.markers import SNAPSHOT_MARKER
 from redraft.values.pages.kinds import LEAF_MARK
 from redraft.values.pages.store import PAGE_PREFIX
 
 KEYS = 300
+MEMBERS = [b"%04d" % number for number in range(1000)]
 IMAGE = Path(f"shard-{FIRST_SHARD_GROUP}") / "image"
 
 
@@ -87,12 +88,11 @@ def test_a_snapshot_is_verified_before_it_is_sent(
     assert_made_anew(node, open_node, caplog)
 
 
-def test_sender_and_receiver_both_refuse_a_snapshot_that_lacks_a_page(
-    open_node: Callable[..., Any], tmp_path: Path
-) -> None:
-    node, members = open_node(paged_value_size=1, page_size=64), [b"%04d" % number for number in range(1000)]
+def open_with_missing_page(open_node: Callable[..., Any]) -> Any:
+    """A node whose image lacks a page of a list that is in memory."""
+    node = open_node(paged_value_size=1, page_size=64)
     node.node.memory.guard.reset()
-    node.call(b"RPUSH", b"list", *members)
+    node.call(b"RPUSH", b"list", *MEMBERS)
     node.flush()
     node.node.memory.value_cache.tick()
     node.flush()
@@ -100,8 +100,15 @@ def test_sender_and_receiver_both_refuse_a_snapshot_that_lacks_a_page(
     writer = node.image.writer()
     writer.delete(leaves[1])
     writer.finish(node.image.meta())
+    return node
+
+
+def test_sender_and_receiver_both_refuse_a_snapshot_that_lacks_a_page(
+    open_node: Callable[..., Any], tmp_path: Path
+) -> None:
+    node = open_with_missing_page(open_node)
     meta = node.storage.copy_to(node.storage.incoming)
-    check_snapshot(node.storage.incoming, meta)  # all checksums are right
+    assert node.image.is_whole()  # all checksums are right
     with pytest.raises(CorruptDataError, match="of a large value is missing"):
         node.storage.prepare(meta)
     with pytest.raises(CorruptDataError, match="of a large value is missing") as found:
@@ -110,7 +117,27 @@ def test_sender_and_receiver_both_refuse_a_snapshot_that_lacks_a_page(
     run_until_idle(node)
     node.storage.prepare(node.storage.checkpoint(node.storage.incoming))
     node.close()
-    assert open_node().call(b"LRANGE", b"list", b"0", b"-1") == members
+    assert open_node().call(b"LRANGE", b"list", b"0", b"-1") == MEMBERS
+
+
+def test_startup_does_not_install_a_snapshot_that_lacks_a_page(open_node: Callable[..., Any]) -> None:
+    node = open_with_missing_page(open_node)
+    write_marker(node.image.path, SNAPSHOT_MARKER, node.storage.copy_to(node.storage.incoming))
+    with pytest.raises(CorruptDataError, match="of a large value is missing"):
+        complete_install(node.image.path, node.store, FIRST_SHARD_GROUP)
+    assert node.storage.incoming.exists()
+
+
+def test_a_rebuilt_image_that_lacks_pages_is_not_installed(
+    open_node: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node = open_with_missing_page(open_node)
+    is_same_image = node.storage.watch_image()
+    monkeypatch.setattr(ImageWriter, "_write_page", lambda *_: None)
+    node.node.shards[0].flusher.repair.on_corrupt(CorruptDataError("the data is corrupt"))
+    with pytest.raises(CorruptDataError, match="of a large value is missing"):
+        run_until_idle(node)
+    assert is_same_image()
 
 
 def test_a_reload_that_finds_corruption_resumes_after_the_rebuild(
@@ -176,7 +203,7 @@ def test_corruption_of_the_rebuilt_image_stops_the_node(node: Any, monkeypatch: 
     def damaged(*arguments: Any, **options: Any) -> None:
         raise CorruptDataError("the data is corrupt")
 
-    monkeypatch.setattr(shard_storage, "check_snapshot", damaged)
+    monkeypatch.setattr(shard_storage, "verify_checkpoint", damaged)
     node.node.shards[0].flusher.repair.on_corrupt(CorruptDataError("the data is corrupt"))
     with pytest.raises(CorruptDataError):
         run_until_idle(node)

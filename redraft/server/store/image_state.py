@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 import time
 from collections import deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Generator, Iterable, Iterator
 from contextlib import closing
 from itertools import count
 from pathlib import Path
@@ -87,11 +87,16 @@ def _plain_pieces(record: bytes, store: PageStore) -> Iterator[bytes]:
             woke_at = time.monotonic()
 
 
-def with_verified_pages(records: Iterable[tuple[bytes, bytes]], read_page: PageSource) -> Iterator[tuple[bytes, bytes]]:
-    """Pass on an image's records, each after all its pages were read. Raises CorruptDataError."""
-    store = scanning_store(read_page)
+def with_verified_pages(
+    point: FlushPoint, records: Iterable[tuple[bytes, bytes]], read_page: PageSource
+) -> Iterator[tuple[bytes, bytes]]:
+    """Pass on an image's records, each after all its pages were read. Raises CorruptDataError.
+
+    Checksums do not reveal a missing page. The records of a dropped database are exempt, since its pages go first.
+    """
+    live, store = point.keyspace.prefixes(), scanning_store(read_page)
     for key, record in records:
-        if header.is_header(record):
+        if header.is_header(record) and key[:4] in live:
             header.verify(record, store)
         yield key, record
 
@@ -107,36 +112,26 @@ def point_of_snapshot(image: Image, expected: SnapshotMeta) -> FlushPoint:
     return point
 
 
-def verify_checkpoint(directory: Path, taken: SnapshotMeta) -> None:
-    """Verify the result of `copy_to` in a worker thread. Raises CorruptDataError.
+def verify_checkpoint(directory: Path, expected: SnapshotMeta, *, yields: bool = True) -> None:
+    """Verify the position, checksums and pages of an image before it is sent or installed. Raises CorruptDataError.
 
-    Checksums do not reveal a missing page. The receiver would refuse every attempt, and only the sender can repair it.
+    `yields` releases the GIL periodically, as a worker thread must.
     """
     reads = count(1)
 
     def pace() -> None:
-        if next(reads) % YIELD_EVERY == 0:
+        if yields and next(reads) % YIELD_EVERY == 0:
             time.sleep(YIELD_SECONDS)
 
     def read_page(key: bytes) -> bytes | None:
         pace()
         return image.get(key)
 
-    with closing(Image(directory)) as image:
-        live, store = point_of_snapshot(image, taken).keyspace.prefixes(), scanning_store(read_page)
-        for key, record in image.verify():
+    def scan() -> Generator[tuple[bytes, bytes], None, None]:
+        for each in image.verify():
             pace()
-            if key[:4] in live and header.is_header(record):
-                header.verify(record, store)
+            yield each
 
-
-def check_snapshot(path: Path, expected: SnapshotMeta, *, yields: bool = False) -> None:
-    """Verify a snapshot or image by reading it all; `yields` yields the GIL periodically. Raises CorruptDataError."""
-    image = Image(path)
-    try:
-        point_of_snapshot(image, expected)
-        for number, _ in enumerate(image.verify(), 1):
-            if yields and number % YIELD_EVERY == 0:
-                time.sleep(YIELD_SECONDS)
-    finally:
-        image.close()
+    # An unfinished scan in a traceback would keep the files open.
+    with closing(Image(directory)) as image, closing(scan()) as records:
+        deque(with_verified_pages(point_of_snapshot(image, expected), records, read_page), maxlen=0)

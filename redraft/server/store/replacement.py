@@ -10,7 +10,7 @@ import msgspec
 
 from redraft.ids import GroupId
 from redraft.raft.messages import SnapshotMeta
-from redraft.server.store.image_state import check_snapshot
+from redraft.server.store.image_state import verify_checkpoint
 from redraft.storage.directory import make_directory, sync_directory, write_file
 from redraft.storage.log_store import LogStore
 from redraft.storage.markers import (
@@ -77,7 +77,7 @@ def complete_install(image: Path, store: LogStore, group: GroupId, *, is_whole: 
         with translated(f"replacing the image {image}"):
             meta = msgspec.msgpack.decode(marker.read_bytes(), type=SnapshotMeta)
             if incoming.exists() and not is_whole:
-                check_snapshot(incoming, meta)
+                verify_checkpoint(incoming, meta, yields=False)
             if name == SNAPSHOT_MARKER and store.group(group).start.index < meta.index:
                 restore_log(image, store, group, meta)
             old = image.parent / "old"

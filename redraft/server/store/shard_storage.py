@@ -23,7 +23,6 @@ from redraft.keyspace.keyspace import Keyspace
 from redraft.node.replica.flush.storage import ImageDigest, ImageWriter, ShardStorage
 from redraft.raft.messages import NON_MEMBER, ConfState, SnapshotMeta
 from redraft.server.store.image_state import (
-    check_snapshot,
     digest_of,
     meta_of,
     point_of,
@@ -297,7 +296,7 @@ class DiskShardStorage:
                     else:
                         generations.add(int.from_bytes(key[:4]))
 
-            records = with_verified_pages(live_records(), image.get)
+            records = with_verified_pages(point, live_records(), image.get)
             with gc_suspended():
                 keyspace = Keyspace.load(point.keyspace, records, cache_bytes=cache_bytes, validates=True)
         finally:
@@ -457,7 +456,7 @@ class DiskShardStorage:
             new.close_if_unused()
         applied = point.applied
         meta = SnapshotMeta(applied.index, applied.term, applied.conf)
-        check_snapshot(new.path, meta, yields=True)
+        verify_checkpoint(new.path, meta)
         try:
             with self._changing:
                 self._swap_in(meta, point)
