@@ -8,6 +8,7 @@ data survives a process crash and becomes durable on restart, when RocksDB write
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from random import Random
@@ -23,6 +24,7 @@ from redraft.keyspace.flush import RecordWriter
 from redraft.keyspace.keyspace import Keyspace
 from redraft.node.replica.flush.storage import ImageDigest
 from redraft.raft.messages import NON_MEMBER, ConfState, Entry, HardState, SnapshotMeta
+from redraft.server.store.image_state import with_verified_pages
 from redraft.shard.shard import AppliedPoint, FlushPoint
 from redraft.storage.image_records import DISCARDED, WAS_DISCARDED
 from redraft.values.pages.store import PAGE_PREFIX
@@ -265,6 +267,8 @@ class SimShardStorage:
         """Whether this process sees the image as corrupt (`sim.image_chaos`)."""
         self.is_unreadable: Callable[[bytes], bool] | None = None
         """Whether reading the record under an image key fails in this process."""
+        self.missing_page: bytes | None = None
+        """The image key of a page that this process does not find, although all checksums are right."""
         self.load_error = ""
         self._damage_stops_flushes = False
         self._damage_is_found = False
@@ -274,10 +278,22 @@ class SimShardStorage:
         self.is_damaged, self._damage_stops_flushes = True, stops_flushes
 
     def verify(self, *, for_flush: bool = False) -> None:
-        """Check the image, or only the part that a flush reads. Raises CorruptDataError."""
+        """Verify the checksums of the image, or of the part that a flush reads. Raises CorruptDataError."""
         if self.is_damaged and (self._damage_stops_flushes or not for_flush):
             self._damage_is_found = True
             raise CorruptDataError("a block of the simulated image has a wrong checksum")
+
+    def verify_checkpoint(self) -> None:
+        """Verify the checksums and the pages, as the sender of a snapshot does. Raises CorruptDataError."""
+        self.verify()
+        image = self._disk.images[self._group]
+        assert image.point is not None
+        try:
+            deque(with_verified_pages(image.point, image.records.items(), self._find), maxlen=0)
+        except CorruptDataError:
+            assert self.missing_page is not None, "an image without injected corruption has an unreadable page"
+            self._damage_is_found = True
+            raise
 
     @property
     def is_discarded(self) -> bool:
@@ -295,7 +311,7 @@ class SimShardStorage:
         """Replace the image, clearing any corruption."""
         self._disk.images[self._group] = image
         self.is_damaged = self._damage_is_found = False
-        self.is_unreadable = None
+        self.is_unreadable = self.missing_page = None
 
     def load(self, *, cache_bytes: int = NO_LIMIT) -> tuple[Keyspace, AppliedPoint]:
         """Load the image. Raises CorruptDataError if it does not match the log."""
@@ -313,7 +329,10 @@ class SimShardStorage:
         """A record of the image, or None. Raises CorruptDataError."""
         if self.is_unreadable is not None and self.is_unreadable(image_key):
             raise CorruptDataError("a record of the simulated image has a wrong checksum")
-        return None if self.is_discarded else self._disk.images[self._group].records.get(image_key)
+        return None if self.is_discarded else self._find(image_key)
+
+    def _find(self, image_key: bytes) -> bytes | None:
+        return None if image_key == self.missing_page else self._disk.images[self._group].records.get(image_key)
 
     def read_all(self, image_keys: list[bytes]) -> list[bytes | None]:
         """Batch version of `read`."""

@@ -115,7 +115,7 @@ class LinkKeeper:
                 fail("the image was discarded")
                 return
             try:
-                machine.storages[group].verify()
+                machine.storages[group].verify_checkpoint()
             except CorruptDataError as error:
                 machine.cluster.before(machine)
                 shard_ctx.flusher.repair.on_corrupt(error)
