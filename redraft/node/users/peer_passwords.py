@@ -73,6 +73,8 @@ class PeerPasswords:
             state.inherited = None
         elif self._store.is_lost and has_joined and node.settings.peer_key:
             state.inherited = ()
+        if not self._definitions.own(self._replica.records())[DEFAULT_USER].is_anonymous:
+            return  # the user is off or has its own password, so an inherited one has no effect
         if state.inherited == ():
             log.warning(
                 "the inherited password is unknown (access.state was missing or corrupt, or no peer has sent one), so "

@@ -63,3 +63,14 @@ def test_a_more_open_node_is_named_until_it_has_a_password(fleet: Fleet, caplog:
 def test_a_replicated_change_causes_no_warning(caplog: pytest.LogCaptureFixture) -> None:
     administer(founded(3, *OPTIONS), 2, "ACL SETUSER default >pw", "ACL SETUSER default nopass")
     assert "without a password" not in caplog.text
+
+
+@pytest.mark.parametrize(("rules", "warns"), [("", True), ("off", False), ("off nopass", False)])
+def test_an_unknown_password_is_reported_only_if_the_default_user_needs_it(
+    rules: str, warns: bool, caplog: pytest.LogCaptureFixture
+) -> None:
+    options = (*OPTIONS, "--user", "default", *rules.split()) if rules else OPTIONS
+    fleet = founded(3, *options)
+    fleet[3].access_state = AccessState(inherited=()).encode()
+    restart(fleet, 3, *options)
+    assert ("inherited password is unknown" in caplog.text) == warns
