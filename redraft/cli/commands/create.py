@@ -5,7 +5,9 @@ The command is idempotent: if it was interrupted or its outcome is unknown, run 
 
 from __future__ import annotations
 
+import argparse
 import json
+import shlex
 import socket
 import sys
 import time
@@ -86,8 +88,17 @@ def run(words: list[str]) -> int:
     else:
         nodes = counted(len(addresses), "node", grouped=False)
         parts = "one shard" if options.shards == 1 else f"{options.shards} shards"
-        print(f"created a cluster of {nodes} and {parts}; try: redraft shards -a {addresses[0]}")
+        print(f"created a cluster of {nodes} and {parts}; try: {_shards_command(addresses[0], options)}")
     return 0
+
+
+def _shards_command(address: str, options: argparse.Namespace) -> str:
+    """A shell command that connects as this one did. It leaves out the password, for which it prompts."""
+    words = ["redraft", "shards", "-a", address, *(["--tls"] if options.tls else [])]
+    for name in ("cacert", "cert", "key", "user"):
+        if value := getattr(options, name):
+            words += f"--{name}", value
+    return shlex.join(words)
 
 
 def _check(parser: Parser, addresses: list[str]) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shlex
 import socket
 import ssl
 from unittest.mock import MagicMock, Mock
@@ -96,3 +97,12 @@ def test_creation_waits_until_the_health_check_finds_all_leaders(final: str, mon
     monkeypatch.setattr(create, "check_cluster", Mock(side_effect=reports))
     create.create(["a:1"], 2, 3, "", None)
     assert len(waited) == 2
+
+
+@pytest.mark.parametrize("flags", ["", " --tls", " --tls --cacert 'my ca.pem' --cert c.pem --key k.pem --user admin"])
+def test_the_hint_repeats_the_access_options_except_the_password(
+    flags: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(create, "create", Mock())
+    create.run(shlex.split(f"create 127.0.0.1:1 --password secret{flags}"))
+    assert capsys.readouterr().out.endswith(f"; try: redraft shards -a 127.0.0.1:1{flags}\n")
