@@ -128,7 +128,7 @@ class LiveImport:
         self._link.start()
         try:
             if done:
-                resume_offset.require_not_running(shards, name)
+                resume_offset.take_over(shards, name, done)
                 self._notify("resuming the earlier import; to start over, empty the target first")
             with deadlines.warning_if_interrupted():
                 if done:

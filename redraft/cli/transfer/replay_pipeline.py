@@ -4,7 +4,8 @@ Each batch is a transaction whose last command sets a *marker* key to the batch 
 batch is in flight while the next is built. After a reconnect, the marker shows whether the batch was executed. The
 earlier attempt may still be in the network or waiting to commit. So each attempt is sent only after the target has
 acknowledged a WATCH of the marker, and the first to commit aborts the others. If the user may not run WATCH, an attempt
-with an unknown outcome is never repeated: the import stops unless the marker confirms it.
+with an unknown outcome is never repeated: the import stops unless the marker confirms it. The marker is flagged before
+such an attempt, so that a resumed import does not repeat it either.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from redraft.cli.transfer.command_keys import Command
 from redraft.cli.transfer.deadlines import keeps_key_alive
 from redraft.cli.transfer.early_expiry import ExpiryWatch, Step
 from redraft.cli.transfer.pipeline import FATAL_ERRORS, RETRYABLE_ERRORS, is_transient
-from redraft.cli.transfer.resume_offset import PARTIAL, expiry_fields
+from redraft.cli.transfer.resume_offset import MARKER_MS, PARTIAL, UNCONFIRMED, expiry_fields
 from redraft.cli.transfer.target import RETRY_DELAY_SECONDS, RETRY_TIMEOUT_SECONDS
 from redraft.errors import EXIT_REFUSED, EXIT_UNKNOWN_OUTCOME, EXIT_UNREACHABLE, UserError
 from redraft.resp.client import ErrorReply
@@ -26,8 +27,6 @@ from redraft.shard.entry import EXEC, MULTI, pack
 
 BATCH_COMMANDS = 500
 BATCH_BYTES = 64 * 1024
-MARKER_MS = 24 * 3600 * 1000
-"""A marker's time to live, so that one that was left behind expires."""
 
 
 class ReplayPipeline:
@@ -108,7 +107,6 @@ class ReplayPipeline:
         self.wait()
         if self._next:
             self._sent, self._next, self._next_bytes = self._with_probes(self._next), [], 0
-            self._in_doubt.clear()
             self._make_mark()
             try:
                 self._put()
@@ -138,14 +136,18 @@ class ReplayPipeline:
         try:
             if self._node is None:
                 self._node = self._connect()
-            self._watch_marker(self._node)  # a delayed write must not move the marker back
-            self._node.send(MULTI + pack(self._marker_command()) + EXEC)
-            begun, queued, done = (self._node.read() for _ in range(3))
-            for reply in (begun, queued, *(done if isinstance(done, list) else [done])):
-                if isinstance(reply, ErrorReply):
-                    raise RefusedError(str(reply), exit_code=EXIT_REFUSED)
+            if self._watch_marker(self._node):  # a delayed write must not move the marker back
+                self._node.send(MULTI + pack(self._marker_command()) + EXEC)
+                begun, queued, done = (self._node.read() for _ in range(3))
+                for reply in (begun, queued, *(done if isinstance(done, list) else [done])):
+                    if isinstance(reply, ErrorReply):
+                        raise RefusedError(str(reply), exit_code=EXIT_REFUSED)
+            else:  # nothing can abort the write, so it must be confirmed like a batch
+                self._sent = [(0, [*self._marker_command()])]
+                self._put()
         except UserError as error:
             self._on_lost(error)
+        self.wait()
 
     @property
     def is_partial(self) -> bool:
@@ -159,6 +161,7 @@ class ReplayPipeline:
 
     def _make_mark(self) -> None:
         self._number += 1
+        self._in_doubt.clear()
         self._has_marker = True
         self._mark = b"%d %b" % (self._number, self._position)
         if self._watch is not None:  # if the import dies now, nobody reads the probes of this batch
@@ -170,9 +173,9 @@ class ReplayPipeline:
             self._watch.record(self._steps, replies)
         self._sent, self._steps = [], []
 
-    def _marker_command(self) -> tuple[bytes, ...]:
+    def _marker_command(self, *flags: bytes) -> tuple[bytes, ...]:
         """The command that sets the marker."""
-        return b"SET", self._marker, self._mark, b"PX", b"%d" % MARKER_MS
+        return b"SET", self._marker, b" ".join((self._mark, *flags)), b"PX", b"%d" % MARKER_MS
 
     def close(self) -> None:
         """Delete the marker and close the connection, at the end of an import."""
@@ -223,6 +226,8 @@ class ReplayPipeline:
                 " twice; allow the target's user to run WATCH, empty the target and start over",
                 exit_code=EXIT_UNKNOWN_OUTCOME,
             )
+        if not is_watched and self._position:  # an import without positions cannot be resumed
+            self._node(*self._marker_command(UNCONFIRMED))
         self._in_doubt.append(is_watched)
         self._attempted = self._number
         parts, selected = [MULTI], 0

@@ -3,6 +3,9 @@
 The position is stored at the target: each shard has a *marker* key that is set in the same transaction as the changes
 (`replay_pipeline`). After any crash, a shard has therefore applied exactly the changes up to its marker. Every
 `MARKER_INTERVAL_SECONDS` all markers are advanced, including those of idle shards.
+
+A killed import's last transaction may still be in transit. If it watches the marker, `take_over` aborts it. Otherwise
+the marker is `UNCONFIRMED` until it arrives, and `find` refuses to resume.
 """
 
 from __future__ import annotations
@@ -13,7 +16,7 @@ from typing import NamedTuple
 from redraft.cli.common.client import Connector
 from redraft.cli.transfer.shards import Shards
 from redraft.commands.postponed_deadlines import FAR_MS
-from redraft.errors import EXIT_REFUSED, EXIT_USAGE, UserError
+from redraft.errors import EXIT_REFUSED, EXIT_UNKNOWN_OUTCOME, EXIT_USAGE, UserError
 
 MARKER_INTERVAL_SECONDS = 2.0
 """How often the markers of all shards are set to the import's position."""
@@ -21,6 +24,10 @@ SILENT_SECONDS = 3 * MARKER_INTERVAL_SECONDS
 """An import whose markers have not changed for this long has ended."""
 PARTIAL = b"partial=1"
 """Flags a marker while a cross-shard command is being applied. Its inputs change, so it cannot be repeated."""
+UNCONFIRMED = PARTIAL + b" unconfirmed=1"
+"""Ends a marker while a transaction without WATCH may be in transit. `PARTIAL` is for versions that lack this flag."""
+MARKER_MS = 24 * 3600 * 1000
+"""A marker's time to live, so that one that was left behind expires."""
 
 
 class StreamPosition(NamedTuple):
@@ -63,6 +70,13 @@ def find(shards: Shards, name: bytes) -> list[StreamPosition]:
     """Each shard's position in an earlier import; empty if there was none. Raises UserError."""
     places = []
     found = _read(shards, name)
+    if any(each and each.endswith(UNCONFIRMED) for each in found):
+        _require_not_running(shards, name)
+        raise UserError(
+            "the earlier import left an unconfirmed batch of changes, and it ran without WATCH, so resuming could"
+            " apply them twice; allow the target's user to run WATCH, empty the target and start over",
+            exit_code=EXIT_UNKNOWN_OUTCOME,
+        )
     for each in found if any(found) else ():
         words = (each or b"").split()[1:]
         if words[3:4] != [b"%d" % shards.layout]:
@@ -84,7 +98,17 @@ def find(shards: Shards, name: bytes) -> list[StreamPosition]:
     return places
 
 
-def require_not_running(shards: Shards, name: bytes) -> None:
+def take_over(shards: Shards, name: bytes, positions: list[StreamPosition]) -> None:
+    """Ensure that the earlier import applies no batch beyond the `positions` that `find` returned. Raises UserError."""
+    _require_not_running(shards, name)
+    for index in range(shards.count):
+        with shards.connect(index) as node:  # a write aborts the transactions that watch the marker
+            node("PEXPIREAT", shards.key_in(index, name), str(int(time.time() * 1000) + MARKER_MS))
+    if find(shards, name) != positions:
+        raise UserError("changes of the earlier import have just arrived; repeat the command", exit_code=EXIT_USAGE)
+
+
+def _require_not_running(shards: Shards, name: bytes) -> None:
     """Raise UserError if another process is still running this import."""
     before = _read(shards, name)
     time.sleep(SILENT_SECONDS)

@@ -9,6 +9,7 @@ from unittest.mock import Mock
 import pytest
 
 from redraft.cli.common.client import NodeClient, RefusedError
+from redraft.cli.transfer import resume_offset
 from redraft.cli.transfer.replay_pipeline import ReplayPipeline
 from redraft.errors import EXIT_UNKNOWN_OUTCOME, EXIT_UNREACHABLE, UserError
 from redraft.resp.client import ErrorReply
@@ -96,12 +97,12 @@ def address(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFac
 
 
 class DelayedClient(NodeClient):
-    """Times out on the request that sets the marker to the position "delayed", which arrives only with `deliver`."""
+    """Times out on the transaction that sets the marker to the position "delayed", which arrives with `deliver`."""
 
     held = b""
 
     def send(self, data: bytes) -> None:
-        if b"delayed" in data and b"UNSUPPORTED" not in data:
+        if b"delayed" in data and b"EXEC" in data and b"UNSUPPORTED" not in data:
             self.held = data
             raise UserError("timed out", exit_code=EXIT_UNREACHABLE)
         super().send(data)
@@ -203,7 +204,7 @@ def test_the_marker_confirms_a_batch_for_a_restricted_user(
 def test_without_watch_only_a_batch_that_certainly_failed_is_resent(target: NodeClient) -> None:
     def failing(error: str) -> Mock:
         read = Node(b"OK", b"QUEUED", b"QUEUED", ErrorReply(error)).read
-        return Mock(side_effect=RefusedError("NOPERM", exit_code=4), read=read)
+        return Mock(side_effect=[RefusedError("NOPERM", exit_code=4), b"OK"], read=read)
 
     with pytest.raises(UserError, match="did not confirm"):
         increment(failing("UNKNOWN outcome"), without("watch", NodeClient(target.address)))
@@ -218,3 +219,54 @@ def test_the_marker_is_deleted_even_if_its_last_update_failed(target: NodeClient
     pipeline.save_marker(b"last")
     pipeline.close()
     assert target("GET", "marker") is None
+
+
+@pytest.fixture
+def shards(target: NodeClient, monkeypatch: pytest.MonkeyPatch) -> Mock:
+    monkeypatch.setattr(resume_offset, "SILENT_SECONDS", 0)
+    return Mock(count=1, layout=0, connect=lambda _: NodeClient(target.address), key_in=lambda _, name: name)
+
+
+def killed_import(address: str, denied: str) -> DelayedClient:
+    """The connection of an import that reached offset 10, and whose batch up to offset 20 is in transit."""
+    delayed = DelayedClient(address)
+    pipeline = ReplayPipeline(lambda: without(denied, delayed), b"marker", print, print)
+    pipeline.save_marker(b"id 10 0 0")
+    pipeline.add([(0, [b"INCR", b"a"]), (0, [b"INCR", b"b"])], b"delayed 20 0 0")
+    pipeline.send()
+    return delayed
+
+
+def test_without_watch_an_import_resumes_only_after_its_last_batch_arrived(target: NodeClient, shards: Mock) -> None:
+    delayed = killed_import(target.address, "watch")
+    with pytest.raises(UserError, match="resuming could apply them twice") as raised:
+        resume_offset.find(shards, b"marker")
+    assert raised.value.exit_code == EXIT_UNKNOWN_OUTCOME
+    delayed.deliver()
+    (position,) = resume_offset.find(shards, b"marker")
+    resume_offset.take_over(shards, b"marker", [position])
+    assert (position.offset, target("GET", "a")) == (20, b"1")
+
+
+def test_resuming_aborts_a_watched_batch_in_transit(target: NodeClient, shards: Mock) -> None:
+    delayed = killed_import(target.address, "echo")
+    (position,) = resume_offset.find(shards, b"marker")
+    resume_offset.take_over(shards, b"marker", [position])
+    delayed.deliver()
+    assert (position.offset, target("MGET", "a", "b")) == (10, [None, None])
+
+
+def test_a_batch_that_arrives_after_the_position_was_read_is_detected(target: NodeClient, shards: Mock) -> None:
+    delayed = killed_import(target.address, "echo")
+    positions = resume_offset.find(shards, b"marker")
+    delayed.deliver()
+    with pytest.raises(UserError, match="repeat the command"):
+        resume_offset.take_over(shards, b"marker", positions)
+
+
+def test_without_watch_an_import_does_not_pass_a_delayed_marker(target: NodeClient) -> None:
+    delayed = DelayedClient(target.address)
+    connections = [without("watch", each) for each in (delayed, NodeClient(target.address))]
+    with pytest.raises(UserError, match="did not confirm"):
+        ReplayPipeline(Mock(side_effect=connections), b"marker", print, print).save_marker(b"delayed")
+    delayed.deliver()
