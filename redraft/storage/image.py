@@ -20,7 +20,7 @@ Thread safety: one thread uses a writer at a time. `finish` may run in a differe
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, suppress
 from pathlib import Path
 from typing import cast
@@ -328,8 +328,8 @@ class Image:
 
         return read_items(), read_page
 
-    def verify(self) -> Iterator[tuple[bytes, bytes]]:
-        """Read all records and pages, one per step. Raises CorruptDataError."""
+    def verify(self) -> Generator[tuple[bytes, bytes], None, None]:
+        """Verify the checksums of the stored records and pages, one per step. Raises CorruptDataError."""
         yield from self.items()
         if self._exists:
             with self._pin(), self._read():
@@ -349,15 +349,6 @@ class Image:
         with suppress(CorruptDataError), self._pin(), self._read():
             return bool(self._db.get(DISCARDED[0]) == DISCARDED[1])
         return False
-
-    def is_whole(self) -> bool:
-        """Whether all records are readable. Slow. Raises StorageError for failures other than corruption."""
-        try:
-            for _ in self.verify():
-                pass
-        except CorruptDataError:
-            return False
-        return True
 
     def writer(self) -> ImageWriter:
         """Start a flush. Only one may run at a time. Raises StorageError."""

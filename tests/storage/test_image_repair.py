@@ -88,18 +88,27 @@ def test_a_snapshot_is_verified_before_it_is_sent(
     assert_made_anew(node, open_node, caplog)
 
 
-def open_with_missing_page(open_node: Callable[..., Any]) -> Any:
-    """A node whose image lacks a page of a list that is in memory."""
-    node = open_node(paged_value_size=1, page_size=64)
+def open_with_paged_list(open_node: Callable[..., Any], **settings: object) -> Any:
+    node = open_node(paged_value_size=1, page_size=64, **settings)
     node.node.memory.guard.reset()
     node.call(b"RPUSH", b"list", *MEMBERS)
     node.flush()
     node.node.memory.value_cache.tick()
     node.flush()
-    leaves = [key for key, page in node.image.verify() if key.startswith(PAGE_PREFIX) and page.startswith(LEAF_MARK)]
-    writer = node.image.writer()
+    return node
+
+
+def delete_a_page(image: Image) -> None:
+    leaves = [key for key, page in image.verify() if key.startswith(PAGE_PREFIX) and page.startswith(LEAF_MARK)]
+    writer = image.writer()
     writer.delete(leaves[1])
-    writer.finish(node.image.meta())
+    writer.finish(image.meta())
+
+
+def open_with_missing_page(open_node: Callable[..., Any]) -> Any:
+    """A node whose image lacks a page of a list that is in memory."""
+    node = open_with_paged_list(open_node)
+    delete_a_page(node.image)
     return node
 
 
@@ -108,7 +117,7 @@ def test_sender_and_receiver_both_refuse_a_snapshot_that_lacks_a_page(
 ) -> None:
     node = open_with_missing_page(open_node)
     meta = node.storage.copy_to(node.storage.incoming)
-    assert node.image.is_whole()  # all checksums are right
+    assert [*node.image.verify()]  # all checksums are right
     with pytest.raises(CorruptDataError, match="of a large value is missing"):
         node.storage.prepare(meta)
     with pytest.raises(CorruptDataError, match="of a large value is missing") as found:

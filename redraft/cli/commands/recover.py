@@ -32,6 +32,7 @@ from redraft.server.recovery.force_new_cluster import (
 from redraft.server.recovery.logins import describe_logins, merged_access, possible_logins
 from redraft.server.recovery.restore import require_empty, table_after
 from redraft.server.startup.access_file import read_access, write_access
+from redraft.server.store.image_state import is_intact
 from redraft.server.store.shard_storage import open_shard, shard_groups
 from redraft.slots import SlotRanges
 from redraft.storage.directory import DataDirectory, read_identity
@@ -161,7 +162,7 @@ def _recover(path: Path, *, yes: bool) -> int:
         for image in images:
             stack.callback(image.close)
         damaged = [
-            group for group, image in zip(shard_groups(directory.identity), images, strict=True) if not image.is_whole()
+            group for group, image in zip(shard_groups(directory.identity), images, strict=True) if not is_intact(image)
         ]
         elsewhere = missing_shards(directory, store)
         if complete_recovery(directory, store, images):

@@ -23,7 +23,7 @@ from redraft.raft.messages import ConfState, Entry, EntryKind
 from redraft.server.recovery.force_new_cluster import entries_after, history_of, missing_shards
 from redraft.server.recovery.restore import RestoredShard, restore
 from redraft.server.recovery.transactions import Resolution, ShardHistory, resolve
-from redraft.server.store.image_state import point_of
+from redraft.server.store.image_state import is_intact, point_of
 from redraft.server.store.shard_storage import open_shard, shard_groups
 from redraft.storage.directory import DataDirectory
 from redraft.storage.image import Image
@@ -147,7 +147,7 @@ def choose_images(
 def _choose_image(group: GroupId, best: SurvivorData, survivors: Sequence[SurvivorData]) -> ChosenImage:
     """Prefer the best log's own image, then a compatible one, then none; use a corrupt image only as a last resort."""
     for each in (best, *(each for each in survivors if each is not best and group in each.groups())):
-        if group in each.images and each.can_splice(group, best) and each.images[group].is_whole():
+        if group in each.images and each.can_splice(group, best) and is_intact(each.images[group]):
             return ChosenImage(each)
     if not best.store.group(group).start.index:
         return ChosenImage(None)

@@ -1,6 +1,6 @@
 """Decides what `redraft repair` takes from a shard's image, and copies it. In order of preference:
 
-1. The whole image, if all its records are readable.
+1. The whole image, if all its records and pages are readable.
 2. An earlier intact state, or none, from which the log rebuilds the rest without loss.
 3. The newest readable version of each key (`storage.sst.merged`). The keys that are not proven current are named.
 
@@ -10,6 +10,7 @@ If the last case lacks the newest meta record, `repair_meta` replaces it.
 from __future__ import annotations
 
 import heapq
+from collections import deque
 from collections.abc import Callable, Container, Iterator
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
@@ -25,7 +26,7 @@ from redraft.ids import Index
 from redraft.keyspace.cold.lost_values import is_loss_record
 from redraft.keyspace.keyspace import KeyspaceMeta
 from redraft.server.recovery.repair_pages import PageSalvage
-from redraft.server.store.image_state import point_of
+from redraft.server.store.image_state import point_of, with_verified_pages
 from redraft.server.store.shard_storage import DiskShardStorage
 from redraft.shard.shard import FlushPoint
 from redraft.storage.image_reader import ImageReader
@@ -123,6 +124,9 @@ def read_image(path: Path, log_start: Index, log_covers: LogCheck, stack: ExitSt
     order = order_files(path, is_usable=not (error or is_behind_log))
     source.faults = [f"{table.path} {table.fault}" for table in order.tables if table.fault]
     if not (error or source.faults) and order.last_sequence is not None:
+        source.faults = _page_faults(path, source.point)
+        if source.faults and not source.losses and log_covers(Index(0), source.point):
+            return ImageSource(faults=source.faults, is_replayed=True)
         source.records, source.pages = (partial(_intact, path, each) for each in (ImageReader.items, ImageReader.pages))
         return source
     source.faults = source.faults or [error or f"the manifest of {path} lacks the latest flushes"]
@@ -147,6 +151,17 @@ def read_image(path: Path, log_start: Index, log_covers: LogCheck, stack: ExitSt
         source.faults.append("the image's manifest is corrupt, so its files were ordered by their contents")
         source.unverified = "a missing file cannot be detected without the manifest"
     return source
+
+
+def _page_faults(path: Path, point: FlushPoint | None) -> list[str]:
+    """Why a paged value is unreadable although all checksums are right; empty if none is."""
+    if point and point.keyspace.has_pages:
+        with ImageReader(path) as image:
+            try:
+                deque(with_verified_pages(point, image.items(), image.page), maxlen=0)
+            except CorruptDataError as error:
+                return [f"{path}: {error}"]
+    return []
 
 
 def _is_complete(order: FileOrder) -> bool:

@@ -101,6 +101,17 @@ def with_verified_pages(
         yield key, record
 
 
+def is_intact(image: Image) -> bool:
+    """Whether all records and pages are readable. Slow. Raises StorageError for failures other than corruption."""
+    try:
+        meta = image.meta()
+        with closing(image.verify()) as records:
+            deque(with_verified_pages(point_of(image.path, meta), records, image.get) if meta else records, maxlen=0)
+    except CorruptDataError:
+        return False
+    return True
+
+
 def point_of_snapshot(image: Image, expected: SnapshotMeta) -> FlushPoint:
     """The flush point of a snapshot. Raises CorruptDataError unless it is the expected one."""
     meta = image.meta()
