@@ -283,8 +283,9 @@ class LocalCluster:
                     await trio.sleep(POLL_SECONDS)
         address = self._address or addresses[0]
         host, port = split_address(address)
-        cli_options = f"{'' if host == '127.0.0.1' else f'-h {host} '}{'--tls ' if self._context else ''}-p {port}"
-        self._print("", f"ready; try: redis-cli {cli_options}, redraft members -a {address}")
+        tls = "--tls " if self._context else ""
+        cli_options = f"{'' if host == '127.0.0.1' else f'-h {host} '}{tls}-p {port}"
+        self._print("", f"ready; try: redis-cli {cli_options}, redraft members {tls}-a {address}")
         self._print("", "Ctrl-C stops all nodes")
 
     def _is_running(self, child: Child) -> bool:
