@@ -2,7 +2,8 @@
 
 A follower accepts entries if it has the preceding one (paper, section 5.3), as well as the commit index and snapshots.
 Both sides verify their logs: an acknowledgement carries the index and term of its last entry, and a heartbeat those of
-the committed entry. Logs that share an entry are identical up to it.
+the committed entry. Logs that share an entry are identical up to it. A heartbeat without that term commits only entries
+that are otherwise known to match.
 
 A conflict at a committed entry means that some member lost acknowledged entries. One node then stops with
 DivergedError: the leader if it lacks an entry that a follower committed, so that the entry is not overwritten, or the
@@ -83,6 +84,9 @@ class Follower:
         Raises DivergedError."""
         log, commit = self._log, message.commit
         if commit <= log.last_index and not (message.commit_term and log.contradicts(commit, message.commit_term)):
+            if not (message.commit_term or log.matches(commit, message.term)):
+                # Lost writes may have brought back entries that the leader had replaced.
+                commit = min(commit, self.matched)
             log.committed = Index(max(log.committed, commit))
             return True
         if commit <= log.committed:

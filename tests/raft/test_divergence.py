@@ -93,6 +93,19 @@ def test_a_heartbeat_commits_no_missing_or_conflicting_entry() -> None:
     assert raft.commit_index == LAST
 
 
+@pytest.mark.parametrize(("term", "matched", "committed"), [(LATER, 0, 0), (LATER, 4, 4), (TERM, 0, LAST)])
+def test_a_heartbeat_without_a_commit_term_commits_only_verified_entries(term, matched, committed) -> None:
+    """The leader has compacted the entry, and a power failure may have brought back those that it had replaced."""
+    storage = MemoryStorage()
+    storage.start = SnapshotMeta(conf=CONF)
+    storage.write(HardState(term), [entry(index) for index in range(1, LAST + 1)])
+    raft = RaftNode(RaftConfig(FOLLOWER), storage, Index(0))
+    if matched:
+        raft.step(Append(LEADER, FOLLOWER, term, Index(matched), TERM, [], Index(0), 0))
+    raft.step(Heartbeat(LEADER, FOLLOWER, term, Index(LAST), 0, Index(LAST + 4)))
+    assert raft.commit_index == committed
+
+
 def leader() -> tuple[RaftNode, MemoryStorage]:
     """Return a leader with eight entries of the previous term and its no-op, all uncommitted locally."""
     storage = MemoryStorage()
