@@ -95,6 +95,8 @@ class Log:
         """Why committed entries are being withheld. Each reason is lifted separately."""
         self.epoch = 0
         """Incremented whenever entries are replaced, to recognize the completion of an outdated write."""
+        self.replaces_entries = False
+        """Whether the next `take_unstable` returns entries that have replaced conflicting ones."""
         self._unstable: list[Entry] = []
         self._persisting = self.stable
         self._restored: SnapshotMeta | None = None
@@ -199,6 +201,7 @@ class Log:
                 if entry.index <= self.committed:
                     raise DivergedError(f"committed entry {entry.index} conflicts with the leader's log")
                 self._truncate(entry.index)
+                self.replaces_entries = True
             self._unstable += entries[offset:]
             self.last_index = entries[-1].index
             return entry.index
@@ -247,6 +250,7 @@ class Log:
         """Return the unstable entries not yet included in a Ready."""
         count = self.last_index - self._persisting
         self._persisting = self.last_index
+        self.replaces_entries = False
         return self._unstable[-count:] if count else []
 
     def stable_to(self, index: Index, epoch: int | None = None) -> None:

@@ -771,8 +771,8 @@ class RaftNode:
             wanting, leader.snapshot_requests = leader.snapshot_requests, wanting
         snapshot, self._follower.snapshot = self._follower.snapshot, None
         messages, self._messages = self._messages, []
+        changes_vote = self._must_persist() or log.replaces_entries
         entries = log.take_unstable()
-        changes_vote = self._must_persist()
         must_sync = bool(entries) or changes_vote or snapshot is not None
         hard_state = HardState(self.term, self._vote, log.committed, self._promise.ms)
         return Ready(

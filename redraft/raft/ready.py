@@ -48,5 +48,6 @@ class Ready(msgspec.Struct, frozen=True):
     log_epoch: int = 0
     """`Log.epoch` when this Ready was taken, so that `advance` can detect replaced entries."""
     changes_vote: bool = False
-    """Whether `hard_state` has a new term or vote, or a longer vote promise. Losing entries loses writes, but losing a
-    vote can give a term two leaders."""
+    """Whether the fsync must not be deferred: `hard_state` has a new term or vote, or a longer vote promise, or
+    `entries` replace others. Losing a vote can give a term two leaders. Replaced entries that return would hide the
+    loss of acknowledged ones, which is detected by the length of the log."""

@@ -106,6 +106,19 @@ def test_a_heartbeat_without_a_commit_term_commits_only_verified_entries(term, m
     assert raft.commit_index == committed
 
 
+def test_only_entries_that_replace_others_forbid_deferring_the_fsync() -> None:
+    storage = MemoryStorage()
+    storage.start = SnapshotMeta(conf=CONF)
+    storage.write(HardState(LATER), [entry(index) for index in range(1, LAST + 1)])
+    raft = RaftNode(RaftConfig(FOLLOWER), storage, Index(0))
+    for prev, replaces in (4, True), (5, False):
+        raft.step(from_another_past(prev, 1, commit=0))
+        ready = raft.ready()
+        assert (len(ready.entries), ready.changes_vote) == (1, replaces)
+        storage.write(ready.hard_state, ready.entries)
+        raft.advance(ready)
+
+
 def leader() -> tuple[RaftNode, MemoryStorage]:
     """Return a leader with eight entries of the previous term and its no-op, all uncommitted locally."""
     storage = MemoryStorage()

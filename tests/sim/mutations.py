@@ -99,6 +99,12 @@ MUTATIONS = (
          "log, commit = self._log, min(message.commit, self._log.last_index)"),
         ("raft/follower.py", "not (message.commit_term and log.contradicts(commit, message.commit_term))", "True"),
     ), only="cascade break"),
+    Mutation("commit-without-a-term", "a heartbeat without a commit term commits unverified entries", (
+        ("raft/follower.py", "commit = min(commit, self.matched)", "pass"),
+    ), scenario="reverted-tail"),
+    Mutation("replacement-not-synced", "a power failure brings back replaced entries, which hide a lost write", (
+        ("raft/log.py", "self.replaces_entries = True", "pass"),
+    ), scenario="unsynced-tail"),
     Mutation("forgetful-votes", "an amnesiac member votes based on its own log", (
         ("raft/member.py", "if not self._amnesia.may_vote_for(end):", "if False:"),
         ("raft/member.py", "if self.amnesiac and not self._amnesia.can_campaign:", "if False:"),

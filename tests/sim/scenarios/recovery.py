@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from redraft.ids import METADATA_GROUP, GroupId
+from redraft.ids import METADATA_GROUP, GroupId, NodeId
+from redraft.raft.messages import EntryKind
 from sim.events import MS
 from sim.invariants import require
 from sim.machine import Machine
@@ -158,3 +159,71 @@ def stored_encoding(driver: Driver) -> None:
     machine.start(at_once=True)
     driver.place_leaders()
     expect(driver.call(COORDINATOR, "OBJECT", "ENCODING", key), b"hashtable", "a restart changes an encoding")
+
+
+def _depose_with_tail(driver: Driver, key: str) -> tuple[Machine, Machine]:
+    """Leave node 1 with uncommitted entries of shard 1, in the term of a new leader that it cannot reach. Return that
+    leader and the third node."""
+    cluster, group = driver.cluster, GroupId(1)
+    raft = driver.machines[1].shard_ctx(group).shard.raft
+    driver.call(1, "SET", key, "old")
+    for node in 2, 3:
+        driver.disconnect(1, node)
+    request = driver.send(1, ("SET", key, "uncommitted"))
+    driver.run(50)
+    request.connection.leave()
+    for _ in range(20):  # the tail must be at least as long as its replacement
+        raft.propose(b"", EntryKind.NOOP)
+    cluster.run_until(lambda: cluster.leader(group) not in (None, driver.machines[1]), RECOVERY_NS, "no new leader")
+    leader = cluster.leader(group)
+    assert leader is not None
+    third, term = driver.machines[2 if leader.number == 3 else 3], leader.shard_ctx(group).shard.raft.term
+    cluster.heal(1, third.number)
+    cluster.run_until(lambda: raft.watermark().term == term, RECOVERY_NS, "a deposed leader keeps its term")
+    return leader, third
+
+
+def _replace_tail(driver: Driver, leader: Machine) -> None:
+    """Let node 1 acknowledge the new leader's log."""
+    raft = leader.shard_ctx(GroupId(1)).shard.raft
+    driver.cluster.heal(1, leader.number)
+    driver.cluster.run_until(
+        lambda: raft.peer_watermarks().get(NodeId(1)) == raft.log_end(), RECOVERY_NS, "a follower does not catch up"
+    )
+
+
+def reverted_tail(driver: Driver) -> None:
+    """A rollback brings back entries that a follower had replaced, and the leader has compacted the replacements."""
+    (key,), reverted = driver.keys(1), driver.machines[1]
+    leader, _ = _depose_with_tail(driver, key)
+    copy = reverted.disk.copy()
+    _replace_tail(driver, leader)
+    reverted.kill()
+    reverted.roll_back(copy)
+    leader.node.settings.log_retain_entries = 0
+    driver.call(leader.number, "APPEND", key, "er")
+    driver.call(leader.number, "SAVE")
+    reverted.start(at_once=True)
+    driver.run(1500)  # a restarted node does not campaign at once
+    driver.place_leaders()
+    expect(driver.call(1, "GET", key), b"older", "a replaced entry is applied")
+
+
+def unsynced_tail(driver: Driver) -> None:
+    """A voter replaces a long tail, acknowledges a write without fsync and loses power. Only the leader, which then
+    stops, still has the write."""
+    (key,), voter = driver.keys(1), driver.machines[1]
+    leader, behind = _depose_with_tail(driver, key)
+    voter.node.settings.appendfsync, voter.disk.is_lazy = "no", True
+    _replace_tail(driver, leader)
+    driver.disconnect(leader.number, behind.number)
+    driver.call(leader.number, "SET", key, "new")
+    driver.run(200)
+    leader.kill()
+    voter.kill(power=True)
+    driver.disconnect(1, behind.number)
+    driver.cluster.heal(1, behind.number)
+    voter.start(at_once=True)
+    driver.run(5000)
+    driver.place_leaders()
+    expect(driver.call(1, "GET", key), b"new", "an acknowledged write is lost")
