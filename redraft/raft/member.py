@@ -771,13 +771,13 @@ class RaftNode:
             wanting, leader.snapshot_requests = leader.snapshot_requests, wanting
         snapshot, self._follower.snapshot = self._follower.snapshot, None
         messages, self._messages = self._messages, []
-        changes_vote = self._must_persist() or log.replaces_entries
+        forces_sync = self._must_persist() or log.replaces_entries
         entries = log.take_unstable()
-        must_sync = bool(entries) or changes_vote or snapshot is not None
+        must_sync = bool(entries) or forces_sync or snapshot is not None
         hard_state = HardState(self.term, self._vote, log.committed, self._promise.ms)
         return Ready(
             hard_state if hard_state != self._persisted else None,
-            entries, committed, must_sync, urgent, messages, reads, snapshot, wanting, log.epoch, changes_vote,
+            entries, committed, must_sync, urgent, messages, reads, snapshot, wanting, log.epoch, forces_sync,
         )  # fmt: skip
 
     def take_urgent(self) -> list[AnyMessage]:

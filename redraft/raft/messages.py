@@ -167,7 +167,7 @@ class Heartbeat(Message, frozen=True, array_like=True, tag="beat"):
     aborted_transfers: int = 0
     """Number of leadership transfers aborted in this term; see `Append.aborted_transfers`."""
     commit_term: Term = Term(0)
-    """The term of the entry at `commit`, for the receiver to verify; 0 if not reported."""
+    """The term of the entry at `commit`, for the receiver to verify; 0 if it is compacted or not reported."""
     is_quiesced: bool = False
     """Whether the leader quiesces after this heartbeat (see `raft.member`)."""
 

@@ -47,7 +47,7 @@ class Ready(msgspec.Struct, frozen=True):
     """Followers that need a snapshot. The driver delivers one, then calls `send_snapshot`."""
     log_epoch: int = 0
     """`Log.epoch` when this Ready was taken, so that `advance` can detect replaced entries."""
-    changes_vote: bool = False
+    forces_sync: bool = False
     """Whether the fsync must not be deferred: `hard_state` has a new term or vote, or a longer vote promise, or
     `entries` replace others. Losing a vote can give a term two leaders. Replaced entries that return would hide the
-    loss of acknowledged ones, which is detected by the length of the log."""
+    loss of acknowledged ones from older peers, which compare only the length of the log."""

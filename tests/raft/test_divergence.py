@@ -114,7 +114,7 @@ def test_only_entries_that_replace_others_forbid_deferring_the_fsync() -> None:
     for prev, replaces in (4, True), (5, False):
         raft.step(from_another_past(prev, 1, commit=0))
         ready = raft.ready()
-        assert (len(ready.entries), ready.changes_vote) == (1, replaces)
+        assert (len(ready.entries), ready.forces_sync) == (1, replaces)
         storage.write(ready.hard_state, ready.entries)
         raft.advance(ready)
 

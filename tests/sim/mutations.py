@@ -65,7 +65,7 @@ MUTATIONS = (
     *SEARCH_MUTATIONS,
     *FIELD_MUTATIONS,
     Mutation("vote-not-synced", "a vote is sent before it is durable", (
-        ("raft/member.py", "must_sync = bool(entries) or changes_vote or snapshot is not None",
+        ("raft/member.py", "must_sync = bool(entries) or forces_sync or snapshot is not None",
          "must_sync = bool(entries) or snapshot is not None"),
         ("raft/member.py", "if ready.hard_state is not None and ready.must_sync:", "if ready.hard_state is not None:"),
     )),
@@ -101,10 +101,11 @@ MUTATIONS = (
     ), only="cascade break"),
     Mutation("commit-without-a-term", "a heartbeat without a commit term commits unverified entries", (
         ("raft/follower.py", "commit = min(commit, self.matched)", "pass"),
+        ("node/transport/watermarks.py", "end.term == known.entry_term", "False"),  # as with an older leader
     ), scenario="reverted-tail"),
-    Mutation("replacement-not-synced", "a power failure brings back replaced entries, which hide a lost write", (
-        ("raft/log.py", "self.replaces_entries = True", "pass"),
-    ), scenario="unsynced-tail"),
+    Mutation("loss-by-length-alone", "a rollback brings back replaced entries, which hide a lost write", (
+        ("node/transport/watermarks.py", "end.term == known.entry_term", "False"),
+    ), scenario="lost-replacement"),
     Mutation("forgetful-votes", "an amnesiac member votes based on its own log", (
         ("raft/member.py", "if not self._amnesia.may_vote_for(end):", "if False:"),
         ("raft/member.py", "if self.amnesiac and not self._amnesia.can_campaign:", "if False:"),
@@ -130,7 +131,7 @@ MUTATIONS = (
         ("node/peers/amnesia.py", "and is_superseded(self._history.starts, report.of_receiver):", "and False:"),
     ), only="copy"),
     Mutation("everysec-forgets-votes", "appendfsync everysec also skips the fsync of term and vote", (
-        ("node/shards/ready_loop.py", 'appendfsync == "always" or self.ready.changes_vote', 'appendfsync == "always"'),
+        ("node/shards/ready_loop.py", 'appendfsync == "always" or self.ready.forces_sync', 'appendfsync == "always"'),
     )),
     Mutation("lease-too-long", "a lease outlasts the followers' promises", (
         ("raft/leader.py", "return max(0, promise_ms - drift_ms)", "return max(0, 2 * (promise_ms - drift_ms))"),

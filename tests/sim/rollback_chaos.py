@@ -58,9 +58,7 @@ class RollbackChaos:
         disk = machine.disk
         if not disk.is_lazy or not disk.mark() or self._beyond_disks:
             return True
-        boot_history = _boot_history(machine)
-        ends = {int(group): _end(disk.durable[group]) for group in disk.groups}
-        return self._is_known(machine, [*boot_history.starts, Boot("the next", ends, {}, boot_history.number + 1)])
+        return self._is_known(machine, _with_next_boot(machine))
 
     def _do_put_back(self) -> bool:
         machine = self._pick_machine()
@@ -128,9 +126,7 @@ class RollbackChaos:
             return None  # a sole voter's copy would elect itself before learning of newer members
         disk = machine.disk
         copy = disk.copy()
-        boot_history = _boot_history(machine)
-        ends = {int(group): _end(disk.durable[group]) for group in disk.groups}
-        starts = [*boot_history.starts, Boot("the next", ends, {}, boot_history.number + 1)]
+        starts = _with_next_boot(machine)
 
         def roll_back() -> bool:
             # The disk changes when it is wiped or restored.
@@ -162,7 +158,8 @@ class RollbackChaos:
         for group, raft in machine.rafts():
             if int(group) not in starts[-1].ends and not raft.is_alone:
                 continue  # it would recreate the group as amnesiac
-            if not lacks_start and _end(machine.disk.kept[group]) == starts[-1].ends.get(int(group)):
+            kept, boot = machine.disk.kept[group], starts[-1]
+            if not lacks_start and (_end(kept), _is_older(kept)) == (boot.ends.get(group), group in boot.older_logs):
                 continue  # no state would be lost in this group
             if raft.is_alone or len(cluster.invariants.groups[group].conf_of_commit.voters) == 1:
                 return False  # it is or last committed as the sole voter, so no peer can detect the loss
@@ -186,6 +183,18 @@ def _believes_it_votes(machine: Machine, group: GroupId) -> bool:
 
 def _boot_history(machine: Machine) -> BootHistory:
     return msgspec.json.decode(machine.disk.boot_history or b"{}", type=BootHistory)
+
+
+def _with_next_boot(machine: Machine) -> list[Boot]:
+    """The boots that a machine would report if it restarted with what is durable now."""
+    history, logs = _boot_history(machine), {int(group): machine.disk.durable[group] for group in machine.disk.groups}
+    ends = {group: _end(log) for group, log in logs.items()}
+    older_logs = tuple(group for group, log in logs.items() if _is_older(log))
+    return [*history.starts, Boot("the next", ends, {}, history.number + 1, older_logs)]
+
+
+def _is_older(log: MemoryStorage) -> bool:
+    return log.term(log.last_index()) < log.hard_state.term
 
 
 def _end(log: MemoryStorage) -> Position:

@@ -173,7 +173,8 @@ class StateLossDetector:
     def _add_boot(self, token: str, number: int) -> None:
         history = self._history
         self.token, history.number = token, number
-        history.starts = [*history.starts, Boot(token, self._ends(), {}, number)][-MAX_BOOTS:]
+        older_logs = tuple([int(group) for group, raft in self._rafts() if raft.log_end().term < raft.term])
+        history.starts = [*history.starts, Boot(token, self._ends(), {}, number, older_logs)][-MAX_BOOTS:]
 
     def begin_group(self, group: GroupId, raft: RaftNode) -> None:
         """Register a newly created log. Only peers know whether this node lost an earlier one, so it is amnesiac until

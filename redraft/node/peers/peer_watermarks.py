@@ -19,7 +19,7 @@ from collections.abc import Callable, Sequence
 import msgspec
 from msgspec import structs
 
-from redraft.ids import FIRST_SHARD_GROUP, METADATA_GROUP, GroupId, NodeId, group_name
+from redraft.ids import FIRST_SHARD_GROUP, METADATA_GROUP, GroupId, NodeId, Term, group_name
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.peers.members import Members
 from redraft.node.transport.watermarks import GroupWatermark, RecordedWatermark, Watermark, has_lost_state
@@ -83,7 +83,7 @@ class PeerWatermarks:
                 known = self._records.get(node, {}).get(group)
                 if known is not None and known.position != Position():
                     # Keep the token: later acknowledgements belong to the same boot epoch.
-                    self._records[node][group] = structs.replace(known, position=Position())
+                    self._records[node][group] = structs.replace(known, position=Position(), entry_term=Term(0))
                     self._unsaved = True
 
     # Lookups for sending.
@@ -107,6 +107,8 @@ class PeerWatermarks:
         known = self._records.get(peer, {}).get(group, RecordedWatermark())
         if peer not in raft.amnesiac_peers:
             known = structs.replace(known, position=max(known.position, raft.peer_watermarks().get(peer, Position())))
+            if raft.leader and known.position.term == raft.term and known.position.index >= raft.leader.first_index:
+                known = structs.replace(known, entry_term=raft.term)
         return known
 
     # Receiving watermarks.
@@ -138,7 +140,7 @@ class PeerWatermarks:
 
     def _update_trust(self, sender: NodeId, watermark: Watermark, report: GroupWatermark, raft: RaftNode) -> None:
         """Distrust a peer that has lost state, or trust it again once it has recovered, and record its watermark."""
-        group = GroupId(report.group)
+        group, boot = GroupId(report.group), watermark.starts[-1]
         known = self._known(sender, group, raft)
         has_acknowledged = known.position != Position()  # in a brand-new group nothing has been acknowledged
         if report.amnesiac or has_lost_state(watermark.starts, group, known):
@@ -148,7 +150,6 @@ class PeerWatermarks:
                     "from quorums until it catches up",
                     sender, group_name(group), known.position.index, known.position.term,
                 )  # fmt: skip
-            boot = watermark.starts[-1]
             if boot.number > known.newest().number:
                 if has_lost_state(watermark.starts, group, known.newest()):
                     known = known.as_of_newest()  # the sender may not know yet that it has lost this epoch
@@ -160,14 +161,15 @@ class PeerWatermarks:
             raft.mark_peer_amnesiac(sender, is_aware=report.amnesiac)
             return
         position = Position() if sender in self._members.non_replicas(group) else max(known.position, report.promised)
+        entry_term = known.entry_term
         if sender in raft.amnesiac_peers:
             if has_acknowledged:
                 log.warning("node %d has caught up in %s and counts towards quorums again", sender, group_name(group))
             raft.mark_peer_recovered(sender)
-            position = report.promised
-        self._record(
-            sender, group, RecordedWatermark(watermark.starts[-1].token, watermark.starts[-1].number, position)
-        )
+            position, entry_term = report.promised, Term(0)
+        if position == report.promised == report.log_end:
+            entry_term = position.term
+        self._record(sender, group, RecordedWatermark(boot.token, boot.number, position, entry_term=entry_term))
 
     def _record(self, node: NodeId, group: GroupId, known: RecordedWatermark) -> None:
         of_node = self._records.setdefault(node, {})

@@ -5,7 +5,8 @@ if a copy of its directory has superseded it, or if it drops corrupt log entries
 reports its recent boots, each with the log positions found at that time (`Boot`).
 
 A copied directory is detected because it lacks a boot that peers know about. A rollback or lost write is detected
-because the log at the next boot ends before what the previous epoch acknowledged.
+because the log at the next boot ends before what the previous epoch acknowledged, or has no entry of the term of an
+acknowledged one: the entries that a new leader replaced may be more than their replacements.
 
 For example, peers know that node 3 acknowledged entry 300 in epoch a. It returns in epoch c and reports:
 
@@ -35,6 +36,8 @@ class Boot(msgspec.Struct, frozen=True, array_like=True):
     that the node was told it had lost, or to this boot's number."""
     number: int = 0
     """The boot number. Boots after a recovery are numbered above all lost ones."""
+    older_logs: tuple[int, ...] = ()
+    """The groups whose log had no entry of the term in `ends`. Older versions neither send nor read this."""
 
 
 class RecordedWatermark(msgspec.Struct, frozen=True, array_like=True):
@@ -48,6 +51,8 @@ class RecordedWatermark(msgspec.Struct, frozen=True, array_like=True):
     later_token: str = ""
     """A later epoch that was distrusted when last seen. It may since have caught up and acknowledged anything."""
     later_number: int = 0
+    entry_term: Term = Term(0)
+    """The latest term in which it is known to have acknowledged an entry of that term."""
 
     def newest(self) -> RecordedWatermark:
         """The latest known boot epoch, without a position."""
@@ -126,7 +131,8 @@ def has_lost_state(starts: Sequence[Boot], group: int, known: RecordedWatermark)
         return not any(start.whole.get(group, 0) >= known.number for start in starts)
     if not later or any(group in start.whole for start in later):
         return False
-    return later[0].ends.get(group, Position()) < known.position
+    end = later[0].ends.get(group, Position())
+    return end < known.position or (end.term == known.entry_term and group in later[0].older_logs)
 
 
 def is_superseded(starts: Sequence[Boot], known: RecordedWatermark) -> bool:

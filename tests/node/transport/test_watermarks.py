@@ -72,3 +72,18 @@ def test_a_single_node_is_never_amnesiac() -> None:
     world.restart()
     assert not world.node.network.state_loss.forgotten()
     assert world.connect()("SET key value") == b"OK"
+
+
+@pytest.mark.parametrize(
+    ("entry_term", "term", "older_logs", "forgot"),
+    [
+        (4, 4, (GROUP,), True),  # the replaced entries are back
+        (4, 4, (), False),
+        (3, 4, (GROUP,), False),  # it was still receiving the entries of earlier terms
+        (4, 5, (GROUP,), False),
+        (0, 4, (GROUP,), False),  # an older version's record
+    ],
+)
+def test_a_long_log_of_earlier_terms_hides_no_loss(entry_term, term, older_logs, forgot):
+    starts = [start(5, "a", 3, 10), Boot("b", {GROUP: at(term, 320)}, {}, 6, older_logs)]
+    assert has_lost_state(starts, GROUP, RecordedWatermark("a", 5, at(4, 300), entry_term=entry_term)) is forgot

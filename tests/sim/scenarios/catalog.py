@@ -58,7 +58,7 @@ SCENARIOS = {
         Scenario(recovery.outside_witness, (3,)),
         Scenario(recovery.stored_encoding, (0,)),
         Scenario(recovery.reverted_tail, (0,), nodes=3),
-        Scenario(recovery.unsynced_tail, (0,), nodes=3),
+        Scenario(recovery.lost_replacement, (0,), nodes=3),
         Scenario(waiters.waiter_priority),
         Scenario(waiters.waiter_order),
         Scenario(waiters.busy_queues),

@@ -209,18 +209,22 @@ def reverted_tail(driver: Driver) -> None:
     expect(driver.call(1, "GET", key), b"older", "a replaced entry is applied")
 
 
-def unsynced_tail(driver: Driver) -> None:
-    """A voter replaces a long tail, acknowledges a write without fsync and loses power. Only the leader, which then
-    stops, still has the write."""
+def lost_replacement(driver: Driver) -> None:
+    """A voter replaces a long tail and acknowledges a write, and then loses power without fsync or is rolled back. Only
+    the leader, which stops, still has the write."""
     (key,), voter = driver.keys(1), driver.machines[1]
     leader, behind = _depose_with_tail(driver, key)
-    voter.node.settings.appendfsync, voter.disk.is_lazy = "no", True
+    copy = voter.disk.copy() if driver.random.random() < 0.7 else None
+    if copy is None:
+        voter.node.settings.appendfsync, voter.disk.is_lazy = "no", True
     _replace_tail(driver, leader)
     driver.disconnect(leader.number, behind.number)
     driver.call(leader.number, "SET", key, "new")
     driver.run(200)
     leader.kill()
     voter.kill(power=True)
+    if copy is not None:
+        voter.roll_back(copy)
     driver.disconnect(1, behind.number)
     driver.cluster.heal(1, behind.number)
     voter.start(at_once=True)
