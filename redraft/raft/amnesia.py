@@ -87,6 +87,8 @@ class AmnesiaState:
         """The amnesiac peers, each mapped to whether it has reported that it knows of its loss."""
         self.peer_watermarks: dict[NodeId, Position] = {}
         """The highest position each peer is known to have acknowledged."""
+        self.peer_entry_terms: dict[NodeId, Term] = {}
+        """The latest term in which each peer acknowledged an entry that this member created as leader."""
 
     def raise_watermark(self, member: NodeId, position: Position) -> None:
         """Raise a peer's watermark: its term and the last index it acknowledged in that term."""
@@ -96,7 +98,12 @@ class AmnesiaState:
     def mark_peer_recovered(self, member: NodeId) -> None:
         """Mark a peer as recovered and discard its old watermark."""
         self.amnesiac_peers.pop(member, None)
+        self.drop_watermark(member)
+
+    def drop_watermark(self, member: NodeId) -> None:
+        """Forget what a peer has acknowledged."""
         self.peer_watermarks.pop(member, None)
+        self.peer_entry_terms.pop(member, None)
 
     def may_vote_for(self, log_end: Position) -> bool:
         """Whether the amnesia rules allow a vote for a candidate whose log ends at `log_end`."""

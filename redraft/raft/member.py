@@ -641,6 +641,11 @@ class RaftNode:
             self._save_watermarks(self.leader)
         return self._amnesia.peer_watermarks
 
+    def peer_watermark(self, member: NodeId) -> tuple[Position, Term]:
+        """Return a peer's highest position, and the latest term in which it acknowledged an entry of that term."""
+        position = self.peer_watermarks().get(member, Position())
+        return position, self._amnesia.peer_entry_terms.get(member, Term(0))
+
     def mark_peer_amnesiac(self, member: NodeId, *, is_aware: bool) -> None:
         """Mark a peer as amnesiac. `is_aware` says whether the peer is aware of its loss."""
         if self.leader is not None and member not in self.amnesiac_peers:
@@ -665,12 +670,14 @@ class RaftNode:
 
     def drop_peer_watermark(self, member: NodeId) -> None:
         """Discard the watermark of a removed peer that deleted its data. An amnesiac mark stays, in case it rejoins."""
-        self._amnesia.peer_watermarks.pop(member, None)
+        self._amnesia.drop_watermark(member)
 
     def _save_watermarks(self, leader: Leader) -> None:
         for member, progress in leader.followers.items():
             if progress.match:
                 self._amnesia.raise_watermark(member, Position(leader.term, progress.match))
+            if progress.match >= leader.first_index and member not in self.amnesiac_peers:
+                self._amnesia.peer_entry_terms[member] = leader.term
 
     def on_lost(self, member: NodeId) -> None:
         """Report that a member's connection broke or its snapshot transfer failed."""

@@ -106,6 +106,9 @@ MUTATIONS = (
     Mutation("loss-by-length-alone", "a rollback brings back replaced entries, which hide a lost write", (
         ("node/transport/watermarks.py", "end.term == known.entry_term", "False"),
     ), scenario="lost-replacement"),
+    Mutation("entry-term-not-recorded", "a leader does not record that a follower acknowledged an entry of its term", (
+        ("raft/member.py", "self._amnesia.peer_entry_terms[member] = leader.term", "pass"),
+    ), scenario="deposed-witness"),
     Mutation("forgetful-votes", "an amnesiac member votes based on its own log", (
         ("raft/member.py", "if not self._amnesia.may_vote_for(end):", "if False:"),
         ("raft/member.py", "if self.amnesiac and not self._amnesia.can_campaign:", "if False:"),

@@ -106,9 +106,9 @@ class PeerWatermarks:
             return RecordedWatermark()
         known = self._records.get(peer, {}).get(group, RecordedWatermark())
         if peer not in raft.amnesiac_peers:
-            known = structs.replace(known, position=max(known.position, raft.peer_watermarks().get(peer, Position())))
-            if raft.leader and known.position.term == raft.term and known.position.index >= raft.leader.first_index:
-                known = structs.replace(known, entry_term=raft.term)
+            position, term = raft.peer_watermark(peer)
+            position, term = max(known.position, position), max(known.entry_term, term)
+            known = structs.replace(known, position=position, entry_term=term)
         return known
 
     # Receiving watermarks.

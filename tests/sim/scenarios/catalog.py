@@ -59,6 +59,7 @@ SCENARIOS = {
         Scenario(recovery.stored_encoding, (0,)),
         Scenario(recovery.reverted_tail, (0,), nodes=3),
         Scenario(recovery.lost_replacement, (0,), nodes=3),
+        Scenario(recovery.deposed_witness, (0,), nodes=3),
         Scenario(waiters.waiter_priority),
         Scenario(waiters.waiter_order),
         Scenario(waiters.busy_queues),

@@ -231,3 +231,28 @@ def lost_replacement(driver: Driver) -> None:
     driver.run(5000)
     driver.place_leaders()
     expect(driver.call(1, "GET", key), b"new", "an acknowledged write is lost")
+
+
+def deposed_witness(driver: Driver) -> None:
+    """As `lost_replacement`, but the voter stops before it reports its progress. Only the leader knows of it, and has
+    stepped down when the voter returns."""
+    (key,), voter, cluster = driver.keys(1), driver.machines[1], driver.cluster
+    leader, behind = _depose_with_tail(driver, key)
+    copy, raft = voter.disk.copy(), leader.shard_ctx(GroupId(1)).shard.raft
+    _replace_tail(driver, leader)
+    driver.disconnect(leader.number, behind.number)
+    driver.call(leader.number, "SET", key, "new")
+    voter.kill(power=True)
+    voter.roll_back(copy)
+    cluster.run_until(lambda: raft.leader is None, RECOVERY_NS, "a leader without a quorum does not step down")
+    for peer in leader, behind:
+        driver.disconnect(1, peer.number)
+        cluster.heal(1, peer.number)
+    voter.start(at_once=True)
+    cluster.run_until(
+        lambda: voter.up and leader.id in voter.node.network.state_loss._reports(GroupId(1)), RECOVERY_NS, "no report"
+    )
+    leader.kill()
+    driver.run(5000)
+    driver.place_leaders()
+    expect(driver.call(1, "GET", key), b"new", "an acknowledged write is lost")
