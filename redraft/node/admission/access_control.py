@@ -72,6 +72,7 @@ class AccessControl:
         self.permissions_changed: Event[[Session]] = Event()
         """A client's permissions changed, by a login or by a change of its user."""
         node.users.changed.subscribe(self._on_users_changed)
+        registry.exec_undo.user_restored.subscribe(self._restore_user)
 
     # Logins.
 
@@ -104,6 +105,11 @@ class AccessControl:
             if not session.is_internal and session.permissions != before:
                 self.permissions_changed.emit(session)
 
+    def _restore_user(self, session: Session, name: bytes) -> None:
+        """Undo a login. The earlier user may have been changed or deleted since."""
+        session.user = name
+        self._refresh(session)
+
     # Calls.
 
     def check(self, session: Session, command: Command, argv: list[bytes]) -> None:
@@ -125,20 +131,24 @@ class AccessControl:
 
     def _on_users_changed(self, names: frozenset[bytes]) -> None:
         for session in [each for each in self._registry.clients.values() if each.user in names]:
-            user = self._users.get(session.user)
-            self.assign(session, session.user, (user or new_user(session.user)).permissions)
-            if session.link is not None:
-                continue  # a peer, or a client whose input is held during startup
-            if not session.authenticated and self._users.admits_anonymous:
-                session.set_authenticated(True)
-            if session.multi:
-                session.begin_multi([(self._queued_command(session, *call), call[1]) for call in session.multi])
-            self._end_revoked_wait(session)
-            if self._receives_revoked_messages(session):
-                self._registry.disconnect(session)
-            elif user is None:
-                session.close_when_answered()
-                self._registry.outgoing[session] = None
+            self._refresh(session)
+
+    def _refresh(self, session: Session) -> None:
+        """Apply the current rules of a session's user."""
+        user = self._users.get(session.user)
+        self.assign(session, session.user, (user or new_user(session.user)).permissions)
+        if session.link is not None:
+            return  # a peer, or a client whose input is held during startup
+        if not session.authenticated and self._users.admits_anonymous:
+            session.set_authenticated(True)
+        if session.multi:
+            session.begin_multi([(self._queued_command(session, *call), call[1]) for call in session.multi])
+        self._end_revoked_wait(session)
+        if self._receives_revoked_messages(session):
+            self._registry.disconnect(session)
+        elif user is None:
+            session.close_when_answered()
+            self._registry.outgoing[session] = None
 
     def _queued_command(self, session: Session, command: Command, argv: list[bytes]) -> Command:
         """What EXEC should run for a queued call under the session's new permissions."""

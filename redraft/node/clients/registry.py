@@ -23,6 +23,7 @@ from redraft.node.base.events import Event
 from redraft.node.base.timers import Timers
 from redraft.node.clients.blocked import Blocked
 from redraft.node.clients.client_ids import ID_LIMIT, client_ids
+from redraft.node.clients.exec_undo import ExecUndo
 from redraft.node.clients.origin import SessionKind
 from redraft.node.clients.session import NO_REPLY, ReplyMode, Session
 from redraft.node.clients.unknown_outcome import before_lost_leader, is_lost_leader_error
@@ -65,6 +66,7 @@ class SessionRegistry:
         self.on_output: Callable[[dict[Session, None]], None] | None = None
         """Sees the sessions whose output is about to be sent. Set only while requests are being timed."""
         self.timers = Timers()
+        self.exec_undo = ExecUndo()
         self.session_closed: Event[[Session]] = Event()
         """Callbacks for each closed session, including proxy sessions. They must be idempotent (`clean_up`)."""
         self.woken: dict[Session, None] = {}
@@ -121,6 +123,7 @@ class SessionRegistry:
         """Release all that a closed session holds. Repeated whenever its in-flight EXEC runs a session command."""
         self.unlist(session)
         self.session_closed.emit(session)
+        self.exec_undo.end(session)
         self._cancel_wait(session)
         if session.forwarding.recording is not None and session.segments:
             session.forwarding.recording.segments = [*session.segments]
@@ -386,4 +389,5 @@ class SessionRegistry:
         for session in self.clients.values():
             session.check()
             assert not session.out or session in self.outgoing or session in self.fanout or session in self.withheld
+        assert all(session.segments or session.killed for session in self.exec_undo.pending)
         self.timers.check()

@@ -182,7 +182,7 @@ class Session:
         self.unapplied_commits = 0
         """The number of its acknowledged cross-shard operations that a shard has yet to apply."""
         self.unconfirmed = 0
-        """The number of its commands whose replies wait for a round trip to the peers (`peer_barrier`)."""
+        """The number of its commands that later ones wait for (`peer_barrier`, `exec_undo`)."""
         self.shard_index = 0
         """The index of the shard whose keys the session watches or, for a proxy session, of its target shard."""
         self.map_version = 0

@@ -22,7 +22,7 @@ row applies:
 | `LEADER`   | anything else, including reads without a local replica, is forwarded (`forwarder`) |
 
 Near the memory limit, `LATER` takes precedence: the session's pending writes determine whether its next command is
-rejected.
+rejected. The same holds behind an EXEC that has changed the connection (`exec_undo`).
 
 Data commands that `Admission.admit_run` has admitted skip this table if their destination is certain.
 """
@@ -51,6 +51,7 @@ from redraft.node.admission.checks import Admission
 from redraft.node.admission.redirect import Redirect
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.base.state import NodeState, ShardState
+from redraft.node.clients.exec_undo import ExecUndo
 from redraft.node.clients.level_wait import LevelPendingError, LevelWait
 from redraft.node.clients.pause import Pause
 from redraft.node.clients.report_barrier import ReportBarrier
@@ -118,8 +119,10 @@ class Resolver:
         slot_map: SlotMap,
         min_replicas: MinReplicas,
         barrier: ReportBarrier,
+        exec_undo: ExecUndo,
     ) -> None:
         self.barrier = barrier
+        self._undecided = exec_undo.pending
         self._node = node
         self._state = state
         self._shard = state.shard
@@ -141,7 +144,7 @@ class Resolver:
         node = self._node
         if session.close_after_reply or session.closed:
             return IGNORED
-        if session.segments and self._memory_quota.may_be_full():
+        if session.segments and (session in self._undecided or self._memory_quota.may_be_full()):
             return LATER
         try:
             # Renamed commands and feature levels are checked on the client's node, not again after forwarding.

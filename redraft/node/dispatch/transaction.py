@@ -12,13 +12,14 @@ from typing import Any
 
 from redraft.commands import errors
 from redraft.commands.command import Command, Kind
-from redraft.commands.traits import IN_PLACE, SELECTS
+from redraft.commands.traits import IN_PLACE, SELECTS, STATELESS
 from redraft.errors import CommandError
 from redraft.keyspace.waiters import DbKey
 from redraft.node.admission.session_commands import SessionCommands
 from redraft.node.base.events import Event
 from redraft.node.base.read_permit import ReadPermit, StalePermitError
 from redraft.node.base.state import NodeState, ShardState
+from redraft.node.clients.exec_undo import ConnectionState
 from redraft.node.clients.pubsub import Channels, kind_of
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import NO_REPLY, Session
@@ -163,6 +164,7 @@ class Transactions:
     ) -> Any:
         steps: list[TransactionStep] = []
         may_leave_shard = writes = grows = False
+        before: ConnectionState | None = None
         for command, argv in queued:
             if command.kind is not Kind.SESSION:
                 writes = writes or command.kind is Kind.DATA_WRITE
@@ -174,6 +176,8 @@ class Transactions:
             else:
                 answer: Callable[[], Any] = partial(self.step_reply, session, command, argv)
                 if IN_PLACE not in command.traits:
+                    if STATELESS not in command.traits and before is None and not session.is_internal:
+                        before = ConnectionState.of(session)
                     answer = KnownAnswer(answer())
                 steps.append(TransactionStep(None, argv, session.database, answer))
             self._recorder.feed_monitors(session, command, argv)
@@ -182,13 +186,20 @@ class Transactions:
             calls = [(step.command, step.argv, step.database) for step in steps if step.command is not None]
             is_metered = self._quota.admit(calls, may_wait=False) is Verdict.TRY
         transaction = Transaction(steps, watched, until_ms, is_metered, may_leave_shard, watch_records=records)
+        call = [b"EXEC"]
+        if before is not None:
+            self._registry.exec_undo.begin(session, call, before)
         if writes or (watched and self._shard.batch.speculative):
-            self._access.write(session, transaction, [[b"EXEC"]])
+            self._access.write(session, transaction, [call])
             return NO_REPLY
         if may_leave_shard:
-            return self._scripts.handover.read(session, transaction, [b"EXEC"])
-        replies = self._access.read([(session, 1)], transaction, [[b"EXEC"]], session.database, session)
-        return NO_REPLY if replies is None else replies[0]
+            reply = self._scripts.handover.read(session, transaction, call)
+        else:
+            replies = self._access.read([(session, 1)], transaction, [call], session.database, session)
+            reply = NO_REPLY if replies is None else replies[0]
+        if before is not None and reply is not NO_REPLY:
+            self._registry.exec_undo.end(session)
+        return reply
 
 
 def _runs_before_data(command: Command) -> bool:

@@ -161,10 +161,11 @@ class Handover:
                 return
             is_lost = False
             for call, reply in zip(calls, replies, strict=True):
+                sent = self._registry.exec_undo.on_reply(session, call.argv, reply)
                 if is_lost := ends_with_lost_leader(reply) and self._registry.should_disconnect(session):
                     successors[call.owner].batch = HANDED_OVER
                     break
-                successors[call.owner].parts.append(reply)
+                successors[call.owner].parts.append(sent)
             session.drain()
             session.release_messages()
             if is_held and session.blocked is HELD:

@@ -170,6 +170,7 @@ class ShardContext(ShardState):
             node.slot_map,
             node.policy.min_replicas,
             node.report_barrier,
+            node.registry.exec_undo,
         )
         self.read_batcher = ReadBatcher(node, self, self.access, node.registry, self.leadership, node.clients.scheduler)
         self.mixed = MixedDispatch(

@@ -73,6 +73,10 @@ class ReplyDelivery:
             self._resubmission.take(free)
         if outcomes and self._node.settings.maxmemory:
             self._memory_quota.refresh()
+        if self._registry.exec_undo.pending:
+            for batch, replies, _ in outcomes:
+                if not batch.is_exclusive:
+                    self._registry.exec_undo.on_batch(batch, replies)
         outgoing, group = self._registry.outgoing, self._shard.group
         resumed: list[Session] = []
         for batch, replies, _ in outcomes:

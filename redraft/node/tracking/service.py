@@ -89,6 +89,7 @@ class TrackingService:
         node.network.peer_sync.lost.subscribe(self._on_messages_lost)
         node.users.changed.subscribe(self._on_users_changed)
         node.registry.session_closed.subscribe(self.disable)
+        node.registry.exec_undo.tracking_restored.subscribe(self._restore)
         for shard_ctx in node.shards:
             self.add_shard(shard_ctx)
 
@@ -126,6 +127,12 @@ class TrackingService:
         if not self.clients:
             self._timer.cancel()
             self._feed.request("")
+
+    def _restore(self, session: Session, mode: TrackingMode | None) -> None:
+        """Return to earlier options. Changes may have been missed meanwhile, so the whole cache is invalidated."""
+        self.disable(session)
+        if mode is not None:
+            self.enable(session, mode, in_transaction=True)
 
     def end_tick(self) -> None:
         """Queue the invalidations that are due. Must run before replies are sent, while the barrier is active."""
