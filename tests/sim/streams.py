@@ -14,6 +14,7 @@ Operations on shared keys are recorded in the history, starting at their send ti
 
 from __future__ import annotations
 
+import re
 from collections import deque
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -40,6 +41,8 @@ KINDS = ("register", "register", "counter", "hash", "set", "expiring", "queue")
 """The kinds of keys whose histories are checked."""
 QUEUED = b"QUEUED"
 INTERNAL_COMMANDS = (b"UNBLOCK", b"DATABASES", b"WAITER")
+HUGE_DOUBLE = re.compile(rb"^(,-?)\d{309,}(?=\r)", re.MULTILINE)
+"""INCREX may reply with a long double, as in Redis, which hiredis cannot parse."""
 
 
 class Sent(NamedTuple):
@@ -87,6 +90,7 @@ class Stream:
         self._connection: Connection | None = None
         self._machine: Machine
         self._reader: Any = None
+        self._partial_line = b""
         self._sent: deque[Sent] = deque()
         self._facts = SessionFacts()
         self._identity: dict[bytes, Any] = {}
@@ -131,6 +135,7 @@ class Stream:
         up = [machine.number for machine in self._cluster.machines.values() if machine.up]
         if up:
             self._reader = hiredis.Reader(replyError=ReplyError, notEnoughData=NOTHING)
+            self._partial_line = b""
             self._facts = SessionFacts()
             self._identity = {}
             self._in_multi, self._database = False, 0
@@ -233,7 +238,8 @@ class Stream:
         """Handle received bytes."""
         if self._connection is None:
             return
-        self._reader.feed(data)
+        lines, newline, self._partial_line = (self._partial_line + data).rpartition(b"\n")
+        self._reader.feed(HUGE_DOUBLE.sub(rb"\1inf", lines + newline))
         while (reply := self._reader.gets()) is not NOTHING:
             if not self._sent:
                 raise AssertionError(f"stream {self.number} got the unsolicited reply {reply!r}")
