@@ -130,6 +130,9 @@ class AccessControl:
     # Changes of users.
 
     def _on_users_changed(self, names: frozenset[bytes]) -> None:
+        for name in names:
+            if self._users.get(name) is None:
+                self._registry.exec_undo.on_user_deleted(name)
         for session in [each for each in self._registry.clients.values() if each.user in names]:
             self._refresh(session)
 

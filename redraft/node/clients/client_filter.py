@@ -51,15 +51,21 @@ class ClientFilter(msgspec.Struct):
     caller: int = 0
     skips_caller: bool = False
 
-    def select(self, clients: Mapping[int, Session], steady_ms: int) -> list[Session]:
-        """Return the matching sessions, which never include peer links or killed clients."""
+    def select(
+        self, clients: Mapping[int, Session], steady_ms: int, earlier_users: Mapping[Session, bytes]
+    ) -> list[Session]:
+        """Return the matching sessions, which never include peer links or killed clients. USER also matches a
+        session's entry in `earlier_users` (`exec_undo`)."""
         return [
             session
             for session in filter(None, map(clients.get, clients if self.ids is None else self.ids))
             if session.link is None
             and not session.killed
             and not (self.skips_caller and session.id == self.caller)
-            and all(_matches(session, name, value, steady_ms) for name, value in self.attributes)
+            and all(
+                _matches(session, name, value, steady_ms) or (name == b"user" and earlier_users.get(session) == value)
+                for name, value in self.attributes
+            )
         ]
 
     def has_newer_filters(self) -> bool:

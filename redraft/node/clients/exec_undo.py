@@ -52,6 +52,7 @@ class _Pending(NamedTuple):
     before: ConnectionState
     is_muted: bool
     """Whether the transaction has turned off its own reply."""
+    is_user_deleted: bool = False
 
 
 class ExecUndo:
@@ -76,6 +77,16 @@ class ExecUndo:
         if self.pending.pop(session, None) is not None:
             session.add_unconfirmed(-1)
 
+    def earlier_users(self) -> dict[Session, bytes]:
+        """The users to which a refusal would return the sessions."""
+        return {session: each.before.user for session, each in self.pending.items()}
+
+    def on_user_deleted(self, name: bytes) -> None:
+        """Have a refusal close the sessions that it returns to this user, even if the name is reused by then."""
+        for session, each in self.pending.items():
+            if each.before.user == name:
+                self.pending[session] = each._replace(is_user_deleted=True)
+
     def on_batch(self, batch: Batch, replies: list[list[Any]]) -> None:
         """Take the outcomes from a batch's replies, before those are encoded."""
         sessions = {segment.session for segment in batch.owners}  # excludes those whose calls are retried
@@ -99,7 +110,7 @@ class ExecUndo:
 
     def _undo(self, session: Session, refusal: bytes) -> bytes:
         """Restore a session. Returns the refusal in the restored protocol."""
-        _, before, is_muted = self.pending[session]
+        _, before, is_muted, is_user_deleted = self.pending[session]
         if refusal == encode(NIL_ARRAY, session.protocol):
             refusal = encode(NIL_ARRAY, before.protocol)
         if is_muted:
@@ -109,6 +120,8 @@ class ExecUndo:
         session.set_reply_mode(before.reply_mode)
         session.details.name, session.details.library_name, session.details.library_version = before.names
         session.forwarding.redirect, session.forwarding.on_unknown_outcome = before.forwarding
+        if is_user_deleted:
+            session.close_when_answered()
         if session.user != before.user:
             self.user_restored.emit(session, before.user)
         if session.tracking != before.tracking:

@@ -67,7 +67,7 @@ def _nodes_with(context: SessionContext, ids: list[int] | None) -> list[NodeId]:
 
 def _describe_steps(node: Node, wanted: ClientFilter, caller_line: str) -> Steps:
     lines = []
-    for session in wanted.select(node.registry.clients, node.steady_ms):
+    for session in wanted.select(node.registry.clients, node.steady_ms, {}):
         if not session.closed:
             lines.append(caller_line if session.id == wanted.caller else describe(session, node))
         yield
@@ -156,7 +156,7 @@ def client_kill(context: SessionContext, argv: list[bytes]) -> Any:
 @node_operation("client-kill", ClientFilter, int, CHANGE)
 def _kill(node: Node, wanted: ClientFilter) -> int:
     """Close the sessions and count them. The caller's own is closed after its reply, the others immediately."""
-    victims = wanted.select(node.registry.clients, node.steady_ms)
+    victims = wanted.select(node.registry.clients, node.steady_ms, node.registry.exec_undo.earlier_users())
     for session in victims:
         if session.id == wanted.caller:
             session.close_when_answered()

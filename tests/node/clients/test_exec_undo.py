@@ -119,3 +119,32 @@ def test_the_retry_at_a_deposed_leader_decides_the_database(heals: bool) -> None
     reply = [*replies, *client.replies()][3]
     assert reply == [b"OK", b"OK"] if heals else "CLUSTERDOWN" in str(reply)
     assert (client.session.database, client.session.fast_path) == (3 if heals else 0, True)
+
+
+def log_in_undecided(world: World, client: Client) -> None:
+    """Leave a transaction undecided in which the user `old` logs in as the default user."""
+    assert client.pipeline("ACL SETUSER old on >secret ~* +@all", "AUTH old secret") == [b"OK"] * 2
+    hold_back(world, client, "MULTI", "AUTH default any", "DEL k", "EXEC", "GET k")
+
+
+def test_client_kill_finds_the_user_that_a_refusal_would_restore(world: World, client: Client, other: Client) -> None:
+    log_in_undecided(world, client)
+    other.ask("CLIENT KILL USER old")
+    world.tick()
+    assert other.replies() == [1]
+    assert client.session.killed
+
+
+@pytest.mark.parametrize("is_refused", [False, True])
+def test_a_deleted_user_is_not_restored_if_its_name_is_reused(world: World, client: Client, is_refused: bool) -> None:
+    log_in_undecided(world, client)
+    user = world.node.users.get(b"old")
+    assert user is not None
+    world.node.users.replace_all([])
+    world.node.users.replace_all([user])
+    if is_refused:
+        assert refuse(world, client)[3:] == [ReplyError(FULL)]
+    else:
+        world.release()
+        assert client.replies()[3:] == [[b"OK", 1], None]
+    assert client.session.close_after_reply is is_refused
