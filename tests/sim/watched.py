@@ -161,7 +161,14 @@ class WatchedClocks(ShardClock):
     def __init__(self, machine: Machine, *parts: Any) -> None:
         super().__init__(*parts)
         self._cluster = machine.cluster
+        self._clock = machine.clock
         self._group = self._shard.group
+
+    def shard_report(self, now_ns: int) -> ShardClockReport:
+        """Report the time of the event. A frame sent during a long script leaves then, before the charged time has
+        passed, and a report from the future would advance the receiver's clock permanently."""
+        report = super().shard_report(now_ns)
+        return structs.replace(report, state_ms=report.state_ms and report.state_ms - self._clock.spent_ns // MS)
 
     def _step(self, time_ns: int, now_ns: int, *, agreed: bool) -> None:
         super()._step(time_ns, now_ns, agreed=agreed)
