@@ -109,7 +109,7 @@ spec:
                   matchLabels: {app.kubernetes.io/name: redraft, app.kubernetes.io/instance: redraft}
       containers:
         - name: redraft
-          image: redraft:0.3.0
+          image: redraft:0.4.0
           command:
             - /bin/sh
             - -ec

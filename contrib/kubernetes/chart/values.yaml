@@ -1,4 +1,4 @@
-image: redraft:0.3.0
+image: redraft:0.4.0
 
 # Number of initial members. Do not change it after installation; raise `nodes` to scale out.
 founders: 3
