@@ -56,6 +56,7 @@ with an error if restarted on their data directory. A new cluster starts at the 
 | 28    | Images store large values in pages (image format 3)        | values.pages                       |
 | 28    | A migration sends patches for large values that change     | commands.slot_patches              |
 | 29    | JSON documents and search indexes; entry format 5          | commands.json, node.search         |
+| 30    | Writes are the same on every machine; entry format 6       | shard.entry                        |
 """
 
 FIRST = 1
@@ -105,7 +106,8 @@ MIXED_TRANSACTIONS = 27
 ONE_PHASE_COMMIT = 27
 PAGES = 28
 JSON_AND_SEARCH = 29
-NEWEST = 29
+PORTABLE_WRITES = 30
+NEWEST = 30
 """The highest level this version supports."""
 
 KEEPS_REDIS_7 = 1 << 16

@@ -1,7 +1,7 @@
 """The payload format of a shard's log entry: a header chosen by the leader, then commands in AOF format.
 
 ```
-byte 0       format version: 2; 3 from feature level 22; 4 from 24; 5 from 29. The high bit is `KEEPS_REDIS_7`.
+byte 0       format version: 2; 3 from level 22; 4 from 24; 5 from 29; 6 from 30. The high bit is `KEEPS_REDIS_7`.
 8 bytes      timestamp of all commands in the entry: Unix ms by the leader's clock, big endian
 8 bytes      random seed
 4 bytes      number of RESP arrays
@@ -27,14 +27,18 @@ from typing import NamedTuple, cast
 import hiredis
 
 from redraft.errors import CorruptDataError
-from redraft.levels import FIRST, JSON_AND_SEARCH, KEEPS_REDIS_7, NEWEST, OWNER_EXPIRY, REDIS_8
+from redraft.levels import FIRST, JSON_AND_SEARCH, KEEPS_REDIS_7, NEWEST, OWNER_EXPIRY, PORTABLE_WRITES, REDIS_8
 
-VERSION = 5
+VERSION = 6
 _KEEPS_BIT = 0x80
 HAS_PLAN = 0x40
 _PLAN_SIZE_BYTES = 4
-_LEVEL_OF_VERSION = {2: FIRST, 3: REDIS_8, 4: OWNER_EXPIRY, 5: JSON_AND_SEARCH}
-_LEVEL_OF_VERSION |= {version | _KEEPS_BIT: _LEVEL_OF_VERSION[version] | KEEPS_REDIS_7 for version in (4, 5)}
+_LEVEL_OF_VERSION = {2: FIRST, 3: REDIS_8, 4: OWNER_EXPIRY, 5: JSON_AND_SEARCH, 6: PORTABLE_WRITES}
+_VERSION_OF_LEVEL = [
+    max(version for version, first in _LEVEL_OF_VERSION.items() if first <= max(level, FIRST))
+    for level in range(NEWEST + 1)
+]
+_LEVEL_OF_VERSION |= {version | _KEEPS_BIT: _LEVEL_OF_VERSION[version] | KEEPS_REDIS_7 for version in (4, 5, 6)}
 _LEVEL_OF_VERSION |= {version | HAS_PLAN: level for version, level in _LEVEL_OF_VERSION.items()}
 _HEADER = struct.Struct(">BqQI")
 HEADER_BYTES = _HEADER.size
@@ -95,7 +99,7 @@ def select(database: int) -> bytes:
 
 def encode(time_ms: int, seed: int, fragments: list[bytes], count: int | None = None, level: int = NEWEST) -> bytes:
     """An entry's data from packed commands; `count` is their number, unless each fragment holds exactly one."""
-    version = 5 if level % KEEPS_REDIS_7 >= JSON_AND_SEARCH else 4 if level >= OWNER_EXPIRY else 2 + (level >= REDIS_8)
+    version = _VERSION_OF_LEVEL[min(level % KEEPS_REDIS_7, NEWEST)]
     if level & KEEPS_REDIS_7:
         version |= _KEEPS_BIT
     return _HEADER.pack(version, time_ms, seed, len(fragments) if count is None else count) + b"".join(fragments)
