@@ -26,13 +26,13 @@ MAX_CACHED_BYTES = 1024
 """Maximum length of a pattern that is compiled and cached. The cache holds `CACHE_SIZE` patterns."""
 CACHE_SIZE = 512
 
-_CLASS = rb"\[\^?(?:\\.|[^\]]-.|[^\]])*+\]?"
+_CLASS = rb"\[\^?(?>\\.|[^\]]-.|[^\]])*+\]?"
 _TOKEN = re.compile(rb"\*+|\?|%b|\\.|[^*?\[\\]+|\\$" % _CLASS, re.DOTALL)
 _ONE_BYTE = re.compile(rb"\\.|%b" % _CLASS, re.DOTALL)
 """Multi-byte tokens that match a single byte: escapes and classes."""
 _MEMBERS = re.compile(rb"\\.|.-.|[^\\\]-]+(?!-)|.", re.DOTALL)
 """Tokens inside a class: an escape, a range, literal bytes, or the closing bracket."""
-_LITERAL = re.compile(rb"(?:[^*?\[\\]++|(?:\\.)++|\\$)*+", re.DOTALL)
+_LITERAL = re.compile(rb"(?>[^*?\[\\]++|(?>\\.)++|\\$)*+", re.DOTALL)
 _ESCAPED = re.compile(rb"\\(.)", re.DOTALL)
 
 

@@ -34,8 +34,8 @@ ADDITION: "+" | "-"
 MULTIPLICATION: "*" | "/" | "%"
 POWER: "^"
 NUMBER.2: /(\d+\.?\d*|\.\d+)([eE][-+]?\d+)?|inf\b/
-STRING: /"(\\[\s\S]|[^"\\])*+"|'(\\[\s\S]|[^'\\])*+'/
-PROPERTY: /@(\w|[\x80-\xff]|\\[\s\S])++/
+STRING: /"(?>\\[\s\S]|[^"\\])*+"|'(?>\\[\s\S]|[^'\\])*+'/
+PROPERTY: /@(?>\w|[\x80-\xff]|\\[\s\S])++/
 PARAMETER: /\$\w+/
 NAME: /[A-Za-z_]\w*/
 %ignore /\s+/

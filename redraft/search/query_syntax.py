@@ -22,21 +22,21 @@ MAX_QUERY_BYTES, MAX_TOKENS, MAX_TAGS = 256 << 10, 2048, 10_000
 MAX_DEPTH = 4 * MAX_NESTING
 
 _NAME = f"{WORD_BYTE}++"
-_QUOTED = r'"(?:\\[\s\S]|[^"\\])*+"'
-_SINGLE_QUOTED = r"'(?:\\[\s\S]|[^'\\])*+'"
-_CHOICE = rf"\s*+(?:(?:{_QUOTED}|w?{_SINGLE_QUOTED})\s*+(?=[|}}])|(?:\\[\s\S]|[^|}}\\])*+)"
+_QUOTED = r'"(?>\\[\s\S]|[^"\\])*+"'
+_SINGLE_QUOTED = r"'(?>\\[\s\S]|[^'\\])*+'"
+_CHOICE = rf"\s*+(?:(?:{_QUOTED}|w?{_SINGLE_QUOTED})\s*+(?=[|}}])|(?>\\[\s\S]|[^|}}\\])*+)"
 _TERMINALS = {
     "KNN.9": r"=>\s*+\[[^\]]*+\]",
     "ATTRIBUTES.9": r"=>\s*+\{[^}]*+\}",
     "MISSING.8": rf"(?i:ismissing)\s*+\(\s*+@{_NAME}\s*+\)",
     "PATTERN.8": rf"w{_SINGLE_QUOTED}",
-    "FIELD.7": rf"@{_NAME}(?:\s*+\|\s*+@?{_NAME})*+\s*+:",
+    "FIELD.7": rf"@{_NAME}(?>\s*+\|\s*+@?{_NAME})*+\s*+:",
     "COMPARISON.6": rf"@{_NAME}\s*+(?:[=!<>]=|[<>])\s*+[-+]?\$?[\w.]++(?:(?<=[eE])[-+]\d++)?",
-    "BRACES.5": rf"\{{{_CHOICE}(?:\|{_CHOICE})*+\}}",
+    "BRACES.5": rf"\{{{_CHOICE}(?>\|{_CHOICE})*+\}}",
     "BRACKETS.5": r"\[[^\]]*+\]",
     "PHRASE.5": rf"{_QUOTED}|(?<![0-9A-Za-z_\x80-\xff]){_SINGLE_QUOTED}",
     "WORD.4": rf"%%%\$?{_NAME}%%%|%%\$?{_NAME}%%|%\$?{_NAME}%|\*?\$?{_NAME}\*?",
-    "SPACE": r"(?:[\x00-\x20!#&+,.\/<>?^`\x7f]|=(?!>))++|'",
+    "SPACE": r"(?>[\x00-\x20!#&+,.\/<>?^`\x7f]|=(?!>))++|'",
 }
 _COMMON = (
     """
@@ -65,7 +65,7 @@ words: WORD
 _NAMES = re.compile(_NAME.encode()).findall
 _CHOICES = re.compile(rf"({_CHOICE})[|}}]".encode()).findall
 _WHOLE_QUOTED = re.compile(rf"{_QUOTED}|w?{_SINGLE_QUOTED}".encode()).fullmatch
-_TRIMMED = re.compile(rb"(?:\\[\s\S]|\S|\s++(?=\S))*+").match
+_TRIMMED = re.compile(rb"(?>\\[\s\S]|\S|\s++(?=\S))*+").match
 _RANGE_WORDS = re.compile(rb"\(\s*+[^\s,(]++|[^\s,]++").findall
 _COMPARISON = re.compile(rf"@({_NAME})\s*([=!<>]=?)\s*(.*)".encode())
 _ATTRIBUTE = re.compile(rb"\s*+\$(\w++)\s*+:\s*+(\S++)\s*+")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-WORD_BYTE = r"(?:[0-9A-Za-z_\x80-\xff]|\\[^\x00])"
+WORD_BYTE = r"(?>[0-9A-Za-z_\x80-\xff]|\\[^\x00])"
 _WORDS = re.compile(f"{WORD_BYTE}++".encode()).findall
 _ESCAPE = re.compile(rb"\\(.)", re.DOTALL)
 _SEPARATED = bytes(byte if _WORDS(bytes((byte,))) else 32 for byte in range(256))
