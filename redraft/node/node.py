@@ -200,6 +200,7 @@ class Node(NodeServices[ShardContext]):
         shard_ctx.woken.subscribe(partial(self.timing.quiescence.wake, shard_ctx))
         shard_ctx.scripts.policy.allows_admin = self.shards[0].scripts.policy.allows_admin
         self.routing.confine_scripts(shard_ctx)
+        shard_ctx.dispatcher.misrouted.subscribe(partial(self.routing.reroute, shard_ctx))
         shard_ctx.activate()
         self.shard_added.emit(shard_ctx)
 

@@ -44,6 +44,8 @@ class SlotMap:
         self._initial_shards = shards
         self.version = 1
         """Incremented when a slot changes owner, freezes or unfreezes, or a locally led shard logs a slot change."""
+        self.refreshed_at = 0
+        """The sequence number (`read_permit`) at which the map last followed the metadata and the local logs."""
         self.shard_indexes = [0] * SLOT_COUNT
         """The shard index of each slot, or `FROZEN`."""
         self.owners = self.shard_indexes

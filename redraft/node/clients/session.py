@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Any
 from redraft.acl.permissions import Permissions
 from redraft.acl.user import DEFAULT_USER
 from redraft.commands.command import Command
+from redraft.commands.table import CommandTable
 from redraft.config.settings import Settings
 from redraft.errors import CommandError
 from redraft.ids import NodeId
@@ -341,6 +342,13 @@ class Session:
         return settings.pipeline_order == "strict" and not self.gets_redirects(settings)
 
     # Commands and replies.
+
+    def maybe_command(self, table: CommandTable, argv: list[bytes]) -> Command | None:
+        """The command that it calls, without checking the arity."""
+        command = table.maybe_called(argv)
+        if command is None and self.is_internal:  # renames and levels were checked by the sender
+            return table.find(argv[0])
+        return command
 
     def queue(self, command: Command, argv: list[bytes]) -> None:
         """Put a command into the open transaction."""

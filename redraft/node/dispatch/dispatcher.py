@@ -32,7 +32,7 @@ from redraft.node.admission.access_control import AccessDeniedError
 from redraft.node.admission.checks import Admission
 from redraft.node.admission.session_commands import SessionCommands
 from redraft.node.base.events import Event
-from redraft.node.base.read_permit import PermitKind, ReadPermit, StalePermitError
+from redraft.node.base.read_permit import PermitKind, ReadPermit
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.level_wait import LevelWait
 from redraft.node.clients.origin import SessionKind
@@ -114,6 +114,7 @@ class Dispatcher:
         self._state = state
         self._shard = state.shard
         self._access = access
+        self._may_execute = access.check.allows
         self._locks = access.locks
         self._unlocked: list[list[bytes]] | None = None
         """The commands that have just passed the lock gate."""
@@ -138,6 +139,8 @@ class Dispatcher:
         self._watches = watches
         self.permit_missing: Event[[Session, list[list[bytes]], bytes | None]] = Event()
         """Commands arrived that this node may not execute as the leader."""
+        self.misrouted: Event[[Session, list[list[bytes]]]] = Event()
+        """Commands arrived with a key that this shard does not own."""
 
     def route(
         self, session: Session, commands: list[list[bytes]], packed: bytes | None, permit: ReadPermit | None
@@ -150,12 +153,13 @@ class Dispatcher:
         if session.backlog or session.blocked is not None:
             session.backlog.extend(commands)
             return
-        if permit is None:
+        if permit is None or not self._may_execute(session, commands, permit):
             self._state.activate()
-            self.permit_missing.emit(session, commands, packed)
+            if permit is None or (permit.kind is LEADER and not self._state.holds_lease):
+                self.permit_missing.emit(session, commands, packed)
+            else:
+                self.misrouted.emit(session, commands)
             return
-        if permit.as_of < session.arrival:
-            raise StalePermitError(permit, session.arrival)
         if self._locks.is_active and commands and self._awaits_locks(session, commands, permit):
             return
         if self._cold_databases and commands and self._awaits_values(session, commands, permit):
@@ -248,10 +252,6 @@ class Dispatcher:
             session.backlog.extend(rest)
         elif not (session.closed or session.close_after_reply):
             self._scheduler.preempt(session, rest)
-
-    def may_defer(self) -> bool:
-        """Whether a command may have to wait before it starts: for CLIENT PAUSE, locks or cold values."""
-        return self._pause.defers_writes or self._locks.is_active or self._access.prefetch.is_active
 
     def _route_each(
         self, session: Session, run: Command | None, commands: list[list[bytes]], permit: ReadPermit, start: int = 0

@@ -11,11 +11,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from itertools import chain
-from operator import attrgetter
 
 from redraft.commands.command import Command
 from redraft.node.base.events import Event
-from redraft.node.base.read_permit import ReadPermit, StalePermitError
+from redraft.node.base.read_permit import ReadPermit
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.batching import BatchKey, check_batched, replies_by_client
 from redraft.node.clients.registry import SessionRegistry
@@ -27,7 +26,6 @@ from redraft.resp.encoder import encode_each
 
 PendingReads = tuple[Session, list[list[bytes]], Command | None]
 """A session, its reads, and their common command if known."""
-_ARRIVAL = attrgetter("arrival")
 
 
 class ReadBatcher:
@@ -103,14 +101,15 @@ class ReadBatcher:
         StalePermitError."""
         command, database, protocol = batch_key
         answer = self._registry.answer
-        left = [each for each in batch if not each[0].fast_path or each[0].segments]
+        allows = self._access.check.allows
+        left = [
+            each for each in batch if not each[0].fast_path or each[0].segments or not allows(each[0], each[1], permit)
+        ]
         if left:
-            batch = [each for each in batch if each[0].fast_path and not each[0].segments]
-            if not batch:
+            excluded = {session for session, _, _ in left}
+            if not (batch := [each for each in batch if each[0] not in excluded]):
                 return left
         sessions, runs, _ = zip(*batch, strict=True)
-        if permit.as_of < (arrival := max(map(_ARRIVAL, sessions))):
-            raise StalePermitError(permit, arrival)
         argvs = list(chain.from_iterable(runs))
         recipients = list(zip(sessions, map(len, runs), strict=True))
         values = self._access.read(recipients, command, argvs, database)

@@ -17,7 +17,7 @@ from redraft.errors import CommandError
 from redraft.keyspace.waiters import DbKey
 from redraft.node.admission.session_commands import SessionCommands
 from redraft.node.base.events import Event
-from redraft.node.base.read_permit import ReadPermit, StalePermitError
+from redraft.node.base.read_permit import ReadPermit
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.exec_undo import ConnectionState
 from redraft.node.clients.pubsub import Channels, kind_of
@@ -73,9 +73,7 @@ class Transactions:
         self._watches = watches
 
     def execute(self, session: Session, permit: ReadPermit | None) -> Any:
-        """Execute EXEC. Returns the reply, or NO_REPLY if it is delivered later. Raises StalePermitError."""
-        if permit is not None and permit.as_of < session.arrival:
-            raise StalePermitError(permit, session.arrival)
+        """Execute EXEC. Returns the reply, or NO_REPLY if it is delivered later. Only the dispatcher may call it."""
         queued = session.multi
         if queued is None:
             return CommandError(errors.EXEC_WITHOUT_MULTI)

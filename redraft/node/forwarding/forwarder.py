@@ -46,7 +46,6 @@ from redraft.node.clients.session import NO_REPLY, Session
 from redraft.node.dispatch.dispatcher import Dispatcher
 from redraft.node.dispatch.forward_request import NO_TARGET, ForwardedRequest
 from redraft.node.dispatch.resolver import Resolver
-from redraft.node.dispatch.transaction import Transactions
 from redraft.node.dispatch.transaction_plan import REQUEUED_EXEC
 from redraft.node.forwarding.forwarded_rights import with_rights
 from redraft.node.forwarding.outcome_inquiries import Inquiry, OutcomeInquiries
@@ -82,7 +81,6 @@ class Forwarder:
         blocking: Blocking,
         write_batcher: WriteBatcher,
         registry: SessionRegistry,
-        exec: Transactions,
         leadership: Leadership,
         liveness: Liveness,
         peers: Outbox,
@@ -102,7 +100,6 @@ class Forwarder:
         self._blocking = blocking
         self._write_batcher = write_batcher
         self._registry = registry
-        self._exec = exec
         self._leadership = leadership
         self._liveness = liveness
         self._peers = peers
@@ -445,11 +442,7 @@ class Forwarder:
         commands = request.commands
         if request.split is not None:
             session.begin_multi(request.split.queued)
-            if not self._dispatcher.may_defer():
-                session.reply(self._exec.execute(session, permit))
-                self._registry.unblock(session, NO_REPLY)
-                return
-            commands = [REQUEUED_EXEC]  # the dispatcher defers it like any command
+            commands = [REQUEUED_EXEC]
         later = self._registry.detach_backlog(session)
         self._scheduler.begin()
         self._dispatcher.route(session, commands, None, permit)

@@ -17,7 +17,6 @@ from functools import partial
 
 from redraft.commands import errors
 from redraft.commands.command import Command
-from redraft.commands.traits import WATCHES
 from redraft.errors import CommandError, CorruptDataError
 from redraft.ids import NodeId
 from redraft.keyspace.reply_cache import RequestId
@@ -32,13 +31,13 @@ from redraft.node.clients.script_reads import ScriptReads
 from redraft.node.clients.session import ReplyMode, Session
 from redraft.node.dispatch.dispatcher import Dispatcher
 from redraft.node.dispatch.mixed_dispatch import MixedDispatch
-from redraft.node.dispatch.transaction import Transactions
 from redraft.node.dispatch.transaction_plan import REQUEUED_EXEC
 from redraft.node.forwarding.forwarded_rights import adopt_rights
 from redraft.node.forwarding.forwarder import Forwarder
 from redraft.node.forwarding.outcome_inquiries import Finding, Inquiry
 from redraft.node.forwarding.recorded_requests import plan_replies, recorded_calls
 from redraft.node.replica.access.blocking import Blocking, end_early
+from redraft.node.replica.access.execution_check import ExecutionCheck
 from redraft.node.replica.access.proxy_sessions import NO_LIMITS, ProxySessions
 from redraft.node.replica.access.watches import Watches
 from redraft.node.replica.leadership import Leadership
@@ -83,7 +82,7 @@ class RequestHandler:
         memory_quota: MemoryQuota,
         blocking: Blocking,
         registry: SessionRegistry,
-        exec: Transactions,
+        check: ExecutionCheck,
         forwarder: Forwarder,
         leadership: Leadership,
         peers: Outbox,
@@ -102,7 +101,7 @@ class RequestHandler:
         self._memory_quota = memory_quota
         self._blocking = blocking
         self._registry = registry
-        self._exec = exec
+        self._check = check
         self._forwarding = forwarder
         self._leadership = leadership
         self._peers = peers
@@ -170,7 +169,8 @@ class RequestHandler:
             self._forwarding.add_internal(proxy, commands, packed)
         elif request.has_multi:
             self._state.activate()
-            if self._leadership.permit() is None or not self._mixed.dispatch_whole(proxy, commands, packed):
+            may_execute = self._check.allows(proxy, commands, self._leadership.permit())
+            if not (may_execute and self._mixed.dispatch_whole(proxy, commands, packed)):
                 self._proxies.refuse(proxy)
         elif request.transaction:
             try:
@@ -184,22 +184,16 @@ class RequestHandler:
                 if request.watch_records:
                     self._watches.adopt(proxy, request.watch_records)
                 proxy.begin_multi(queued)
-                if self._dispatcher.may_defer():
-                    self._scheduler.begin()
-                    self._dispatcher.route(proxy, [REQUEUED_EXEC], None, self._leadership.permit())
-                else:
-                    proxy.reply(self._exec.execute(proxy, self._leadership.permit()))
+                self._scheduler.begin()
+                self._dispatcher.route(proxy, [REQUEUED_EXEC], None, self._leadership.permit())
         else:
             self._scheduler.begin()
             self._dispatcher.route(proxy, commands, packed, self._leadership.permit())
 
     def _has_slots(self, request: Request) -> bool:
-        """Whether this shard owns all slots of a request. A sender with the current epoch knows the shard's slots,
-        except those that are moving; a command without keys concerns all of them, and so do SORT's patterns."""
-        ownership, closed = self._shard.keyspace.ownership, self._shard.closed
-        if ownership is None and not closed:
-            return True
-        if ownership is not None and not ownership.leaving and not closed and request.epoch >= ownership.epoch:
+        """Whether to accept a request rather than return it whole, before any part has run. Unless its sender knows
+        the shard's slots, it must name only keys that are here; SORT's patterns and keyless commands concern all."""
+        if self._knows_slots(request):
             return True
         for argv in RequestParser(NO_LIMITS).feed(request.commands):
             try:
@@ -211,12 +205,8 @@ class RequestHandler:
                 continue  # MULTI or EXEC
             if "pubsub" in command.flags:
                 continue  # any node publishes to any channel
-            if WATCHES in command.traits and self._knows_slots(request):
-                continue  # a session whose transaction must abort stays on this shard, whatever else it watches
             may_name_any = not slots or (command.may_cross_slots is not None and command.may_cross_slots(argv))
-            if may_name_any and not self._knows_slots(request):
-                return False
-            if not self._shard.accepts_slots(slots):
+            if may_name_any or not self._shard.accepts_slots(slots):
                 return False
         return self._shard.accepts_slots({key_slot(each.db_key[1]) for each in request.watch_records})
 

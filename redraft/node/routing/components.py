@@ -6,6 +6,7 @@ from functools import partial
 
 from redraft.ids import SLOT_COUNT
 from redraft.node.base.events import Event
+from redraft.node.clients.session import Session
 from redraft.node.routing.cross_shard import CrossShardRequests
 from redraft.node.routing.handed_over import submit_handed_over
 from redraft.node.routing.pipeline_batcher import PipelineBatcher
@@ -41,8 +42,15 @@ class RoutingComponents:
             self.enable()
         node.feeds.events.refresh()
         node.feeds.keys.refresh()
+        node.slot_map.refreshed_at = next(node.registry.sequence)
         if node.slot_map.refresh() and self.router is not None:
             self.router.reroute_waiting()
+
+    def reroute(self, shard_ctx: ShardContext, session: Session, commands: list[list[bytes]]) -> None:
+        """Take back commands that have reached a shard without their keys."""
+        self.enable()
+        assert self.router is not None
+        self.router.reroute(shard_ctx, session, commands)
 
     def enable(self) -> None:
         """Route commands by key from now on. Commands for a shard that is not created yet wait for it."""

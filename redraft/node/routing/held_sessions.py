@@ -6,7 +6,6 @@ from functools import partial
 
 from redraft.commands import errors
 from redraft.commands.command import Command
-from redraft.commands.table import CommandTable
 from redraft.commands.traits import (
     AWAITS_LEADER,
 )
@@ -25,14 +24,6 @@ HOLD_MS = 5000
 LEADERS_MS = 500
 """How long CLUSTER SLOTS and CLUSTER SHARDS wait for leaderless shards. ioredis times out after a second, and without a
 reply a client cannot connect even to the healthy shards."""
-
-
-def maybe_command(table: CommandTable, session: Session, argv: list[bytes]) -> Command | None:
-    """The command that a session calls, without checking its arity."""
-    command = table.maybe_called(argv)
-    if command is None and session.is_internal:  # renames and levels were checked by the sender
-        return table.find(argv[0])
-    return command
 
 
 class HeldSessions:
@@ -56,7 +47,7 @@ class HeldSessions:
         timeout_ms = LEADERS_MS if self._topology_query(argv) else HOLD_MS
         self._held_until_ms[session] = self._node.running.now_ms() + timeout_ms
         blocked = Blocked("leader", on_cancel=lambda: self._forget(session))
-        command = maybe_command(self._node.table, session, argv)
+        command = session.maybe_command(self._node.table, argv)
         if command is not None and session.multi is None and command.blocks(argv):
             blocked.on_timeout = partial(self._end_wait, session, NIL_ARRAY)
             blocked.on_error = partial(self._end_wait, session, CommandError(errors.UNBLOCKED))

@@ -135,7 +135,7 @@ class PipelineBatcher:
         self._open: dict[BatchKey, _PipelineBatch] = {}
         """Undispatched batches that more clients may join, by command, database and protocol."""
         self._free: defaultdict[int, list[Session]] = defaultdict(list)
-        self._sub_sessions = SubSessions(node, registry, slot_map)
+        self._sub_sessions = SubSessions(node, registry)
         self._shared_origin = Origin(node.id)
         self._unshared_until_ms = 0
 
@@ -221,7 +221,9 @@ class PipelineBatcher:
             if len(commands) <= max_read and _read(batch, shard_ctx, commands, positions):
                 continue
             free = self._free[shard_index]
-            part = self._sub_sessions.open(batch.clients[0][0], shard_index, free.pop() if free else None)
+            part = self._sub_sessions.open(
+                batch.clients[0][0], shard_index, batch.map_version, free.pop() if free else None
+            )
             part.arrival = arrival
             if batch.is_shared:
                 part.origin, part.written = self._shared_origin, {}
@@ -292,7 +294,7 @@ class PipelineBatcher:
             if batch.replies[position] == UNSHARE and not batch.senders[position].closed:
                 by_sender[batch.senders[position]].append(position)
         for sender, positions in by_sender.items():
-            part = self._sub_sessions.open(sender, shared.shard_index, None)
+            part = self._sub_sessions.open(sender, shared.shard_index, batch.map_version)
             part.arrival = next(self._registry.sequence)
             batch.sub_requests.append(_SubRequest(shared.shard_index, part, positions))
             self._registry.reroute(part, [batch.commands[position] for position in positions])
@@ -361,9 +363,9 @@ def _read(batch: _PipelineBatch, shard_ctx: ShardContext, commands: list[list[by
     """Execute reads directly, as `read_batcher` does, unless a key is expired or cold. Returns whether it did."""
     if not shard_ctx.is_visited:
         shard_ctx.refresh_clock()
-    if shard_ctx.leadership.permit() is None:
-        return False
     access, command, first = shard_ctx.access, batch.command, batch.clients[0][0]
+    if not shard_ctx.check.allows(first, commands, shard_ctx.leadership.permit()):
+        return False
     recipients = list(zip(map(batch.senders.__getitem__, positions), repeat(1)))
     if command is None or access.prefetch.must_wait(command, commands, first.database):
         return False

@@ -78,7 +78,7 @@ class ScatterGather:
     def __init__(
         self, node: NodeState[ShardContext], registry: SessionRegistry, limits: MemoryLimits, slot_map: SlotMap
     ) -> None:
-        self._sub_sessions = SubSessions(node, registry, slot_map)
+        self._sub_sessions = SubSessions(node, registry)
         self._registry = registry
         self._limits = limits
         self._slot_map = slot_map
@@ -147,6 +147,8 @@ class ScatterGather:
     ) -> None:
         """Run commands, given by shard index, from the next tick: this one may have sent its frames already."""
         for part in self._open(session, commands, on_replies, again):
+            if self._slot_map.is_any_frozen():  # the index may be that of a frozen slot's last owner
+                part.map_version = 0
             self._registry.reroute(part, commands[part.shard_index])
 
     def _begin(
@@ -173,10 +175,11 @@ class ScatterGather:
     ) -> list[Session]:
         """Open sub-sessions, and block `session` until they are done. Those of a WATCH last until its EXEC."""
         watchers = {each.shard_index: each for each in session.watch.sub_sessions} if watches else {}
-        parts = [self._sub_sessions.open(session, index, watchers.pop(index, None)) for index in shard_indexes]
+        version = self._slot_map.version
+        parts = [self._sub_sessions.open(session, each, version, watchers.pop(each, None)) for each in shard_indexes]
         if watches:
             session.watch.sub_sessions = (*watchers.values(), *parts)
-        scattered = _ScatteredCommand(session, parts, on_replies, again, self._slot_map.version)
+        scattered = _ScatteredCommand(session, parts, on_replies, again, version)
         self._registry.block(session, Blocked("leader", on_cancel=lambda: self._end(scattered)))
         self.in_flight.append(scattered)
         return parts

@@ -48,7 +48,7 @@ from redraft.node.clients.session import Session
 from redraft.node.dispatch.resolver import Destination, Resolved
 from redraft.node.routing import spanning_watches
 from redraft.node.routing.cross_shard import MAX_PIPELINE_BYTES, CrossShardRequests
-from redraft.node.routing.held_sessions import HeldSessions, maybe_command
+from redraft.node.routing.held_sessions import HeldSessions
 from redraft.node.routing.local_shards import LocalShards
 from redraft.node.routing.locator import ShardLocator
 from redraft.node.routing.pipeline_batcher import PipelineBatcher
@@ -229,9 +229,7 @@ class ShardRouter:
             elif at is not None and at < len(argv):
                 found = shard_indexes[key_slot(argv[at])]
             else:
-                command = self._node.table.maybe_called(argv)
-                if command is None and session.is_internal:  # renames and levels were checked by the sender
-                    command = self._node.table.find(argv[0])
+                command = session.maybe_command(self._node.table, argv)
                 if command is not None and not STATE_DEPENDENT.isdisjoint(command.traits) and position > begin:
                     self._dispatch(shard_index, session, commands[begin:position], None, permit)
                     begin = position
@@ -299,6 +297,19 @@ class ShardRouter:
         self._pipeline_batcher.enqueue(session, run, commands, [shard_index] * len(commands))
         return True
 
+    def reroute(self, shard_ctx: ShardContext, session: Session, commands: list[list[bytes]]) -> None:
+        """Route commands again by their keys, since a shard has turned out not to own them. If the slot map still says
+        that it does, they wait for the map to change."""
+        shard_indexes = {*map(self._slot_map.shard_indexes.__getitem__, shard_ctx.check.slots(session, commands))}
+        was_routed_by_keys = not (session.is_internal and session.map_version)
+        if session.is_internal:
+            session.map_version = 0
+        session.backlog.extend(commands)
+        if was_routed_by_keys and shard_indexes == {shard_ctx.shard_index}:
+            self.held.hold(session, commands[0])
+        else:
+            self._scheduler.preempt(session)
+
     def reroute_waiting(self) -> None:
         """Reroute the sessions waiting for a slot or for its former shard, after a slot map change."""
         self._local_shards.on_slots_moved()
@@ -340,7 +351,7 @@ class ShardRouter:
             return True
         if session.segments[0].batch in shard_ctx.shard.unapplied() or not self._cross_shard.keeps_order(session):
             return False
-        called = (maybe_command(self._node.table, session, argv) for argv in commands)
+        called = (session.maybe_command(self._node.table, argv) for argv in commands)
         return any(each is not None and (each.needs_leader or EXECUTES_QUEUE in each.traits) for each in called)
 
     def _shard_index(self, session: Session, command: Command, argv: list[bytes]) -> int:

@@ -6,7 +6,6 @@ replies once it `is_done`. It then closes it like any session, or releases it in
 
 from __future__ import annotations
 
-from redraft.node.base.slot_map import SlotMap
 from redraft.node.base.state import NodeState
 from redraft.node.clients.internal_sessions import new_internal_session
 from redraft.node.clients.origin import SessionKind
@@ -18,17 +17,17 @@ from redraft.node.shards.context import ShardContext
 class SubSessions:
     """Opens, runs and releases sub-sessions."""
 
-    def __init__(self, node: NodeState[ShardContext], registry: SessionRegistry, slot_map: SlotMap) -> None:
+    def __init__(self, node: NodeState[ShardContext], registry: SessionRegistry) -> None:
         self._node = node
         self._registry = registry
-        self._slot_map = slot_map
 
-    def open(self, parent: Session, shard_index: int, released: Session | None = None) -> Session:
-        """Return a sub-session with the state of `parent`: the `released` one, or else a new one."""
+    def open(self, parent: Session, shard_index: int, map_version: int, released: Session | None = None) -> Session:
+        """Return a sub-session with the state of `parent`: the `released` one, or else a new one. `map_version` is that
+        of the slot map from which `shard_index` was taken."""
         origin = parent.origin_at(self._node.id)
         part = released or new_internal_session(self._registry, SessionKind.SUB_REQUEST, origin, self._node.steady_ms)
         part.origin, part.parent = origin, parent.parent or parent
-        part.shard_index, part.map_version = shard_index, self._slot_map.version
+        part.shard_index, part.map_version = shard_index, map_version
         part.address, part.arrival, part.database = parent.address, parent.arrival, parent.database
         part.flags, part.reads_stale, part.written = parent.flags, parent.reads_stale, parent.written
         if part.protocol != parent.protocol:

@@ -29,6 +29,7 @@ from redraft.node.forwarding.write_batcher import WriteBatcher
 from redraft.node.replica.access.apply_prefetch import ApplyPrefetch
 from redraft.node.replica.access.blocking import Blocking
 from redraft.node.replica.access.claim_timers import ClaimTimers
+from redraft.node.replica.access.execution_check import ExecutionCheck
 from redraft.node.replica.access.expiry import ActiveExpiry
 from redraft.node.replica.access.lock_gate import LockGate
 from redraft.node.replica.access.prepared_keys import PreparedKeys
@@ -103,8 +104,9 @@ class ShardContext(ShardState):
         shard.raft.apply_gate = ApplyPrefetch(node, self, node.memory.prefetcher).admit
         prefetch = SessionPrefetch(shard, node.table, node.registry, node.memory.prefetcher)
         gate = LockGate(shard, node.table, self.locks, node.registry, self.proxies)
+        self.check = ExecutionCheck(self, node.table, node.slot_map)
         self.access = ShardAccess(
-            shard, self.active_expiry, self.watches, self.prepared_keys, prefetch, self.locks, gate
+            shard, self.check, self.active_expiry, self.watches, self.prepared_keys, prefetch, self.locks, gate
         )
         claim_timers = ClaimTimers(node, self, self.locks, node.registry.timers, node.clients.pause, self.clocks.now_ms)
         self.blocking = Blocking(
@@ -242,7 +244,6 @@ class ShardContext(ShardState):
             self.blocking,
             self.write_batcher,
             node.registry,
-            self.exec,
             self.leadership,
             node.network.liveness,
             node.peers,
@@ -281,7 +282,7 @@ class ShardContext(ShardState):
             self.memory_quota,
             self.blocking,
             node.registry,
-            self.exec,
+            self.check,
             self.forwarder,
             self.leadership,
             node.peers,

@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 from redraft.commands.command import Command, Kind, Reply
 from redraft.node.clients.session import ReplyMode, Session
+from redraft.node.replica.access.execution_check import ExecutionCheck
 from redraft.node.replica.access.expiry import ActiveExpiry
 from redraft.node.replica.access.lock_gate import LockGate
 from redraft.node.replica.access.prepared_keys import PreparedKeys
@@ -40,11 +41,13 @@ class LoggedWait(NamedTuple):
 
 
 class ShardAccess:
-    """Submits client commands to one shard. The caller must hold a read permit, and ask `gate` before it queues any."""
+    """Submits client commands to one shard. The caller must have asked `check` since they last waited, and must ask
+    `gate` before it queues any."""
 
     def __init__(
         self,
         shard: Shard,
+        check: ExecutionCheck,
         expiry: ActiveExpiry,
         watches: Watches,
         prepared: PreparedKeys,
@@ -52,6 +55,7 @@ class ShardAccess:
         locks: LockTable,
         gate: LockGate,
     ) -> None:
+        self.check = check
         self.locks = locks
         self.gate = gate
         self.prefetch = prefetch
