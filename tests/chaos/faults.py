@@ -17,9 +17,12 @@ from chaos import settings
 from chaos.directories import Directories
 from chaos.disks import SmallDisk, can_mount, damage
 from chaos.heavy import Heavy
+from chaos.load import Load
 from chaos.members import Members
+from chaos.migrations import move_contended
 from chaos.nodes import Nodes
 from chaos.replicas import shuffle
+from chaos.sick_disks import HUNG, SLOW, SickDisks
 from redraft.cluster.descriptions import format_slots
 from redraft.cluster.even_slots import plan
 from redraft.ids import SLOT_COUNT
@@ -48,6 +51,9 @@ DESCRIPTIONS = {
     "pause-follower": "follower paused",
     "transfer": "leadership transferred",
     "restart": "node restarted gracefully",
+    "kill-gateway": "gateway killed",
+    "pause-gateway": "gateway paused",
+    "restart-gateway": "gateway restarted gracefully",
     "isolate-leader": "leader partitioned from its peers but not its clients",
     "isolate-follower": "follower partitioned from its peers",
     "halves": "majority/minority partition",
@@ -57,6 +63,12 @@ DESCRIPTIONS = {
     "mute": "one node's outbound peer traffic dropped",
     "flaky": "peer packets dropped (1-20%), delayed (up to 50 ms) and reordered",
     "slow-disk": "fsync delayed by 50 ms on one node",
+    "slow-leader": "fsync delayed by 200 ms on a leader, busy or idle; the others must stay available",
+    "slow-follower": "fsync delayed by 200 ms on a follower, busy or idle; the others must stay available",
+    "hung-leader": "fsync hangs on a busy leader; the others must stay available",
+    "hung-follower": "fsync hangs on a busy follower; the others must stay available",
+    "hung-idle-leader": "fsync hangs on a leader of idle shards; the others must stay available",
+    "hung-idle-follower": "fsync hangs on a follower of idle shards; the others must stay available",
     "broken-disk": "fsync fails on one node, which stops",
     "full-disk": "disk full on one node",
     "damage": "bits flipped in a stopped node's files; the node is replaced",
@@ -78,6 +90,7 @@ DESCRIPTIONS = {
     "replace": "node replaced",
     "roll": "all nodes replaced in turn",
     "move": "slots migrated",
+    "move-contended": "slots migrated while cross-shard transactions lock their keys and every node reads them",
     "move-kill": "node killed during a slot migration",
     "move-cancel": "slot migration cancelled",
     "split": "shard split",
@@ -100,7 +113,7 @@ class Event(NamedTuple):
 class Faults:
     """Injects faults one at a time."""
 
-    def __init__(self, nodes: Nodes, random_: random.Random) -> None:
+    def __init__(self, nodes: Nodes, load: Load, random_: random.Random) -> None:
         self._nodes = nodes
         self._random = random_
         self._wait: Callable[[float], None] = time.sleep
@@ -112,6 +125,7 @@ class Faults:
         self.missing: list[str] = []
         directories = Directories(nodes, self.members, random_)
         heavy = Heavy(nodes, random_, self.members.findings)
+        sick = SickDisks(nodes, load, random_, self.members.findings)
         self.kinds: dict[str, Callable[[], str]] = {
             "kill-leader": lambda: self._kill([self._leader()]),
             "kill-follower": lambda: self._kill([self._follower()]),
@@ -119,7 +133,7 @@ class Faults:
             "kill-all": lambda: self._kill(nodes.ids),
             "pause-leader": lambda: self._pause(self._leader()),
             "pause-follower": lambda: self._pause(self._follower()),
-            "restart": self._restart,
+            "restart": lambda: self._restart(random_.choice(nodes.ids)),
             "transfer": self._transfer,
             "damage": self._damage,
             "damage-log": lambda: directories.damage_log(random_.choice(nodes.ids)),
@@ -140,6 +154,13 @@ class Faults:
             self.kinds |= {"move": self._move, "move-kill": self._move_and_kill, "split": self._split}
             self.kinds |= {"move-cancel": self._move_and_cancel, "merge": self._merge, "rebalance": self._rebalance}
             self.kinds["shuffle"] = lambda: shuffle(nodes, random_, self._wait)
+            self.kinds["move-contended"] = lambda: move_contended(nodes, load, random_)
+        if nodes.gateways:
+            self.kinds |= {
+                "kill-gateway": lambda: self._kill([random_.choice(nodes.gateways)]),
+                "pause-gateway": lambda: self._pause(random_.choice(nodes.gateways)),
+                "restart-gateway": lambda: self._restart(random_.choice(nodes.gateways)),
+            }
         if nodes.network.can_cut:
             self.kinds |= {
                 "isolate-leader": lambda: self._part({self._leader()}),
@@ -162,6 +183,12 @@ class Faults:
         if nodes.has_shims:
             self.kinds |= {
                 "slow-disk": self._slow_disk,
+                "slow-leader": lambda: sick.inject(SLOW, leads=True, is_idle=random_.random() < 0.5),
+                "slow-follower": lambda: sick.inject(SLOW, leads=False, is_idle=random_.random() < 0.5),
+                "hung-leader": lambda: sick.inject(HUNG, leads=True, is_idle=False),
+                "hung-follower": lambda: sick.inject(HUNG, leads=False, is_idle=False),
+                "hung-idle-leader": lambda: sick.inject(HUNG, leads=True, is_idle=True),
+                "hung-idle-follower": lambda: sick.inject(HUNG, leads=False, is_idle=True),
                 "broken-disk": self._broken_disk,
                 "clock": self._clock,
                 "wrong-clock": self._wrong_clock_for_long,
@@ -179,7 +206,7 @@ class Faults:
         Raises TimeoutError."""
         self._wait = wait
         self._nodes.start_all()
-        for node in self._nodes.ids:
+        for node in self._nodes.serving:
             self._nodes.wait_until_it_follows(node)
         if any(map(self._nodes.was_removed, self._nodes.ids)):  # a removal was in flight at the last check
             self.members.changed = True
@@ -241,8 +268,7 @@ class Faults:
         self._nodes.pause(node)
         return f"node {node}"
 
-    def _restart(self) -> str:
-        node = self._random.choice(self._nodes.ids)
+    def _restart(self, node: int) -> str:
         self._nodes.stop(node)
         return f"node {node}"
 
@@ -338,7 +364,7 @@ class Faults:
 
     def _flaky(self) -> str:
         loss, max_ms = self._random.choice([0.01, 0.05, 0.2]), self._random.choice([2, 20, 50])
-        self._nodes.network.trouble(self._nodes.ids, loss, 0.0, max_ms)
+        self._nodes.network.trouble(self._nodes.serving, loss, 0.0, max_ms)
         return f"{loss:.0%} lost, up to {max_ms} ms late"
 
     # Disks and clocks.

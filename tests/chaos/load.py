@@ -7,6 +7,7 @@ for their lifetimes (`linearizability.lifetimes`). Errors are classified as foll
 * `UNKNOWN`, a timeout or a broken connection: may have been executed, or may be later. Such reads are omitted.
 * Any other error is a finding.
 
+In a cluster with several shards, the keys of most transactions are in different ones, and are also read one by one.
 Keys are rotated every few seconds to keep each history short enough to check.
 """
 
@@ -16,7 +17,9 @@ import random
 import threading
 import time
 from collections import Counter as Counts
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
+from itertools import count
 from typing import Any
 
 from linearizability import lifetimes, models
@@ -31,8 +34,13 @@ from support.processes import ReplyError
 KEYS_OF_A_KIND = 3
 KEY_SECONDS = 4
 TIMEOUT_SECONDS = 3.0
+ANSWER_SECONDS = 20.0
+"""How long a healthy node may take to reply, if only with an error, while another node is sick."""
+HOP = 0.005
+"""Probability that a client changes its node after an operation, so that restarted nodes get clients again."""
 NOT_EXECUTED = ("CLUSTERDOWN", "LOADING", "MOVED", "EXECABORT", "TRYAGAIN")
 ACCOUNTS = ("a", "b", "c")
+TRANSFER = "return {redis.call('INCRBY', KEYS[1], ARGV[1]), redis.call('INCRBY', KEYS[2], ARGV[2])}"
 MAX_STEPS = 4
 """Maximum operations in a list-append transaction."""
 LONG_SECONDS = 100_000
@@ -40,6 +48,8 @@ LONG_SECONDS = 100_000
 
 LIVES_MS = (300, 1000, 5000, 20_000, 40_000)
 """TTLs of the expiring keys."""
+EXPIRING = "expiring"
+"""The prefix of these keys."""
 FORGET_LIVES = 60
 """Number of recent expiring keys that clients read."""
 
@@ -62,28 +72,126 @@ class Load:
 
     def __init__(self, nodes: Nodes, clients: int, seed: int, pause_seconds: float) -> None:
         self.nodes = nodes
-        self.clients = clients
         self.history: list[Operation] = []
         self.transactions: list[Transaction] = []
         self.lives: list[tuple[Operation, list[Operation]]] = []
         """The write and the reads of each expiring key."""
         self.acknowledged: list[tuple[float, float]] = []
         """The acknowledgement time and latency of each write, in monotonic seconds."""
+        self.pauses: list[tuple[float, float]] = []
+        """When the load was `paused`, in monotonic seconds."""
         self.errors: Counts[str] = Counts()
         self.unexpected: list[str] = []
+        self.unanswered: dict[str, str] = {}
+        """For each node that had to answer, the first request that it did not."""
+        self.must_answer: frozenset[int] = frozenset()
+        self.single_reads: Counts[tuple[int, str]] = Counts()
+        """The answered reads of one key of a transaction, by node and key."""
+        self.elements = count(1)
+        """Unique list elements."""
         self.pause_seconds = pause_seconds
         self.began = self.ended = time.monotonic()
         self._stopping = threading.Event()
         self._lock = threading.Lock()
-        self._threads = [
-            threading.Thread(target=Client(self, number, random.Random(seed * 1000 + number)).run, daemon=True)
-            for number in range(clients)
-        ]
+        self._turns = threading.Condition()
+        self._is_paused = False
+        self._in_flight = 0
+        self._forgotten_lives = 0
+        self._last_used: dict[str, float] = {}
+        self._seed, self._numbers = seed, count()
+        serving = nodes.serving[::-1]  # gateways first, in case there are few clients
+        self._clients = [self._client(serving[number % len(serving)]) for number in range(clients)]
+        self._threads: list[threading.Thread] = []
+
+    def _client(self, node: int) -> Client:
+        number = next(self._numbers)
+        return Client(self, number, node, random.Random(self._seed * 1000 + number))
 
     def start(self) -> None:
         """Start all clients."""
-        for thread in self._threads:
-            thread.start()
+        self.began = time.monotonic()
+        self._threads = [_started(each.run, each.operate, self._stopping) for each in self._clients]
+
+    @contextmanager
+    def contending(self, readers: Iterable[int], writers: Iterable[int]) -> Iterator[None]:
+        """Add a client at each of these nodes, which reads single `contended_keys` or writes them in transactions."""
+        done = threading.Event()
+        threads = [_started(each.run, each.read_contended, done) for each in map(self._client, readers)]
+        threads += [_started(each.run, each.write_contended, done) for each in map(self._client, writers)]
+        try:
+            yield
+        finally:
+            done.set()
+            for thread in threads:
+                thread.join()
+
+    @contextmanager
+    def paused(self) -> Iterator[None]:
+        """Wait for the operations in flight, and start no others."""
+        with self._turns:
+            self._is_paused = True
+            self._turns.wait_for(lambda: not self._in_flight)
+        began = time.monotonic()
+        try:
+            yield
+        finally:
+            with self._turns:
+                self.pauses.append((began, time.monotonic()))
+                self._is_paused = False
+                self._turns.notify_all()
+
+    @contextmanager
+    def turn(self) -> Iterator[None]:
+        """Enclose one operation, which waits while the load is paused."""
+        with self._turns:
+            self._turns.wait_for(lambda: not self._is_paused)
+            self._in_flight += 1
+        try:
+            yield
+        finally:
+            with self._turns:
+                self._in_flight -= 1
+                self._turns.notify_all()
+
+    @contextmanager
+    def expecting_answers(self, nodes: Iterable[int]) -> Iterator[None]:
+        """Require that these nodes answer each request within `ANSWER_SECONDS`. Ends when none is outstanding."""
+        self.must_answer = frozenset(nodes)
+        try:
+            yield
+        finally:
+            with self.paused():
+                self.must_answer = frozenset()
+
+    def key(self, kind: str, number: int) -> str:
+        """Return one of the current keys of a kind."""
+        return f"{kind}:{int((time.monotonic() - self.began) / KEY_SECONDS)}:{number}"
+
+    def parts(self, kind: str, number: int, names: Iterable[object]) -> tuple[str, list[str]]:
+        """Return the name of a current group of keys that transactions use together, and the keys. The last group of a
+        kind has one slot."""
+        group = self.key(kind, number)
+        prefix = f"{{{group}}}" if number == KEYS_OF_A_KIND - 1 else group
+        return group, [f"{prefix}:{name}" for name in names]
+
+    def contended_keys(self) -> list[str]:
+        """Return the keys that the clients of `contending` use now."""
+        return [*self.parts("transfers", 0, ACCOUNTS)[1], *self.parts("append", 0, range(KEYS_OF_A_KIND))[1]]
+
+    def note_use(self, keys: Iterable[str]) -> None:
+        """Record that a client is about to use these keys."""
+        with self._lock:
+            self._last_used |= dict.fromkeys(keys, time.monotonic())
+
+    def note_single_read(self, node: int, key: str) -> None:
+        """Count a read in `single_reads`."""
+        with self._lock:
+            self.single_reads[node, key] += 1
+
+    def keys_used_since(self, moment: float) -> list[str]:
+        """Return the keys, except expiring ones, that clients have used since a monotonic time."""
+        with self._lock:
+            return [key for key, used in self._last_used.items() if used >= moment]
 
     def stop(self) -> None:
         """Stop all clients and wait for them."""
@@ -91,11 +199,6 @@ class Load:
         self.ended = time.monotonic()
         for thread in self._threads:
             thread.join()
-
-    @property
-    def stopping(self) -> bool:
-        """Whether clients should stop."""
-        return self._stopping.is_set()
 
     def wait(self, seconds: float) -> None:
         """Sleep, returning early if the load stops."""
@@ -121,6 +224,14 @@ class Load:
             self.lives.append((written, []))
             self._acknowledge(written.call_ns, written.return_ns)
 
+    def recent_lives(self) -> list[tuple[Operation, list[Operation]]]:
+        """Return the `lives` that clients still read."""
+        return self.lives[max(self._forgotten_lives, len(self.lives) - FORGET_LIVES) :]
+
+    def forget_lives(self) -> None:
+        """Stop reading the expiring keys written so far, so that they may be deleted. The load must be paused."""
+        self._forgotten_lives = len(self.lives)
+
     def _acknowledge(self, call_ns: int, return_ns: int) -> None:
         self.acknowledged.append((return_ns / 1e9, (return_ns - call_ns) / 1e9))
 
@@ -132,34 +243,41 @@ class Load:
                 self.unexpected.append(text)
 
 
+def _started(function: Callable[..., None], *arguments: object) -> threading.Thread:
+    thread = threading.Thread(target=function, args=arguments, daemon=True)
+    thread.start()
+    return thread
+
+
 class Client:
     """A client that fails over to another node when its connection breaks."""
 
-    def __init__(self, load: Load, number: int, random_: random.Random) -> None:
+    def __init__(self, load: Load, number: int, node: int, random_: random.Random) -> None:
         self._load = load
         self._number = number
         self._random = random_
-        self._node = load.nodes.ids[number % len(load.nodes.ids)]
-        self._next_element = number
+        self._node = node
+        self._must_be_answered = False
         self._connection: client.Client | None = None
         self._count = 0
 
-    def run(self) -> None:
-        """Send requests until the load stops."""
-        while not self._load.stopping:
-            self._load.wait(self._random.uniform(0, 2 * self._load.pause_seconds))
-            if self._connection is None and not self._connect():
-                continue
-            self._operate()
+    def run(self, operate: Callable[[], None], done: threading.Event) -> None:
+        """Repeat `operate` until `done` is set."""
+        while not done.wait(self._random.uniform(0, 2 * self._load.pause_seconds)):
+            with self._load.turn():
+                if self._must_be_answered != (self._node in self._load.must_answer):
+                    self._hang_up()  # a connection's timeout is fixed
+                if self._connection is not None or self._connect():
+                    operate()
         self._hang_up()
 
     def _connect(self) -> bool:
         host, port = self._load.nodes.places[self._node]
+        self._must_be_answered = self._node in self._load.must_answer
         try:
-            self._connection = client.Client(host, port, TIMEOUT_SECONDS)
-        except client.BROKEN:
-            self._load.failed("unreachable")
-            self._node = self._random.choice(self._load.nodes.ids)
+            self._connection = client.Client(host, port, ANSWER_SECONDS if self._must_be_answered else TIMEOUT_SECONDS)
+        except client.BROKEN as error:
+            self._give_up("unreachable", f"a new connection: {error}")
             return False
         return True
 
@@ -168,24 +286,23 @@ class Client:
             self._connection.close()
             self._connection = None
 
-    def _key(self, kind: str) -> str:
-        generation = int((time.monotonic() - self._load.began) / KEY_SECONDS)
-        return f"{kind}:{generation}:{self._random.randrange(KEYS_OF_A_KIND)}"
+    def _change_node(self) -> None:
+        self._hang_up()
+        self._node = self._random.choice(self._load.nodes.serving)
 
-    @staticmethod
-    def _together(key: str) -> str:
-        """Return a hash tag prefix that keeps keys in one shard."""
-        return f"{{{key}}}"
+    def _give_up(self, kind: str, request: str) -> None:
+        self._load.failed(kind)
+        if self._must_be_answered:
+            self._load.unanswered.setdefault(self._load.nodes.name(self._node), request)
+        self._change_node()
 
     def _ask(self, commands: list[list[str]]) -> tuple[Outcome, Any]:
         """Send a pipeline and return its outcome and last reply."""
         try:
             assert self._connection is not None
             replies = self._connection.pipeline(commands)
-        except client.BROKEN:
-            self._hang_up()
-            self._node = self._random.choice(self._load.nodes.ids)
-            self._load.failed("connection")
+        except client.BROKEN as error:
+            self._give_up("connection", f"{commands}: {error}")
             return Outcome.UNKNOWN, None
         reply = replies[-1]
         parts = reply if isinstance(reply, list) else []
@@ -198,16 +315,32 @@ class Client:
         self._load.failed(f"{error} for {commands}", unexpected=not str(error).startswith(NOT_EXECUTED))
         return Outcome.FAILED, None
 
-    def _operate(self) -> None:
-        kind = self._random.choice([*MODELS, "append", "expiring"])
+    def operate(self) -> None:
+        """Run one operation of any kind."""
+        kind, number = self._random.choice([*MODELS, "append", "expiring"]), self._random.randrange(KEYS_OF_A_KIND)
         if kind == "append":
-            self._append()
-            return
-        if kind == "expiring":
+            self._random.choice([self._append, self._append, self._read_list])(number)
+        elif kind == "transfers":
+            self._random.choice([self._transfer, self._transfer, self._read_accounts, self._read_account])(number)
+        elif kind == "expiring":
             self._expire()
-            return
-        key = self._key(kind)
-        action, commands, is_write = getattr(self, f"_{kind}")(key)
+        else:
+            key = self._load.key(kind, number)
+            self._load.note_use([key])
+            self._perform(key, *getattr(self, f"_{kind}")(key))
+        if self._random.random() < HOP:
+            self._change_node()
+
+    def read_contended(self) -> None:
+        """Read one of the contended keys."""
+        self._random.choice([self._read_account, self._read_list])(0)
+
+    def write_contended(self) -> None:
+        """Run a transaction on the contended keys."""
+        self._random.choice([self._transfer, self._append])(0)
+
+    def _perform(self, key: str, action: tuple[Any, ...], commands: list[list[str]], is_write: bool) -> bool:
+        """Record an operation in the history of `key`, and return whether it succeeded."""
         call_ns = time.monotonic_ns()
         outcome, reply = self._ask(commands)
         return_ns = time.monotonic_ns()
@@ -216,18 +349,49 @@ class Client:
             self._load.record(Operation(self._number, call_ns, return_ns, key, action, result), is_write=is_write)
         elif outcome is Outcome.UNKNOWN and is_write:
             self._load.record(Operation(self._number, call_ns, NEVER_NS, key, action, UNKNOWN), is_write=True)
+        return outcome is Outcome.DONE
 
-    def _append(self) -> None:
+    def _parts(self, kind: str, number: int, names: Iterable[object]) -> tuple[str, list[str]]:
+        group, keys = self._load.parts(kind, number, names)
+        self._load.note_use(keys)
+        return group, keys
+
+    def _transfer(self, number: int) -> None:
+        names, amount = self._random.sample(ACCOUNTS, 2), self._random.randint(1, 100)
+        group, (source, destination) = self._parts("transfers", number, names)
+        if self._random.random() < 0.5:
+            commands = [["MULTI"], ["INCRBY", source, str(-amount)], ["INCRBY", destination, str(amount)], ["EXEC"]]
+        else:
+            commands = [["EVAL", TRANSFER, "2", source, destination, str(-amount), str(amount)]]
+        self._perform(group, ("move", ((names[0], -amount), (names[1], amount))), commands, is_write=True)
+
+    def _read_accounts(self, number: int) -> None:
+        group, keys = self._parts("transfers", number, ACCOUNTS)
+        self._perform(group, ("read", ACCOUNTS), [["MGET", *keys]], is_write=False)
+
+    def _read_account(self, number: int) -> None:
+        name = self._random.choice(ACCOUNTS)
+        group, (key,) = self._parts("transfers", number, [name])
+        if self._perform(group, ("read", (name,)), [["GET", key]], is_write=False):
+            self._load.note_single_read(self._node, key)
+
+    def _read_list(self, number: int) -> None:
+        """Read one list of the list-append transactions, outside a transaction."""
+        _, (key,) = self._parts("append", number, [self._random.randrange(KEYS_OF_A_KIND)])
+        call_ns = time.monotonic_ns()
+        outcome, reply = self._ask([["LRANGE", key, "0", "-1"]])
+        if outcome is Outcome.DONE:
+            steps = (Read(key, tuple(map(int, reply))),)
+            self._load.record_transaction(Transaction(self._number, call_ns, time.monotonic_ns(), outcome, steps))
+            self._load.note_single_read(self._node, key)
+
+    def _append(self, number: int) -> None:
         """Run a list-append transaction."""
-        steps: list[Append | Read] = []
-        place = self._together(self._key("append"))
-        for _ in range(self._random.randint(1, MAX_STEPS)):
-            key = f"{place}:{self._random.randrange(KEYS_OF_A_KIND)}"
-            if self._random.random() < 0.5:
-                self._next_element += self._load.clients
-                steps.append(Append(key, self._next_element))
-            else:
-                steps.append(Read(key, None))
+        names = self._random.choices(range(KEYS_OF_A_KIND), k=self._random.randint(1, MAX_STEPS))
+        steps: list[Append | Read] = [
+            Append(key, next(self._load.elements)) if self._random.random() < 0.5 else Read(key, None)
+            for key in self._parts("append", number, names)[1]
+        ]
         commands = [
             ["RPUSH", step.key, str(step.element)] if isinstance(step, Append) else ["LRANGE", step.key, "0", "-1"]
             for step in steps
@@ -236,24 +400,24 @@ class Client:
         outcome, reply = self._ask([["MULTI"], *commands, ["EXEC"]])
         return_ns = NEVER_NS if outcome is Outcome.UNKNOWN else time.monotonic_ns()
         if outcome is Outcome.DONE:
-            for number, (step, part) in enumerate(zip(steps, reply, strict=True)):
+            for position, (step, part) in enumerate(zip(steps, reply, strict=True)):
                 if isinstance(step, Read):
-                    steps[number] = step._replace(elements=tuple(map(int, part)))
+                    steps[position] = step._replace(elements=tuple(map(int, part)))
         self._load.record_transaction(Transaction(self._number, call_ns, return_ns, outcome, tuple(steps)))
 
     def _expire(self) -> None:
         """Write or read an expiring key."""
-        lives = self._load.lives
+        lives = self._load.recent_lives()
         call_ns = time.monotonic_ns()
         if lives and self._random.random() < 0.7:
-            written, seen = self._random.choice(lives[-FORGET_LIVES:])
+            written, seen = self._random.choice(lives)
             outcome, reply = self._ask([["GET", written.key]])
             if outcome is Outcome.DONE:
                 result = None if reply is None else reply.decode()
                 seen.append(Operation(self._number, call_ns, time.monotonic_ns(), written.key, ("xget",), result))
             return
         value, left_ms = self._value(), self._random.choice(LIVES_MS)
-        key = f"expiring:{value}"
+        key = f"{EXPIRING}:{value}"
         if self._random.random() < 0.5:
             action, ttl = ("setpx", value, left_ms), ["PX", str(left_ms)]
         else:
@@ -277,7 +441,7 @@ class Client:
         if name == "hget":
             return None if reply is None else int(reply)
         if name == "read":
-            return [int(each or 0) for each in reply]
+            return [int(each or 0) for each in (reply if isinstance(reply, list) else [reply])]
         if isinstance(reply, list):
             return [each.decode() if isinstance(each, bytes) else each for each in reply]
         return reply.decode() if isinstance(reply, bytes) else reply
@@ -329,13 +493,3 @@ class Client:
             case 3:
                 return ("hdel", name), [["HDEL", key, name]], True
         return ("hget", name), [["HGET", key, name]], False
-
-    def _transfers(self, key: str) -> tuple[tuple[Any, ...], list[list[str]], bool]:
-        place = self._together(key)
-        if self._random.random() < 0.5:
-            first, second = self._random.sample(ACCOUNTS, 2)
-            number = self._random.randint(1, 100)
-            parts = ((first, -number), (second, number))
-            moves = [["INCRBY", f"{place}:{name}", str(change)] for name, change in parts]
-            return ("move", parts), [["MULTI"], *moves, ["EXEC"]], True
-        return ("read", ACCOUNTS), [["MGET", *(f"{place}:{name}" for name in ACCOUNTS)]], False

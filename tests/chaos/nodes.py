@@ -1,7 +1,7 @@
 """Starts, kills, pauses and restarts the node processes of a cluster.
 
 Nodes are numbered in creation order. The first ones bootstrap the cluster; later ones join and are assigned an id
-(`id_of`). An unexpected exit is a finding (`surprises`).
+(`id_of`). Gateways are numbered like them. An unexpected exit is a finding (`surprises`).
 """
 
 from __future__ import annotations
@@ -38,6 +38,9 @@ class Nodes:
     def __init__(self, size: int, directory: Path, network: Network, *arguments: str, shards: int = 1) -> None:
         self.ids = list(range(1, size + 1))
         """The expected members."""
+        self.gateways: list[int] = []
+        self.source: Path | None = None
+        """The source tree that the nodes run, if not the installed one."""
         self.shards = Shards(self, shards)
         self.surprises: list[str] = []
         self.leaving: set[int] = set()
@@ -76,6 +79,8 @@ class Nodes:
         ]  # fmt: skip
         self.home(node).mkdir(parents=True, exist_ok=True)
         environment = dict(os.environ)
+        if self.source is not None:
+            environment["PYTHONPATH"] = str(self.source)
         if self._shims:
             if not self._clock_file(node).exists():
                 self.set_clock(node, 0.0)
@@ -87,10 +92,12 @@ class Nodes:
         self._may_end.discard(node)
         with self.log(node).open("ab") as log:
             self._processes[node] = subprocess.Popen(
-                command, stdout=log, stderr=subprocess.STDOUT, env=environment, start_new_session=True
+                command, stdout=log, stderr=subprocess.STDOUT, env=environment, cwd=self.source, start_new_session=True
             )
 
     def _membership(self, node: int) -> list[str]:
+        if node in self.gateways:
+            return ["--gateway", ",".join("{}:{}".format(*self.places[member]) for member in self.ids)]
         if node <= self._first:
             shards = ["--initial-shards", str(self.shards.count)]
             return ["--node-id", str(node), "--initial-cluster", self._members, *shards]
@@ -116,6 +123,22 @@ class Nodes:
         self._joins_by[self._last] = to
         self.places[self._last] = self.network.place(self._last)
         return self._last
+
+    def add_gateway(self) -> int:
+        """Create a gateway, without starting it."""
+        self._last += 1
+        self.places[self._last] = self.network.place(self._last)
+        self.gateways.append(self._last)
+        return self._last
+
+    @property
+    def serving(self) -> list[int]:
+        """The nodes that clients connect to: members and gateways."""
+        return [*self.ids, *self.gateways]
+
+    def name(self, node: int) -> str:
+        """How reports refer to a node."""
+        return f"{'gateway' if node in self.gateways else 'node'} {node}"
 
     def retire(self, node: int) -> None:
         """Kill a former member and delete its data."""
@@ -143,7 +166,8 @@ class Nodes:
         """Record the nodes that exited unexpectedly."""
         for node, process in self._processes.items():
             if process.poll() is not None and node not in self._may_end and not self.was_removed(node):
-                self.surprises.append(f"node {node} has ended with status {process.returncode}: {self.last_line(node)}")
+                ended = f"has ended with status {process.returncode}"
+                self.surprises.append(f"{self.name(node)} {ended}: {self.last_line(node)}")
                 self._may_end.add(node)
 
     def was_removed(self, node: int) -> bool:
@@ -153,7 +177,7 @@ class Nodes:
     def start_all(self) -> None:
         """Start the stopped nodes and resume the paused ones."""
         self.look_for_surprises()
-        for node in self.ids:
+        for node in self.serving:
             self.resume(node)
             if not self.runs(node) and node not in self.leaving:
                 self.start(node)
@@ -256,7 +280,7 @@ class Nodes:
             os.close(descriptor)
 
     def set_fsync(self, node: int, text: str) -> None:
-        """Delay a node's fsyncs by `text` microseconds, or make them fail with "EIO"."""
+        """Delay a node's fsyncs by `text` microseconds, block them with "HANG", or make them fail with "EIO"."""
         if text == "EIO":
             self.may_end(node)
         path = self._delay_file(node)
@@ -285,6 +309,13 @@ class Nodes:
             return {}
         return {key.decode(): value for key, value in zip(reply[::2], reply[1::2], strict=True)}
 
+    def stall_seconds(self, node: int) -> float:
+        """Return a node's `node-stall-timeout`. Raises TimeoutError."""
+        reply = self.ask(node, "CONFIG", "GET", "node-stall-timeout", seconds=START_SECONDS)
+        if not isinstance(reply, list):
+            raise TimeoutError(f"node {node} answers CONFIG GET with {reply}")
+        return int(reply[1]) / 1000
+
     def leader(self) -> int | None:
         """Return the serving leader, if any."""
         serving = [(status["term"], node) for node in self.ids if (status := self.status(node)) and status["serves"]]
@@ -306,7 +337,8 @@ class Nodes:
 
     def wait_until_it_follows(self, node: int, seconds: float = START_SECONDS) -> None:
         """Wait until a started node follows the leaders or learns of its removal. Raises TimeoutError."""
-        wait_until(lambda: self.follows(node) or self.was_removed(node), f"node {node} knows no leader", seconds)
+        what = f"{self.name(node)} knows no leader"
+        wait_until(lambda: self.follows(node) or self.was_removed(node), what, seconds)
 
     def wait_until_all_is_known(self, node: int, seconds: float = START_SECONDS) -> None:
         """Wait until the cluster reaches the newest feature level. Raises TimeoutError."""

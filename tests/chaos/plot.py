@@ -15,7 +15,10 @@ CAN_PLOT = importlib.util.find_spec("matplotlib") is not None
 GROUPS = {
     "processes": ("kill-", "pause-", "restart", "transfer"),
     "network": ("isolate-", "halves", "bridge", "ring", "deaf", "mute", "flaky"),
-    "disks and clocks": ("slow-disk", "broken-", "full-", "damage", "wipe", "restore", "copy", "clock", "wrong-clock"),
+    "disks and clocks": (
+        *("slow-disk", "slow-leader", "slow-follower", "hung-", "broken-", "full-", "damage", "wipe", "restore"),
+        *("copy", "clock", "wrong-clock"),
+    ),
     "load and settings": ("large", "slow-command", "flood", "settings"),
     "members": ("island", "remove", "join-", "replace", "roll", "move", "split", "merge", "rebalance", "shuffle"),
 }

@@ -41,22 +41,26 @@ def run(
     kinds: list[str] | None = None,
     arguments: Sequence[str] = (),
     shards: int = 1,
+    gateways: int = 0,
+    source: Path | None = None,
     min_faults: int = 0,
     tell: Callable[[str], None] = lambda line: None,
 ) -> Outcome:
     """Run for at least `seconds` and `min_faults` faults. `kinds` restricts the faults, `pace` scales their durations
-    and gaps, and `arguments` are passed to every node."""
+    and gaps, and `arguments` are passed to every node. The nodes run the tree `source` if it is given."""
     random_ = random.Random(seed)
     nodes = Nodes(size, directory, network, *arguments, shards=shards)
     random_of_settings = random.Random(seed)
     nodes.own_arguments = lambda: settings.arguments(random_of_settings)
-    faults = Faults(nodes, random_)
+    nodes.source = source
+    for _ in range(gateways):
+        nodes.add_gateway()
+    load = Load(nodes, clients, seed, pause_seconds)
+    faults = Faults(nodes, load, random_)
     found: list[str] = []
     try:
-        for node in nodes.ids:
-            nodes.start(node)
+        nodes.start_all()
         nodes.wait_for_leader()
-        load = Load(nodes, clients, seed, pause_seconds)
         load.start()
         end = time.monotonic() + seconds
         names = _in_rounds(sorted(kinds or faults.kinds), random_)
@@ -65,7 +69,7 @@ def run(
                 load.wait(random_.uniform(0.2, REST_SECONDS) * pace)
                 event = faults.one(load.wait, next(names), pace=pace)
                 began, ended = event.began - load.began, event.ended - load.began
-                tell(f"{began:7.1f} to {ended:5.1f} s  {event.name:16} {event.what}")
+                tell(f"{began:7.1f} to {ended:5.1f} s  {event.name:18} {event.what}")
                 if event.name == "kill-all":
                     nodes.wait_for_leader()
             faults.undo()

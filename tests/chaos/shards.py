@@ -1,14 +1,16 @@
-"""Queries the nodes for replica progress and checks that replicas agree."""
+"""Queries the nodes for their shards, places leaders, and checks that replicas agree."""
 
 from __future__ import annotations
 
+import re
 import time
 from collections.abc import Callable, Iterable
+from itertools import count
 from typing import TYPE_CHECKING, Any
 
 from redraft.cli.common.client import read_ranges
 from redraft.ids import GroupId
-from redraft.slots import SlotRanges
+from redraft.slots import SlotRanges, key_slot
 
 if TYPE_CHECKING:
     from chaos.nodes import Nodes
@@ -16,6 +18,8 @@ if TYPE_CHECKING:
 COPIES = 3
 """Replicas per shard in a multi-shard cluster."""
 SETTLE_SECONDS = 60.0
+TRANSFER_SECONDS = 6.0
+"""A node waits five seconds for a leadership transfer."""
 
 
 class Shards:
@@ -43,6 +47,48 @@ class Shards:
     def owned(self, node: int) -> dict[GroupId, SlotRanges]:
         """Return the slots of each non-empty shard according to a node."""
         return {shard["id"]: slots for shard in self.reported(node) if (slots := read_ranges([shard["slots"]]))}
+
+    def owner(self, node: int, slot: int) -> GroupId | None:
+        """Return the shard of a slot according to a node; None if it does not respond."""
+        return _owner(self.owned(node), slot)
+
+    def key_in_each(self, prefix: str) -> dict[int, str]:
+        """Return a key for each shard that owns slots. Raises TimeoutError."""
+        owned = self.owned(self._nodes.wait_for_leader())
+        if not owned:
+            raise TimeoutError("the leader does not list the shards")
+        found: dict[int, str] = {}
+        keys = (f"{prefix}:{number}" for number in count())
+        while len(found) < len(owned):
+            if shard := _owner(owned, key_slot((key := next(keys)).encode())):
+                found.setdefault(shard, key)
+        return found
+
+    def led(self, node: int) -> list[int]:
+        """Return the shards that a node believes it leads."""
+        number = self._nodes.id_of(node)
+        return [shard["id"] for shard in self.reported(node) if shard["leader-id"] == number]
+
+    def awake(self, node: int) -> int:
+        """Return the number of shards that are not quiesced at a node, whether or not it holds them."""
+        reply = self._nodes.ask(node, "INFO", "shards")
+        found = re.search(rb"shards_at_rest:(\d+)", reply) if isinstance(reply, bytes) else None
+        return len(self.reported(node)) - (int(found[1]) if found else 0)
+
+    def choose_leaders(self, node: int, *, leads: bool) -> None:
+        """Ask that a node lead all the shards that it holds, or none. They stay pinned until `unpin_leaders`."""
+        number = self._nodes.id_of(node)
+        for shard in self.reported(node):
+            wanted = [each for each in shard["replicas"] if (each == number) == leads]
+            if number in shard["replicas"] and wanted:
+                leader = shard["leader-id"] if shard["leader-id"] in wanted else wanted[0]
+                words = "REDRAFT", "TRANSFER-SHARD", str(shard["id"]), str(leader)
+                self._nodes.ask(node, *words, seconds=TRANSFER_SECONDS)
+
+    def unpin_leaders(self) -> None:
+        """Return all shards to automatic leader balancing."""
+        for node in self._nodes.ids:
+            self._nodes.ask(node, "REDRAFT", "BALANCE-LEADERS")
 
     def wait_until_no_slots_move(self) -> None:
         """Wait for all slot migrations to finish. Raises TimeoutError."""
@@ -108,6 +154,10 @@ class Shards:
             if len({answer[-1] for answer in by_node.values()}) != 1:
                 found.append(f"the replicas of shard {shard} differ: {by_node}")
         return found
+
+
+def _owner(owned: dict[GroupId, SlotRanges], slot: int) -> GroupId | None:
+    return next((shard for shard, ranges in owned.items() if any(low <= slot <= high for low, high in ranges)), None)
 
 
 def wait_until(is_so: Callable[[], bool], what: str, seconds: float) -> None:

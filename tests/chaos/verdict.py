@@ -42,6 +42,7 @@ def violations(load: Load) -> list[str]:
         except UndecidedError as error:
             found.append(f"undecided: {error}")
     found += [anomaly.show() for anomaly in list_append.check(load.transactions)]
+    found += [f"{name} was healthy but did not answer {each}" for name, each in sorted(load.unanswered.items())]
     return found + [f"an unexpected error: {text}" for text in sorted(set(load.unexpected))]
 
 
@@ -52,15 +53,20 @@ def bad_lines(nodes: Nodes) -> list[str]:
         if nodes.log(node).exists():
             for line in nodes.log(node).read_text(errors="replace").splitlines():
                 if any(word in line for word in LOG_WORDS) and not any(word in line for word in EXPECTED_LINES):
-                    found.append(f"node {node}: {line}")
+                    found.append(f"{nodes.name(node)}: {line}")
     return found
 
 
 def outages(load: Load, events: list[Event]) -> dict[str, list[float]]:
     """Return each fault's longest gap between acknowledged writes, in seconds, grouped by kind.
 
-    A gap is attributed to a fault if it starts during it or shortly after, but before the next fault.
+    A gap is attributed to a fault if it starts during it or shortly after, but before the next fault. Pauses of
+    the load do not count.
     """
+
+    def length(began: float, ended: float) -> float:
+        return ended - began - sum(max(0.0, min(ended, last) - max(began, first)) for first, last in load.pauses)
+
     moments = sorted({load.began, load.ended, *(moment for moment, _ in load.acknowledged)})
     found: dict[str, list[float]] = defaultdict(list)
     for event, following in itertools.pairwise([*events, None]):
@@ -70,7 +76,9 @@ def outages(load: Load, events: list[Event]) -> dict[str, list[float]]:
         first = max(0, bisect_right(moments, event.began) - 1)
         last = max(first + 1, bisect_left(moments, end))
         gaps = itertools.pairwise(moments[first : last + 1])
-        found[event.name].append(max((later - max(earlier, event.began) for earlier, later in gaps), default=0.0))
+        found[event.name].append(
+            max((length(max(earlier, event.began), later) for earlier, later in gaps), default=0.0)
+        )
     return dict(sorted(found.items()))
 
 
@@ -98,6 +106,7 @@ def report(
     figures: dict[str, Any] = {
         "nodes": size,
         "shards": shards,
+        "gateways": len(load.nodes.gateways),
         "seed": seed,
         "seconds": round(seconds, 1),
         "faults": len(events),
@@ -118,6 +127,7 @@ def report(
 def _page(figures: dict[str, Any]) -> Iterator[str]:
     found = figures["violations"]
     size = f"{figures['nodes']} nodes" + (f", {figures['shards']} shards" if figures["shards"] > 1 else "")
+    size += f", {figures['gateways']} gateways" if figures["gateways"] else ""
     yield f"# {round(figures['seconds'] / 60, 1):g} minutes of chaos, {size}, seed {figures['seed']}"
     yield ""
     yield (

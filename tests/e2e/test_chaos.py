@@ -12,9 +12,10 @@ from types import SimpleNamespace
 from typing import cast
 
 import pytest
+from chaos.availability import complaint, increment_all, use_unchanged
 from chaos.faults import DESCRIPTIONS, Event
 from chaos.libraries import HANGS, Failure, complaints
-from chaos.load import Load
+from chaos.load import LONG_SECONDS, Load
 from chaos.network import NamespaceNetwork, Network, make_network
 from chaos.nodes import Nodes
 from chaos.plot import COLOURS, group_of
@@ -38,8 +39,8 @@ def test_histories_are_linearizable_under_process_and_disk_faults(tmp_path: Path
 
 
 def test_histories_are_linearizable_with_five_partially_replicated_shards(tmp_path: Path) -> None:
-    """Includes slot migrations."""
-    kinds, seed = ["kill-leader", "pause-leader", "move-kill", "split"], 5
+    """Includes slot migrations, cross-shard transactions and a gateway."""
+    kinds, seed = ["kill-leader", "pause-leader", "move-kill", "split", "kill-gateway"], 5
     outcome = run(
         tmp_path,
         Network(),
@@ -50,11 +51,52 @@ def test_histories_are_linearizable_with_five_partially_replicated_shards(tmp_pa
         pause_seconds=0.05,
         kinds=kinds,
         shards=5,
-        min_faults=2,
+        gateways=1,
+        min_faults=len(kinds),
     )
     assert outcome.violations == [], f"seed {seed}\n{outcome.page}"
     assert len(outcome.load.acknowledged) > 50, outcome.page
-    assert len(outcome.events) > 1
+    assert {event.name for event in outcome.events} == set(kinds)
+    assert {node for node, _ in outcome.load.single_reads} == set(outcome.load.nodes.serving)
+
+
+@pytest.fixture
+def single(tmp_path: Path) -> Iterator[Nodes]:
+    nodes = Nodes(1, tmp_path, Network())
+    if not nodes.has_shims:
+        pytest.skip("disks and clocks are set by libraries that take a C compiler")
+    try:
+        nodes.start(1)
+        nodes.wait_for_leader()
+        yield nodes
+    finally:
+        nodes.close()
+
+
+def test_the_availability_check_reports_a_hung_disk_until_it_recovers(single: Nodes) -> None:
+    single.set_fsync(1, "HANG")
+    found = complaint(single, 1, [["INCR", "a"]], may_fail=True, seconds=0.3)
+    assert str(found).startswith("node 1 does not answer INCR a")
+    single.set_fsync(1, "0")
+    assert complaint(single, 1, [increment_all(["a", "b"])]) is None
+    assert single.ask(1, "MGET", "a", "b") == [b"2", b"1"]
+
+
+def test_the_availability_check_accepts_only_errors_that_say_whether_a_command_ran(single: Nodes) -> None:
+    def is_accepted(error: str, *, may_fail: bool) -> bool:
+        return complaint(single, 1, [["PING"], ["DEBUG", "ERROR", error]], may_fail=may_fail) is None
+
+    errors = ("CLUSTERDOWN no leader", "UNKNOWN outcome", "ERR other")
+    assert [is_accepted(error, may_fail=True) for error in errors] == [True, True, False]
+    assert not any(is_accepted(error, may_fail=False) for error in errors)
+
+
+def test_the_availability_check_leaves_the_keys_of_the_load_unchanged(single: Nodes) -> None:
+    single.ask(1, "SET", "string", "1", "EX", str(LONG_SECONDS))
+    single.ask(1, "RPUSH", "list", "1")
+    before = single.ask(1, "DEBUG", "DIGEST"), single.ask(1, "PEXPIRETIME", "string")
+    assert complaint(single, 1, use_unchanged(["string", "list", "absent"])) is None
+    assert (single.ask(1, "DEBUG", "DIGEST"), single.ask(1, "PEXPIRETIME", "string")) == before
 
 
 @pytest.fixture
@@ -106,22 +148,14 @@ def test_partitions_are_one_way_and_network_faults_have_the_requested_size(netwo
             server.kill()
 
 
-def test_a_clock_jump_can_be_injected(tmp_path: Path) -> None:
-    nodes = Nodes(1, tmp_path, Network())
-    if not nodes.has_shims:
-        pytest.skip("clocks are set by a library that takes a C compiler")
-    try:
-        nodes.start(1)
-        nodes.wait_for_leader()
-        for jump in (3600, -3600, 0):
-            nodes.set_clock(1, jump)
-            # TIME uses the replicated clock, which does not jump; the last save time uses the wall clock.
-            nodes.ask(1, "SAVE")
-            assert abs(nodes.ask(1, "LASTSAVE") - time.time() - jump) < 60
-            seconds, _ = nodes.ask(1, "TIME")
-            assert abs(int(seconds) - time.time()) < 60
-    finally:
-        nodes.close()
+def test_a_clock_jump_can_be_injected(single: Nodes) -> None:
+    for jump in (3600, -3600, 0):
+        single.set_clock(1, jump)
+        # TIME uses the replicated clock, which does not jump; the last save time uses the wall clock.
+        single.ask(1, "SAVE")
+        assert abs(single.ask(1, "LASTSAVE") - time.time() - jump) < 60
+        seconds, _ = single.ask(1, "TIME")
+        assert abs(int(seconds) - time.time()) < 60
 
 
 def test_every_kind_of_fault_has_its_colour_in_the_timeline() -> None:
@@ -131,10 +165,15 @@ def test_every_kind_of_fault_has_its_colour_in_the_timeline() -> None:
 def test_an_outage_is_attributed_to_the_fault_during_which_it_starts() -> None:
     """One write every 100 ms, except from 5 to 7 s and from 10 to 11.2 s."""
     acknowledged = [(x / 10, 0.01) for x in range(1, 200) if not (50 < x < 70 or 100 < x < 112)]
-    load = SimpleNamespace(began=0.0, ended=20.0, acknowledged=acknowledged)
+    load = SimpleNamespace(began=0.0, ended=20.0, acknowledged=acknowledged, pauses=[])
     events = [Event("a", "", 5.2, 5.5), Event("b", "", 6.5, 6.6), Event("c", "", 9.0, 9.1), Event("d", "", 15.0, 15.1)]
     found = {name: [round(each, 3) for each in values] for name, values in outages(cast(Load, load), events).items()}
     assert found == {"a": [1.8], "b": [0.5], "c": [1.2], "d": [0.1]}
+
+
+def test_a_pause_of_the_load_is_not_an_outage() -> None:
+    load = SimpleNamespace(began=0.0, ended=9.0, acknowledged=[(1.0, 0.01), (8.5, 0.01)], pauses=[(2.0, 8.0)])
+    assert outages(cast(Load, load), [Event("a", "", 1.0, 8.0)]) == {"a": [1.5]}
 
 
 def test_resharding_allows_only_specific_errors_and_only_after_a_node_failure() -> None:

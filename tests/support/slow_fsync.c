@@ -1,4 +1,5 @@
-/* LD_PRELOAD: each fsync and fdatasync first waits as many microseconds as the file $SLOW_FSYNC_FILE says; "EIO" fails. */
+/* LD_PRELOAD: the file $SLOW_FSYNC_FILE controls each fsync and fdatasync. A number delays it by that many microseconds,
+   "EIO" makes it fail, and "HANG" blocks it until the file says something else. */
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <errno.h>
@@ -7,13 +8,19 @@
 #include <string.h>
 #include <unistd.h>
 
-static int delayed(void) {
-    char text[32] = "";
+enum { ORDER_BYTES = 32, POLL_US = 20000 };
+
+static void read_order(char *text) {
     const char *path = getenv("SLOW_FSYNC_FILE");
     int fd = path ? open(path, O_RDONLY | O_CLOEXEC) : -1;
-    if (fd < 0) return 0;
-    if (read(fd, text, sizeof text - 1) < 0) text[0] = 0;
-    close(fd);
+    ssize_t length = fd < 0 ? 0 : read(fd, text, ORDER_BYTES - 1);
+    text[length < 0 ? 0 : length] = 0;
+    if (fd >= 0) close(fd);
+}
+
+static int delayed(void) {
+    char text[ORDER_BYTES];
+    for (read_order(text); !strncmp(text, "HANG", 4); read_order(text)) usleep(POLL_US);
     if (!strncmp(text, "EIO", 3)) {
         errno = EIO;
         return -1;

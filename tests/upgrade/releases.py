@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 from redraft.cli.common.client import NodeClient, pairs
 from redraft.errors import UserError
-from redraft.levels import SHARDS
+from redraft.levels import GATEWAYS, SHARDS
 from support.processes import START_SECONDS, free_port
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -34,11 +34,17 @@ class Release(NamedTuple):
         """Whether it can run several shards."""
         return self.level >= SHARDS
 
+    @property
+    def has_gateways(self) -> bool:
+        """Whether it can run as a gateway, and serve one."""
+        return self.level >= GATEWAYS
+
 
 RELEASES = (
     Release("da765e1", "0.1.0", level=1, has_backups=False),
     Release("5cc3861f", "0.1.0", level=18, has_backups=True),
     Release("001b2dbb", "0.2.0", level=22, has_backups=True),
+    Release("ed42a335", "0.3.0", level=29, has_backups=True),
 )
 
 
