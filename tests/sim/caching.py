@@ -258,16 +258,15 @@ class CachingWorkload:
 
     def write_elsewhere(self, key: bytes) -> None:
         """Increment a key on a new connection to any node."""
-        if machines := self._cluster.up():
+        if machines := self._cluster.serving():
             machine = self._random.choice(machines)
             self._writes += 1
             command = (*self._random.choice(WRITES), key.decode())
             # Older nodes cannot say at which index a transaction was committed, if its answer is lost.
             is_ordered = UNREAD_KEY.decode() not in command or machine.node.table.level >= ORDERED_INVALIDATIONS
             for client in self._clients if is_ordered else ():
-                if (
-                    self._shares_port and client.machine not in self._cluster.gateways
-                ) or client.machine == machine.number:
+                are_members = self._cluster.gateways.keys().isdisjoint((client.machine, machine.number))
+                if (self._shares_port and are_members) or client.machine == machine.number:
                     client.on_write_begun(key, self._writes)
             SingleRequest(
                 self._cluster, machine, command, partial(self._on_answered, machine.number, key, self._writes)

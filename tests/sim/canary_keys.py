@@ -98,7 +98,7 @@ class CanaryKeys:
 
     def _verify(self, number: int) -> None:
         """Verify each canary of a migration by removing it, since a read could be stale."""
-        running, keys = [machine for machine in self._cluster.up() if machine.running], self._written.get(number, [])
+        running, keys = [each for each in self._cluster.serving() if each.running], self._written.get(number, [])
         while keys and running and not self._is_idle():
             key = keys.pop()
             SingleRequest(

@@ -19,7 +19,7 @@ stale and only writes are checked.
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from random import Random
 from typing import TYPE_CHECKING, Any, Protocol
 
@@ -103,6 +103,8 @@ class Clients:
     def __init__(self, cluster: Cluster, count: int, pause_ns: int) -> None:
         self.cluster = cluster
         self.pause_ns = pause_ns
+        self.slowdown = 1
+        """The factor for the pauses between the bursts of other workloads (`sim.swarm`)."""
         self.is_rushed = False
         """Whether clients pause for `RUSH_NS` only."""
         self.idle_until_ns = 0
@@ -272,6 +274,7 @@ class Client:
         self._call_ns = 0
         self._wanted = 0
         self._replies: list[Any] = []
+        self._on_replies: Callable[[Sequence[Any]], None]
         self._asked = 0
         self._then: Callable[[Any], Step | None] | None = None
 
@@ -346,6 +349,7 @@ class Client:
         self.waits = True
         self._wanted = len(commands)
         self._replies = []
+        self._on_replies = self._cluster.on_pipeline(self._cluster.host(self._machine), commands)
         self._asked += 1
         self._hides_key = any(command[0] == "EVAL" and not command[2] for command in commands)
         self._is_invalid = deque()
@@ -425,6 +429,7 @@ class Client:
         self.waits = False
         replies, then = self._replies, self._then
         self._then = None
+        self._on_replies(replies)
         reply = replies[-1]
         error = next((each for each in (reply, *replies) if isinstance(each, ReplyError)), None)
         self._clients.answers += 1

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from random import Random
 from typing import TYPE_CHECKING, Any
@@ -120,6 +120,10 @@ class Cluster:
         """Permanent callbacks for migration commands."""
         self.on_commit_step: Callable[[str, Machine, Machine | None], None] | None = None
         """Called with the name, sender and receiver of each commit protocol message. An entry has no receiver."""
+        self.on_pipeline: Callable[[Machine, Sequence[Sequence[object]]], Callable[[Sequence[Any]], None]] = (
+            lambda _machine, _commands: lambda _replies: None
+        )
+        """Called with the commands that a client sends to a machine. Returns a function to call with the replies."""
         self.lagging: tuple[GroupId, NodeId] | None = None
         """The replica whose incoming entries are currently dropped (`sim.lagging`)."""
         self.clock_jumps: list[ClockJump] = []

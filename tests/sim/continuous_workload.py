@@ -25,11 +25,11 @@ class ContinuousWorkload(TransactionRound):
         self.active.remove(client)
 
     def _work(self, client: ScriptedClient) -> Script:
-        random = self._random
+        random, longest_ns = self._random, parameter("value_pause_ns", 2 * SECOND * self._clients.slowdown)
         while not self._clients.stopped:
             if self._cluster.events.now_ns >= self._clients.idle_until_ns and self._connect(client):
                 yield from self._operation(client)
-            yield random.randint(0, random.choice((MS, 30 * MS, parameter("value_pause_ns", 2 * SECOND))))
+            yield random.randint(0, random.choice((MS, 30 * MS, longest_ns)))
 
     def _command(self, key: str, command: Command) -> Command:
         """Insert the key, and sometimes wrap the command in a script."""

@@ -201,7 +201,7 @@ class CrossSlotRound:
 
     def _send(self, pipeline: list[TrackedCommand]) -> None:
         """Send a pipeline from a new client."""
-        running = [machine for machine in self._cluster.up() if machine.running]
+        running = [machine for machine in self._cluster.serving() if machine.running]
         others = [machine for machine in running if machine is not self._cluster.leader(self._source)]
         if running and not self._is_emptied:
             machine = self._random.choice(others if others and self._random.random() < 0.7 else running)
@@ -251,7 +251,7 @@ class CrossSlotRound:
         tracked = TrackedCommand(
             ("SPOP" if self._kind == SETS else "LPOP", key, MAX_ELEMENTS), Transfer((key,), EXTERNAL, most=MAX_ELEMENTS)
         )
-        running = [machine for machine in self._cluster.up() if machine.running]
+        running = [machine for machine in self._cluster.serving() if machine.running]
         if running:
             SingleRequest(
                 self._cluster, self._random.choice(running), tracked.command, partial(self._on_emptied, key, tracked)

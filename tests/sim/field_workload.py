@@ -16,7 +16,6 @@ from sim.continuous_workload import ContinuousWorkload
 from sim.events import MS, SECOND
 from sim.invariants import require
 from sim.scripted_client import Command, Script, ScriptedClient
-from support.processes import ReplyError
 
 if TYPE_CHECKING:
     from sim.clients import Clients
@@ -29,7 +28,6 @@ MANY_FIELDS = (*FIELDS, *(b"%d" % number for number in range(130)))
 TTLS_MS = (5, 50, 400, 2000, 6000, 20_000)
 ROUND_NUMBER = 1_000_001
 NO_FIELD, NO_DEADLINE = -2, -1
-LEVEL_ERRORS = ("needs feature level", "unknown command", "Unknown Redis command")
 REFUSED: Any = object()
 """Stands for the reply to a command that failed or has an unknown outcome."""
 
@@ -81,9 +79,7 @@ class FieldWorkload(ContinuousWorkload):
     def _call(self, client: ScriptedClient, key: str, command: Command, *, writes: bool = True) -> Script:
         """Send a command, given without its key, and return its reply or `REFUSED`."""
         (reply,) = yield [self._command(key, command)]
-        is_too_new = isinstance(reply, ReplyError) and any(text in str(reply) for text in LEVEL_ERRORS)
-        levels = [self._cluster.initial_level, *(each.node.table.level for each in self._cluster.up())]
-        if is_too_new and min(levels) < REDIS_8:  # an upgrade, or a bootstrap that faults have delayed
+        if self._is_too_new([reply], REDIS_8):
             return REFUSED
         outcome = self._outcome(client, reply)
         if outcome is Outcome.UNKNOWN and writes:

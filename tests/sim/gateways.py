@@ -1,4 +1,4 @@
-"""Gateways that serve the workloads, and are killed, paused and cut off meanwhile (`--profile gateways`).
+"""Gateways that serve the workloads, and are killed, paused and cut off meanwhile.
 
 They are not among `Cluster.machines`, since the faults and invariants of disks and Raft groups do not apply to them.
 """
@@ -12,6 +12,7 @@ from random import Random
 from typing import TYPE_CHECKING
 
 from redraft.config.settings import Settings
+from redraft.errors import RedraftError
 from redraft.ids import METADATA_GROUP, NodeId
 from redraft.levels import GATEWAYS
 from redraft.node.gateway.description import describe, read_description
@@ -69,7 +70,7 @@ class GatewayDialer:
 
 
 class GatewayMachine(Machine):
-    """Each of its processes is a new gateway, which supports every level that the members may reach."""
+    """Each of its processes is a new gateway. One that is too old for the cluster exits, and is then upgraded."""
 
     @property
     def id(self) -> NodeId:
@@ -82,12 +83,15 @@ class GatewayMachine(Machine):
         if not seeds:
             self.events.after(SECOND // 2, self._open, boot)
             return
-        description = read_description(describe(self.random.choice(seeds), b""), b"", SECRET, b"")
+        seed = self.random.choice(seeds)
+        if seed.config.metadata.level > self.level:  # the member would refuse it
+            self.level = NEWER
+        description = read_description(describe(seed, b""), b"", SECRET, b"")
         self.clock = SimClock(self.events, 0, 0)
         settings, random = Settings(**self.cluster.settings), Random(self.random.getrandbits(64))
         factories = Factories(peers=partial(WatchedPeers, self), forwarder=partial(WatchedForwarding, self))
         self.node, self._storage = start_gateway(
-            settings, self.clock, random, description, self.address, factories, NEWER
+            settings, self.clock, random, description, self.address, factories, self.level
         )
         self.node.cluster = self.node.cluster._replace(secret=SECRET)
         self._rafts = ((METADATA_GROUP, self.node.config.raft),)
@@ -97,6 +101,12 @@ class GatewayMachine(Machine):
         self._dialer = GatewayDialer(self)
         self._dialer.poll()
         self.wake()
+
+    def fail(self, error: RedraftError, *, is_expected: bool = False) -> None:
+        is_too_old = self.level < NEWER and f"supports only {self.level};" in str(error)
+        super().fail(error, is_expected=is_expected or is_too_old)
+        self.level = NEWER
+        self.start()
 
     def _write(self, persists: list[Persist]) -> None:
         self._storage.write(persists)
@@ -118,6 +128,7 @@ class Gateways:
         self._is_stopped = False
         for host in range(FIRST_HOST, FIRST_HOST + count):
             cluster.gateways[host] = GatewayMachine(cluster, host, address_of(host), cluster.random(f"gateway {host}"))
+            cluster.gateways[host].level = NEWER
 
     def start(self) -> None:
         """Start the gateways and their faults."""

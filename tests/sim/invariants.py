@@ -21,9 +21,9 @@ After every event, for each group of the affected node:
 * No handler accesses a key outside its call's footprint (`support.footprint_check`).
 * The Raft core's `check()` passes.
 
-Across shards: no slot has two owners, no log has a client write to a slot that its shard does not own (`owners`), and
-at the end no shard has keys in another's slots. `transaction_invariants` checks the commit protocol, `granted_keys` the
-key locks, and `backup_cuts` that backups have whole transactions.
+Across shards: no slot has two owners, no shard logs a client's write or executes a read in a slot that it does not own
+(`owners`), and at the end no shard has keys in another's slots. `transaction_invariants` checks the commit protocol,
+`granted_keys` the key locks, and `backup_cuts` that backups have whole transactions.
 
 At every applied index, all nodes agree on the keys that the entry names, the database generations, the order of
 waiters and the transaction ledger.
@@ -128,7 +128,7 @@ class Invariants:
         self.digests: dict[tuple[GroupId, Index], tuple[str, NodeId]] = {}
         self.traces: dict[tuple[GroupId, Index], tuple[int, NodeId]] = {}
         """The result of each entry, and the node that reported it first."""
-        self._owners = Owners()
+        self.owners = Owners()
         self.transactions = TransactionInvariants()
         self.granted_keys = GrantedKeys()
         self._seen: dict[tuple[int, GroupId], Seen] = {}
@@ -526,7 +526,7 @@ class Invariants:
         traces = trace_of(machine, group, entry)
         other, node = self.traces.setdefault((group, entry.index), (traces, machine.id))
         require(other == traces, f"node {machine.id} applies entry {entry.index} differently from node {node}")
-        fault = self._owners.maybe_fault(machine, group, entry)
+        fault = self.owners.maybe_fault(machine, group, entry)
         require(not fault, f"group {group}, entry {entry.index}: {fault}")
         self.granted_keys.on_applied(machine, group, entry, self.transactions.on_applied(group, entry))
 

@@ -2,8 +2,8 @@
 
 Each shard is judged at the latest entry that any node has applied. No slot has two owners: a shard gains slots only
 after the other has lost them, and reclaims them only after the other has declined. Client writes are logged only while
-the shard owns the slot. No command stays blocked on a key in a migrated slot, since a later entry would make it modify
-that key.
+the shard owns the slot, and a replica executes reads only while it does. No command stays blocked on a key in a
+migrated slot, since a later entry would make it modify that key.
 """
 
 from __future__ import annotations
@@ -32,6 +32,14 @@ class Owners:
     def __init__(self) -> None:
         self._owned: dict[GroupId, tuple[Index, frozenset[int]]] = {}
         """Each shard's latest applied index and its slots at that index."""
+        self.seals: list[frozenset[int]] = []
+        """The slots that shards have given up, in order."""
+        self.sealed: dict[int, GroupId] = {}
+        """The slots that have no owner now, each with its last one."""
+
+    def last_owner(self, slot: int) -> GroupId | None:
+        """The shard that owns a slot or has sealed it; None until that shard has applied an entry."""
+        return next((group for group, (_, slots) in self._owned.items() if slot in slots), self.sealed.get(slot))
 
     def maybe_fault(self, machine: Machine, group: GroupId, entry: Entry) -> str:
         """Describe an ownership violation in a newly applied entry, or return an empty string."""
@@ -42,6 +50,9 @@ class Owners:
         now = slots_of(machine, shard)
         self._owned[group] = entry.index, now
         if now != before:
+            self.seals.append(before - now)
+            self.sealed = {slot: last for slot, last in self.sealed.items() if slot not in now}
+            self.sealed |= dict.fromkeys(before - now, group)
             for other, (_, slots) in self._owned.items():
                 if other != group and not slots.isdisjoint(now):
                     return f"shards {other} and {group} both own slot {min(slots & now)}"
@@ -51,6 +62,14 @@ class Owners:
         if shard.keyspace.ownership is None or entry.index != index + 1 or entry.kind is not EntryKind.NORMAL:
             return ""
         return _written_elsewhere(machine.node.table, entry, before, now)
+
+
+def check_reads(machine: Machine, shard: Shard, argvs: list[list[bytes]]) -> None:
+    """Assert that a replica owns the keys of the reads that it is about to execute."""
+    slots = slots_of(machine, shard)
+    for argv in argvs:
+        lost = _keys_outside(machine.node.table, argv, slots)
+        assert not lost, f"node {machine.id} reads {lost[0]!r} in shard {shard.group}, which does not own its slot"
 
 
 def _written_elsewhere(table: CommandTable, entry: Entry, before: frozenset[int], now: frozenset[int]) -> str:
@@ -68,7 +87,7 @@ def _written_elsewhere(table: CommandTable, entry: Entry, before: frozenset[int]
 
 
 def _keys_outside(table: CommandTable, argv: list[bytes], slots: frozenset[int]) -> list[bytes]:
-    """Return a logged command's keys that are outside `slots`."""
+    """Return a command's keys that are outside `slots`."""
     try:
         positions = table.lookup_logged(argv).key_positions(argv)
     except CommandError:

@@ -18,7 +18,9 @@ PROFILES: dict[str, dict[str, Any]] = {
     # The base of every seeded bug. Turn a new workload off here, so that the seeds that detect them stay valid.
     "core": {
         "scenarios": False, "redis_8": False, "caching": False, "has_budgets": False, "copy_counts": (0, 3),
-        "expiry_events": False, "search": False,
+        "expiry_events": False, "search": False, "gateways": 0, "shared_keys": False,
+        "upgrade_share": 0.2, "single_shard_upgrade_share": 0.0, "release_levels": (1, 18, 22),
+        "upgrade_step_ns": 6 * SECOND, "slowdown": 1, "timings": ((100, 1000), (150, 1000), (50, 500)),
         "rounds": ("append", "register", "expiry", "queue", "rename", "wakeup", *["append"] * 4, "queue"),
     },
     # Three nodes, little load and every requested fault: the cheapest runs.
@@ -26,7 +28,7 @@ PROFILES: dict[str, dict[str, Any]] = {
         "nodes": 3, "clients": 3, "client_pause_ns": 800 * MS, "streams": 0, "lockstep": False, "pubsub": False,
         "idle_periods": False, "full_disks": False, "evicts": False, "migrations": False, "fault_share": 1.0,
         "fault_interval_ns": 2 * SECOND, "clocks": "right", "transactions": False, "upgrade": False,
-        "relaxed_pipelines": False,
+        "relaxed_pipelines": False, "gateways": 0, "shared_keys": False, "slowdown": 1,
     },
     # Mainly cross-shard transactions, with common faults and occasional migrations: cheap enough for long soaks.
     "transactions": {
@@ -68,6 +70,7 @@ PROFILES: dict[str, dict[str, Any]] = {
     },
     "search": {"search": True, "evicts": False},
     "gateways": {"gateways": 2, "pubsub": True},
+    "shared-keys": {"shared_keys": True, "transactions": True, "burst_interval_ns": SECOND},
     "caching": {"caching": True},
     # These two check rules that hold only without failures; use them with `--only transfer`.
     "shared-port": {"shares_port": True},

@@ -1,7 +1,9 @@
 """Starts a cluster at the feature level of a release, and upgrades it node by node under load.
 
-Level 1 needs a single initial shard. If the release already has the newest level, the nodes are upgraded to a test
-version with one more. The cluster must reach the new level.
+Level 1 needs a single initial shard. The latest release is drawn most often, since only it has nearly all features
+while versions are mixed. Gateways start at the release too, if it has them, and are upgraded at random or once they
+have exited. If the release already has the newest level, the nodes are upgraded to a test version with one more. The
+cluster must reach the new level.
 """
 
 from __future__ import annotations
@@ -10,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from upgrade.releases import RELEASES
 
-from redraft.levels import NEWEST
+from redraft.levels import GATEWAYS, NEWEST, SHARDS
 from sim.events import SECOND
 from sim.profiles import parameter
 from support.newer import NEWER
@@ -27,16 +29,21 @@ class RollingUpgrade:
         self._cluster, self._chaos = cluster, chaos
         self._random = cluster.random("rolling upgrade")
         is_sharded = len(cluster.first_groups) > 2 or cluster.copies > 0
-        levels = [release.level for release in RELEASES if release.has_shards or not is_sharded]
+        released = parameter("release_levels", tuple(each.level for each in (*RELEASES, *RELEASES[-1:] * 3)))
+        levels = [level for level in released if level >= SHARDS or not is_sharded]
         level = parameter("initial_level", cluster.random("release").choice(levels))
         cluster.initial_level = max(level, min(levels))  # a profile may name a release without shards
         self.target_level = NEWEST if cluster.initial_level < NEWEST else NEWER
-        for machine in cluster.machines.values():
+        self._step_ns = parameter("upgrade_step_ns", cluster.random("upgrade pace").choice((6, 20)) * SECOND)
+        gateways = [*cluster.gateways.values()] if cluster.initial_level >= GATEWAYS else []
+        self._old_gateways = {each: self._random.randrange(len(cluster.machines) + 1) for each in gateways}
+        """The gateways at the release, each with the number of members to upgrade before it."""
+        for machine in [*cluster.machines.values(), *gateways]:
             machine.level = cluster.initial_level
 
     def start(self) -> None:
         """Schedule the next restart."""
-        self._cluster.events.after(self._random.randint(SECOND, 6 * SECOND), self._on_due)
+        self._cluster.events.after(self._random.randint(SECOND, self._step_ns), self._on_due)
 
     def stop(self) -> None:
         """Finish the upgrade."""
@@ -52,9 +59,11 @@ class RollingUpgrade:
             self.start()
 
     def _upgrade_next(self) -> bool:
-        for machine in self._cluster.machines.values():
+        members = [*self._cluster.machines.values()]
+        upgraded = sum(each.level >= self.target_level for each in members)
+        for machine in [*(each for each, turn in self._old_gateways.items() if turn <= upgraded), *members]:
             if machine.level < self.target_level:
-                machine.level = self.target_level
+                machine.level = NEWER if machine in self._old_gateways else self.target_level
                 if machine.up:
                     machine.kill()
                     machine.start()

@@ -11,7 +11,6 @@ from contextlib import contextmanager
 from random import Random
 from typing import Any, NamedTuple
 
-from sim.any_commands import draws_redis_8
 from sim.backup_cuts import check_restores
 from sim.cache_budgets import CacheBudgets
 from sim.caching import CachingWorkload
@@ -28,6 +27,7 @@ from sim.events import MS, SECOND
 from sim.evicted_hashes import EvictedHashes
 from sim.expiry import Expiry
 from sim.expiry_events import ExpiryEvents
+from sim.feature_pairs import FeaturePairs, Pair
 from sim.field_workload import FieldWorkload
 from sim.former_replicas import FormerReplicas
 from sim.full_disks import FullDisks
@@ -53,9 +53,11 @@ from sim.rolling_upgrade import RollingUpgrade
 from sim.scrub_chaos import Scrubs
 from sim.search_workload import DocumentWriter, Searcher
 from sim.shard_admin import ShardAdmin
+from sim.shared_keys import SharedKeys
 from sim.single_request import SingleRequest
 from sim.slot_chaos import SlotChaos
 from sim.streams import Stream
+from sim.swarm import draw_copies, draw_features, draw_shards, draw_slowdown
 from sim.trace import Trace
 from sim.transaction_chaos import TransactionChaos
 from sim.transaction_workload import TransactionWorkload
@@ -65,33 +67,8 @@ from sim.value_workload import ValueWorkload
 
 SETTLE_NS = 90 * SECOND
 MAX_COPY_NS = 300 * SECOND
-PUBSUB_SHARE = 0.2
-"""Fraction of runs with pub/sub clients."""
-EXPIRY_EVENT_SHARE = 0.4
-CACHING_SHARE = 0.3
-"""Fraction of runs with client-side caches."""
-IDLE_SHARE = 0.4
-"""Fraction of runs with idle periods."""
-LOCKSTEP_SHARE = 0.6
-"""Fraction of runs with lockstep periods."""
-FULL_DISK_SHARE = 0.2
-"""Fraction of runs with nearly full disks."""
-MIGRATION_SHARE = 0.85
-"""Fraction of multi-shard runs with slot migrations."""
-CROSS_SLOT_SHARE = 0.8
-"""Fraction of migration runs with the cross-slot workload."""
-TRANSACTION_SHARE = 0.8
-"""Fraction of multi-shard runs with the cross-shard workloads."""
-UPGRADE_SHARE = 0.2
-"""Fraction of multi-shard runs with a rolling upgrade, and of the remaining runs with Redis 8 commands."""
-REDIS_8_SHARE = 0.5
-"""Fraction of the runs with Redis 8 commands that have workloads dedicated to them."""
-SPLIT_SHARE = 0.1
-"""Fraction of single-shard runs with shard splits."""
-BUDGET_SHARE = 0.3
-"""Fraction of runs with tiny value cache budgets."""
-SEARCH_SHARE = 0.25
-"""Fraction of runs with JSON documents and searches."""
+TIMINGS = ((50, 500), (100, 1000), (150, 1000), (150, 1000), (200, 1000), (200, 1000))
+"""Heartbeat intervals and election timeouts. Heartbeats take much of a run's CPU time."""
 LEASELESS_SHARE = 0.08
 """Fraction of runs in which `max-clock-drift` disables leases."""
 
@@ -113,6 +90,7 @@ class Outcome(NamedTuple):
     terms: int
     shards: int
     nodes: int
+    gateways: int
     faults: dict[str, int]
     errors: dict[str, int]
     undecided: int
@@ -123,6 +101,8 @@ class Outcome(NamedTuple):
     """The numbers of cross-shard commits and aborts, of rare lock states, and of the faults at each protocol step."""
     cache: dict[str, int]
     """See `CacheBudgets.counts`; empty in runs without budgets."""
+    pairs: dict[Pair, int]
+    """See `sim.feature_pairs`; empty in directed scenarios."""
 
     @staticmethod
     def of(cluster: Cluster, violation: str, cpu_seconds: float) -> Outcome:
@@ -132,10 +112,10 @@ class Outcome(NamedTuple):
         transactions = {"committed": len(logged.committed), "aborted": len(logged.aborted)}
         return Outcome(
             cluster.seed, violation, events.digest(), events.now_ns / SECOND, cpu_seconds, events.count,
-            operations=0, unknown=0, faults={}, errors={}, undecided=0, moves={},
+            operations=0, unknown=0, faults={}, errors={}, undecided=0, moves={}, pairs={},
             entries=sum(len(each.committed) for each in facts),
             terms=max(max(each.leaders, default=0) for each in facts),
-            shards=len(cluster.first_groups) - 1, nodes=len(cluster.machines),
+            shards=len(cluster.first_groups) - 1, nodes=len(cluster.machines), gateways=len(cluster.gateways),
             transactions={**transactions, **logged.counts, **invariants.granted_keys.counts},
             cache=cluster.cache_budgets.counts() if cluster.cache_budgets else {},
         )  # fmt: skip
@@ -149,6 +129,7 @@ class Outcome(NamedTuple):
             f" CPU, {self.events} events, {self.operations} operations ({self.unknown} unknown), {self.entries}"
             f" entries, {self.terms} terms, {self.nodes} nodes, {faults} faults"
             + (f", {self.shards} shards" if self.shards > 1 else "")
+            + (f", {self.gateways} gateways" if self.gateways else "")
             + (f", {self.moves['done']} moves" if self.moves else "")
             + (f", {self.transactions['committed']} cross-shard commits" if self.transactions["committed"] else "")
             + "".join(f", {count} {name}" for name, count in sorted(self.cache.items()))
@@ -173,10 +154,11 @@ class Run:
         """`with_pubsub` forces pub/sub clients. `copies` is the number of replicas per shard; 0 means all nodes."""
         random = Random(f"{seed}/run")
         self.seed = seed
+        self.features = features = draw_features(seed, shards)
         self.beyond_drift = beyond_drift
         self.beyond_disks = beyond_disks
         size = parameter("nodes", random.choice(parameter("node_counts", (1, 3, 3, 3, 3, 3, 5))))
-        heartbeat, election = random.choice(parameter("timings", ((100, 1000), (150, 1000), (50, 500))))
+        heartbeat, election = random.choice(parameter("timings", TIMINGS))
         settings: dict[str, Any] = {
             "heartbeat_interval": heartbeat,
             "election_timeout": election,
@@ -216,22 +198,26 @@ class Run:
             | RollingUpgrade
             | Gateways
         ] = []
-        self.gateways = Gateways(self.cluster, parameter("gateways", 0))
+        self.pairs = FeaturePairs()
+        self.cluster.on_pipeline = self.pairs.on_sent
+        self.gateways = Gateways(self.cluster, features.gateways)
         if self.cluster.gateways:
             self.moves.append(self.gateways)
         if copies:
             self.moves.append(ReplicaChaos(self.cluster))
-        if parameter("migrations", Random(f"{seed}/slots").random() < (MIGRATION_SHARE if shards > 1 else SPLIT_SHARE)):
+        if features.migrations:
             self.moves.append(SlotChaos(self.cluster))
         has_migration_workloads = self.cluster.moves_slots and parameter("migration_workloads", drawn=True)
         if has_migration_workloads:
             self.moves.append(EvictedHashes(self.cluster))
-        if parameter("full_disks", Random(f"{seed}/filling").random() < FULL_DISK_SHARE):
+        if features.full_disks:
             self.moves.append(FullDisks(self.cluster, lambda: self.chaos))
         self.cluster.invariants.leases_hold = not beyond_drift
         self.cluster.invariants.acknowledged_is_durable = not beyond_disks
-        pause_ns = parameter("client_pause_ns", random.choice((100, 400, 800)) * MS)
+        slowdown = draw_slowdown(seed, features, shards)
+        pause_ns = parameter("client_pause_ns", random.choice((100, 400, 800)) * MS * slowdown)
         self.clients = Clients(self.cluster, parameter("clients", random.choice((3, 5, 8))), pause_ns)
+        self.clients.slowdown = slowdown
         self.streams = [
             Stream(self.clients, number + 1) for number in range(parameter("streams", random.choice((0, 1, 1, 2))))
         ]
@@ -245,28 +231,16 @@ class Run:
             # These workloads assume that their writes are not evicted.
             self.streams.clear()
             self.clients.others.clear()
-        elif has_migration_workloads and not beyond_disks and Random(f"{seed}/relaying").random() < CROSS_SLOT_SHARE:
+        elif has_migration_workloads and not beyond_disks and features.cross_slot:
             cross_slot = CrossSlotWorkload(self.clients)
             self.moves.append(cross_slot)
             self.clients.others.append(cross_slot)
         if has_migration_workloads and not (self.chaos.evicts or beyond_disks):
             self.moves += [CanaryKeys(self.clients, self.chaos), CutoverRaces(self.clients, self.chaos)]
         self.expiry = Expiry(self.cluster)
-        self.idle_periods = (
-            IdlePeriods(self.clients)
-            if parameter("idle_periods", Random(f"{seed}/silences").random() < IDLE_SHARE)
-            else None
-        )
-        self.lockstep = (
-            LockstepPeriods(self.clients)
-            if parameter("lockstep", Random(f"{seed}/choirs").random() < LOCKSTEP_SHARE)
-            else None
-        )
-        self.pubsub = (
-            PubSubWorkload(self.clients)
-            if with_pubsub or parameter("pubsub", Random(f"{seed}/talk").random() < PUBSUB_SHARE)
-            else None
-        )
+        self.idle_periods = IdlePeriods(self.clients) if features.idle_periods else None
+        self.lockstep = LockstepPeriods(self.clients) if features.lockstep else None
+        self.pubsub = PubSubWorkload(self.clients) if with_pubsub or features.pubsub else None
         self.keyspace_events = KeyspaceEventWorkload(self.clients)
         self.user_changes = UserChanges(self.clients, self.chaos)
         self.recurring: list[RecurringEvents] = [
@@ -287,24 +261,33 @@ class Run:
             ShardAdmin(self.clients, self.chaos),
         ]
         self.upgrade: RollingUpgrade | None = None
+        if features.upgrade and not self.chaos.only_loads:
+            self.upgrade = RollingUpgrade(self.cluster, self.chaos)
+            self.moves.append(self.upgrade)
         self.transactions: TransactionWorkload | None = None
-        if not self.cluster.is_single_shard:
+        if features.transactions and not self.cluster.is_single_shard and self._keeps_guarantees:
             self._add_transactions()
-        caches = parameter("caching", Random(f"{seed}/caching").random() < CACHING_SHARE)
-        self.caching = CachingWorkload(self.clients) if caches and self._keeps_guarantees else None
+        self.caching = CachingWorkload(self.clients) if features.caching and self._keeps_guarantees else None
         self.workloads: list[ContinuousWorkload] = []
-        if parameter("has_budgets", Random(f"{seed}/budgets").random() < BUDGET_SHARE):
+        if features.budgets:
             self._add_budgets()
-        if draws_redis_8():
-            self._add_redis_8()
+        if features.redis_8 and self._keeps_guarantees:
+            self.workloads.append(FieldWorkload(self.clients, self.expiry if self.chaos.checks_time else None))
+            self.workloads.append(CommandBursts(self.clients))
         self.expiry_events: ExpiryEvents | None = None
-        has_expiry_events = parameter("expiry_events", Random(f"{seed}/expiry events").random() < EXPIRY_EVENT_SHARE)
-        if has_expiry_events and self.cluster.moves_slots and self._keeps_guarantees:
+        if features.expiry_events and self.cluster.moves_slots and self._keeps_guarantees:
             self.expiry_events = ExpiryEvents(self.clients)
             self.workloads.append(self.expiry_events)
-        if parameter("search", Random(f"{seed}/search").random() < SEARCH_SHARE) and self._keeps_guarantees:
+        has_search = features.search and self._keeps_guarantees
+        if has_search:
             writer = DocumentWriter(self.clients)
             self.workloads += [writer, Searcher(self.clients, writer)]
+        self.shared_keys: SharedKeys | None = None
+        if features.shared_keys and not (beyond_disks or beyond_drift):
+            self.shared_keys = SharedKeys(
+                self.clients, transactions=features.transactions, search=has_search, evicts=self.chaos.evicts
+            )
+            self.clients.others.append(self.shared_keys)
         self.clients.others += self.workloads
 
     @property
@@ -320,25 +303,10 @@ class Run:
             if parameter("has_crowd", False):
                 self.workloads.append(CrowdWorkload(self.clients))
 
-    def _draw_upgrade(self, random: Random) -> None:
-        if parameter("upgrade", random.random() < UPGRADE_SHARE) and not self.chaos.only_loads and self.upgrade is None:
-            self.upgrade = RollingUpgrade(self.cluster, self.chaos)
-            self.moves.append(self.upgrade)
-
-    def _add_redis_8(self) -> None:
-        random, chaos = self.cluster.random("redis 8"), self.chaos
-        self._draw_upgrade(random)
-        if parameter("redis_8", random.random() < REDIS_8_SHARE) and self._keeps_guarantees:
-            self.workloads.append(FieldWorkload(self.clients, self.expiry if chaos.checks_time else None))
-            self.workloads.append(CommandBursts(self.clients))
-
     def _add_transactions(self) -> None:
-        random, chaos = self.cluster.random("transaction options"), self.chaos
-        self._draw_upgrade(random)
-        if parameter("transactions", random.random() < TRANSACTION_SHARE) and self._keeps_guarantees:
-            self.transactions = TransactionWorkload(self.clients)
-            self.clients.others.append(self.transactions)
-            self.recurring.append(TransactionChaos(self.clients, chaos, self.transactions))
+        self.transactions = TransactionWorkload(self.clients)
+        self.clients.others.append(self.transactions)
+        self.recurring.append(TransactionChaos(self.clients, self.chaos, self.transactions))
 
     def _await_replies(self) -> None:
         try:
@@ -366,6 +334,8 @@ class Run:
             self.transactions.start()
         for workload in self.workloads:
             workload.start()
+        if self.shared_keys is not None:
+            self.shared_keys.start()
         if self.caching is not None:
             self.caching.start()
         for recurring in self.recurring:
@@ -445,25 +415,14 @@ def run(
     beyond_disks: bool = False,
     thorough: bool = False,
     shards: int = 1,
-    copies: int = -1,
+    copies: int = 0,
 ) -> Outcome:
     """Run one seed. `shards=0` and `copies=-1` draw those values from the seed; `copies=0` replicates to all nodes."""
-    shards = shards or drawn_shards(seed)
+    shards = shards or draw_shards(seed)
     if copies < 0:
-        copies = 0 if shards == 1 else drawn_copies(seed)
+        copies = draw_copies(seed)
     with quiet_process():
         return _run(seed, virtual_seconds, trace, beyond_drift, beyond_disks, thorough, shards, copies)
-
-
-def drawn_shards(seed: int) -> int:
-    """Return a seed's shard count, usually one."""
-    return Random(f"{seed}/shards").choice(parameter("shard_counts", (1, 1, 1, 1, 1, 2, 3, 4)))
-
-
-def drawn_copies(seed: int) -> int:
-    """Return a multi-shard seed's replicas per shard; 0 means all nodes."""
-    choices = (0, 0, 0, 3, 3, 3, 1, 2)
-    return Random(f"{seed}/copies").choice(parameter("copy_counts", choices))
 
 
 def has_no_leases(seed: int) -> bool:
@@ -511,6 +470,7 @@ def _run(
         faults=one.chaos.injected,
         errors=dict(one.clients.errors),
         undecided=one.clients.undecided,
+        pairs=dict(one.pairs.counts),
         moves=next((each.counts() for each in one.moves if isinstance(each, SlotChaos)), {}),
     )
 

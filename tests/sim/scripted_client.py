@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Sequence
 from typing import TYPE_CHECKING, Any
 
 import hiredis
@@ -37,6 +37,7 @@ class ScriptedClient:
         self.call_ns = 0
         """When the last pipeline was sent."""
         self._replies: list[Any] = []
+        self._on_replies: Callable[[Sequence[Any]], None]
 
     def run(self, script: Script) -> None:
         """Start the script."""
@@ -73,6 +74,7 @@ class ScriptedClient:
     def _complete(self) -> None:
         replies = self._replies + [ReplyError("UNKNOWN the connection broke")] * len(self.pending[len(self._replies) :])
         self._cluster.note_event(None, f"client {self.number} got {replies}")
+        self._on_replies(replies)
         self.pending, self._replies = [], []
         self._resume(replies)
 
@@ -92,6 +94,7 @@ class ScriptedClient:
     def _send(self, commands: list[Command]) -> None:
         self.pending, self.call_ns = commands, self._cluster.events.now_ns
         self._cluster.note_event(None, f"client {self.number} sends {commands} to m{self.machine.number}")
+        self._on_replies = self._cluster.on_pipeline(self.machine, commands)
         if self.connection is None:
             self._complete()
         else:

@@ -14,7 +14,7 @@ from linearizability.list_append import Outcome
 from redraft.levels import JSON_AND_SEARCH
 from sim import search_model
 from sim.continuous_workload import ContinuousWorkload
-from sim.field_workload import LEVEL_ERRORS, REFUSED
+from sim.field_workload import REFUSED
 from sim.scripted_client import Command, Script, ScriptedClient
 from sim.transaction_round import in_multi
 from support.processes import ReplyError
@@ -48,11 +48,9 @@ class _DocumentClient(ContinuousWorkload):
     def _send(self, client: ScriptedClient, commands: list[Command]) -> Script:
         """Return the last reply, or `REFUSED`."""
         replies = yield commands
-        errors = [str(each) for each in replies if isinstance(each, ReplyError)]
-        levels = [self._cluster.initial_level, *(each.node.table.level for each in self._cluster.up())]
-        if min(levels) < JSON_AND_SEARCH and any(text in each for text in LEVEL_ERRORS for each in errors):
+        if self._is_too_new(replies, JSON_AND_SEARCH):
             return REFUSED
-        if errors == ["Index already exists"]:
+        if [str(each) for each in replies if isinstance(each, ReplyError)] == ["Index already exists"]:
             return None
         return replies[-1] if self._outcome(client, replies[-1]) is Outcome.DONE else REFUSED
 

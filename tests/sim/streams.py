@@ -132,14 +132,14 @@ class Stream:
         return self._cluster.events.now_ns - self._sent[0].call_ns > TIMEOUT_NS
 
     def _connect(self) -> None:
-        up = [machine.number for machine in self._cluster.machines.values() if machine.up]
+        up = [machine.number for machine in self._cluster.serving()]
         if up:
             self._reader = hiredis.Reader(replyError=ReplyError, notEnoughData=NOTHING)
             self._partial_line = b""
             self._facts = SessionFacts()
             self._identity = {}
             self._in_multi, self._database = False, 0
-            self._machine = self._cluster.machines[self._random.choice(up)]
+            self._machine = self._cluster.host(self._random.choice(up))
             self._connection = self._machine.accept(CLIENTS, self)
 
     def _send(self, commands: list[Sent]) -> None:

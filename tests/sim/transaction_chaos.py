@@ -32,7 +32,8 @@ class TransactionChaos(RecurringEvents):
     """Arms one fault at a time, and starts a round that may trigger it."""
 
     def __init__(self, clients: Clients, chaos: Chaos, workload: TransactionWorkload) -> None:
-        super().__init__(clients, chaos, "commit_step", 0.8, parameter("commit_fault_interval_ns", 5 * SECOND))
+        mean_ns = parameter("commit_fault_interval_ns", 5 * SECOND * clients.slowdown)
+        super().__init__(clients, chaos, "commit_step", 0.8, mean_ns)
         self._workload = workload
         self._step = ""
         self._skips = 0

@@ -22,6 +22,7 @@ if TYPE_CHECKING:
 
 REFUSALS = (*(each for each in NOT_EXECUTED if each not in (NOT_LOCAL, "MOVED", "TRYAGAIN")), "TRYAGAIN a corrupt")
 """The errors after which nothing may be written. Any other, except UNKNOWN, is a violation."""
+LEVEL_ERRORS = ("needs feature level", "unknown command", "Unknown Redis command")
 RETRY_NS = SECOND // 2
 
 
@@ -95,6 +96,13 @@ class TransactionRound:
 
     def _has_transactions(self, machine: Machine) -> bool:
         return max(self._cluster.initial_level, machine.node.table.level) >= TRANSACTIONS
+
+    def _is_too_new(self, replies: list[Any], level: int) -> bool:
+        """Whether a command of this level was refused during an upgrade, or a bootstrap that faults have delayed."""
+        errors = [str(each) for each in replies if isinstance(each, ReplyError)]
+        if not any(text in each for text in LEVEL_ERRORS for each in errors):
+            return False
+        return min([self._cluster.initial_level, *(each.node.table.level for each in self._cluster.serving())]) < level
 
     def _until_done(self, client: ScriptedClient, attempt: Callable[[ScriptedClient], Script]) -> Script:
         """Repeat an attempt until it returns `Outcome.DONE`."""

@@ -50,7 +50,7 @@ class TransactionWorkload:
 
     def start(self) -> None:
         """Schedule the next round."""
-        mean_ns = parameter("round_interval_ns", 3 * SECOND)
+        mean_ns = parameter("round_interval_ns", 3 * SECOND * self._clients.slowdown)
         self._clients.after(int(self._random.expovariate(1.0) * mean_ns), self._on_due)
 
     def _on_due(self, _: object) -> None:

@@ -30,6 +30,7 @@ from redraft.shard.batch import Batch, Recipients
 from redraft.shard.shard import Outcome, Shard
 from sim.busy_peers import expects_busy
 from sim.events import MS
+from sim.owners import check_reads
 from sim.stored_values import records_of
 from sim.transaction_invariants import check_gets, check_proposal, step_of
 
@@ -324,5 +325,7 @@ class WatchedShard(Shard):
         if command.name == "get" and not self.read_clock.is_stale:
             for prepared in self.keyspace.ledger.all_prepared():
                 check_gets(prepared, argvs)
+        if self.keyspace.ownership is not None:
+            check_reads(self._machine, self, argvs)
         self._machine.works()
         return super().read(recipients, command, argvs, database)
