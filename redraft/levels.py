@@ -57,6 +57,7 @@ with an error if restarted on their data directory. A new cluster starts at the 
 | 28    | A migration sends patches for large values that change     | commands.slot_patches              |
 | 29    | JSON documents and search indexes; entry format 5          | commands.json, node.search         |
 | 30    | Writes are the same on every machine; entry format 6       | shard.entry                        |
+| 30    | A JSON.DEL that empties the root deletes the key           | commands.json.assignments          |
 """
 
 FIRST = 1
@@ -107,6 +108,7 @@ ONE_PHASE_COMMIT = 27
 PAGES = 28
 JSON_AND_SEARCH = 29
 PORTABLE_WRITES = 30
+EMPTIED_DOCUMENTS = 30
 NEWEST = 30
 """The highest level this version supports."""
 

@@ -13,7 +13,7 @@ OFFSETS = 1 << 18
 """Imports use different offsets, so that concurrent ones do not restore each other's keys."""
 IMPORTED = b"IMPORTED"
 """Follows the time in HPEXPIREAT to lift Redis's limit, which postponed deadlines and those of Valkey exceed.
-SORT has an option of the same name."""
+SORT and JSON.DEL have an option of the same name."""
 
 
 def real_deadline_ms(deadline_ms: int) -> int:

@@ -72,7 +72,7 @@ def test_reads(shell, line, reply):
         ("JSON.MSET k $.n 5 k $.a[0] 6", OK, "$['n','a']", "[5,[6,2,3]]"),
         ('JSON.MERGE k $.o {"n":null,"a":{"b":null,"c":1}}', OK, ".o", '{"a":{"c":1},"s":null}'),
         ("JSON.DEL k $.a[0,2,0]", 2, ".a", "[2]"),
-        ("JSON.DEL k $..*", 5, ".", "{}"),
+        ("JSON.DEL k $.o..*", 3, ".o", "{}"),
         ("JSON.FORGET k $.a[?(@>1)]", 2, ".a", "[1]"),
         ("JSON.NUMINCRBY k $..n 2", b"[3,4.5]", "$..n", "[3,4.5]"),
         ("JSON.NUMMULTBY k .n 1e16", b"1e16", ".n", "1e16"),
@@ -199,3 +199,37 @@ def test_the_paths_of_one_read_share_a_limit(shell):
     paths = [f"$[*].a{number}" for number in range(30)]
     assert json.loads(shell("JSON.GET", "k", *paths[:2])) == {path: [] for path in paths[:2]}
     assert "visits too many" in str(shell("JSON.GET", "k", *paths))
+
+
+EMPTYING = [
+    ('{"a":1}', "$.a", 1, b"{}"), ('{"a":{"b":1},"c":2}', "$..*", 2, b"{}"), ("[1,2,3]", "$[?@>0]", 3, b"[]"),
+    ("[[]]", "[0]", 1, b"[]"),
+]  # fmt: skip
+
+
+@pytest.mark.parametrize("name", ["JSON.DEL", "JSON.FORGET"])
+@pytest.mark.parametrize(("value", "path", "count", "empty"), EMPTYING)
+def test_emptying_the_root_deletes_the_key_and_its_ttl(shell, name, value, path, count, empty):
+    shell("JSON.SET", "k", "$", value), shell.run("EXPIRE k 100")
+    assert [shell(name, "k", path), shell.run("EXISTS k")] == [count, 0]
+    assert [shell("JSON.SET", "k", "$", value, "NX"), shell.run("TTL k")] == [OK, -1]
+    assert [shell(name, "k", path, "imported"), shell.run("JSON.GET k")] == [count, empty]
+
+
+@pytest.mark.parametrize(("value", "path", "count", "empty"), EMPTYING)
+def test_older_entries_keep_an_emptied_root(value, path, count, empty):
+    (shell := Shell(JSON_AND_SEARCH))("JSON.SET", "k", "$", value)
+    assert "wrong number" in str(shell("JSON.DEL", "k", path, "IMPORTED"))
+    assert [shell("JSON.DEL", "k", path), shell.run("JSON.GET k")] == [count, empty]
+
+
+@pytest.mark.parametrize(
+    ("value", "line", "after"),
+    [
+        ("{}", "DEL k $.*", b"{}"), ("[[1]]", "DEL k $[0][0]", b"[[]]"), ("[1]", "CLEAR k", b"[]"),
+        ("[1]", "ARRPOP k", b"[]"), ("[1]", "ARRTRIM k $ 1 0", b"[]"), ('{"a":1}', 'MERGE k $ {"a":null}', b"{}"),
+    ],
+)  # fmt: skip
+def test_other_writes_keep_an_empty_container(shell, value, line, after):
+    shell("JSON.SET", "k", "$", value), shell(*f"JSON.{line}".split())
+    assert shell.run("JSON.GET k") == after

@@ -10,6 +10,8 @@ from typing import Any
 import pytest
 
 from oracle.comparing import TypedConnection, state
+from redraft.rdb import file_writer
+from redraft.shard.entry import pack
 from support.command_line import redraft, redraft_json
 from support.processes import RedisServer, ReplyError, Server
 
@@ -243,3 +245,25 @@ def test_commands_that_only_redis_7_0_accepts_are_replayed(each_server: Server, 
         assert status == 0, output
         assert [b"".join(ours("LRANGE", key, 0, -1)[1]) for key in ("sorted", "l")] == [b"cbaa", b"bc"]
         assert all(isinstance(ours(*command), ReplyError) for command in commands[2:])
+
+
+@pytest.mark.parametrize(
+    ("server_name", "version", "cart"),
+    [
+        (b"redis-ver", b"7.4.2", b"{}"), (b"valkey-ver", b"9.0.0", b"{}"), (b"redis-ver", b"8.0.0", b'{"pears":2}'),
+        (b"unknown", b"", b'{"pears":2}'),
+    ],
+)  # fmt: skip
+def test_an_emptied_document_is_kept_only_if_the_source_keeps_it(
+    server: Server, tmp_path: Path, server_name: bytes, version: bytes, cart: bytes
+) -> None:
+    lines = b'JSON.SET cart $ {"apples":1}', b"JSON.DEL cart $.apples", b'JSON.SET cart $ {"pears":2} NX'
+    with (path := tmp_path / "appendonly.aof").open("wb") as file:
+        writer = file_writer.FileWriter(file.write)
+        writer.add(file_writer.note(server_name, version))
+        writer.end()
+        file.writelines(pack(tuple(each.split())) for each in lines)
+    with closing(TypedConnection(server.port)) as ours:
+        ours("FLUSHALL")
+        status, output = redraft("import", path, "-a", f"127.0.0.1:{server.port}")
+        assert (status, ours("JSON.GET", "cart")) == (0, cart), output

@@ -44,7 +44,7 @@ def any_write(random: Random, index: str) -> Command:
     text = json.dumps(fields | {"v": [random.randrange(4), random.randrange(4)]})
     own: list[Command] = [
         *[("JSON.SET", key, "$", text)] * 2, ("JSON.MERGE", key, "$", json.dumps(fields)),
-        ("JSON.DEL", key, f"$..{name}"), ("JSON.MSET", key, "$", text, other, "$", text),
+        ("JSON.DEL", key, f"$..{name}"), ("JSON.MSET", key, "$", text, other, "$", text), ("JSON.DEL", key, "$.*"),
     ]  # fmt: skip
     return random.choice(common + own)
 

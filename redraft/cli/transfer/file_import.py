@@ -42,7 +42,7 @@ class FileImport:
         check_target(self._connector, existing, saved.databases, can_keep=not saved.commands)
         shards = Shards(self._connector)
         evictions = EvictionWatch(shards)
-        features = target_features(self._connector, self._selection)
+        features = target_features(self._connector, self._selection, saved.found.redis_version)
         deadlines = Deadlines(self._notify, features=features) if saved.commands else None
         loader = Loader(
             self._connector, shards, existing, self._line, saved.found.keys.total(), saved.part, features, deadlines

@@ -84,7 +84,7 @@ class LiveImport:
 
     @cached_property
     def _features(self) -> Features:
-        return target_features(self._connector, self._selection)
+        return target_features(self._connector, self._selection, self._source.info("server").get("redis_version", ""))
 
     def _hashes_losing_ttls(self, snapshot: SourceSummary) -> int:
         return 0 if Feature.FIELD_TTLS in self._features else snapshot.timed_hashes

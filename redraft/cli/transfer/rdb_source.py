@@ -33,6 +33,8 @@ from redraft.resp.quoting import quoted
 CHECKSUM_BYTES = 8
 SERVERS = {b"redis-ver": "Redis", b"valkey-ver": "Valkey"}
 """The RDB auxiliary fields that give the version of the server that wrote the file."""
+VALKEY_REDIS_VERSION = "7.2.4"
+"""The version of Redis that every Valkey reports."""
 
 
 @dataclass
@@ -41,6 +43,8 @@ class SourceSummary:
 
     written_by: str = ""
     """The file's RDB version, and the server that wrote it."""
+    redis_version: str = ""
+    """The version of Redis that the server's INFO reported, if the file tells."""
     size_bytes: int = 0
     has_checksum: bool = False
     keys: Counter[int] = field(default_factory=Counter)
@@ -158,6 +162,8 @@ class RdbSource:
                 found.omitted[record.name.removeprefix(OMITTED).decode("latin-1")] += parse_int64(record.text) or 0
             elif isinstance(record, AuxField) and record.name in SERVERS:
                 found.written_by += f" of {SERVERS[record.name]} {record.text.decode(errors='replace')}"
+                is_valkey = record.name == b"valkey-ver"
+                found.redis_version = VALKEY_REDIS_VERSION if is_valkey else record.text.decode(errors="replace")
 
     def _ends_without_checksum(self) -> bool:
         """Whether the file was written with `rdbchecksum no`, so that only decoding the values can reveal

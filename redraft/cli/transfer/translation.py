@@ -16,7 +16,7 @@ from collections.abc import Callable
 from redraft.cli.transfer.command_stream import Change
 from redraft.cli.transfer.field_commands import expire_each, expire_fields, fields_clause, split_fields
 from redraft.cli.transfer.key_writer import restore_payload
-from redraft.cli.transfer.target_features import ALL_FEATURES, IMPORTED_SORT, Features
+from redraft.cli.transfer.target_features import ALL_FEATURES, IMPORTED_JSON_DEL, IMPORTED_SORT, Features
 from redraft.commands.postponed_deadlines import IMPORTED
 from redraft.common.integers import INT64_MAX
 from redraft.rdb import newer, payload, types
@@ -157,6 +157,10 @@ def _lrem(argv: Argv) -> list[Argv]:
     return [[name, key, b"%d" % -INT64_MAX, element] if int(count) == -INT64_MAX - 1 else argv]  # Redis 8 rejects -2^63
 
 
+def _json_del(argv: Argv, features: Features) -> list[Argv]:
+    return [[*argv, IMPORTED] if IMPORTED_JSON_DEL in features and len(argv) == 3 else argv]
+
+
 def _only_with(feature: Feature) -> Callable[[Argv, Features], list[Argv]]:
     """The rule for a command that changes nothing but a feature's data."""
     return lambda argv, features: [argv] if feature in features else []
@@ -187,6 +191,7 @@ _FEATURE_RULES: dict[bytes, Callable[[Argv, Features], list[Argv]]] = {
     **dict.fromkeys((b"XADD", b"XTRIM"), _xadd_or_xtrim),
     **dict.fromkeys((b"RESTORE", b"RESTORE-ASKING"), _restore),
     **dict.fromkeys((b"XCFGSET", b"XIDMPRECORD"), _only_with(Feature.IDEMPOTENCY)),
+    **dict.fromkeys((b"JSON.DEL", b"JSON.FORGET"), _json_del),
     b"HPERSIST": _only_with(Feature.FIELD_TTLS),
     b"HSETEX": _hsetex,
     b"SORT": lambda argv, features: [[*argv, IMPORTED] if IMPORTED_SORT in features else argv],

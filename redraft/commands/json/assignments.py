@@ -18,7 +18,9 @@ from redraft.commands.json.access import (
     require_document,
     root_of,
 )
+from redraft.commands.postponed_deadlines import IMPORTED
 from redraft.errors import CommandError
+from redraft.levels import EMPTIED_DOCUMENTS
 from redraft.resp.reply import OK
 from redraft.values.json import text
 from redraft.values.json.document import Document, Edit, Location, Put, Remove
@@ -163,7 +165,9 @@ _delete = partial(
 @_delete("JSON.DEL", summary="Delete the values at a path")
 @_delete("JSON.FORGET", summary="The same as JSON.DEL")
 def delete(context: Context, argv: list[bytes]) -> Reply:
-    if len(argv) > 3:
+    """Emptying the root deletes the key, unless the command is imported from a server that keeps it."""
+    is_imported = context.level >= EMPTIED_DOCUMENTS and [*map(bytes.upper, argv[3:])] == [IMPORTED]
+    if len(argv) > 3 and not is_imported:
         raise errors.wrong_arity(argv[0].lower().decode("latin-1"))
     key, path = argv[1], parse_path(argv[2] if len(argv) > 2 else b".")
     if not path.segments:
@@ -173,4 +177,6 @@ def delete(context: Context, argv: list[bytes]) -> Reply:
     found = dict.fromkeys(map(location_of, limited(find(context, key, document, path))))
     outermost = [each for each in found if not any(each[:end] in found for end in range(1, len(each)))]
     change(context, key, document, list(map(Remove, outermost)))
+    if outermost and document.is_empty and context.level >= EMPTIED_DOCUMENTS and not is_imported:
+        context.delete(key)
     return len(outermost)

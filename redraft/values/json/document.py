@@ -94,6 +94,11 @@ class Document:
         return decode(self._text) if self._text else self._tree
 
     @property
+    def is_empty(self) -> bool:
+        """Whether the root is an object or array without children."""
+        return self.text_bytes == 2 and self.text() in (b"{}", b"[]")
+
+    @property
     def needs_tree(self) -> bool:
         """Whether `build_tree` should precede the use of a path."""
         return len(self._text) > SMALL_BYTES
