@@ -74,6 +74,8 @@ def load(words: list[str]) -> None:
 def main(argv: list[str] | None = None) -> int:
     """Run the command line and return the exit status."""
     words = sys.argv[1:] if argv is None else argv
+    # Replicas must accept the same numbers, whatever PYTHONINTMAXSTRDIGITS says.
+    sys.set_int_max_str_digits(sys.int_info.default_max_str_digits)
     status = None
     try:
         status = _run(words)

@@ -125,4 +125,5 @@ def geodist(context: Context, argv: list[bytes]) -> Any:
     first, second = held.maybe_score(argv[2]), held.maybe_score(argv[3])
     if first is None or second is None:
         return None
-    return b"%.4f" % (geohash.distance_m(geohash.position_of(first), geohash.position_of(second)) / unit_m)
+    distance_m = geohash.distance_m(geohash.position_of(first), geohash.position_of(second), geohash.NATIVE)
+    return b"%.4f" % (distance_m / unit_m)

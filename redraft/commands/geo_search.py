@@ -19,10 +19,10 @@ from redraft.commands.sorted_set_ranges import store
 from redraft.commands.table import command
 from redraft.common.integers import INT64_MAX, INT64_MIN
 from redraft.errors import CommandError
-from redraft.levels import REDIS_8
+from redraft.levels import PORTABLE_WRITES, REDIS_8
 from redraft.values import geohash
 from redraft.values.geo_polygon import Polygon
-from redraft.values.geohash import ROUNDING, Area, Position
+from redraft.values.geohash import ROUNDING, Area, Position, Trigonometry
 from redraft.values.sorted_set import ScoreBound, SortedSet
 
 _SEARCH = "O(N+log(M)) where N is the number of members near the area and M those inside it."
@@ -38,6 +38,11 @@ def _span(held: SortedSet, cell: geohash.Cell) -> range:
     """The rank range of the members in a cell."""
     scores = cell.scores()
     return held.score_span(ScoreBound(float(scores.start)), ScoreBound(float(scores.stop), exclusive=True))
+
+
+def _trigonometry(context: Context, target: bytes | None) -> Trigonometry:
+    """The functions for a search. Replicas must agree on the members, order and distances that it stores."""
+    return geohash.PORTABLE if target is not None and context.level >= PORTABLE_WRITES else geohash.NATIVE
 
 
 class _Found(NamedTuple):
@@ -170,6 +175,7 @@ class _Search:
 class _Source(NamedTuple):
     context: Context
     held: SortedSet | None
+    trigonometry: Trigonometry
 
 
 def _polygon(argv: list[bytes], at: int, source: _Source) -> tuple[Polygon, int]:
@@ -179,7 +185,8 @@ def _polygon(argv: list[bytes], at: int, source: _Source) -> tuple[Polygon, int]
     if count < 3 or at + 2 * count >= len(argv):
         raise CommandError("ERR GEOSEARCH BYPOLYGON must have at least 3 vertices")
     end = at + 1 + 2 * count
-    return Polygon([position_of(argv[each], argv[each + 1]) for each in range(at + 1, end, 2)]), end
+    vertices = [position_of(argv[each], argv[each + 1]) for each in range(at + 1, end, 2)]
+    return Polygon(source.trigonometry, vertices), end
 
 
 def _member_centre(member: bytes, source: _Source) -> Position | None:
@@ -224,7 +231,8 @@ _GEORADIUS = Grammar(
 def _geosearch(context: Context, argv: list[bytes], first: int, target: bytes | None) -> Any:
     """GEOSEARCH and GEOSEARCHSTORE; the source is `argv[first - 1]`."""
     held = context.collection(argv[first - 1], SortedSet)
-    options = (_GEOSEARCH if target is None else _GEOSEARCHSTORE).parse(argv, first, _Source(context, held))
+    source = _Source(context, held, _trigonometry(context, target))
+    options = (_GEOSEARCH if target is None else _GEOSEARCHSTORE).parse(argv, first, source)
     search = _Search(
         held, "GEOSEARCHSTORE", options.get(b"bypolygon"), target=target, store_distances=b"storedist" in options
     )
@@ -238,7 +246,7 @@ def _geosearch(context: Context, argv: list[bytes], first: int, target: bytes | 
         raise CommandError(f"ERR exactly one of BYRADIUS and BYBOX can be specified for {name}")
     search.check_any()
     if centre is not None and shape is not None:
-        search.area = Area(centre, *shape)
+        search.area = Area(source.trigonometry, centre, *shape)
     return search.run(context)
 
 
@@ -288,11 +296,12 @@ def _parse_georadius(context: Context, argv: list[bytes], *, by_member: bool, ma
         centre = position_of(argv[2], argv[3])
     elif held is not None:
         centre = member_position(held, argv[2])
-    if not by_member or held is not None:
-        radius = length_of(argv[at - 2], "radius")
-        search.area = Area(centre, unit_in_m(argv[at - 1]), radius)
+    if has_centre := not by_member or held is not None:
+        radius, unit_m = length_of(argv[at - 2], "radius"), unit_in_m(argv[at - 1])
     options = (_GEORADIUS if may_store else _GEORADIUS_RO).parse(argv, at)
     search.target, search.store_distances = options.get(b"store", (None, False))
+    if has_centre:
+        search.area = Area(_trigonometry(context, search.target), centre, unit_m, radius)
     search.set_options(options)
     search.check_any()
     return search

@@ -18,7 +18,8 @@ from redraft.search.numbers import maybe_number, maybe_point
 from redraft.search.query import Node, Pattern, Phrase, Word
 from redraft.search.query_syntax import distance_name, substituted
 from redraft.search.schema import GEO, NUMERIC, TAG, TEXT, VECTOR
-from redraft.search.words import lowered, unescaped, words_of
+from redraft.search.unicode import lowered
+from redraft.search.words import unescaped, words_of
 from redraft.search.work import Work
 
 METERS = {b"m": 1.0, b"km": 1000.0, b"mi": 1609.34, b"ft": 0.3048}

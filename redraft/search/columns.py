@@ -19,7 +19,8 @@ from sortedcontainers import SortedList
 from redraft.search.numbers import Point
 from redraft.search.postings import Postings
 from redraft.search.schema import Field
-from redraft.search.words import characters, lowered, words_of
+from redraft.search.unicode import is_letters, lowered
+from redraft.search.words import words_of
 from redraft.values.sizes import STRING_BYTES
 
 SLOT_BYTES, ENTRY_BYTES, STEM_BYTES = 8, 130, 200
@@ -236,9 +237,9 @@ class TextColumn(TermColumn):
                     del self._by_stem[stem]
 
     def _stem(self, word: bytes, language: str = "") -> bytes:
-        if not self._has_stems or not (letters := characters(word)).isalpha():
+        if not self._has_stems or not is_letters(word):
             return word
-        return str(_stemmer(language or self._language).stemWord(letters)).encode()
+        return str(_stemmer(language or self._language).stemWord(word.decode())).encode()
 
     def variants_of(self, word: bytes, language: str) -> list[bytes]:
         """A word, its stem in a language or else in the index's, and the terms that have that stem."""

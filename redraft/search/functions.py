@@ -9,10 +9,11 @@ from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from typing import Any, TypeAlias
 
+from redraft.common import portable_math
 from redraft.errors import CommandError
 from redraft.search.numbers import format_number, maybe_number, maybe_point
-from redraft.search.words import characters, lowered
-from redraft.values.geohash import distance_m
+from redraft.search.unicode import lowered, uppered
+from redraft.values.geohash import PORTABLE, distance_m
 
 Value: TypeAlias = "float | bytes | tuple[Value, ...] | None"
 
@@ -84,7 +85,7 @@ def compare(sign: str, left: Value, right: Value) -> float:
 
 def _power(base: float, exponent: float) -> float:
     try:
-        return math.pow(base, exponent)
+        return portable_math.power(base, exponent)
     except (OverflowError, ValueError):
         if base < 0 and exponent % 1:
             return math.nan
@@ -132,10 +133,6 @@ def _integer(value: Value) -> int:
     if (number := as_number(value)) is None or not abs(number) < 2.0**63:
         raise CommandError("Invalid type for an argument of a function: expected a number")
     return int(number)
-
-
-def _upper(value: Value) -> Value:
-    return characters(value).upper().encode(errors="surrogateescape") if isinstance(value, bytes) else None
 
 
 def _substr(value: Value, offset: Value, length: Value) -> Value:
@@ -205,19 +202,19 @@ def _geodistance(*values: Value) -> Value:
     texts = [as_text(each) for each in values]
     middle = 1 if b"," in texts[0] else 2
     one, other = maybe_point(b",".join(texts[:middle])), maybe_point(b",".join(texts[middle:]))
-    return math.nan if one is None or other is None else round(distance_m(one, other), 2)
+    return math.nan if one is None or other is None else round(distance_m(one, other, PORTABLE), 2)
 
 
 FUNCTIONS: dict[str, tuple[Callable[..., Value], int, int]] = {
     "abs": (_of_number(abs), 1, 1),
     "ceil": (_of_number(math.ceil), 1, 1),
     "floor": (_of_number(math.floor), 1, 1),
-    "exp": (_of_number(math.exp), 1, 1),
+    "exp": (_of_number(portable_math.exp), 1, 1),
     "sqrt": (_of_number(math.sqrt), 1, 1),
-    "log": (_of_number(math.log, -math.inf), 1, 1),
-    "log2": (_of_number(math.log2, -math.inf), 1, 1),
+    "log": (_of_number(portable_math.log, -math.inf), 1, 1),
+    "log2": (_of_number(portable_math.log2, -math.inf), 1, 1),
     "lower": (lambda value: lowered(value) if isinstance(value, bytes) else None, 1, 1),
-    "upper": (_upper, 1, 1),
+    "upper": (lambda value: uppered(value) if isinstance(value, bytes) else None, 1, 1),
     "strlen": (lambda value: float(len(_string(value))), 1, 1),
     "startswith": (lambda value, prefix: float(_string(value).startswith(_string(prefix))), 2, 2),
     "contains": (lambda value, part: float(_string(value).count(_string(part))), 2, 2),

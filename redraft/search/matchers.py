@@ -18,7 +18,7 @@ from redraft.search.columns import GeoColumn, NumberColumn, TextColumn, delimite
 from redraft.search.numbers import Point
 from redraft.search.postings import NO_DOCUMENTS
 from redraft.search.work import Work
-from redraft.values.geohash import EARTH_RADIUS_M, distance_m
+from redraft.values.geohash import EARTH_RADIUS_M, is_within
 
 UNKNOWN = 1 << 62
 """The estimate of a condition that is best checked last."""
@@ -208,7 +208,7 @@ class Near(Between):
             within = within & self._column.documents_at(self._positions)
         work.charge(2 * self._column.count_values(within))
         center, radius_m, points_of = self._center, self._radius_m, self._column.values_of
-        return BitMap([each for each in within if any(distance_m(center, at) <= radius_m for at in points_of(each))])
+        return BitMap([each for each in within if any(is_within(center, at, radius_m) for at in points_of(each))])
 
 
 class WithinDistance(Matcher):

@@ -9,7 +9,8 @@ from itertools import pairwise, takewhile
 from pyroaring import BitMap
 from sortedcontainers import SortedList
 
-from redraft.search.words import characters, is_within
+from redraft.search.unicode import characters
+from redraft.search.words import is_within
 from redraft.search.work import Work
 
 TERM_BYTES, BITMAP_BYTES, POSTING_BYTES = 130, 250, 2

@@ -9,6 +9,7 @@ import math
 from collections import Counter
 from collections.abc import Iterable, Sequence
 
+from redraft.common import portable_math
 from redraft.search.index import Index
 from redraft.search.matchers import Scored
 from redraft.search.messages import Statistics
@@ -32,7 +33,7 @@ def scores_of(
         frequencies = term.frequencies(documents, work)
         idf = float(math.frexp(1 + total / with_term)[1] - 1)  # the logarithm to base 2, rounded down
         if scorer == "BM25STD":
-            idf = math.log(1 + (total - with_term + 0.5) / (with_term + 0.5))
+            idf = portable_math.log(1 + (total - with_term + 0.5) / (with_term + 0.5))
             norms = [K1 * (1 - B + B * each / average) for each in _lengths(index, documents)]
             parts = [(K1 + 1) * each / (each + norm) for each, norm in zip(frequencies, norms, strict=True)]
         elif scorer == "BM25":

@@ -4,20 +4,12 @@ from __future__ import annotations
 
 import re
 
+from redraft.search.unicode import lowered
+
 WORD_BYTE = r"(?>[0-9A-Za-z_\x80-\xff]|\\[^\x00])"
 _WORDS = re.compile(f"{WORD_BYTE}++".encode()).findall
 _ESCAPE = re.compile(rb"\\(.)", re.DOTALL)
 _SEPARATED = bytes(byte if _WORDS(bytes((byte,))) else 32 for byte in range(256))
-
-
-def lowered(text: bytes) -> bytes:
-    """UTF-8 text in lower case. Other bytes stay as they are."""
-    return text.lower() if text.isascii() else characters(text).lower().encode(errors="surrogateescape")
-
-
-def characters(text: bytes) -> str:
-    """Decode text without losing invalid bytes."""
-    return text.decode(errors="surrogateescape")
 
 
 def unescaped(text: bytes) -> bytes:

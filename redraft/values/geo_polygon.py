@@ -6,27 +6,28 @@ import math
 from collections.abc import Iterator
 from itertools import pairwise, product
 
-from redraft.values.geohash import LATITUDE_MAX, Area, Cell, Position, distance_m
+from redraft.values.geohash import LATITUDE_MAX, Area, Cell, Position, Trigonometry, distance_m
 
 _RADIANS = math.pi / 180.0
 
 
-def _centroid(vertices: list[Position]) -> Position:
+def _centroid(vertices: list[Position], trigonometry: Trigonometry) -> Position:
     """The direction of the sum of the vertices' unit vectors."""
+    sin, cos, _, atan2 = trigonometry
     x = y = z = 0.0  # `sum` rounds differently from Python 3.12 on, and replicas must agree
     for longitude, latitude in vertices:
-        scale = math.cos(latitude * _RADIANS)
-        x += scale * math.cos(longitude * _RADIANS)
-        y += scale * math.sin(longitude * _RADIANS)
-        z += math.sin(latitude * _RADIANS)
-    return math.atan2(y, x) / _RADIANS, math.atan2(z, math.sqrt(x * x + y * y)) / _RADIANS
+        scale = cos(latitude * _RADIANS)
+        x += scale * cos(longitude * _RADIANS)
+        y += scale * sin(longitude * _RADIANS)
+        z += sin(latitude * _RADIANS)
+    return atan2(y, x) / _RADIANS, atan2(z, math.sqrt(x * x + y * y)) / _RADIANS
 
 
 class Polygon(Area):
     """An area whose distances are in metres from the centroid of its vertices."""
 
-    def __init__(self, vertices: list[Position]) -> None:
-        super().__init__(_centroid(vertices), 1.0, None)
+    def __init__(self, trigonometry: Trigonometry, vertices: list[Position]) -> None:
+        super().__init__(trigonometry, _centroid(vertices, trigonometry), 1.0, None)
         self._edges = list(pairwise([vertices[-1], *vertices]))
         longitudes, latitudes = [x for x, _ in vertices], [y for _, y in vertices]
         self._box = min(longitudes), min(latitudes), max(longitudes), max(latitudes)
@@ -37,7 +38,7 @@ class Polygon(Area):
         crossings = sum(
             x < (x0 - x1) * (y - y1) / (y0 - y1) + x1 for (x0, y0), (x1, y1) in self._edges if (y0 > y) != (y1 > y)
         )
-        return distance_m(self.centre, position) if crossings % 2 else None
+        return distance_m(self.centre, position, self.trigonometry) if crossings % 2 else None
 
     def misses(self, cell: Cell) -> bool:
         """Whether a cell is outside the bounding box."""
@@ -54,4 +55,5 @@ class Polygon(Area):
         return self._box
 
     def _outer_radius(self) -> float:
-        return max(distance_m(self.centre, corner) for corner in product(self._box[::2], self._box[1::2]))
+        corners = product(self._box[::2], self._box[1::2])
+        return max(distance_m(self.centre, corner, self.trigonometry) for corner in corners)

@@ -5,16 +5,18 @@ longitude first. A position is stored as its 52-bit hash at step 26, which a dou
 contiguous score range, so a search reads the nine cells around the centre, at the finest step where they cover the
 area.
 
-Floating-point operations follow Redis's order, so that results agree at the edge of an area. Sines come from the
-platform's C library, which must give identical results on replicas that store a search result.
+Floating-point operations follow Redis's order, so that results agree at the edge of an area. The last bit of the
+C library's sines depends on the machine, so a result that is stored needs those of `common.portable_math`.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import cache
 from typing import NamedTuple
+
+from redraft.common import portable_math
 
 EARTH_RADIUS_M = 6372797.560856
 MERCATOR_MAX_M = 20037726.37
@@ -27,6 +29,8 @@ _TOP_BIT = 1 << 63
 _FINEST = float(1 << FINEST_STEP)
 ROUNDING = 1.0 + 1e-9
 """Safety factor for rounding errors. A distance that exceeds the limit by this factor needs no exact check."""
+_MAX_NATIVE_ERROR = 1e-6
+"""Relative to a distance. Between opposite points, the last bit of a sine changes it by 1e-8."""
 _RADIANS = math.pi / 180.0
 _ALPHABET = "0123456789bcdefghjkmnpqrstuvwxyz"
 _SPREAD = [sum((byte >> bit & 1) << (2 * bit) for bit in range(8)) for byte in range(256)]
@@ -34,6 +38,20 @@ _SPREAD = [sum((byte >> bit & 1) << (2 * bit) for bit in range(8)) for byte in r
 
 Position = tuple[float, float]
 """(longitude, latitude), in degrees."""
+
+
+class Trigonometry(NamedTuple):
+    """An implementation of the trigonometric functions."""
+
+    sin: Callable[[float], float]
+    cos: Callable[[float], float]
+    asin: Callable[[float], float]
+    atan2: Callable[[float, float], float]
+
+
+NATIVE = Trigonometry(math.sin, math.cos, math.asin, math.atan2)
+"""Fast, and what Redis uses on this machine."""
+PORTABLE = Trigonometry(portable_math.sin, portable_math.cos, portable_math.asin, portable_math.atan2)
 
 
 class Cell(NamedTuple):
@@ -135,32 +153,47 @@ def text_of(position: Position) -> bytes:
     return "".join([_ALPHABET[bits >> (52 - 5 * index) & 31] for index in range(1, 11)]).encode() + b"0"
 
 
-def distance_m(first: Position, second: Position) -> float:
+def distance_m(first: Position, second: Position, trigonometry: Trigonometry) -> float:
     """Metres along a great circle (haversine)."""
-    v = math.sin((second[0] * _RADIANS - first[0] * _RADIANS) / 2)
+    v = trigonometry.sin((second[0] * _RADIANS - first[0] * _RADIANS) / 2)
     if v == 0.0:
         return _latitude_distance_m(first[1], second[1])
     first_radians, second_radians = first[1] * _RADIANS, second[1] * _RADIANS
-    u = math.sin((second_radians - first_radians) / 2)
-    a = u * u + math.cos(first_radians) * math.cos(second_radians) * v * v
-    return 2.0 * EARTH_RADIUS_M * math.asin(min(1.0, math.sqrt(a)))
+    u = trigonometry.sin((second_radians - first_radians) / 2)
+    a = u * u + trigonometry.cos(first_radians) * trigonometry.cos(second_radians) * v * v
+    return 2.0 * EARTH_RADIUS_M * trigonometry.asin(min(1.0, math.sqrt(a)))
+
+
+def is_within(first: Position, second: Position, max_m: float) -> bool:
+    """Whether the portable distance is at most `max_m`. The native one decides unless it is too close to tell."""
+    distance = distance_m(first, second, NATIVE)
+    if abs(distance - max_m) <= distance * _MAX_NATIVE_ERROR:
+        distance = distance_m(first, second, PORTABLE)
+    return distance <= max_m
 
 
 def _latitude_distance_m(first: float, second: float) -> float:
     return EARTH_RADIUS_M * abs(second * _RADIANS - first * _RADIANS)
 
 
-def _min_cosine(south: float, north: float) -> float:
+def _min_cosine(south: float, north: float, trigonometry: Trigonometry) -> float:
     """The minimum cosine over a cell's latitudes, clamped because a cell at the map's edge extends past the pole."""
-    return math.cos(min(max(abs(south), abs(north)), 90.0) * _RADIANS)
+    return trigonometry.cos(min(max(abs(south), abs(north)), 90.0) * _RADIANS)
 
 
 class Area:
     """A search area: a circle or box around a centre."""
 
     def __init__(
-        self, centre: Position, unit_m: float, radius: float | None, width: float = 0, height: float = 0
+        self,
+        trigonometry: Trigonometry,
+        centre: Position,
+        unit_m: float,
+        radius: float | None,
+        width: float = 0,
+        height: float = 0,
     ) -> None:
+        self.trigonometry = trigonometry
         self.centre = centre
         self.unit_m = unit_m
         self._radius = radius
@@ -171,25 +204,25 @@ class Area:
         """How far a position is from the centre; None when it lies outside."""
         centre = self.centre
         if self._radius is not None:
-            distance = distance_m(centre, position)
+            distance = distance_m(centre, position, self.trigonometry)
             return distance if distance <= self._radius * self.unit_m else None
         if _latitude_distance_m(position[1], centre[1]) > self._height * self.unit_m / 2:
             return None
-        if distance_m(position, (centre[0], position[1])) > self._width * self.unit_m / 2:
+        if distance_m(position, (centre[0], position[1]), self.trigonometry) > self._width * self.unit_m / 2:
             return None
-        return distance_m(centre, position)
+        return distance_m(centre, position, self.trigonometry)
 
     def min_m(self, cell: Cell) -> float:
         """A lower bound, up to rounding, of the distance from the centre to any position in a cell."""
         west, south, east, north = cell.bounds()
         longitude, latitude = self.centre
-        u = math.sin(max(south - latitude, latitude - north, 0.0) * _RADIANS / 2)
+        u = self.trigonometry.sin(max(south - latitude, latitude - north, 0.0) * _RADIANS / 2)
         if west <= longitude <= east:
-            return 2.0 * EARTH_RADIUS_M * math.asin(u)
+            return 2.0 * EARTH_RADIUS_M * self.trigonometry.asin(u)
         # Use the cell's nearest meridian, at the latitude where meridians are closest together.
-        v = math.sin(_degrees_to_edge(west, east, longitude) * _RADIANS / 2)
-        cosine = math.cos(latitude * _RADIANS) * _min_cosine(south, north)
-        return 2.0 * EARTH_RADIUS_M * math.asin(min(1.0, math.sqrt(u * u + cosine * v * v)))
+        v = self.trigonometry.sin(_degrees_to_edge(west, east, longitude) * _RADIANS / 2)
+        cosine = self.trigonometry.cos(latitude * _RADIANS) * _min_cosine(south, north, self.trigonometry)
+        return 2.0 * EARTH_RADIUS_M * self.trigonometry.asin(min(1.0, math.sqrt(u * u + cosine * v * v)))
 
     def misses(self, cell: Cell) -> bool:
         """Whether a cell is certainly outside the area. For a few cells that are outside it answers False."""
@@ -202,9 +235,9 @@ class Area:
             return True
         if west <= longitude <= east:
             return False
-        cosine = _min_cosine(south, north)
-        v = math.sin(_degrees_to_edge(west, east, longitude) * _RADIANS / 2)
-        nearest_m = 2.0 * EARTH_RADIUS_M * math.asin(min(1.0, cosine * v))
+        cosine = _min_cosine(south, north, self.trigonometry)
+        v = self.trigonometry.sin(_degrees_to_edge(west, east, longitude) * _RADIANS / 2)
+        nearest_m = 2.0 * EARTH_RADIUS_M * self.trigonometry.asin(min(1.0, cosine * v))
         return nearest_m > self._width / 2 * self.unit_m * ROUNDING
 
     def inside(self, pairs: Iterable[tuple[float, bytes]]) -> Iterator[tuple[float, float, bytes, Position]]:
@@ -221,9 +254,9 @@ class Area:
         max_m = radius * self.unit_m
         longitude, latitude = self.centre
         longitude_radians, latitude_radians = longitude * _RADIANS, latitude * _RADIANS
-        cosine = math.cos(latitude_radians)
+        (sin, cos, asin, _), sqrt = self.trigonometry, math.sqrt
+        cosine = cos(latitude_radians)
         max_latitude = max_m / EARTH_RADIUS_M * ROUNDING
-        sin, cos, asin, sqrt = math.sin, math.cos, math.asin, math.sqrt
         for score, member in pairs:
             position = position_of(score)
             other_radians = position[1] * _RADIANS
@@ -287,20 +320,19 @@ class Area:
         else:
             height = width = self.unit_m * self._radius
         high = height / EARTH_RADIUS_M / _RADIANS
-        wide_top = width / EARTH_RADIUS_M / _cos((latitude + high) * _RADIANS) / _RADIANS
-        wide_bottom = width / EARTH_RADIUS_M / _cos((latitude - high) * _RADIANS) / _RADIANS
+        wide_top = width / EARTH_RADIUS_M / self._cos((latitude + high) * _RADIANS) / _RADIANS
+        wide_bottom = width / EARTH_RADIUS_M / self._cos((latitude - high) * _RADIANS) / _RADIANS
         wide = wide_bottom if latitude < 0 else wide_top
         return longitude - wide, latitude - high, longitude + wide, latitude + high
+
+    def _cos(self, angle: float) -> float:
+        return self.trigonometry.cos(angle) if math.isfinite(angle) else math.nan
 
 
 def _degrees_to_edge(west: float, east: float, longitude: float) -> float:
     """Degrees to the nearer of two meridians, either way round."""
     to_west, to_east = abs(west - longitude), abs(east - longitude)
     return min(to_west, to_east, 360.0 - to_west, 360.0 - to_east)
-
-
-def _cos(angle: float) -> float:
-    return math.cos(angle) if math.isfinite(angle) else math.nan
 
 
 def _estimate_step(radius_m: float, latitude: float) -> int:

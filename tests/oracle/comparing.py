@@ -6,6 +6,7 @@ first remove what Redis leaves unspecified, such as set order, random choices an
 
 from __future__ import annotations
 
+import re
 import socket
 from collections.abc import Callable, Sequence
 from typing import Any, BinaryIO
@@ -13,6 +14,7 @@ from typing import Any, BinaryIO
 import hiredis
 from hypothesis import HealthCheck, settings
 
+from oracle import geo_commands
 from oracle.commands import Command
 from support.processes import START_SECONDS, ReplyError, as_bytes
 from support.tries import tries
@@ -137,6 +139,15 @@ def signless(reply: Typed) -> Typed:
     return [signless(element) for element in reply] if isinstance(reply, list) else reply
 
 
+def without_last_digits(reply: Typed) -> Typed:
+    """Keep 12 digits of fractions. In a stored distance, the C library of Redis may round the last bit wrongly."""
+    if isinstance(reply, tuple):
+        return reply[0], without_last_digits(reply[1])
+    if isinstance(reply, bytes) and re.fullmatch(rb"[0-9]+\.[0-9]+(e-[0-9]+)?", reply):
+        return b"%.12g" % float(reply)
+    return [without_last_digits(element) for element in reply] if isinstance(reply, list) else reply
+
+
 def any_size(encoding: Typed) -> Typed:
     """Ignore whether a list or set is a listpack, which in Redis 8 also depends on its earlier size."""
     return b"listpack" if encoding in (b"quicklist", b"hashtable") else encoding
@@ -218,6 +229,8 @@ def state(connection: TypedConnection, encodings: bool = True) -> list[Any]:
             encoding = None  # compared elsewhere; a number made by INCRBYFLOAT differs on purpose
         elif kind in (b"list", b"set"):
             encoding = any_size(encoding)
+        if kind == b"zset" and key in geo_commands.KEYS:
+            content = without_last_digits(content)
         found.append((key, kind, CONTENTS[kind][1](content), encoding, left_ms > 0))
     return found
 

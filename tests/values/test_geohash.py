@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from redraft.values import geohash
-from redraft.values.geohash import EARTH_RADIUS_M, FINEST_STEP, LATITUDE_MAX, Area, Cell
+from redraft.values.geohash import EARTH_RADIUS_M, FINEST_STEP, LATITUDE_MAX, NATIVE, PORTABLE, Area, Cell
 
 longitudes = st.integers(-180_000_000, 179_999_999).map(lambda number: number / 1e6)
 latitudes = st.integers(-85_051_128, 85_051_128).map(lambda number: number / 1e6)
@@ -51,9 +51,9 @@ def test_the_cells_of_a_step_partition_the_scores() -> None:
 
 @given(positions, positions)
 def test_distances_are_along_great_circles(first: tuple[float, float], second: tuple[float, float]) -> None:
-    distance = geohash.distance_m(first, second)
+    distance = geohash.distance_m(first, second, PORTABLE)
     assert 0 <= distance <= math.pi * EARTH_RADIUS_M * 1.0001
-    assert distance == pytest.approx(geohash.distance_m(second, first))
+    assert distance == pytest.approx(geohash.distance_m(second, first, NATIVE))
     # Use an independent formula: the angle between two vectors.
     vectors = []
     for longitude, latitude in (first, second):
@@ -70,7 +70,7 @@ near = st.tuples(st.floats(-60, 60), st.floats(-60, 60))
 def test_the_cells_of_an_area_cover_all_its_points(
     centre: tuple[float, float], position: tuple[float, float], size: float, round_: bool
 ) -> None:
-    area = Area(centre, 1.0, size) if round_ else Area(centre, 1.0, None, size, size)
+    area = Area(PORTABLE, centre, 1.0, size) if round_ else Area(PORTABLE, centre, 1.0, None, size, size)
     cells = list(area.cells())
     assert len(cells) == len(set(cells)) <= 9
     assert any(geohash.score_of(centre) in cell.scores() for cell in cells)
@@ -87,7 +87,7 @@ anywhere = st.tuples(st.floats(-180, 180), st.floats(-LATITUDE_MAX, LATITUDE_MAX
 def test_an_area_contains_exactly_the_points_in_range_and_misses_no_cell(
     centre: tuple[float, float], size: float, round_: bool, positions: list[tuple[float, float]]
 ) -> None:
-    area = Area(centre, 1.0, size) if round_ else Area(centre, 1.0, None, size, size / 2)
+    area = Area(PORTABLE, centre, 1.0, size) if round_ else Area(PORTABLE, centre, 1.0, None, size, size / 2)
     pairs = [(float(geohash.score_of(position)), b"%d" % number) for number, position in enumerate(positions)]
     near = []
     for score, member in pairs:

@@ -22,7 +22,7 @@ from redraft.resp.reply import OK, SetReply
 from redraft.search.messages import Exists, Names
 from redraft.search.numbers import maybe_number
 from redraft.search.schema import ELEMENT_BYTES, GEO, METRICS, NUMERIC, TAG, TEXT, VECTOR, Field, Schema, VectorOptions
-from redraft.search.words import lowered
+from redraft.search.unicode import lowered
 from redraft.values.json.path_syntax import parse_path
 
 UNKNOWN_INDEX = "Unknown index name"
