@@ -16,6 +16,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is unreachable"
 
+      - alert: RedraftNodeStalled
+        expr: max by (node, cause) (redraft_node_stalled) == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "the {{ $labels.cause }} of node {{ $labels.node }} is stalled, so the node counts as failed"
+
       - alert: RedraftNotReady
         expr: redraft_ready == 0
         for: 2m

@@ -14,6 +14,8 @@ from redraft.ids import GroupId, NodeId
 from redraft.raft.messages import ConfState
 from redraft.slots import SlotRanges
 
+DISK, PROCESS = STALL_CAUSES = ("disk", "process")
+
 
 class MemberStatus(msgspec.Struct, frozen=True, rename="kebab"):
     """The status of a member as seen by one node: a row of REDRAFT MEMBERS."""
@@ -33,6 +35,8 @@ class MemberStatus(msgspec.Struct, frozen=True, rename="kebab"):
     """Snapshot progress in bytes, as SENT/TOTAL; empty if none is being sent."""
     amnesiac: bool = msgspec.field(default=False, name="forgetful")
     """Whether the member has lost acknowledged state, which excludes it from quorums until it catches up."""
+    stall: str = ""
+    """One of `STALL_CAUSES` if the member reports a stall beyond `node-stall-timeout`; otherwise empty."""
 
     def as_row(self) -> dict[str, Any]:
         """Return the fields under their public names, with flags as integers."""

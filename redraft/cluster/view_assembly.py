@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterator, Mapping, Set
 
 from msgspec import structs
 
-from redraft.cluster.reports import MemberStatus, NodeReport, ReplicaReport, ShardReport
+from redraft.cluster.reports import DISK, MemberStatus, NodeReport, ReplicaReport, ShardReport
 from redraft.cluster.view import ClusterView, NodeSummary, ReplicaState, ReplicaSummary, ShardSummary, name_shards
 from redraft.cluster.zones import zone_warnings
 from redraft.ids import NO_NODE, GroupId, NodeId
@@ -198,6 +198,7 @@ def _summarize_nodes(
             lag=max(lags, default=None),
             snapshot="/".join(str(sum(column)) for column in zip(*snapshots, strict=True)),
             amnesiac=member.amnesiac or any(each.state is ReplicaState.RECOVERING for each in held),
+            stall=min([each.stall for each in opinions if each.stall], default=""),
         )
         usage = None if report is None else report.usage
         summaries.append(NodeSummary(combined, member.id in up, len(held), led[member.id], usage))
@@ -208,7 +209,9 @@ def _node_problems(nodes: list[NodeSummary], reports: Mapping[NodeId, NodeReport
     for node in nodes:
         member = node.member
         name = f"node {member.id} at {member.address}"
-        if not node.is_up:
+        if problem := stall_problem(member):
+            yield f"{name} {problem}"
+        elif not node.is_up:
             yield f"{name} is unreachable"
         elif cut_off := [str(each.id) for each in reports.values() if member.id not in each.reachable()]:
             yield f"{name} is up, but unreachable from node {', '.join(cut_off)}"
@@ -216,6 +219,13 @@ def _node_problems(nodes: list[NodeSummary], reports: Mapping[NodeId, NodeReport
             yield f"{name} {problem}"
         if member.id in reports:
             yield from (f"{name}: {problem}" for problem in reports[member.id].problems)
+
+
+def stall_problem(member: MemberStatus) -> str:
+    """Describe why a member whose process runs counts as failed, as a predicate; empty if it does not."""
+    if member.stall == DISK:
+        return "has a disk that does not respond: check its storage"
+    return "is stalled by a long command or lack of CPU time" if member.stall else ""
 
 
 def replication_problem(member: MemberStatus) -> str:

@@ -98,7 +98,6 @@ class Node(NodeServices[ShardContext]):
         """
         self._fixed_raft_config = fixed_raft_config
         first_shards = first_shards or len(stored)
-        self._persists_since_ns = 0
         self._is_persisting = False
         run_id = f"{random.getrandbits(160):040x}"
         timing = fixed_raft_config or raft_config(settings, node_id, len(stored))
@@ -342,7 +341,6 @@ class Node(NodeServices[ShardContext]):
             if (persist := shard_ctx.ready_loop.drive_raft(entries_first=entries_first)) is not None:
                 persists.append(persist)
         if persists:
-            self._persists_since_ns = self.clock.monotonic_ns()
             self._is_persisting = True
         return persists
 
@@ -378,11 +376,7 @@ class Node(NodeServices[ShardContext]):
                 shard_ctx.ready_loop.has_advanced = True
 
     def send_urgent(self) -> None:
-        """Send the Raft messages that need not wait for the current persist. If the disk hangs, sending stops, so that
-        peers treat the node as failed."""
-        since_ns = max(self._persists_since_ns, self.guards.log_repair.began_ns)
-        if self.clock.monotonic_ns() - since_ns >= self.settings.node_stall_timeout * 1_000_000:
-            return
+        """Send the Raft messages that need not wait for the current persist."""
         self.peers.send_raft(self.config.group, self.config.raft.take_urgent())
         for shard_ctx in self.awake:
             self.peers.send_raft(shard_ctx.shard.group, shard_ctx.shard.raft.take_urgent())
@@ -460,6 +454,7 @@ class Node(NodeServices[ShardContext]):
     def raft_tick(self) -> None:
         """Advance the Raft clocks and run periodic work."""
         if not self.loading:
+            self.guards.disk_stall.tick()
             self.timing.tick_groups()
             self._grow()
             for part in (self.network.proposals, self.placement, self.migration.slot_recovery):

@@ -44,6 +44,7 @@ from redraft.node.status.cluster_activity import ClusterActivity
 from redraft.node.status.history import History
 from redraft.raft.messages import ConfState, SnapshotMeta
 from redraft.server.base_app import COLLECT_EVERY, BaseApp, fit_to_process, open_http
+from redraft.server.loop.disk_watchdog import DiskWatchdog
 from redraft.server.loop.peer_dialer import maintain_links
 from redraft.server.loop.reactor import Reactor
 from redraft.server.net.certificates import Certificates
@@ -145,7 +146,8 @@ class App(BaseApp):
                 reactor = Reactor(node, persistence, listeners, certificates)
                 self._scrubber = Scrubber(node, store, storages, reactor.wake)
                 gc_control.enable_manual_gc()
-                trio.run(self._serve, node, reactor, persistence, http)
+                with DiskWatchdog(node, reactor, directory.log_path):
+                    trio.run(self._serve, node, reactor, persistence, http)
                 if node.network.members.was_removed() or isinstance(self._failure, RemovedError):
                     directory.set_identity(structs.replace(directory.identity, removed=True))
                 if self._failure is None:
@@ -199,6 +201,7 @@ class App(BaseApp):
             first_shards=identity.first_shards,
         )
         fit_to_process(node)
+        persistence.disk = node.disk
         reclaimer = self._reclaimer = Reclaimer(node, self._disk, store, storages)
         self._process = node.process = SystemProcess(settings, images, store, persistence, empty_bytes, reclaimer.needs)
         node.cluster = Cluster(identity.cluster_id, settings.cluster_secret, settings.requirepass)

@@ -30,6 +30,8 @@ PAGE_SIZES = (64, 64, 64, 100, 256)
 class CacheBudgets(RecurringEvents):
     """Draws the budgets of one run, and counts their effects."""
 
+    is_fault = False
+
     def __init__(self, clients: Clients, chaos: Chaos) -> None:
         super().__init__(clients, chaos, "resize_cache", 1.0, 8 * SECOND)
         self._page_random = clients.cluster.random("pages")

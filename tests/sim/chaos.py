@@ -26,6 +26,7 @@
 * Faults at each step of a cross-shard commit (`sim.transaction_chaos`).
 * Disks that are rolled back (`sim.rollback_chaos`) or permanently corrupted (`sim.directory_chaos`).
 * Replicas whose local history differs from the leader's (`sim.history_chaos`).
+* A node whose disk hangs or is slow, whose CPU is starved or whose links die silently (`sim.sick_nodes`).
 * Settings that differ between machines and change on restart or by CONFIG SET (`sim.settings_chaos`). They include
   `appendfsync`, so power loss can drop acknowledged entries on one machine.
 """
@@ -259,6 +260,13 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
         self.stopped = True
         self._undo_all()
 
+    def heal(self) -> None:
+        """End the active faults, but keep the run's network conditions."""
+        self._undo_all()
+        slow_part = self._cluster.network.delays.slow_part
+        self._cluster.clear_faults()
+        self._cluster.network.delays.slow_part = slow_part
+
     def _undo_all(self) -> None:
         """Undo the active faults and cancel the pending ones."""
         self._cluster.on_move, self._cluster.on_leader, self._cluster.on_vote = [], None, None
@@ -273,12 +281,12 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
         if self.stopped:
             return
         events = self._cluster.events
+        if self._cluster.is_calm:
+            self._next()
+            return
         if events.now_ns >= self._fault_free_at_ns:
             self._fault_free_at_ns = events.now_ns + FAULT_FREE_NS + self._fault_period_ns
-            self._undo_all()
-            slow_part = self._cluster.network.delays.slow_part
-            self._cluster.clear_faults()
-            self._cluster.network.delays.slow_part = slow_part
+            self.heal()
             events.after(FAULT_FREE_NS, self._resume_faults)
             return
         if len(self._cluster.groups) > 2:
@@ -292,7 +300,7 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
     def _resume_faults(self, _: object) -> None:
         """Resume, possibly starting with a fault that requires a healthy cluster."""
         wants_copy, self._wants_copy = self._wants_copy, False
-        if self.stopped or not (wants_copy and self._start_copy(self._inject)):
+        if self.stopped or self._cluster.is_calm or not (wants_copy and self._start_copy(self._inject)):
             self._inject(None)
 
     def _do_copy(self) -> bool:

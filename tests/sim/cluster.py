@@ -126,6 +126,8 @@ class Cluster:
         """Called with the commands that a client sends to a machine. Returns a function to call with the replies."""
         self.lagging: tuple[GroupId, NodeId] | None = None
         """The replica whose incoming entries are currently dropped (`sim.lagging`)."""
+        self.is_calm = False
+        """Whether no fault may begin, because a sick node is being watched (`sim.sick_nodes`)."""
         self.clock_jumps: list[ClockJump] = []
         self.machines: dict[int, Machine] = {}
         self.gateways: dict[int, Machine] = {}
@@ -380,6 +382,7 @@ class Cluster:
             machine.disk.fails = False
             machine.clock.stand(still=False)
             machine.resume()
+            machine.release_disk()
             if not machine.up and machine.disk.identity is not None and not machine.is_rejected:
                 machine.start()
 

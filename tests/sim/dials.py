@@ -161,8 +161,15 @@ class PeerDial(Dial):
         except HandshakeError as error:
             self.fail(str(error))
             return
-        self.proven = True
-        self.ask(*words)
+        if self.is_wanted():
+            self.proven = True
+            self.ask(*words)
+        else:
+            self.fail("no longer needed")
+
+    def is_wanted(self) -> bool:
+        """Whether to send the proof, now that the peer has answered."""
+        return True
 
     def open(self) -> None:
         """Called when the handshake completes."""

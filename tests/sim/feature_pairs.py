@@ -167,6 +167,11 @@ def _across_election(request: Request) -> bool:
     return any(0 < request.terms.get(group, 0) < len(facts[group].leaders) for group in request.groups.values())
 
 
+def _beside_sick_node(request: Request) -> bool:
+    """One of its nodes has a lasting fault of its disk, its CPU or its links."""
+    return any(each.is_sick for each in request.machines())
+
+
 FEATURES: dict[str, Callable[[Request], bool]] = {
     "gateway": _at_gateway,
     "partial replication": _without_replica,
@@ -180,6 +185,7 @@ FEATURES: dict[str, Callable[[Request], bool]] = {
     "script": _calls("scripting"),
     "mixed versions": _between_versions,
     "leader change": _across_election,
+    "sick node": _beside_sick_node,
 }
 
 

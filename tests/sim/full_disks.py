@@ -93,7 +93,11 @@ class FullDisks:
 
     def _crash(self, machine: Machine) -> None:
         chaos = self._chaos()
-        if machine.running and chaos.copied is None and not (chaos.stopped or chaos.only_loads):
+        if (
+            machine.running
+            and chaos.copied is None
+            and not (chaos.stopped or chaos.only_loads or self._cluster.is_calm)
+        ):
             self._count("crash_after_discard")
             self._cluster.note_event(machine, "CHAOS crash after discarding an image")
             chaos.crash_for(machine, 2 * SECOND)

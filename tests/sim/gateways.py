@@ -20,8 +20,9 @@ from redraft.node.gateway_startup import start_gateway
 from redraft.node.shards.ready_loop import Persist
 from redraft.node.shards.services import Factories
 from sim.clocks import SimClock
-from sim.dials import SECRET, PeerDial, address_of, host_of
+from sim.dials import SECRET, address_of
 from sim.events import MS, SECOND
+from sim.links import Link, LinkKeeper
 from sim.machine import Machine, ServerEnd
 from sim.watched import WatchedForwarding, WatchedPeers
 from support.newer import NEWER
@@ -33,19 +34,10 @@ FIRST_HOST = 200
 FAULT_INTERVAL_NS = 6 * SECOND
 
 
-class GatewayDial(PeerDial):
+class GatewayLink(Link):
     """Becomes a session of the gateway once the handshake is complete."""
 
     end: ServerEnd | None = None
-
-    def open(self) -> None:
-        machine = self.machine
-        assert self.connection is not None
-        session = machine.node.open_session(address_of(self.to), machine.address)
-        self.end = machine.ends[session] = ServerEnd(machine, session)
-        self.end.connection = copy(self.connection)
-        self.end.connection.wires = self.connection.wires[::-1]  # a `ServerEnd` is the far end
-        machine.node.gateways.links.on_dialed(session, self.peer)
 
     def take(self, data: bytes | None) -> None:
         if self.end is None:
@@ -54,19 +46,33 @@ class GatewayDial(PeerDial):
             self.end.take(data)
 
 
-class GatewayDialer:
+class GatewayLinkKeeper(LinkKeeper):
     """Maintains the links of one gateway process."""
 
-    def __init__(self, machine: Machine) -> None:
-        self._machine = machine
-        self._dials: dict[NodeId, GatewayDial] = {}
+    link_type = GatewayLink
 
-    def poll(self) -> None:
-        """Dial the members without a link."""
-        for peer, address in self._machine.node.network.members.peer_addresses().items():
-            dial = self._dials.get(peer)
-            if dial is None or dial.over or (dial.end is not None and dial.end.closed):
-                self._dials[peer] = GatewayDial(self._machine, peer, host_of(address))
+    def __init__(self, machine: Machine) -> None:
+        super().__init__(machine)
+        machine.node.gateways.links.lost.subscribe(self._on_closed)
+
+    def _attach(self, link: Link) -> None:
+        machine = self.machine
+        assert isinstance(link, GatewayLink)
+        assert link.connection is not None
+        session = machine.node.open_session(address_of(link.to), machine.address)
+        link.end = machine.ends[session] = ServerEnd(machine, session)
+        link.end.connection = copy(link.connection)
+        link.end.connection.wires = link.connection.wires[::-1]  # a `ServerEnd` is the far end
+        machine.node.gateways.links.on_dialed(session, link.peer)
+
+    def _detach(self, link: Link) -> None:
+        if not link.over:
+            self.machine.node.network.inbound.cut([link.peer])
+
+    def _on_closed(self, member: NodeId) -> None:
+        if member in self.links:
+            self.links[member].over = True
+            self.on_lost(self.links[member], "closed")
 
 
 class GatewayMachine(Machine):
@@ -88,7 +94,7 @@ class GatewayMachine(Machine):
             self.level = NEWER
         description = read_description(describe(seed, b""), b"", SECRET, b"")
         self.clock = SimClock(self.events, 0, 0)
-        settings, random = Settings(**self.cluster.settings), Random(self.random.getrandbits(64))
+        settings, random = Settings(**self.cluster.settings, peer_relay="no"), Random(self.random.getrandbits(64))
         factories = Factories(peers=partial(WatchedPeers, self), forwarder=partial(WatchedForwarding, self))
         self.node, self._storage = start_gateway(
             settings, self.clock, random, description, self.address, factories, self.level
@@ -98,8 +104,8 @@ class GatewayMachine(Machine):
         self.up, self.starting, self.inbox, self.ends = True, False, deque(), {}
         self._tick_waits = self._in_tick = self._background_waits = False
         self._timer_ns = self._next_raft_ns = 0
-        self._dialer = GatewayDialer(self)
-        self._dialer.poll()
+        self.keeper = GatewayLinkKeeper(self)
+        self.keeper.poll()
         self.wake()
 
     def fail(self, error: RedraftError, *, is_expected: bool = False) -> None:
@@ -116,7 +122,7 @@ class GatewayMachine(Machine):
     def _raft_tick(self) -> None:
         self._raft_ticks = False
         self.node.timing.ticker.tick()
-        self._dialer.poll()
+        self.keeper.poll()
 
 
 class Gateways:

@@ -18,6 +18,8 @@ if TYPE_CHECKING:
 
 PAUSE_PINGS = 5
 """Keepalive intervals to wait before redialing."""
+REPORTED_DISK_MS = 1000
+"""The real sidecar also sends one keepalive per second without a reason. They matter only once the disk is stalled."""
 
 
 class KeepaliveDial(PeerDial):
@@ -59,7 +61,7 @@ class KeepaliveSupervisor:
         now_ns = machine.clock.outside_ns()
         for peer, dial in self._dials.items():
             keepalive = machine.node.network.liveness.shared_status.keepalive_for(peer, now_ns)
-            if dial.opened and not dial.over and keepalive.explains_silence:
+            if dial.opened and not dial.over and (keepalive.explains_silence or keepalive.disk_ms >= REPORTED_DISK_MS):
                 dial.send(framed(encode_keepalive(keepalive)))
 
     def _look(self) -> None:

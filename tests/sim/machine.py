@@ -25,6 +25,7 @@ from redraft.ids import FIRST_SHARD_GROUP, METADATA_GROUP, GroupId, NodeId
 from redraft.keyspace.cache.value_cache import NO_LIMIT
 from redraft.levels import NEWEST
 from redraft.node.base.credentials import Cluster as ClusterName
+from redraft.node.base.disk_state import BACKGROUND_SYNC, INLINE_WRITE, PROBE
 from redraft.node.base.jobs import Job
 from redraft.node.base.state import ShutdownRequest
 from redraft.node.clients.session import Session
@@ -40,6 +41,7 @@ from redraft.raft.config import RaftConfig
 from redraft.raft.errors import DivergedError
 from redraft.raft.member import RaftNode
 from redraft.raft.messages import ConfState
+from redraft.server.loop.disk_watchdog import PROBES_PER_TIMEOUT
 from redraft.shard.shard import Shard
 from sim.busy_peers import SelectiveResponder
 from sim.clocks import SimClock
@@ -142,6 +144,10 @@ class Machine:
         """The disk from before the wipe, which holds the acknowledged state."""
         self.clock = SimClock(self.events, 0, 0)
         self.speeds = Speeds()
+        self.hung_operations: list[Callable[[], None]] | None = None
+        """While the disk hangs, the completions that wait for it."""
+        self.is_sick = False
+        """Whether it has a lasting fault of `sim.sick_nodes`."""
         self.space = DiskSpace()
         self.settings: dict[str, Any] = {}
         """This machine's overrides of the cluster settings."""
@@ -255,7 +261,7 @@ class Machine:
 
     def _open(self, boot: int) -> None:
         """Build the node as `server.app` does."""
-        if boot != self.boot:
+        if boot != self.boot or self._hangs(self._open, boot):
             return
         self.starting = False
         self.clock.stand(still=False)
@@ -263,6 +269,7 @@ class Machine:
         defaults = {
             "move_rest": MIGRATION_PAUSE_MS,
             "move_adaptive": "no",
+            "peer_relay": "no",
             "value_cache_size": self.cluster.draw_budget() or "auto",
             **self.cluster.draw_page_sizes(),
         }
@@ -543,6 +550,32 @@ class Machine:
         self.events.after(WAKE_NS, self._tick, self.boot)
         self._tick_waits = True
 
+    # A hung disk.
+
+    def hang_disk(self) -> None:
+        """Complete no fsync, job or startup until `release_disk`."""
+        self.hung_operations = []
+        timeout_ns = self.node.settings.node_stall_timeout * MS
+        self.events.after(self.random.randint(0, timeout_ns // PROBES_PER_TIMEOUT), self._probe_disk, self.boot)
+
+    def _probe_disk(self, boot: int) -> None:
+        if boot == self.boot and self.hung_operations is not None:
+            began_ns = self.node.disk.began_ns
+            began_ns[PROBE] = self.clock.outside_ns()
+            self.hung_operations.append(partial(began_ns.__setitem__, PROBE, 0))
+
+    def release_disk(self) -> None:
+        """Complete the operations that have hung."""
+        hung, self.hung_operations = self.hung_operations, None
+        for complete in hung or ():
+            complete()
+
+    def _hangs(self, complete: Callable[[Any], None], argument: Any) -> bool:
+        """If the disk hangs, postpone the completion of an operation and return True."""
+        if self.hung_operations is not None:
+            self.hung_operations.append(partial(self.events.after, 0, complete, argument))
+        return self.hung_operations is not None
+
     # Connections.
 
     def accept(self, sender: int, near: Any) -> Connection:
@@ -727,6 +760,7 @@ class Machine:
                 self._collect()
             return
         self._pending = persists
+        self.node.disk.began_ns[INLINE_WRITE if self.inline else BACKGROUND_SYNC] = self.clock.shown_ns()
         takes_ns = self.random.randint(*self.speeds.fsync_ns)
         takes_ns += self.speeds.byte_ns * sum(len(each.data) for _, _, ready in persists for each in ready.entries)
         if self.events.now_ns < self.network.huge_until_ns:
@@ -740,7 +774,7 @@ class Machine:
 
     def _sync_each_second(self, boot: int) -> None:
         """Run the deferred fsync of `everysec`."""
-        if boot != self.boot:
+        if boot != self.boot or self._hangs(self._sync_each_second, boot):
             return
         self._sync_waits = False
         try:
@@ -751,8 +785,10 @@ class Machine:
     def _fsynced(self, what: tuple[int, int]) -> None:
         """Complete the pending fsync."""
         boot, mark = what
-        if boot != self.boot:
+        if boot != self.boot or self._hangs(self._fsynced, what):
             return
+        began_ns = self.node.disk.began_ns
+        began_ns[INLINE_WRITE] = began_ns[BACKGROUND_SYNC] = 0
         try:
             self.disk.sync(min(mark, self.disk.mark()))
             self._synced = True
@@ -859,7 +895,7 @@ class Machine:
 
     def _run_job(self, what: tuple[int, Job]) -> None:
         boot, job = what
-        if boot != self.boot:
+        if boot != self.boot or self._hangs(self._run_job, what):
             return
         try:
             job.run()

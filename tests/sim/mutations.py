@@ -35,6 +35,7 @@ from sim.page_mutations import PAGE_MUTATIONS
 from sim.quiescence_mutations import QUIESCENCE_MUTATIONS
 from sim.search_mutations import SEARCH_MUTATIONS
 from sim.shard_mutations import SHARD_MUTATIONS
+from sim.sick_mutations import SICK_MUTATIONS
 from sim.transaction_mutations import TRANSACTION_MUTATIONS
 
 MAX_SEEDS = 150
@@ -56,6 +57,7 @@ MUTATIONS = (
     *SHARD_MUTATIONS,
     *MIGRATION_MUTATIONS,
     *QUIESCENCE_MUTATIONS,
+    *SICK_MUTATIONS,
     *CACHING_MUTATIONS,
     *TRANSACTION_MUTATIONS,
     *LOCK_MUTATIONS,

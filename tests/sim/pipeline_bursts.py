@@ -47,6 +47,8 @@ class Counter:
 class PipelineBursts(RecurringEvents):
     """Schedules the bursts of a run. `enabled` is False if the run may lose keys."""
 
+    is_fault = False
+
     def __init__(self, clients: Clients, chaos: Chaos, *, enabled: bool) -> None:
         super().__init__(clients, chaos, "crowd", 0.6, 4 * SECOND)
         self._enabled = enabled

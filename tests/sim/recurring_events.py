@@ -15,6 +15,8 @@ if TYPE_CHECKING:
 class RecurringEvents:
     """Schedules one kind of event, except during idle periods or while a cloned node runs."""
 
+    is_fault = True
+
     def __init__(self, clients: Clients, chaos: Chaos, kind: str, share: float, mean_ns: int) -> None:
         """`kind` is the name for `--only`, `share` the fraction of runs, and `mean_ns` the mean interval."""
         self._clients, self._cluster, self._chaos = clients, clients.cluster, chaos
@@ -33,6 +35,7 @@ class RecurringEvents:
             return
         running = [machine for machine in self._cluster.up() if machine.running]
         may_happen = chaos.copied is None and self._cluster.events.now_ns >= self._clients.idle_until_ns
+        may_happen = may_happen and not (self._cluster.is_calm and self.is_fault)
         if running and may_happen and self.happen(self._random.choice(running)):
             chaos.injected[self._kind] = chaos.injected.get(self._kind, 0) + 1
         self.start()

@@ -55,7 +55,7 @@ class RollingUpgrade:
         return any(machine.node.config.metadata.level >= self.target_level for machine in self._cluster.up())
 
     def _on_due(self, _: object) -> None:
-        if self._chaos.copied is not None or self._upgrade_next():
+        if self._chaos.copied is not None or self._cluster.is_calm or self._upgrade_next():
             self.start()
 
     def _upgrade_next(self) -> bool:

@@ -54,6 +54,7 @@ from sim.scrub_chaos import Scrubs
 from sim.search_workload import DocumentWriter, Searcher
 from sim.shard_admin import ShardAdmin
 from sim.shared_keys import SharedKeys
+from sim.sick_nodes import SickNodes
 from sim.single_request import SingleRequest
 from sim.slot_chaos import SlotChaos
 from sim.streams import Stream
@@ -259,6 +260,7 @@ class Run:
             FormerReplicas(self.clients, self.chaos, enabled=not beyond_disks),
             LongJobs(self.clients, self.chaos),
             ShardAdmin(self.clients, self.chaos),
+            SickNodes(self.clients, self.chaos),
         ]
         self.upgrade: RollingUpgrade | None = None
         if features.upgrade and not self.chaos.only_loads:

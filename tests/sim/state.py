@@ -141,7 +141,7 @@ def state(machine: Machine) -> dict[str, Any]:
         }  # fmt: skip
     facts["serves"] = node.shards[0].holds_lease
     facts["monotonic, ms"] = machine.clock.shown_ns() // 1_000_000
-    facts["links"] = sorted(peer for peer, link in machine.keeper.links.items() if link.opened)
+    facts["links"] = sorted(machine.keeper.links)
     facts["links from"] = sorted(node.network.inbound.linked_from())
     facts["sessions"] = {str(session.id): session.address for session in node.registry.clients.values()}
     facts["guests"] = len(node.shards[0].proxies)

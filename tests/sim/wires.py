@@ -1,4 +1,4 @@
-"""Simulated TCP: bytes arrive in order and at most once, and both ends eventually learn of a failure.
+"""Simulated TCP: bytes arrive in order and at most once, and both ends learn of any failure but a silent one.
 
 A blocked route buffers data and delivers it when unblocked, as retransmission would, so a partition alone loses
 nothing. A broken connection loses a suffix of the in-flight data in each direction. Connection attempts over a blocked
@@ -251,6 +251,11 @@ class Connection:
         for wire in self.wires:
             wire.lose_all()
             self._network.events.after(0, wire._deliver)
+
+    def go_silent(self) -> None:
+        """Drop all data from now on. Neither end is told, as when a firewall forgets the connection."""
+        for wire in self.wires:
+            wire.lose_all()
 
     def is_over(self) -> bool:
         """Whether both ends know that the connection is closed."""

@@ -13,7 +13,7 @@ from redraft.cli.common.survey import Connect, Probe, Survey, best_view, read_re
 from redraft.cli.common.versions import Row, read_shards
 from redraft.cluster.reports import MemberStatus
 from redraft.cluster.view import ClusterView, NodeSummary
-from redraft.cluster.view_assembly import DESPITE_QUORUM, describe_unavailable, replication_problem
+from redraft.cluster.view_assembly import DESPITE_QUORUM, describe_unavailable, replication_problem, stall_problem
 from redraft.node.status.readiness import FREE_PERCENT
 from redraft.node.status.transactions import MAX_UNDECIDED_MS
 
@@ -161,6 +161,8 @@ def _with_shard_counts(row: Row, node: NodeSummary) -> Row:
 def _node_problems(member: MemberStatus, probe: Probe, *, has_leader: bool) -> list[str]:
     """Describe the problems of one node."""
     name, status = f"node {member.id} at {member.address}", probe.status
+    if problem := stall_problem(member):
+        return [f"{name} {problem}"]
     if probe.failure:
         return [f"{name} {probe.failure}"]
     found = []

@@ -1,4 +1,4 @@
-"""What a node's components know about its disk. `node.loop.disk_quota` keeps it current."""
+"""What a node's components know about its disk. `node.loop.disk_quota` and `disk_stall` keep it current."""
 
 from __future__ import annotations
 
@@ -12,6 +12,8 @@ SMALL_ENTRY_BYTES = 64 << 10
 """The reserve covers entries up to this size, which include deletions and a shard's own bookkeeping."""
 ENTRY_COPIES = 2
 """An entry is on disk twice until it is compacted: in the write-ahead log and a table, or in the log and the image."""
+INLINE_WRITE, BACKGROUND_SYNC, PROBE, DETECTED_STALL = DISK_OPERATIONS = range(4)
+"""The indexes of `DiskState.began_ns`. The first covers a log write or an fsync that blocks the event loop."""
 
 
 class DiskState:
@@ -42,6 +44,11 @@ class DiskState:
         """Whether that happened recently, so that reads must not wait for the local replicas."""
         self.is_ample = True
         """Whether there is so much space that no limit applies."""
+        self.began_ns = memoryview(bytearray(8 * len(DISK_OPERATIONS))).cast("q")
+        """The monotonic time at which each kind of unfinished operation began, or 0. Whichever thread performs one sets
+        its word, and the keepalive sidecar reads them all."""
+        self.stalled_ms = 0
+        """For how long an operation has been unfinished, once that exceeds `node-stall-timeout`; otherwise 0."""
 
     def has_reclaimed_since(self, reclaim_round: int) -> bool:
         """Whether the garbage that existed during that round is gone, as far as possible."""

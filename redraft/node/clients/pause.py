@@ -41,6 +41,7 @@ class Pause:
         self._commanded_ns = 0
         """When the last PAUSE or UNPAUSE was issued."""
         self._is_stalled = False
+        self._is_overdue = False
         self._sessions: dict[Session, None] = {}
         self._timer = Timer(None)
 
@@ -54,11 +55,16 @@ class Pause:
         """Whether a pause or a write stall is active."""
         return self._is_stalled or bool(self._until_ns)
 
-    def set_stalled(self, is_stalled: bool) -> None:
-        """Begin or end a write stall."""
-        self._is_stalled = is_stalled
+    @property
+    def refuses_writes(self) -> bool:
+        """Whether the calls that it `defers` fail instead, because they would wait only for an overdue stall."""
+        return self._is_overdue and not self._until_ns
+
+    def set_stalled(self, is_stalled: bool, *, is_overdue: bool = False) -> None:
+        """Begin or end a write stall, or declare it not worth waiting for."""
+        self._is_stalled, self._is_overdue = is_stalled, is_overdue
         self._on_change()
-        if not self.defers_writes:
+        if not self.defers_writes or self.refuses_writes:
             self._resume()
 
     def begin(self, milliseconds: int, *, writes_only: bool) -> None:

@@ -9,7 +9,7 @@ row applies:
 | `REFUSED`  | an admission check or `min-replicas-to-write` fails, or an earlier write did (`write_order`) |
 | `LEVEL_UNKNOWN` | it needs a feature level that the cluster may turn out to have (`level_wait`) |
 | `UNROUTED` | it needs the coordinator, and has not passed the shard router, which exists from now on |
-| `PAUSED`   | CLIENT PAUSE or a write stall applies |
+| `PAUSED`   | CLIENT PAUSE or a write stall applies; an overdue stall refuses the command |
 | `LATER`    | an earlier command of the session must finish first |
 | `COMMITTING` | a session command that could miss an acknowledged write (`early_reply`, `report_barrier`) |
 | `BEHIND`   | it reports on local data (INFO), and the session's writes are not yet applied locally |
@@ -44,6 +44,7 @@ from redraft.commands.traits import (
     REPORTS_DATA,
     SUBSCRIBES,
 )
+from redraft.error_codes import NO_LEADER
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE
 from redraft.levels import PEER_QUERIES
@@ -170,6 +171,8 @@ class Resolver:
         if self._pause.defers_writes and self._pause.defers(
             session, command, argv, self._scripts.sources.declares_no_writes
         ):
+            if self._pause.refuses_writes:
+                return Resolved(Destination.REFUSED, command, CommandError(NO_LEADER))
             return Resolved(Destination.PAUSED, command)
         if session.segments and _waits_for_replies(session, command, argv):
             return LATER

@@ -6,9 +6,9 @@ until the reply arrives. This keeps replies in order, and a pipeline costs one m
 transaction (`transaction_plan`). The leader keeps a proxy session (`request_handler`).
 
 Requests are held while the node waits for a leader, its own lease or a leadership transfer. They fail with CLUSTERDOWN
-after `HOLD_MS`, unless this node is the leader or the leader is stalled but sending keepalives (`liveness`). After one
-timeout, held requests fail at the next Raft tick until there is a leader: clients multiplex over one connection, so
-commands for healthy shards would wait behind them. `allow-stale` scripts then run locally (`resolver`).
+after `HOLD_MS`, or after `wait_limit_ms` if this node is the leader or the leader is stalled but sending keepalives
+(`liveness`). After one timeout, held requests fail at the next Raft tick until there is a leader: clients multiplex
+over one connection, so commands for healthy shards would wait behind them. `allow-stale` scripts then run locally.
 
 While a long script blocks the leader, or enough voters to prevent a quorum, held requests get BUSY. SCRIPT KILL and
 FUNCTION KILL go to the node running the script, even if it leads no shard.
@@ -37,6 +37,7 @@ from redraft.levels import EXACTLY_ONCE, MIXED_TRANSACTIONS, WATCH_RECORDS
 from redraft.node.base.read_permit import ReadPermit
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.base.state import NodeState, ShardState
+from redraft.node.base.wait_limit import wait_limit_ms
 from redraft.node.clients.blocked import Blocked
 from redraft.node.clients.no_touch import NO_TOUCH_FLAG
 from redraft.node.clients.origin import SessionKind
@@ -209,6 +210,10 @@ class Forwarder:
                 each for each in self.held.values() if self._state.is_leaderless or each.deadline_ns <= now_ns
             ]:
                 self._state.is_leaderless = not is_led
+                self._refuse(request)
+        elif self.held:
+            late_ns = now_ns - (wait_limit_ms(self._node.settings) - HOLD_MS) * 1_000_000
+            for request in [each for each in self.held.values() if each.deadline_ns <= late_ns]:
                 self._refuse(request)
         for request in self.held.values():
             request.refused_by = NO_TARGET  # the refusal may have been for a migration that was then aborted

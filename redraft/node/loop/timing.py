@@ -52,7 +52,7 @@ class TimingComponents:
             shard_ctx.visit()
             shard_ctx.clocks.tick()
             shard_ctx.leadership.check_wall_clock()
-        if not self._network.bootstrap.in_progress:
+        if not (self._network.bootstrap.in_progress or node.disk.stalled_ms):  # neither may campaign
             node.config.raft.tick(now_ms, may_skip_heartbeat=self.ticker.is_minor)
             for shard_ctx in node.awake:
                 shard_ctx.tick_group(now_ms, may_skip_heartbeat=self.ticker.is_minor)

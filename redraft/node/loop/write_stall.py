@@ -9,7 +9,9 @@ One slow replica must not stop the cluster, so it reports a lag for at most `MAX
 it stops applying entries until a flush completes. It still persists and acknowledges them, and it forwards reads until
 it has caught up.
 
-A flush never waits for a write or a transaction, and writes stop waiting if it keeps failing, so every stall ends.
+A flush never waits for a write or a transaction, and writes stop waiting if it keeps failing, so a stall ends unless
+the disk is too slow. A node that lags for `node-stall-timeout` therefore transfers its leaderships, and writes fail
+once the stall exceeds `wait_limit_ms` or the disk hangs.
 """
 
 from __future__ import annotations
@@ -17,6 +19,7 @@ from __future__ import annotations
 import logging
 
 from redraft.node.base.slot_map import shard_index_of
+from redraft.node.base.wait_limit import wait_limit_ms
 from redraft.node.shards.context import ShardContext
 from redraft.node.shards.services import NodeServices
 
@@ -35,6 +38,8 @@ class WriteStall:
         self._pacer = node.storage.flush_pacer
         self._is_lagging = self._has_lagging_peer = False
         self._lagging_since_ms = self._flushing_ms = self._stepped_ms = 0
+        self._stalled_since_ms = self._resigned_ms = 0
+        """On the running clock."""
 
     def step(self) -> None:
         """Begin or end a stall. Called at the end of each tick."""
@@ -57,6 +62,7 @@ class WriteStall:
         if (is_stalled := is_lagging or self._has_lagging_peer) != node.is_write_stalled:
             node.is_write_stalled = is_stalled
             node.stats.counters.write_stalls += is_stalled
+            self._stalled_since_ms = self._resigned_ms = node.running.now_ms()
             node.clients.pause.set_stalled(is_stalled)
 
     def tick(self) -> None:
@@ -64,6 +70,8 @@ class WriteStall:
         node = self._node
         self._check_peers()
         self._update_behind()
+        if node.is_write_stalled:
+            self._limit_stall()
         if not self._is_lagging or any(flusher.in_progress for flusher in node.storage.flushers):
             self._flushing_ms = node.steady_ms
         elif node.steady_ms - self._flushing_ms >= MAX_RESERVED_MS:
@@ -72,6 +80,19 @@ class WriteStall:
                 log.warning("a backup or export must start again: it was delaying a flush that writes are waiting for")
             for flusher in reserved:
                 flusher.release()
+
+    def _limit_stall(self) -> None:
+        node, now_ms = self._node, self._node.running.now_ms()
+        if node.disk.stalled_ms or now_ms - self._stalled_since_ms >= wait_limit_ms(node.settings):
+            node.clients.pause.set_stalled(True, is_overdue=True)
+        if not self._is_lagging or self._has_lagging_peer:  # another leader would be no better off
+            self._resigned_ms = now_ms
+        elif now_ms - self._resigned_ms >= node.settings.node_stall_timeout:
+            self._resigned_ms = now_ms
+            for shard_ctx in node.shards:
+                if shard_ctx.shard.raft.leader is not None and not shard_ctx.shard.raft.is_alone:
+                    shard_ctx.activate()
+                    shard_ctx.leadership.resign()
 
     def _is_importing(self) -> bool:
         """Whether this node leads the destination of a migration, whose source alone can hold back the keys."""

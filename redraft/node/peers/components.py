@@ -36,7 +36,7 @@ class NetworkComponents:
         self.peer_sync = PeerSync(peers, self.queries)
         self.bootstrap = Bootstrap()
         self.inbound = InboundLinks(node, registry)
-        self.members = Members(node, self.inbound, peers)
+        self.members = Members(node, self.inbound, self.liveness, peers)
         self.fencing = Fencing(node, registry, self.bootstrap, self.inbound, self.liveness, self.members, peers)
         self.dialer = NodeDialer(node, self.fencing, self.bootstrap, self.members)
         self.routes = Routes(node, self.fencing, self.inbound, self.liveness, self.members)

@@ -4,6 +4,9 @@ Attempts on different routes overlap, because a silent route fails only by timeo
 shows that the peer responds on that route, and changes nothing. The proof replaces the current link, so it is sent only
 if `claim` finds that the route is still needed. A peer that is merely stalled therefore keeps its link.
 
+A silent direct link is dialed again too, since a connection can outlive its machine and the peer's name may lead to a
+new one. It is replaced only if it stays silent for `CONFIRM_SECONDS` after the peer has first answered a hello.
+
 Invariants: each route has at most one attempt, and at most one attempt has been claimed.
 """
 
@@ -19,6 +22,8 @@ MIN_BACKOFF_SECONDS = 0.05
 MAX_BACKOFF_SECONDS = 1.0
 RELAY_DELAY_SECONDS = 0.4
 """How long the direct route is tried alone, and the interval between attempts through relays."""
+CONFIRM_SECONDS = 1.0
+"""Lets a peer that has just resumed answer a ping, and a relay take over a path that passes only handshakes."""
 SHORT_LIVED_SECONDS = 1.0
 """A link that closes sooner counts as a failed attempt."""
 MIN_RETURN_SECONDS = 2.0
@@ -43,6 +48,8 @@ class DialPlan:
         self._last_route = DIRECT
         self._opened_at = self._relay_at = self._returned_at = -inf
         self._return_delay = MIN_RETURN_SECONDS
+        self._first_hello_at = inf
+        """When the peer first answered a hello since the link fell silent."""
 
     def take_due(self, now: float) -> list[NodeId]:
         """Return the routes to try now. Each attempt must end with `on_opened` or `on_failed`."""
@@ -65,14 +72,19 @@ class DialPlan:
 
     def _wanted(self, now: float) -> list[NodeId]:
         """The routes that would be better than the current link."""
-        direct = [] if self._routes.route(self._peer) == DIRECT else [DIRECT]
-        if self._routes.is_working(self._peer):
-            return direct if now >= self._opened_at + self._return_delay else []
-        return direct + self._routes.relays_to(self._peer)
+        if not self._routes.is_working(self._peer):
+            return [DIRECT, *self._routes.relays_to(self._peer)]
+        self._first_hello_at = inf
+        is_relayed = self._routes.route(self._peer) != DIRECT
+        return [DIRECT] if is_relayed and now >= self._opened_at + self._return_delay else []
 
     def claim(self, route: NodeId, now: float) -> bool:
         """Decide whether an attempt whose hello was answered may send its proof."""
         if self._claimed is None and route in self._wanted(now):
+            if route == DIRECT == self._routes.route(self._peer):
+                self._first_hello_at = min(now, self._first_hello_at)
+                if now < self._first_hello_at + CONFIRM_SECONDS:
+                    return False
             self._claimed = route
         return self._claimed == route
 
@@ -100,6 +112,7 @@ class DialPlan:
             is_flapping = now - self._returned_at < MAX_RETURN_SECONDS
             self._return_delay = min(2 * self._return_delay, MAX_RETURN_SECONDS) if is_flapping else MIN_RETURN_SECONDS
         self._last_route, self._opened_at, self._is_closed = route, now, False
+        self._first_hello_at = inf
         self._routes.on_opened(self._peer, route)
 
     def on_lost(self, now: float) -> float:

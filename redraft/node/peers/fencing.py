@@ -143,6 +143,8 @@ class Fencing:
         refusal = self._members.rejection_reason(peer, incarnation)
         if refusal:
             raise self._fence(session, refusal)
+        if self._node.disk.stalled_ms and purpose != b"PULSE":
+            raise CommandError(f"{REFUSED}the disk of node {self._node.id} does not respond")
         introduction = decode_introduction(hello.introduction)
         run_id = introduction.run_id
         if is_gateway(peer) and purpose == b"FRAMES":

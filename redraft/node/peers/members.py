@@ -9,6 +9,7 @@ import logging
 from collections.abc import Callable, Collection
 from itertools import islice
 
+from redraft.cluster.reports import DISK
 from redraft.common.addresses import is_wildcard
 from redraft.error_codes import REMOVED
 from redraft.errors import OLD_COPY, OldCopyError
@@ -16,6 +17,7 @@ from redraft.ids import GroupId, NodeId, is_gateway
 from redraft.levels import GATEWAYS
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.peers.inbound import InboundLinks
+from redraft.node.transport.liveness import Liveness
 from redraft.node.transport.outbox import Outbox
 from redraft.raft.member import RaftNode
 from redraft.shard.shard import Shard
@@ -26,9 +28,10 @@ log = logging.getLogger("redraft.cluster")
 class Members:
     """The cluster's members, including this node."""
 
-    def __init__(self, node: NodeState[ShardState], inbound: InboundLinks, peers: Outbox) -> None:
+    def __init__(self, node: NodeState[ShardState], inbound: InboundLinks, liveness: Liveness, peers: Outbox) -> None:
         self._node = node
         self._inbound = inbound
+        self._liveness = liveness
         self._peers = peers
         self.configured: dict[NodeId, str] = {}
         """Addresses from the command line. They take precedence over the cluster metadata."""
@@ -97,6 +100,12 @@ class Members:
     def is_reachable(self, node: NodeId) -> bool:
         """Whether a peer has an outbound link and is not silent on its inbound link. True for this node itself."""
         return node == self._node.id or (self._peers.linked(node) and node not in self._inbound.silent)
+
+    def stall_of(self, node: NodeId) -> str:
+        """The cause of a stall beyond `node-stall-timeout` (`STALL_CAUSES`); empty if none is known."""
+        if node == self._node.id:
+            return DISK if self._node.disk.stalled_ms else ""
+        return self._liveness.stall_of(node)
 
     def unreachable_voters(self) -> list[NodeId]:
         """The voters that are disconnected or silent."""

@@ -10,6 +10,7 @@ attempts. Both parts of a relayed connection are direct, so routes cannot form a
 
 from __future__ import annotations
 
+import logging
 from dataclasses import dataclass
 
 from redraft.errors import CommandError
@@ -22,6 +23,8 @@ from redraft.node.peers.members import Members
 from redraft.node.transport.handshake import REFUSED
 from redraft.node.transport.liveness import Liveness
 from redraft.node.transport.outbox import Frame
+
+log = logging.getLogger("redraft.peers")
 
 DIRECT = NO_NODE
 PONG_TIMEOUT_MS = 1500
@@ -40,6 +43,8 @@ class _Outbound:
     """The tick from which silence is measured."""
     timeout_factor: int
     """Doubles whenever a link is replaced without a pong following, since the other direction may be the broken one."""
+    answered_at: int
+    """The tick of the last pong, or from which one is awaited. Unlike `heard_at`, no excuse moves it."""
 
 
 class Routes:
@@ -64,11 +69,15 @@ class Routes:
 
     # Dialing.
 
+    def wanted(self) -> dict[NodeId, str]:
+        """The peers to which there should be a link, with their addresses: none while the disk hangs."""
+        return {} if self._node.disk.stalled_ms else self._members.peer_addresses()
+
     def on_opened(self, peer: NodeId, route: NodeId) -> None:
         """Record a new outbound link, which may replace another."""
         was_silent = peer in self._links and not self.is_working(peer)
         factor = min(2 * self._links[peer].timeout_factor, MAX_TIMEOUT_FACTOR) if was_silent else 1
-        self._links[peer] = _Outbound(route, self._fencing.now, factor)
+        self._links[peer] = _Outbound(route, self._fencing.now, factor, self._fencing.now)
 
     def on_closed(self, peer: NodeId) -> None:
         """Record that there is no outbound link to a peer."""
@@ -89,15 +98,30 @@ class Routes:
         link, incoming = self._links.get(peer), self._inbound.link_of(peer)
         if link is None:
             return False
+        if incoming is not None and not incoming.run_id:
+            return True  # the first release sends no pongs
         if incoming is not None and incoming.alive_at > max(incoming.since, self._pongs.get(peer, 0)):
             self._pongs[peer] = incoming.alive_at
             link.heard_at, link.timeout_factor = max(link.heard_at, incoming.silent_from), 1
+            link.answered_at = self._fencing.now
         if self._liveness.is_receiving(peer):
             link.heard_at = self._fencing.now  # the pings are queued behind a large frame
         elif self._liveness.is_in_grace(peer):
             self._excuse_if_quiet(peer)
         ticks = max(MIN_PONG_TIMEOUT_TICKS, PONG_TIMEOUT_MS // self._node.settings.heartbeat_interval)
         return self._fencing.now - link.heard_at < ticks * link.timeout_factor
+
+    def give_up_if_silent(self, peer: NodeId) -> bool:
+        """If a peer has answered no ping for `node-stall-timeout` and has no excuse left, close its inbound link and
+        return True. The caller must then close the outbound one. This ends the requests that wait for the peer."""
+        link, settings = self._links.get(peer), self._node.settings
+        if link is None or self.is_working(peer):
+            return False
+        if (self._fencing.now - link.answered_at) * settings.heartbeat_interval < settings.node_stall_timeout:
+            return False
+        log.info("closing the silent links of node %d", peer)
+        self._inbound.cut([peer])
+        return True
 
     def _excuse_if_quiet(self, peer: NodeId) -> None:
         """A peer's stall or large frame explains missing pongs, unless its other frames keep arriving."""
@@ -109,7 +133,7 @@ class Routes:
         """A gateway's link is one connection, so any frame shows that it works. Pongs stop while the gateway sends a
         large frame, and it gets no keepalives that would explain this."""
         if member in self._links:
-            self._links[member].heard_at = self._fencing.now
+            self._links[member].heard_at = self._links[member].answered_at = self._fencing.now
 
     def relays_to(self, peer: NodeId) -> list[NodeId]:
         """The members that may be able to relay to a peer. Their order differs between pairs, to spread the load."""

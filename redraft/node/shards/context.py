@@ -61,6 +61,7 @@ from redraft.node.shards.delivery import ReplyDelivery
 from redraft.node.shards.ready_loop import ReadyLoop
 from redraft.node.shards.replica_lifecycle import ReplicaLifecycle
 from redraft.node.shards.services import Factories, NodeServices
+from redraft.node.shards.timeouts import BatchTimeouts
 from redraft.node.shards.upkeep import ShardUpkeep
 from redraft.raft.messages import SnapshotMeta
 from redraft.shard.batch import Batch
@@ -297,6 +298,9 @@ class ShardContext(ShardState):
 
         self.repair = ReplicaRepair(node, self, self.flusher, self.leadership, storage, node.storage.integrity)
         self.delivery = ReplyDelivery(node, self, self.blocking, self.proxies, self.memory_quota, self.handover)
+        self._timeouts = BatchTimeouts(
+            node, self, self.delivery, lambda proxy, text: node.shards[proxy.shard_index].proxies.fail(proxy, text)
+        )
         self.lifecycle = ReplicaLifecycle(
             node, self, self.delivery, self.flusher, self.repair, storage, self.blocking, self.watches
         )
@@ -433,6 +437,7 @@ class ShardContext(ShardState):
         self._idle_flush.tick()
         self.reads.tick()
         self.forwarder.tick()
+        self._timeouts.tick()
         self.key_accesses.report()
 
     def check_components(self) -> None:

@@ -39,6 +39,7 @@ def member_statuses(local: Node) -> list[MemberStatus]:
                 local.network.members.is_reachable(node),
                 _snapshot_progress(local, node),
                 local.network.state_loss.is_amnesiac(node),
+                local.network.members.stall_of(node),
             )
         )
     return found

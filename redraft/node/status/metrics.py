@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator
 from itertools import islice
 
 from redraft import __version__
+from redraft.cluster.reports import STALL_CAUSES
 from redraft.common.metric import COUNTER, GAUGE, HISTOGRAM, Family, Metric, Samples, histogram
 from redraft.common.request_latency import STAGES
 from redraft.node.clients.subscriptions import NAMED, PATTERN, SHARD
@@ -76,6 +77,12 @@ def _tick_durations(node: Node) -> Samples:
 def _nodes_up(node: Node) -> Samples:
     members = node.network.members
     return [((str(each),), members.is_reachable(each)) for each in sorted({node.id, *members.peer_addresses()})]
+
+
+def _nodes_stalled(node: Node) -> Samples:
+    members = node.network.members
+    nodes = sorted({node.id, *members.peer_addresses()})
+    return [((str(each), cause), members.stall_of(each) == cause) for each in nodes for cause in STALL_CAUSES]
 
 
 def _last_pause_seconds(node: Node) -> float:
@@ -194,6 +201,9 @@ NODE_METRICS: tuple[tuple[Metric, Callable[[Node], Samples]], ...] = (
 
     (Metric("redraft_node_up", GAUGE, "1 if the member is reachable from this node.", ("node",)),
      _nodes_up),
+    (Metric("redraft_node_stalled", GAUGE,
+        "1 if the member's disk or process has been stalled for node-stall-timeout.", ("node", "cause")),
+     _nodes_stalled),
     _scalar("redraft_clock_offset_seconds", GAUGE, "How far this node's clock is ahead of the majority's.",
         lambda node: node.network.clock_offsets.offset_ms / 1000),
     _scalar("redraft_feature_level", GAUGE, "Cluster feature level; rises once all nodes are upgraded.",

@@ -32,6 +32,8 @@ def why_not_ready(node: Node) -> str:
         return "the node is shutting down"
     if node.loading:
         return "the node is loading its data"
+    if node.disk.stalled_ms:
+        return f"the disk has not responded for {node.disk.stalled_ms // 1000} s"
     if node.network.bootstrap.in_progress:
         return "the node is waiting for the other initial members"
     if node.network.state_loss.is_amnesiac(node.id):

@@ -205,7 +205,9 @@ class Attempt:
             operation.expired_attempts += self._has_expired and is_costly
             if self._has_expired and self.locks_keys:
                 operation.obstacles = operation  # retry alone, so as not to fail with another client's slow script
-            if operation.retries > MAX_RETRIES:
+            if operation.waited_ticks > self._env.messenger.max_wait_ticks:
+                operation.fail(NO_LEADER)
+            elif operation.retries > MAX_RETRIES:
                 operation.fail(TOO_SLOW if self._has_expired else NO_LEADER)
             elif operation.expired_attempts >= MAX_EXPIRED_ATTEMPTS:
                 operation.fail(TOO_SLOW)
@@ -320,7 +322,7 @@ class Attempt:
         locks.release(locks.claims.keys() - execution.used.keys() - partition.sections.keys())
         self._ticks = 0
         for operation in self.operations:
-            operation.reserved_ticks = 0
+            operation.reserved_ticks = operation.waited_ticks = 0
         terms = {grant.group: grant.term for grant in locks.grants.values()}
         header = TransactionHeader(self.id, env.node.id, terms, speculation.time_ms)
         mode, self._publishes = Mode.READ, execution.publishes and self.locks_keys

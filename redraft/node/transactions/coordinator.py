@@ -105,7 +105,7 @@ class Coordinator:
             node.registry.timers.at(node.clock.monotonic_ns() + operation.delay_ns, partial(self._resume, operation))
 
     def _resume(self, operation: Operation) -> None:
-        operation.is_delayed = False
+        operation.is_delayed, operation.waited_ticks = False, 0  # it has waited for work that is making progress
         self.reconsider()
 
     def _follow_slots(self) -> None:
@@ -187,6 +187,8 @@ class Coordinator:
             attempt.tick()
         for operation in self.queue:
             operation.queued_ticks += 1
+        if not any(each.locks.is_paused for each in self.attempts.values()):
+            self._limit_waits()
         self._runnable = dict.fromkeys(self.attempts)
         self.reconsider()
         if errors := self._env.availability.tick({shard for each in self.queue for shard in each.shards}):
@@ -194,6 +196,21 @@ class Coordinator:
                 if not operation.shards.isdisjoint(errors):
                     operation.refuse(errors)
                     operation.map_version = 0
+
+    def _limit_waits(self) -> None:
+        """End the operations that have waited for too long. An attempt treats that as the loss of its leaders."""
+        max_ticks = self._env.messenger.max_wait_ticks
+        for attempt in self.attempts.values():
+            for operation in attempt.operations:
+                operation.waited_ticks += 1
+            if any(each.waited_ticks > max_ticks for each in attempt.operations):
+                attempt.locks.lose([*attempt.locks.claims])
+        for operation in self.queue:
+            operation.waited_ticks += 1
+        if overdue := [each for each in self.queue if each.waited_ticks > max_ticks]:
+            self.queue = [each for each in self.queue if each.waited_ticks <= max_ticks]
+            for operation in overdue:
+                operation.fail(NO_LEADER)
 
     def fail_all(self) -> None:
         """Fail all operations, because the node is shutting down."""

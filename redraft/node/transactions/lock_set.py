@@ -65,7 +65,7 @@ class LockSet:
         self._keeps_order = not self._has_priority
         self._first_preempted_tick: int | None = None
         self._operations = operations
-        self._ticks = self._reserved_ticks()
+        self.ticks = self._reserved_ticks()
         self._has_met_reservation = self._is_starved = False
         self._feeds_waiter = any(each.feeds_waiter for each in operations)
         self.is_shared = self._is_read_only and not self._is_speculative
@@ -155,6 +155,11 @@ class LockSet:
         """Whether it waits for a lock that may not be granted soon."""
         return len(self.grants) < len(self._wanted) and any(map(self._is_blocked, self.claims.values()))
 
+    @property
+    def is_paused(self) -> bool:
+        """Whether it waits for the end of a CLIENT PAUSE."""
+        return any(each.waiting is not None and each.waiting.is_paused for each in self.claims.values())
+
     def silent_shards(self) -> list[int]:
         """The shards whose leaders have not answered for an election timeout."""
         return [shard for shard, claim in self.claims.items() if self._messenger.is_late(claim.silent_ticks)]
@@ -209,8 +214,8 @@ class LockSet:
             self._keeps_order = True  # that decides between two such attempts
             return
         if self._first_preempted_tick is None:
-            self._first_preempted_tick = self._ticks
-        if not self._messenger.is_late(self._ticks - self._first_preempted_tick):
+            self._first_preempted_tick = self.ticks
+        if not self._messenger.is_late(self.ticks - self._first_preempted_tick):
             claim.is_preempted = True
             self._feeds_waiter = False  # or the next request would go first again
 
@@ -249,14 +254,14 @@ class LockSet:
                 self.lose([shard])
             else:
                 self._messenger.send(claim.leader, Renew(claim.group, claim.ticket))
-        self._ticks += 1
+        self.ticks += 1
         if not self._keeps_order:
             is_unanswered = any(each.silent_ticks > 2 for each in self.claims.values())
-            self._keeps_order = is_unanswered or self._messenger.is_late(2 * self._ticks)
+            self._keeps_order = is_unanswered or self._messenger.is_late(2 * self.ticks)
         if self._has_met_reservation and self._lacks_only_reserved_keys():
             for operation in self._operations:
                 operation.reserved_ticks += 1
-            if self._messenger.is_late(self._ticks):
+            if self._messenger.is_late(self.ticks):
                 self._announce_starved(is_starved=True)
 
     def _reserved_ticks(self) -> int:
@@ -275,7 +280,7 @@ class LockSet:
         self._is_starved = is_starved
         for shard, keys in self._wanted.items():
             starved = Starved(
-                GroupId(FIRST_SHARD_GROUP + shard), self._transaction_id, keys if is_starved else KeySet(), self._ticks
+                GroupId(FIRST_SHARD_GROUP + shard), self._transaction_id, keys if is_starved else KeySet(), self.ticks
             )
             self._messenger.send_to_leader(shard, starved)
 

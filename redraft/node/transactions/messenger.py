@@ -8,6 +8,7 @@ from typing import NamedTuple
 from redraft.ids import NO_NODE, NodeId, is_gateway
 from redraft.node.base.slot_map import shard_index_of
 from redraft.node.base.state import NodeState
+from redraft.node.base.wait_limit import wait_limit_ms
 from redraft.node.shards.context import ShardContext
 from redraft.node.transport.liveness import Liveness
 from redraft.node.transport.outbox import Outbox
@@ -71,6 +72,12 @@ class Messenger:
     def is_late(self, ticks: int) -> bool:
         """Whether this many heartbeat intervals exceed the election timeout."""
         return ticks * self._node.settings.heartbeat_interval > self._node.settings.election_timeout
+
+    @property
+    def max_wait_ticks(self) -> int:
+        """The bound on a wait, in heartbeat intervals. Nothing is worth waiting for while this node's disk hangs."""
+        settings = self._node.settings
+        return 0 if self._node.disk.stalled_ms else wait_limit_ms(settings) // settings.heartbeat_interval
 
     def has_timed_out(self, node: NodeId, silent_ticks: int) -> bool:
         """Whether a silent node is presumed to have failed. One that reports a stall is not, nor is a gateway, which

@@ -68,6 +68,8 @@ class Operation(ABC):
         self.delay_ns = 0
         self.queued_ticks = 0
         """The heartbeat intervals that it has spent in the coordinator's queue."""
+        self.waited_ticks = 0
+        """Those since it arrived, or last submitted anything. `Coordinator.tick` bounds them."""
         self.reserved_ticks = 0
         """Those for which its attempts have waited for reserved keys, since it last submitted anything."""
         self.retries = 0

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterator
 from contextlib import closing
+from functools import partial
 
 from redraft.keyspace.key_set import KeySet
 from redraft.node.transactions.calls import Postponed, RunAborted
@@ -16,6 +17,9 @@ from redraft.node.transactions.operation import Operation
 from redraft.node.transactions.remote_shard import RemoteShard
 from redraft.node.transport.probe_messages import Probed
 from redraft.shard.trial import Trial
+
+MAX_REPLICA_TICKS = 3
+"""A local replica that lags for longer may have a slow disk. The locks are held meanwhile, so its leader is probed."""
 
 Wait = Callable[[Callable[[], bool]], Iterator[None]]
 """Yields until a condition holds."""
@@ -65,7 +69,7 @@ class Speculation:
         while True:
             speculative = [each for each in operations if each.is_speculative]
             if speculative:
-                yield from self._wait(self._has_applied_commits)
+                yield from self._wait(partial(self._has_applied_commits, locks.ticks + MAX_REPLICA_TICKS))
             coverage = Coverage(locks.keys, locks.grants, self._is_free)
             execution = Execution(
                 env.node, env.run_script, coverage, self._open, self.time_ms, self.seed, env.new_reply_limit()
@@ -100,10 +104,11 @@ class Speculation:
                 remote.restart(time_ms)
         self.time_ms = time_ms
 
-    def _has_applied_commits(self) -> bool:
-        """Whether no local replica is about to catch up with its leader's grant."""
-        replicas = [(self._env.node.shards[shard].shard, grant) for shard, grant in self._locks.grants.items()]
-        self.awaits_replica = any(
+    def _has_applied_commits(self, last_tick: int) -> bool:
+        """Whether no local replica is about to catch up with its leader's grant, or the time for that is up."""
+        shards, grants = self._env.node.shards, self._locks.grants
+        replicas = [(shards[shard].shard, grant) for shard, grant in grants.items() if shard not in self._remote]
+        self.awaits_replica = self._locks.ticks < last_tick and any(
             each.applied.index < grant.index <= each.raft.commit_index and not each.raft.is_apply_paused
             for each, grant in replicas
         )

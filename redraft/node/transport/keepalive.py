@@ -10,12 +10,11 @@ Invariants: each word of the shared status is written atomically, and is meaning
 
 from __future__ import annotations
 
-from typing import Protocol
-
 import msgspec
 
 from redraft.errors import RedraftError
 from redraft.ids import MAX_SHARDS, NO_NODE, GroupId, NodeId, Term
+from redraft.node.base.disk_state import DISK_OPERATIONS
 
 MAX_GROUPS = MAX_SHARDS + 1
 """The maximum number of groups in the shared status: all shards and the metadata group."""
@@ -34,7 +33,8 @@ _GROUPS = 2
 """The index of the word that holds the number of leader views. The views follow, indexed by group id."""
 _LEADER_VIEWS = 3
 _SENDERS = _LEADER_VIEWS + MAX_GROUPS
-WORDS = _SENDERS + 2 * MAX_SENDERS
+_DISK = _SENDERS + 2 * MAX_SENDERS
+WORDS = _DISK + len(DISK_OPERATIONS)
 """The size of the shared status, in 8-byte words."""
 
 _LEADER_BITS = 20
@@ -64,6 +64,8 @@ class Keepalive(msgspec.Struct, frozen=True, array_like=True):
     """Whether the sender recently received part of an incomplete frame from the recipient."""
     leader_views: list[LeaderView]
     """The sender's view of each group's leader; included only if it is stalled or receiving."""
+    disk_ms: int = 0
+    """The age of the sender's oldest unfinished disk operation. It only names the cause of a failure."""
 
     @property
     def explains_silence(self) -> bool:
@@ -88,20 +90,15 @@ def decode_keepalive(data: bytes | memoryview) -> Keepalive:
         raise KeepaliveError(f"malformed keepalive: {error}") from error
 
 
-class Words(Protocol):
-    """An array of 64-bit integers: a list, or shared memory."""
-
-    def __getitem__(self, index: int, /) -> int: ...
-
-    def __setitem__(self, index: int, value: int, /) -> None: ...
-
-
 class SharedStatus:
     """Status written by the main thread and read by the keepalive sender. A group's term and leader share one word,
     which prevents torn reads."""
 
-    def __init__(self, words: Words) -> None:
-        self._words = words
+    def __init__(self, memory: memoryview | None = None) -> None:
+        """`memory` has `WORDS` words; by default it is private."""
+        self._words = (memoryview(bytearray(8 * WORDS)) if memory is None else memory).cast("q")
+        self.disk_began_ns = self._words[_DISK:]
+        """The words of `DiskState.began_ns`."""
         self._senders: dict[NodeId, int] = {}
 
     # Called by the main thread.
@@ -145,10 +142,12 @@ class SharedStatus:
         threshold_ns = STALL_INTERVALS * words[_INTERVAL] * 1_000_000
         progress = words[_PROGRESS]
         silent_ns = now_ns - progress
-        received_ns = next((words[at + 1] for at in range(_SENDERS, WORDS, 2) if words[at] == receiver), 0)
+        received_ns = next((words[at + 1] for at in range(_SENDERS, _DISK, 2) if words[at] == receiver), 0)
         receiving = bool(received_ns) and now_ns - received_ns <= threshold_ns
         stalled_ms = silent_ns // 1_000_000 if silent_ns > threshold_ns else 0
-        return Keepalive(progress, stalled_ms, receiving, self._leader_views() if stalled_ms or receiving else [])
+        disk_ms = (now_ns - min(filter(None, [*self.disk_began_ns]), default=now_ns)) // 1_000_000
+        leader_views = self._leader_views() if stalled_ms or receiving else []
+        return Keepalive(progress, stalled_ms, receiving, leader_views, disk_ms)
 
     def _leader_views(self) -> list[LeaderView]:
         words, leader_views = self._words, []

@@ -7,7 +7,7 @@ commits depend only on Raft messages (`raft.member`). A peer gets no grace perio
 * its main thread is completing ticks, unless a large frame is in transit to it or from it (the latter needs no
   keepalive). So a network that delivers only keepalives cannot keep a leader in place;
 * it has made progress during an election timeout's worth of ticks, but none of its frames have arrived;
-* it has been stalled for `node-stall-timeout`;
+* it or its disk has been stalled for `node-stall-timeout`;
 * it reports a different leader, or none.
 
 A dead process sends no keepalives, so they do not delay its detection.
@@ -19,18 +19,25 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from redraft.cluster.reports import DISK, PROCESS
 from redraft.common.clock import Clock
 from redraft.config.settings import Settings
 from redraft.ids import NO_NODE, GroupId, NodeId, Term, is_gateway
-from redraft.node.transport.keepalive import WORDS, Keepalive, SharedStatus
+from redraft.node.transport.keepalive import Keepalive, SharedStatus
 from redraft.node.transport.outbox import Outbox
 from redraft.raft.member import RaftNode
+
+STALL_REPORT_NS = 5_000_000_000
+"""A reported stall is forgotten unless it is repeated within this time, as it is every second."""
 
 
 class PeerLiveness:
     """The liveness state of one peer."""
 
-    __slots__ = ("counted", "frame_began_ns", "grace_began_ns", "heard_ns", "progress", "receiving_ns", "rounds")
+    __slots__ = (
+        "counted", "frame_began_ns", "grace_began_ns", "heard_ns", "progress", "receiving_ns", "rounds", "stall",
+        "stall_ns",
+    )  # fmt: skip
 
     def __init__(self) -> None:
         self.progress = 0
@@ -47,6 +54,8 @@ class PeerLiveness:
         """When the peer last reported that it is receiving a large frame from this node."""
         self.frame_began_ns = 0
         """Since when every read from the peer has ended mid-frame; 0 if the last one did not."""
+        self.stall, self.stall_ns = "", 0
+        """The cause of a stall beyond `node-stall-timeout` in its last keepalive, and when that arrived."""
 
 
 class Liveness:
@@ -63,7 +72,7 @@ class Liveness:
         self._states: dict[NodeId, PeerLiveness] = {}
         self.frames_received = 0
         self._leader_views: dict[GroupId, tuple[Term, NodeId]] = {}
-        self._shared_status = SharedStatus([0] * WORDS)
+        self._shared_status = SharedStatus()
         settings.on_change("heartbeat-interval", self._apply_interval)
         self._apply_interval()
 
@@ -174,7 +183,10 @@ class Liveness:
             # Raft messages to the peer are queued behind a large frame, so it has nothing to respond to.
             known.rounds, known.receiving_ns = 0, self._clock.monotonic_ns()
         settings = self._settings
-        if keepalive.stalled_ms >= settings.node_stall_timeout:
+        is_stuck = keepalive.stalled_ms >= settings.node_stall_timeout
+        known.stall = DISK if keepalive.disk_ms >= settings.node_stall_timeout else PROCESS if is_stuck else ""
+        if known.stall:
+            known.stall_ns = self._clock.monotonic_ns()
             return
         is_stalled = (
             keepalive.stalled_ms > 0 and known.rounds <= settings.election_timeout // settings.heartbeat_interval
@@ -184,6 +196,11 @@ class Liveness:
             for view in keepalive.leader_views:
                 if view.group in self._rafts:
                     self._rafts[view.group].on_keepalive(peer, view.term, view.leader)
+
+    def stall_of(self, peer: NodeId) -> str:
+        """Why a peer has been stalled for `node-stall-timeout`: `DISK` or `PROCESS`. Empty if it reports no stall."""
+        known = self._states.get(peer)
+        return known.stall if known and self._clock.monotonic_ns() - known.stall_ns < STALL_REPORT_NS else ""
 
     def is_receiving(self, peer: NodeId) -> bool:
         """Whether a peer has recently reported that it is receiving a large frame from this node."""

@@ -173,6 +173,8 @@ class Waiting(LockMessage, frozen=True):
     """The error for the work that needs these keys, if they are not worth waiting for."""
     is_reserved: bool = False
     """Whether it is blocked only by keys that are reserved for waiters or starved requests."""
+    is_paused: bool = False
+    """Whether it waits for the end of a CLIENT PAUSE."""
 
 
 class Contended(LockMessage, frozen=True):

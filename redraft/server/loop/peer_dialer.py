@@ -56,7 +56,7 @@ async def maintain_links(node: Node, reactor: Reactor) -> None:
     async with trio.open_nursery() as nursery:
         nursery.start_soon(serve_relay_requests, node, reactor)
         while not rejections:
-            wanted = node.network.members.peer_addresses()
+            wanted = node.network.routes.wanted()
             for peer in [peer for peer, dialer in dialers.items() if wanted.get(peer) != dialer.address]:
                 dialers.pop(peer).stop()
             for peer, address in wanted.items():
@@ -94,7 +94,9 @@ class PeerDialer:
         """The reasons that were logged since the link was last up."""
 
     def step(self) -> None:
-        """Start the attempts that are due."""
+        """Close a link that has long been silent, and start the attempts that are due."""
+        if self._link is not None and self._node.network.routes.give_up_if_silent(self._peer):
+            self._reactor.links.drop(self._peer)
         for route in self._plan.take_due(trio.current_time()):
             scope = trio.CancelScope()
             self._scopes.add(scope)

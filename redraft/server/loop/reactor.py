@@ -580,6 +580,10 @@ class Reactor:
             elif now_ms - max(session.last_active_ms, connection.last_served_ms) > timeout_ms:
                 self.close(connection)
 
+    def sockets(self) -> list[ByteSocket]:
+        """The sockets of all clients and inbound links. Thread-safe."""
+        return [connection.socket for connection in [*self._connections.values()]]
+
     def close(self, connection: Connection) -> None:
         """Close a connection and its session."""
         if connection.fd in self._connections:

@@ -67,8 +67,8 @@ class KeepaliveSupervisor:
         self._reactor = reactor
         self._descriptor = _memory_file()
         os.ftruncate(self._descriptor, 8 * WORDS)
-        shared_status = mmap.mmap(self._descriptor, 8 * WORDS)
-        node.network.liveness.shared_status = SharedStatus(memoryview(shared_status).cast("q"))
+        shared_status = SharedStatus(memoryview(mmap.mmap(self._descriptor, 8 * WORDS)))
+        node.network.liveness.shared_status, node.disk.began_ns = shared_status, shared_status.disk_began_ns
         self._process: subprocess.Popen[bytes] | None = None
         self._sent_config: KeepaliveConfig | None = None
 
@@ -93,7 +93,7 @@ class KeepaliveSupervisor:
                 await self._reactor.pause(POLL_SECONDS)
         finally:
             self._stop()
-            self._node.network.liveness.shared_status = SharedStatus([0] * WORDS)
+            self._node.network.liveness.shared_status = SharedStatus()
             os.close(self._descriptor)
 
     def _start(self) -> None:

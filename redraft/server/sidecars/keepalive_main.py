@@ -32,6 +32,8 @@ if TYPE_CHECKING:
 MIN_BACKOFF_SECONDS = 0.05
 MAX_BACKOFF_SECONDS = 1.0
 HANDSHAKE_TIMEOUT_SECONDS = 5.0
+UNACKNOWLEDGED_MS = 5000
+"""The connection is dialed again after this long without an acknowledgement: the peer may have a new address."""
 IDLE_INTERVAL_NS = 1_000_000_000
 """Keepalive interval while there is no stall to report."""
 MIN_INTERVAL_SECONDS = 0.005
@@ -80,6 +82,7 @@ class KeepaliveSender:
         sock = socket.create_connection(split_address(self._address), timeout=HANDSHAKE_TIMEOUT_SECONDS)
         try:
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, UNACKNOWLEDGED_MS)
             context = self._config.tls_context()
             if context is not None:
                 sock = context.wrap_socket(sock)
@@ -180,8 +183,7 @@ def main(argv: list[str]) -> None:
     sys.path += [path for path in argv[2].split(os.pathsep) if path not in sys.path]
     from redraft.node.transport.keepalive import WORDS, SharedStatus
 
-    words = memoryview(mmap.mmap(int(argv[1]), 8 * WORDS, access=mmap.ACCESS_READ)).cast("q")
-    follow(sys.stdin.buffer, SharedStatus(words))
+    follow(sys.stdin.buffer, SharedStatus(memoryview(mmap.mmap(int(argv[1]), 8 * WORDS, access=mmap.ACCESS_READ))))
     os._exit(0)
 
 

@@ -20,13 +20,14 @@ from __future__ import annotations
 
 import queue
 import threading
-import time
 from collections.abc import Awaitable, Callable
 
 import trio
 
+from redraft.common.clock import SystemClock
 from redraft.config.settings import Settings
 from redraft.errors import RedraftError
+from redraft.node.base.disk_state import BACKGROUND_SYNC, INLINE_WRITE, DiskState
 from redraft.node.base.process_info import FsyncHistogram
 from redraft.node.shards.ready_loop import Persist
 from redraft.storage.log_store import GroupUpdate, LogStore
@@ -43,6 +44,8 @@ MEAN_WEIGHT = 1 / 16
 SYNC_SECONDS = 1.0
 """The fsync delay of `appendfsync everysec`."""
 
+_now_ns = SystemClock.monotonic_ns
+
 
 class LogWriter:
     """Writes and fsyncs a node's Raft log. Only fsyncs run outside the node's thread."""
@@ -50,6 +53,8 @@ class LogWriter:
     def __init__(self, store: LogStore, settings: Settings) -> None:
         self._store = store
         self._settings = settings
+        self.disk = DiskState()
+        """Gets the start times of unfinished operations; the node's own once there is one."""
         self.mean_ns = 0.0
         self._mean_write_ns = 0.0
         self.threaded = False
@@ -82,14 +87,15 @@ class LogWriter:
             limit_ns = (FAST_NS if self.threaded else SLOW_NS) * (FOLLOWER_FACTOR if is_follower else 1)
             self.threaded = self.mean_ns > limit_ns
         is_fast = self.mean_ns <= SLOW_NS * FOLLOWER_FACTOR and self._mean_write_ns <= SLOW_WRITE_NS
-        started_ns = time.monotonic_ns()
+        began_ns = self.disk.began_ns
+        began_ns[INLINE_WRITE] = started_ns = _now_ns()
         self._store.write(updates, may_wait=needs_fsync and is_fast)
-        self._mean_write_ns += (time.monotonic_ns() - started_ns - self._mean_write_ns) * MEAN_WEIGHT
+        self._mean_write_ns += (_now_ns() - started_ns - self._mean_write_ns) * MEAN_WEIGHT
         self._unsynced = True
-        if not needs_fsync:
-            return True
-        if not self.threaded:
+        if needs_fsync and not self.threaded:
             self.sync()
+        began_ns[INLINE_WRITE] = 0
+        if not (needs_fsync and self.threaded):
             return True
         self._pending = persists
         self._done = False
@@ -117,10 +123,10 @@ class LogWriter:
 
     def sync(self) -> None:
         """Fsync in the calling thread. Raises StorageError."""
-        started_ns = time.monotonic_ns()
+        started_ns = _now_ns()
         self._unsynced = False  # before the fsync, which may miss what the node's thread writes meanwhile
         self._store.sync()
-        self.last_ns = time.monotonic_ns() - started_ns
+        self.last_ns = _now_ns() - started_ns
         self.durations.record(self.last_ns)
         self.mean_ns += (self.last_ns - self.mean_ns) * MEAN_WEIGHT
         self.fsyncs += 1
@@ -129,7 +135,13 @@ class LogWriter:
         """Fsync any writes that `everysec` or `no` left unsynced. Called periodically from a thread, and at
         shutdown."""
         if self._unsynced:
-            self.sync()
+            self._sync_in_background()
+
+    def _sync_in_background(self) -> None:
+        began_ns = self.disk.began_ns
+        began_ns[BACKGROUND_SYNC] = began_ns[BACKGROUND_SYNC] or _now_ns()
+        self.sync()
+        began_ns[BACKGROUND_SYNC] = 0
 
     async def sync_every_second(self, pause: Callable[[float], Awaitable[None]]) -> None:
         """Under `everysec`, fsync one second after a write. Runs until cancelled. Raises StorageError.
@@ -165,7 +177,7 @@ class LogWriter:
     def _work(self) -> None:
         while (wake := self._requests.get()) is not None:
             try:
-                self.sync()
+                self._sync_in_background()
             except RedraftError as error:
                 self._error = error
             self._done = True

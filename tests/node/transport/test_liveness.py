@@ -6,7 +6,7 @@ import pytest
 
 from redraft.ids import FIRST_SHARD_GROUP, METADATA_GROUP, NodeId, Term
 from redraft.node.transport.framing import FrameError, framed
-from redraft.node.transport.keepalive import MAX_SENDERS, WORDS, Keepalive, LeaderView, SharedStatus, encode_keepalive
+from redraft.node.transport.keepalive import MAX_SENDERS, Keepalive, LeaderView, SharedStatus, encode_keepalive
 from support.fleet import RAFT_TICK_MS, Fleet
 from support.links import keepalive_link
 
@@ -98,7 +98,7 @@ def test_a_follower_that_stalls_after_a_long_receive_is_considered_live() -> Non
 def test_shared_memory_holds_the_leaders_and_the_stall_duration() -> None:
     fleet = leading()
     node = fleet[1].node
-    shared_status = node.network.liveness.shared_status = SharedStatus([0] * WORDS)
+    shared_status = node.network.liveness.shared_status = SharedStatus()
     now_ns = node.clock.monotonic_ns()
     fresh = shared_status.keepalive_for(TWO, now_ns + 2 * RAFT_TICK_MS * MS)
     assert (fresh.explains_silence, fresh.leader_views) == (False, [])
@@ -109,7 +109,7 @@ def test_shared_memory_holds_the_leaders_and_the_stall_duration() -> None:
 
 
 def test_a_leader_record_too_large_for_its_field_is_omitted() -> None:
-    shared_status = SharedStatus([0] * WORDS)
+    shared_status = SharedStatus()
     shared_status.set_leader(FIRST_SHARD_GROUP, Term(1), NodeId(1 << 20))
     assert shared_status.keepalive_for(TWO, 1000 * MS).leader_views == []
     shared_status.set_leader(FIRST_SHARD_GROUP, Term((1 << 43) - 1), NodeId((1 << 20) - 1))
@@ -119,7 +119,7 @@ def test_a_leader_record_too_large_for_its_field_is_omitted() -> None:
 
 
 def test_shared_memory_lists_a_limited_number_of_senders() -> None:
-    shared_status = SharedStatus([0] * WORDS)
+    shared_status = SharedStatus()
     for sender in range(1, MAX_SENDERS + 10):
         shared_status.on_partial_frame(NodeId(sender), 1)
     assert shared_status.keepalive_for(NodeId(MAX_SENDERS), 1).receiving

@@ -118,8 +118,8 @@ def test_a_large_entry_is_sideloaded_only_if_the_extra_fsync_is_cheap(
     member.raft.campaign()
     member.fsyncs_of_a_ready()
     member.raft.step(VoteReply(TWO, ONE, member.raft.term, granted=True))
-    with mock.patch("redraft.server.store.log_writer.time") as time:
-        time.monotonic_ns.side_effect = range(0, 1 << 62, write_ms * 1_000_000 + 1)
+    with mock.patch("redraft.server.store.log_writer._now_ns") as now_ns:
+        now_ns.side_effect = range(0, 1 << 62, write_ms * 1_000_000 + 1)
         member.persistence._mean_write_ns = 0
         member.fsyncs_of_a_ready()
     member.raft.propose(bytes(SIDELOADED_BYTES + 1))

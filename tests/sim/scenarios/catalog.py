@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from sim.cluster import Cluster
 from sim.run import Outcome, quiet_process, violation_of
-from sim.scenarios import availability, failover, isolation, recovery, waiters, watches
+from sim.scenarios import availability, failover, isolation, recovery, sickness, waiters, watches
 from sim.scenarios.driver import NODES, SHARDS, Driver
 from sim.trace import Trace
 
@@ -32,6 +32,10 @@ SCENARIOS = {
         Scenario(availability.stalled_holder),
         Scenario(availability.hot_keys),
         Scenario(availability.contended_cuts),
+        Scenario(sickness.hung_follower, (0,)),
+        Scenario(sickness.hung_leader, (0, 3)),
+        Scenario(sickness.hung_sole_replica, (1,)),
+        Scenario(sickness.dead_links, (0, 1, 3)),
         Scenario(failover.killed_leader, (0, 1, 3)),
         Scenario(failover.served_pop, (0,)),
         Scenario(failover.absent_leader, (0, 1, 3)),

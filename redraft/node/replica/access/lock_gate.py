@@ -36,7 +36,7 @@ class Refusal(enum.Enum):
     """Why commands are neither dispatched nor waiting."""
 
     OVERDUE = enum.auto()
-    """The first needs a key of a transaction that has long been in doubt."""
+    """The first needs a key of a transaction that has long been in doubt, or has waited for too long."""
     SHARED = enum.auto()
     """They belong to several clients."""
 
@@ -73,7 +73,7 @@ class LockGate:
         count, needed = self._count_free(session, commands[:MAX_LOOKAHEAD_CALLS], has_waited=has_waited)
         result: int | Refusal = count
         if needed is not None and not session.segments:  # otherwise it resumes after its pending writes
-            is_overdue = needed.keys.conflicts(self._locks.overdue)
+            is_overdue = needed.keys.conflicts(self._locks.overdue) or (turn is not None and turn.has_timed_out)
             # A forwarded request can be refused for a retry elsewhere only while none of it has executed.
             is_unstarted = session.is_internal and not (session.out or has_waited)
             if (is_unstarted or not count) and self._is_shared(session):

@@ -65,6 +65,8 @@ class Prefetcher:
         """The callbacks of completed requests."""
         self._in_flight: dict[ColdKey, list[_Request]] = {}
         self._in_flight_bytes = 0
+        self.running: dict[_Read, None] = {}
+        """The unfinished jobs."""
         self._idle_ticks = 0
 
     @property
@@ -115,9 +117,19 @@ class Prefetcher:
             step = max(MIN_JOB_KEYS, -(-len(keys) // READ_THREADS))
             for first in range(0, len(keys), step):
                 read = _Read(database, keys[first : first + step])
+                self.running[read] = None
                 self._jobs.add(read.run, partial(self._on_read, read), is_read=True)
 
+    def give_up(self) -> None:
+        """End all waits, because the disk hangs."""
+        requests = {id(each): each for waiting in (self.queued, *self._in_flight.values()) for each in waiting}
+        self.ready += [each.on_ready for each in requests.values()]
+        self.queued.clear()
+        for waiting in self._in_flight.values():
+            waiting.clear()
+
     def _on_read(self, read: _Read) -> None:
+        del self.running[read]
         self._idle_ticks = 0
         self.latency.record(read.took_ns, len(read.keys), sum(map(len, filter(None, read.records))))
         for cold, record in zip(read.keys, read.records, strict=True):

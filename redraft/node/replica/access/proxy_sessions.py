@@ -29,12 +29,13 @@ NO_LIMITS = Limits(max_bulk_bytes=MAX_FRAME_BYTES, query_buffer_limit=MAX_FRAME_
 _COMPLETE = AnswerKind.COMPLETE
 
 
-def _too_large(request: Request) -> bytes:
+def _errors(request: Request, text: str) -> bytes:
+    """The same error for each call of a request."""
     if request.has_multi:
         mixed = Mixed([*map(TABLE.lookup_forwarded, RequestParser(NO_LIMITS).feed(request.commands))])
-        return encode_all(mixed.refusals(CommandError(TOO_LARGE_TO_FORWARD)), request.protocol)
+        return encode_all(mixed.refusals(CommandError(text)), request.protocol)
     count = 1 if request.transaction else len(RequestParser(NO_LIMITS).feed(request.commands))
-    return encode(CommandError(TOO_LARGE_TO_FORWARD), request.protocol) * count
+    return encode(CommandError(text), request.protocol) * count
 
 
 class ProxySessions:
@@ -88,6 +89,13 @@ class ProxySessions:
             watch.is_dirty = is_dirty
         return True
 
+    def fail(self, proxy: Session, text: str) -> None:
+        """Answer all calls of a proxy's request with an error, whichever have run, and close the proxy."""
+        if proxy in self.unanswered:
+            sender, request = self.unanswered[proxy]
+            self._peers.send_answer(sender, self._answer(proxy, request, _errors(request, text), _COMPLETE))
+            self.close(sender, request.session)
+
     def close(self, sender: NodeId, number: int) -> None:
         """Close the proxy for a remote session."""
         proxy = self.sessions.pop((sender, number), None)
@@ -106,7 +114,7 @@ class ProxySessions:
                 return
             sender, request = self.unanswered.pop(proxy)
             size = sum(map(len, proxy.out))
-            data = b"".join(proxy.out) if size <= MAX_ANSWER_BYTES else _too_large(request)
+            data = b"".join(proxy.out) if size <= MAX_ANSWER_BYTES else _errors(request, TOO_LARGE_TO_FORWARD)
             proxy.out.clear()
             kind = _COMPLETE if recording is None else self._kind(recording, request, data)
             self._peers.send_answer(sender, self._answer(proxy, request, data, kind))

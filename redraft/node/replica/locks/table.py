@@ -41,12 +41,13 @@ class Turn:
     observed: KeySet = field(default_factory=KeySet)
     """The keys in which it must not see an element that an unapplied write pushes for a blocked client."""
     may_fail: bool = False
-    """Whether it ends when its keys are overdue."""
+    """Whether it ends when its keys are overdue, or when it times out."""
     feeds_waiter: bool = False
     """Whether it pushes to an awaited key. It then goes first: if the served clients blocked again in the meantime,
     each push of a pipeline would cost a transaction."""
     ready_ticks: int | None = None
     queued_ticks: int = 0
+    has_timed_out: bool = False
 
 
 @dataclass(slots=True, eq=False)
@@ -293,8 +294,9 @@ class LockTable:
         for turn in turns:
             turn.on_ready()
 
-    def tick(self, is_late: Callable[[int], bool]) -> None:
-        """End the unused turns, and find the starved ones. Called once per heartbeat interval."""
+    def tick(self, is_late: Callable[[int], bool], max_ticks: int) -> None:
+        """End the turns that are unused or have waited for `max_ticks`, and find the starved ones. Called once per
+        heartbeat interval."""
         self._served_with = None
         self._starved.tick()
         for turn in [each for each in self._queue if isinstance(each, Turn)]:
@@ -303,6 +305,10 @@ class LockTable:
                 turn.ready_ticks += 1
                 if turn.ready_ticks > MAX_TURN_TICKS:
                     del self._queue[turn]
+            elif turn.may_fail and turn.queued_ticks > max_ticks:
+                self.remove(turn)
+                turn.has_timed_out = True
+                turn.on_ready()
             elif is_late(turn.queued_ticks) and not self._waits_for_fault(turn.keys):
                 self._starved.renew(turn, turn.keys, turn.queued_ticks)
 

@@ -38,6 +38,8 @@ class Branch:
     """Set by the first grant."""
     waits_since_ns: int = 0
     silent_ticks: int = 0
+    unused_ticks: int = 0
+    """Since its last grant or probe. Renewals do not count, since a timer sends them."""
     contention: Contended | None = None
     """The last such notice."""
     knows_blocked: bool = False
@@ -153,14 +155,17 @@ class Branches:
         if branch.request.keys is not None and branch.request.may_wait and (keys := self._locks.obstacles(lock)):
             refusal = NO_LEADER if not lock.is_paused and lock.keys.conflicts(self._locks.overdue) else ""
             is_reserved = lock.is_blocked and not (lock.is_paused or lock.keys.conflicts(self._locks.stalled))
-            waiting = Waiting(self._shard.group, branch.request.ticket, keys, lock.is_blocked, refusal, is_reserved)
+            is_paused = lock.is_paused and self._node.clients.pause.is_active
+            waiting = Waiting(
+                self._shard.group, branch.request.ticket, keys, lock.is_blocked, refusal, is_reserved, is_paused
+            )
             self._messenger.send(branch.sender, waiting)
 
     def _send_grant(self, branch: Branch, granted: KeyLock) -> None:
         shard, quota, request = self._shard, self._shard_ctx.memory_quota, branch.request
         if branch.waits_since_ns:
             self._statistics.lock_wait_ns += self._node.clock.monotonic_ns() - branch.waits_since_ns
-        branch.queued, branch.waits_since_ns = None, 0
+        branch.queued, branch.waits_since_ns, branch.unused_ticks = None, 0, 0
         if not branch.lock.keys:  # an extension has met a lock on the whole shard
             self.remove(branch)
         if request.wants_commit_index and branch.sender != self._node.id:
@@ -251,10 +256,12 @@ class Branches:
         self.revoke([each for each in self.by_ticket.values() if each.sender == sender and each.submit is None])
 
     def tick(self) -> None:
-        """Revoke the requests of silent coordinators. One that reports a stall keeps only those that delay nothing."""
+        """Revoke the requests of silent coordinators. One that reports a stall, or has not used a lock for
+        `node-stall-timeout`, keeps only those that delay nothing."""
         settings = self._node.settings
         for branch in list(self.by_ticket.values()):
             branch.silent_ticks += 1
+            branch.unused_ticks += 1
             if branch.submit is not None:
                 branch.submitted_ms += settings.heartbeat_interval
                 if branch.submitted_ms > settings.election_timeout:
@@ -265,6 +272,8 @@ class Branches:
                 self.revoke([branch], has_expired=branch.queued is None)
             elif branch.queued is not None:
                 self._report_wait(branch)
+            elif branch.unused_ticks * settings.heartbeat_interval > settings.node_stall_timeout:
+                self.revoke([branch] if self._delays_others(branch) else [])
 
     def _delays_others(self, branch: Branch) -> bool:
         keys = branch.lock.keys

@@ -129,6 +129,7 @@ class Participant:
         if isinstance(message, Submit):
             self._on_submit(branch, message)
         elif isinstance(message, Probe):
+            branch.unused_ticks = 0
             probed = run_probe(self._shard.speculator, message, self._reply_limit_bytes, self._node.clock.monotonic_ns)
             self._messenger.send(sender, probed)
         elif isinstance(message, Renew):
@@ -181,7 +182,7 @@ class Participant:
         self.outcomes.tick()
         self._find_stalled()
         self.branches.tick()
-        self._locks.tick(self._messenger.is_late)
+        self._locks.tick(self._messenger.is_late, self._messenger.max_wait_ticks)
         self._shard_ctx.access.gate.prune()
         if self._locks.overdue.is_whole:
             self._shard_ctx.delivery.deliver(self._shard.reject_held_back(NO_LEADER))

@@ -1,0 +1,71 @@
+"""Takes a node out of the cluster while its disk hangs.
+
+A node whose event loop still runs answers pings and renews locks, although it can neither commit nor apply anything. So
+once a disk operation has been unfinished for `node-stall-timeout`, the node gives up its leaderships, closes its peer
+links and accepts no new ones. To its peers it has failed, so their usual recovery applies, at any version: locks end,
+shards elect leaders, and forwarded requests are resolved. Its keepalives continue and name the cause. The node's own
+clients get errors. It returns as soon as the operation completes.
+
+A shard's sole voter keeps leading, since no other node could. It answers reads, and fails writes (`shards.timeouts`).
+
+The operations that count are the log's writes and fsyncs, the server's periodic probe, the reads of cold values, and a
+rebuild of the log. A flush may take any time; if the disk hangs, so does the probe.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Hashable
+
+from redraft.node.base.disk_state import DETECTED_STALL
+from redraft.node.loop.log_repair import LogRepair
+from redraft.node.shards.context import ShardContext
+from redraft.node.shards.services import NodeServices
+
+log = logging.getLogger("redraft.node")
+
+
+class DiskStall:
+    """Maintains `DiskState.stalled_ms`."""
+
+    def __init__(self, node: NodeServices[ShardContext], log_repair: LogRepair) -> None:
+        self._node = node
+        self._log_repair = log_repair
+        self._first_seen_ms: dict[Hashable, int] = {}
+        """The unfinished operations. The running clock times them: a paused process has yet to notice their end."""
+        node.disk.began_ns = node.network.liveness.shared_status.disk_began_ns
+
+    def tick(self) -> None:
+        """Time the unfinished operations. Called in each Raft tick."""
+        node, disk = self._node, self._node.disk
+        unfinished: list[Hashable] = [*filter(None, disk.began_ns[:DETECTED_STALL]), *node.memory.prefetcher.running]
+        if node.is_repairing_log:
+            unfinished.append(self._log_repair.began_ns)
+        if not (unfinished or self._first_seen_ms):
+            return
+        now_ms = node.running.now_ms()
+        self._first_seen_ms = {each: self._first_seen_ms.get(each, now_ms) for each in unfinished}
+        oldest_ms = now_ms - min(self._first_seen_ms.values(), default=now_ms)
+        if oldest_ms >= node.settings.node_stall_timeout:
+            if not disk.stalled_ms:
+                self._begin(oldest_ms)
+            disk.stalled_ms = oldest_ms
+            node.network.inbound.cut(node.network.inbound.linked_from())
+            node.memory.prefetcher.give_up()
+        elif disk.stalled_ms:
+            log.warning("the disk responds again after %d s", disk.stalled_ms // 1000)
+            disk.stalled_ms = disk.began_ns[DETECTED_STALL] = 0
+
+    def _begin(self, stalled_ms: int) -> None:
+        node = self._node
+        log.error("the disk has not responded for %d s: refusing writes and peers until it does", stalled_ms // 1000)
+        node.disk.began_ns[DETECTED_STALL] = node.clock.monotonic_ns() - stalled_ms * 1_000_000
+        if not node.config.raft.is_alone:
+            node.config.raft.on_wake_needed()
+            node.config.raft.step_down()
+        for shard_ctx in node.shards:
+            raft = shard_ctx.shard.raft
+            if raft.leader is not None and not raft.is_alone:
+                shard_ctx.activate()
+                raft.step_down()
+                shard_ctx.leadership.refresh()

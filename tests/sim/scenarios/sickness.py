@@ -1,0 +1,93 @@
+"""Scenarios with a node that keeps running although its disk hangs or its links are dead."""
+
+from __future__ import annotations
+
+from redraft.cluster.reports import DISK
+from redraft.ids import GroupId
+from sim.events import MS, SECOND
+from sim.invariants import require
+from sim.machine import Machine
+from sim.scenarios.driver import COORDINATOR, NODES, PROMPT_NS, SHARDS, TIMEOUT_NS, Driver, expect
+from sim.scenarios.operations import KEYED, script, transaction
+from sim.sick_nodes import silence_links
+
+STALL_MS = 4000
+DETECTION_NS = 5 * STALL_MS // 4 * MS + 4 * SECOND
+"""The delay of the disk probe, the stall timeout, and an election."""
+
+
+def _hang(driver: Driver, node: int, *, inline: bool) -> Machine:
+    for machine in driver.cluster.serving():
+        machine.node.settings.node_stall_timeout = STALL_MS
+    sick = driver.machines[node]
+    sick.inline = inline
+    sick.hang_disk()
+    return sick
+
+
+def _expect_named(driver: Driver, sick: Machine) -> None:
+    others = [each.node.network.members for each in driver.machines.values() if each is not sick]
+    driver.cluster.run_until(
+        lambda: all(each.stall_of(sick.id) == DISK for each in others), DETECTION_NS, "a hung disk is not reported"
+    )
+
+
+def hung_follower(driver: Driver) -> None:
+    """A script at a node that cannot apply its leaders' commits does not keep its keys from the others."""
+    keys = driver.keys(1, 2)
+    sick = _hang(driver, COORDINATOR, inline=False)
+    for _ in range(3):
+        driver.send(1, *transaction(*keys)).result(PROMPT_NS)
+    driver.run(300)
+    stuck = driver.send(COORDINATOR, *script(*keys))
+    driver.run(100)
+    driver.send(driver.random.choice(SHARDS), ("MGET", *keys)).result(TIMEOUT_NS)
+    stuck.result()
+    _expect_named(driver, sick)
+    driver.run(500)
+    expect(str(driver.send(COORDINATOR, ("INCR", keys[0])).wait()).split()[0], "CLUSTERDOWN", "a write at a sick node")
+    expect(driver.call(3, "MGET", *keys), [b"4", b"4"], "an update is lost")
+    sick.release_disk()
+    driver.run(2000)
+    expect(driver.call(COORDINATOR, "MGET", *keys), [b"4", b"4"], "a read at a node that has recovered")
+
+
+def hung_leader(driver: Driver) -> None:
+    """A leader loses its shard, which has quiesced, although no member has a request for it."""
+    cluster, gateway, (idle, busy) = driver.cluster, driver.start_gateway(), driver.keys(2, 1)
+    cluster.run_until(lambda: driver.machines[2].shard_ctx(GroupId(2)).is_quiesced, 30 * SECOND, "it stays awake")
+    sick = _hang(driver, 2, inline=driver.random.random() < 0.5)
+    if driver.random.random() < 0.7:  # otherwise only the probe finds out
+        driver.call(1, "INCR", busy)
+    cluster.run_until(lambda: cluster.leader(GroupId(2)) not in (sick, None), DETECTION_NS, "a sick node keeps leading")
+    driver.run(1000)
+    for node in (gateway, 1, 3, COORDINATOR):
+        driver.send(node, *driver.random.choice(KEYED)(idle, busy)).result(TIMEOUT_NS)
+    _expect_named(driver, sick)
+
+
+def hung_sole_replica(driver: Driver) -> None:
+    """Every request for a shard whose only disk hangs gets an error, and the other shards keep serving."""
+    lost, other = driver.keys(2, 1)
+    sick = _hang(driver, 2, inline=driver.random.random() < 0.5)
+    nodes = [each for each in NODES if each != 2 or not sick.inline]
+    requests = [driver.send(node, *driver.random.choice(KEYED)(*driver.keys(1, 2))) for node in nodes]
+    requests += [driver.send(node, ("INCR", lost)) for node in nodes]
+    for request in requests:
+        driver.cluster.run_until(
+            lambda each=request: each.is_done() or each.connection.session.closed,  # type: ignore[misc]
+            DETECTION_NS + 10 * SECOND,
+            "a request beside a hung disk gets no reply",
+        )
+        require(str(request.replies[-1]).startswith(("UNKNOWN", "CLUSTERDOWN")), f"got {request.replies}")
+    driver.send(3, ("INCR", other)).result(PROMPT_NS)
+
+
+def dead_links(driver: Driver) -> None:
+    """Connections that lose all data and never end are replaced within seconds, at members and gateways."""
+    gateway, keys = driver.start_gateway(), driver.keys(*SHARDS)
+    silence_links(driver.cluster.host(driver.random.choice((*NODES, gateway))), driver.random)
+    driver.run(7000)
+    for node in (gateway, *NODES):
+        driver.send(node, *transaction(*keys)).result(TIMEOUT_NS)
+    expect(driver.call(3, "MGET", *keys), [b"5"] * 3, "an update is lost")

@@ -1,0 +1,20 @@
+"""Seeded bugs in the handling of sick nodes."""
+
+from __future__ import annotations
+
+from sim.mutation import Mutation
+
+SICK_MUTATIONS = (
+    Mutation("hung-follower-keeps-locks", "a coordinator keeps its locks while its own replica cannot catch up", (
+        ("node/transactions/speculation.py", "self._locks.ticks < last_tick and any(", "any("),
+    ), scenario="hung-follower"),
+    Mutation("hung-leader-keeps-idle-shard", "a node whose disk hangs keeps its links and leaderships", (
+        ("node/loop/disk_stall.py", "if oldest_ms >= node.settings.node_stall_timeout:", "if False:"),
+    ), scenario="hung-leader"),
+    Mutation("hung-disk-never-answers", "a sole voter whose disk hangs lets its clients wait", (
+        ("node/shards/context.py", "        self._timeouts.tick()\n", ""),
+    ), scenario="hung-sole-replica"),
+    Mutation("silent-link-stays", "a direct link that has fallen silent is not dialed again", (
+        ("node/peers/dial_plan.py", "if now < self._first_hello_at + CONFIRM_SECONDS:", "if True:"),
+    ), scenario="dead-links"),
+)  # fmt: skip
