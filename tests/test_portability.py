@@ -13,9 +13,11 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from hashlib import sha256
+from itertools import product
 from pathlib import Path
 from random import Random
 
+import numpy
 import pytest
 from sim.any_commands import REDIS_8_FAMILIES, is_allowed
 
@@ -28,6 +30,9 @@ from redraft.commands.table import TABLE
 from redraft.common.text_parser import MAX_NESTING
 from redraft.errors import CommandError
 from redraft.levels import PORTABLE_WRITES
+from redraft.search.schema import METRICS, VECTOR, Field, VectorOptions
+from redraft.search.vectors import VectorColumn
+from redraft.search.work import Work
 from redraft.values.json import path, text
 from support.processes import as_bytes
 from support.shell import Shell
@@ -240,6 +245,17 @@ def test_the_syntax_limits_and_unicode_tables_of_patterns_are_pinned():
     assert digest([path._compile(each + "+").findall(characters) for each in classes]) == "6e6a0992e181c60a"
     valid, invalid = ["(?<n>a)", r"\p{Kawi}", r"\pL{55}", "a{1000}"], [r"\p{Garay}", r"\pL{56}", "a{1001}", "(?<=a)"]
     assert [each for each in valid + invalid if path._compile(each)] == valid
+
+
+def test_vector_distances_are_pinned():
+    random, found = Random(1).random, []
+    for metric, dimensions in product(METRICS, (3, 100, 9001)):
+        column = VectorColumn(Field(b"v", b"v", VECTOR, vector=VectorOptions("FLAT", "FLOAT64", dimensions, metric)))
+        query, *vectors = (numpy.array([random() - 0.5 for _ in range(dimensions)]) for _ in range(4))
+        for number, vector in enumerate(vectors):
+            column.set(number, [vector])
+        found.append(column.nearest(query, 3, column.present, Work()))
+    assert digest(found) == "8eb19fa9900dec88"
 
 
 def test_the_deepest_path_leaves_room_on_the_stack():

@@ -195,17 +195,22 @@ class VectorColumn(Column):
 
     def _exact(self, vectors: Array, query: Array) -> Array:
         if self.options.metric == "L2":
-            return numpy.square(vectors - query).sum(axis=1)  # type: ignore[no-any-return]
-        dots = (vectors * query).sum(axis=1)
+            return _sums(numpy.square(vectors - query))
+        dots = _sums(vectors * query)
         if self.options.metric == "IP":
-            return 1 - dots  # type: ignore[no-any-return]
+            return 1 - dots
         with numpy.errstate(all="ignore"):
             distances = 1 - dots / (_norms(vectors) * _norms(query[None]))
         return numpy.where(numpy.isfinite(distances), numpy.where(distances < 1e-15, 0, distances), 1)
 
 
+def _sums(rows: Array) -> Array:
+    """Add each row from left to right. The order of `sum` depends on numpy's version."""
+    return rows.cumsum(axis=1)[:, -1].copy()  # a view would keep all partial sums
+
+
 def _norms(vectors: Array) -> Array:
-    return numpy.sqrt(numpy.square(vectors).sum(axis=1))  # type: ignore[no-any-return]
+    return numpy.sqrt(_sums(numpy.square(vectors)))
 
 
 def _grown(array: Array, rows: int, max_rows: int = 1 << 62) -> Array:

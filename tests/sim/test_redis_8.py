@@ -9,7 +9,8 @@ import pytest
 
 from redraft.commands.all import TABLE
 from redraft.commands.command import Kind
-from redraft.levels import FIRST, REDIS_8
+from redraft.levels import REDIS_8
+from redraft.shard import entry
 from sim.any_commands import REDIS_8_FAMILIES, any_command
 from sim.events import SECOND
 from sim.field_workload import FieldWorkload
@@ -33,7 +34,7 @@ def test_fields_expire_after_a_rolling_upgrade() -> None:
 
 
 def test_an_old_node_fails_on_an_entry_of_format_3(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("redraft.shard.entry.REDIS_8", FIRST)
+    monkeypatch.setattr(entry, "_VERSION_OF_LEVEL", [max(3, each) for each in entry._VERSION_OF_LEVEL])
     with pytest.raises(InvariantError, match="is too old for entry"):
         Run(1).go(10 * SECOND)
 
