@@ -45,6 +45,7 @@ import msgspec
 from redraft.ids import FIRST_SHARD_GROUP, METADATA_GROUP, NO_NODE, GroupId, Index, NodeId, Term
 from redraft.levels import NEWEST, PAGES
 from redraft.node.peers.amnesia import BootHistory
+from redraft.node.shards.ready_loop import Persist
 from redraft.node.transport.transaction_messages import TransactionMessage
 from redraft.raft.member import RaftNode
 from redraft.raft.messages import AnyMessage, AppendReply, ConfState, Entry, Vote, VoteReply
@@ -165,6 +166,12 @@ class Invariants:
             if raft.commit_index > known:
                 # The node crashed in the same event in which it committed.
                 self._commit(machine, group, raft, known)
+
+    def persisting_at_start(self, machine: Machine, persists: list[Persist]) -> None:
+        """Note the entries of a starting sole voter, which may commit and compact them before its first event."""
+        for group, _, ready in persists:
+            if ready.entries:
+                self._write(machine, group, ready.entries)
 
     def _read_log(self, machine: Machine, group: GroupId) -> None:
         log = machine.disk.logs[group]

@@ -439,6 +439,7 @@ class Machine:
         return structs.replace(raft_config(settings, self.id, shards), **self.cluster.raft_options)
 
     def _persist_now(self, persists: list[Persist]) -> None:
+        self.cluster.invariants.persisting_at_start(self, persists)
         self.disk.write([(group, ready.hard_state, ready.entries) for group, _, ready in persists])
         self.disk.sync()
 
