@@ -5,7 +5,8 @@ group. The layers below are simulated and may misbehave as real hardware can: `c
 one process with its disk. A `cluster` holds the machines, the `clients` whose histories are checked, the fault injector
 (`chaos`) and the `invariants` checked after every event. The last two modules list the faults and the checks.
 
-An event queue (`events`) drives the run: the same seed produces the same events, byte for byte.
+An event queue (`events`) drives the run: the same seed produces the same events, byte for byte. `swarm` draws a
+seed's features, and `feature_pairs` counts which of them met.
 
 The workloads and their checks:
 
@@ -20,6 +21,7 @@ The workloads and their checks:
 * `append_round`, `register_round`, `queue_round`, `lock_rounds`: clients race across shards. They have no timeout, so
   an unanswered request fails the run. They avoid nodes with stale reads, redirects or relaxed pipelines. After
   settling, nothing may be locked or prepared, and the ledgers must agree.
+* `shared_keys`: counters that all kinds of requests share neither lose nor gain an increment.
 * `value_workload`: every read matches a model, whichever values are cold or paged. The checks read the image
   themselves, so they do not warm the cache. After each flush, the image has every page exactly once (`support.pages`).
 * `command_bursts`: replicas agree after the commands of Redis 8.

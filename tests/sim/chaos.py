@@ -70,6 +70,8 @@ FIRST_LEADER_NS = 15 * SECOND
 """Deadline for electing a leader in a fault-free cluster."""
 REAL_PPM = 300
 """Maximum monotonic clock drift in runs that check expiry times."""
+INTERVALS_NS = (SECOND // 2, 2 * SECOND, 2 * SECOND, 6 * SECOND, 6 * SECOND, 20 * SECOND)
+"""Mean times between faults. Slow processes, such as migrations, mostly finish in the calmer runs."""
 LAG_STEP_NS = 100 * MS
 COPY_AGAIN_NS = 60 * SECOND
 FAULT_FREE_NS = 5 * SECOND
@@ -119,7 +121,7 @@ class Chaos(SettingsChaos, RollbackChaos, StaleReadChaos, DirectoryChaos, Histor
         if cluster.moves_slots and not self.only_loads:
             self.kinds += chosen(["move"] * (1 + len(self.kinds) // 3))
         self._draw_clocks()
-        self.mean_ns = parameter("fault_interval_ns", random.choice((SECOND // 2, 2 * SECOND, 6 * SECOND)))
+        self.mean_ns = parameter("fault_interval_ns", random.choice(parameter("fault_intervals_ns", INTERVALS_NS)))
         self._fault_period_ns = random.choice((20, 60, 180)) * SECOND
         """Time between fault-free intervals."""
         self._fault_free_at_ns = 0

@@ -19,6 +19,12 @@ MIGRATION_MUTATIONS = (
     Mutation("guests-not-looked-at", "a leader executes forwarded commands without checking slot ownership", (
         ("node/forwarding/request_handler.py", "not (request.is_internal or self._has_slots(request))", "False"),
     ), shards=3, only="move"),
+    Mutation("unshared-in-old-shard", "reads that met a lock are repeated in the shard that their slots have left", (
+        ("node/routing/pipeline_batcher.py", "open(sender, shared.shard_index, batch.map_version)",
+         "open(sender, shared.shard_index, self._slot_map.version)"),
+        ("node/replica/access/execution_check.py", "return shard.accepts_slots(self.slots(session, commands))",
+         "return True"),
+    ), shards=2, only="flush", profiles="light idle migrations gateways shared-keys rare-rounds"),
     Mutation("taken-back-though-given", "the source reclaims slots that the destination owns", (
         ("node/migration/task.py", "        if answer == encode(OWNED, 2):\n            yield from self._give()",
          "        if False:\n            yield from self._give()"),

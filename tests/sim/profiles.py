@@ -21,6 +21,7 @@ PROFILES: dict[str, dict[str, Any]] = {
         "expiry_events": False, "search": False, "gateways": 0, "shared_keys": False,
         "upgrade_share": 0.2, "single_shard_upgrade_share": 0.0, "release_levels": (1, 18, 22),
         "upgrade_step_ns": 6 * SECOND, "slowdown": 1, "timings": ((100, 1000), (150, 1000), (50, 500)),
+        "fault_intervals_ns": (SECOND // 2, 2 * SECOND, 6 * SECOND),
         "rounds": ("append", "register", "expiry", "queue", "rename", "wakeup", *["append"] * 4, "queue"),
     },
     # Three nodes, little load and every requested fault: the cheapest runs.
@@ -68,9 +69,19 @@ PROFILES: dict[str, dict[str, Any]] = {
             "move",
         },
     },
+    # The features of `sim.feature_pairs` at once, with few faults. Add --shards and --copies.
+    "all-features": {
+        "gateways": 1, "migrations": True, "transactions": True, "shared_keys": True, "has_budgets": True,
+        "search": True, "upgrade": True, "initial_level": RELEASES[-1].level, "upgrade_step_ns": 20 * SECOND,
+        "paged_value_sizes": (1, 30), "burst_interval_ns": 2 * SECOND, "slowdown": 8, "clients": 1, "streams": 0,
+        "evicts": False, "relaxed_pipelines": False, "migration_workloads": False, "expiry_events": False,
+        "redis_8": False, "caching": False, "pubsub": False, "lockstep": False, "idle_periods": False,
+        "full_disks": False, "timings": ((300, 1200),), "times_differ": False, "fault_interval_ns": 3 * SECOND,
+        "replica_move_interval_ns": 20 * SECOND, "faults": {"resize_cache", "kill", "transfer", "flush", "sick_node"},
+    },
     "search": {"search": True, "evicts": False},
     "gateways": {"gateways": 2, "pubsub": True},
-    "shared-keys": {"shared_keys": True, "transactions": True, "burst_interval_ns": SECOND},
+    "shared-keys": {"shared_keys": True, "transactions": True},
     "caching": {"caching": True},
     # These two check rules that hold only without failures; use them with `--only transfer`.
     "shared-port": {"shares_port": True},
@@ -85,6 +96,7 @@ PROFILES: dict[str, dict[str, Any]] = {
         "transactions": True, "clients": 1, "round_interval_ns": SECOND, "commit_fault_interval_ns": 2 * SECOND,
         "migration_workloads": False, "timings": ((250, 1000),), "times_differ": False, "client_pause_ns": 4 * SECOND,
     },
+    "rare-rounds": {"round_interval_ns": 60 * SECOND, "burst_interval_ns": 20 * SECOND, "migration_workloads": False},
     "tight-races": {"round_interval_ns": 400 * MS, "round_pause_ns": 10 * MS},
     "lost-votes": {"commit_steps": ("Vote",), "commit_faults": ("freeze",)},
     "key-locks": {"rounds": ("wide", "renewal")},

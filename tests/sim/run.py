@@ -206,8 +206,9 @@ class Run:
             self.moves.append(self.gateways)
         if copies:
             self.moves.append(ReplicaChaos(self.cluster))
-        if features.migrations:
-            self.moves.append(SlotChaos(self.cluster))
+        self.slot_chaos = SlotChaos(self.cluster) if features.migrations else None
+        if self.slot_chaos is not None:
+            self.moves.append(self.slot_chaos)
         has_migration_workloads = self.cluster.moves_slots and parameter("migration_workloads", drawn=True)
         if has_migration_workloads:
             self.moves.append(EvictedHashes(self.cluster))
@@ -290,6 +291,8 @@ class Run:
                 self.clients, transactions=features.transactions, search=has_search, evicts=self.chaos.evicts
             )
             self.clients.others.append(self.shared_keys)
+            if self.slot_chaos is not None:
+                self.slot_chaos.busy_keys = [each.name for each in self.shared_keys.keys]
         self.clients.others += self.workloads
 
     @property
@@ -473,7 +476,7 @@ def _run(
         errors=dict(one.clients.errors),
         undecided=one.clients.undecided,
         pairs=dict(one.pairs.counts),
-        moves=next((each.counts() for each in one.moves if isinstance(each, SlotChaos)), {}),
+        moves=one.slot_chaos.counts() if one.slot_chaos else {},
     )
 
 

@@ -35,7 +35,7 @@ FIRST_ROUND = 2_000_000
 """Keeps the clients' numbers apart from those of other rounds."""
 KEYS_OF_A_KIND = 4
 MAX_ROUNDS = 2
-"""Limits the bursts that pile up during an outage."""
+"""Limits the random bursts that pile up during an outage. Seals are rare, and always get theirs."""
 PADDING = [word for number in range(12) for word in (number, f"padding-{number}")]
 """Members that spread a collection over several pages."""
 
@@ -104,7 +104,6 @@ class SharedKeys:
             for number in range(KEYS_OF_A_KIND)
         ]
         self.is_indexed = {kind: False for kind in kinds if search and kind.schema}
-        self.checks = 0
         self._numbers = count(FIRST_ROUND)
         self._rounds: list[SharedRound] = []
 
@@ -120,7 +119,8 @@ class SharedKeys:
 
     def _on_due(self, _: object) -> None:
         if not self._clients.stopped:
-            self._begin_round(self.keys)
+            if sum(bool(each.active) for each in self._rounds) < MAX_ROUNDS:
+                self._begin_round(self.keys)
             mean_ns = parameter("burst_interval_ns", 2 * SECOND * self._clients.slowdown)
             self._clients.after(int(self._random.expovariate(1.0) * mean_ns), self._on_due)
 
@@ -137,15 +137,15 @@ class SharedKeys:
 
     def _begin_round(self, candidates: list[SharedKey]) -> None:
         self._rounds = [each for each in self._rounds if each.active]
-        if len(self._rounds) < MAX_ROUNDS:
-            self._rounds.append(SharedRound(self._clients, next(self._numbers), self, self._random.choice(candidates)))
-            self._rounds[-1].start()
+        self._rounds.append(SharedRound(self._clients, next(self._numbers), self, self._random.choice(candidates)))
+        self._rounds[-1].start()
 
 
 class SharedRound(TransactionRound):
-    """One burst. Most of its requests use the `hot` key."""
+    """One burst. Its clients are many and brief, since each waits only once for a seal. Most use the `hot` key."""
 
     works_before_upgrade = True
+    operations = (1, 2)
 
     def __init__(self, clients: Clients, number: int, shared: SharedKeys, hot: SharedKey) -> None:
         super().__init__(clients, number)
@@ -154,7 +154,7 @@ class SharedRound(TransactionRound):
 
     def start(self) -> None:
         self._spawn(self._create)
-        for _ in range(self._random.randint(3, 7)):
+        for _ in range(self._random.randint(6, 14)):
             self._spawn(self._work)
 
     def _finish(self, client: ScriptedClient) -> Script:
@@ -205,7 +205,7 @@ class SharedRound(TransactionRound):
         commands = [each.command for each in accesses]
         # A script is refused within its transaction if memory or a disk is full, so only reads are wrapped there.
         for position, each in enumerate(accesses):
-            if (len(accesses) == 1 or not each.increments) and self._may_be_script(client, each):
+            if (len(accesses) == 1 or not each.increments) and self._may_be_script(client):
                 declared = [each.keys[0].name] if len(each.keys) == 1 else []
                 commands[position] = ("EVAL", CALL, len(declared), *declared, *each.command)
         floors = {key: key.least for each in accesses for key in each.keys}
@@ -222,7 +222,7 @@ class SharedRound(TransactionRound):
                 for key, value in zip(access.keys, access.values(part), strict=True):
                     floors[key] = self._observe(client, access, key, int(value or 0), floors[key])
 
-    def _may_be_script(self, client: ScriptedClient, access: Access) -> bool:
+    def _may_be_script(self, client: ScriptedClient) -> bool:
         return self._random.random() < 0.15 and self._has_transactions(client.machine)
 
     def _observe(self, client: ScriptedClient, access: Access, key: SharedKey, value: int, floor: int) -> int:
@@ -235,7 +235,6 @@ class SharedRound(TransactionRound):
         if access.increments:
             key.returned.add(value)
         key.least = max(key.least, value)
-        self._shared.checks += 1
         return value
 
 

@@ -31,6 +31,10 @@ class SlotChaos:
         self._cluster = cluster
         self._random = cluster.random("slots")
         self._kinds = cluster.random("kinds of moves")
+        self.busy_keys: list[str] = []
+        """Keys that are always in use. Their slots often migrate alone, which is quick."""
+        self._busy_random = cluster.random("moves of busy keys")
+        self._busy_share = self._busy_random.choice((0.2, 0.9))
         self._stopped = False
         self.asked: Counter[str] = Counter()
         """Request counts by kind."""
@@ -65,12 +69,21 @@ class SlotChaos:
             machine = random.choice(up)
             kind, commands = str(command[1]).lower(), [command]
             if kind == "move":
-                kind, commands = self._maybe_of_whole_shards(machine) or (kind, commands)
+                other = self._maybe_of_busy_key() or self._maybe_of_whole_shards(machine)
+                kind, commands = other or (kind, commands)
             for each in commands:
                 cluster.note_event(None, " ".join(map(str, each)))
                 SingleRequest(cluster, machine, each, lambda reply: cluster.note_event(None, f"migration: {reply!r}"))
             self.asked[kind] += 1
         self.start()
+
+    def _maybe_of_busy_key(self) -> tuple[str, list[tuple[object, ...]]] | None:
+        cluster, random = self._cluster, self._busy_random
+        if not self.busy_keys or len(cluster.groups) < 3 or random.random() >= self._busy_share:
+            return None
+        key = random.choice(self.busy_keys)
+        others = [group for group in cluster.groups[1:] if group != cluster.group_of(key)]
+        return "move", [("REDRAFT", "MOVE", key_slot(key.encode()), random.choice(others))]
 
     def _maybe_of_whole_shards(self, machine: Machine) -> tuple[str, list[tuple[object, ...]]] | None:
         """Occasionally return a merge, or all the migrations that `redraft rebalance` would request."""

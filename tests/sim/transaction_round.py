@@ -36,6 +36,8 @@ class TransactionRound:
 
     works_before_upgrade = False
     """Whether the operations adapt to a node that has no cross-shard transactions yet."""
+    operations = (2, 5)
+    """The least and most operations of a client."""
 
     def __init__(self, clients: Clients, number: int) -> None:
         self._clients, self._cluster = clients, clients.cluster
@@ -73,7 +75,7 @@ class TransactionRound:
             self._spawn(self._finish)
 
     def _work(self, client: ScriptedClient) -> Script:
-        for _ in range(self._random.randint(2, 5)):
+        for _ in range(self._random.randint(*self.operations)):
             yield self._random.randint(0, self._pause_ns)
             if self._connect(client):
                 yield from self._operation(client)
