@@ -25,6 +25,7 @@ from chaos.network import Network
 from chaos.shards import Shards, wait_until
 from redraft.levels import NEWEST
 from support.processes import Connection
+from support.shims import build_shim
 
 SHIMS = ("slow_fsync", "clock_jump")
 """LD_PRELOAD libraries built from tests/support/*.c."""
@@ -59,7 +60,7 @@ class Nodes:
         """Returns extra arguments for each node start."""
         self.paused: set[int] = set()
         self._processes: dict[int, subprocess.Popen[bytes]] = {}
-        self._shims = _build_shims(directory)
+        self._shims = [library for name in SHIMS if (library := build_shim(name, directory))]
         self.places = {node: network.place(node) for node in self.ids}
         self._members = ",".join(f"{node}={host}:{port}" for node, (host, port) in self.places.items())
 
@@ -361,16 +362,3 @@ class Nodes:
     def wait_for_agreement(self, seconds: float = START_SECONDS) -> list[str]:
         """Wait for the replicas to catch up and return their differences. Raises TimeoutError."""
         return self.shards.differences(seconds)
-
-
-def _build_shims(directory: Path) -> list[Path]:
-    """Compile the fsync and clock shims. Returns an empty list without a compiler."""
-    compiler = shutil.which("cc")
-    if compiler is None:
-        return []
-    built = []
-    for name in SHIMS:
-        source, library = Path(__file__).parents[1] / "support" / f"{name}.c", directory / f"{name}.so"
-        subprocess.run([compiler, "-shared", "-fPIC", "-O2", "-o", str(library), str(source), "-ldl"], check=True)
-        built.append(library)
-    return built

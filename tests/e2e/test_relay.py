@@ -81,6 +81,14 @@ def test_a_broken_link_is_relayed_within_the_hold_time_and_until_it_heals(cluste
     assert insist(client, "GET", "key") == b"after"
 
 
+def test_silent_connections_are_replaced_without_a_relay(cluster):
+    cluster.servers[3].kill()
+    for proxy in cluster.proxies.values():
+        proxy.silence()
+    assert insist(cluster.client(2), "SET", "key", "after")
+    assert insist(cluster.client(1), "GET", "key") == b"after"
+
+
 @pytest.mark.parametrize("cluster", ["plain", "tls"], indirect=True)
 def test_snapshots_large_values_and_keepalives_pass_the_relay(cluster):
     cluster.servers[2].kill()

@@ -16,6 +16,7 @@ class LinkProxy:
         self.port = self._listener.getsockname()[1]
         self._mode = "pass"
         self._sockets: list[socket.socket] = []
+        self._silent: set[socket.socket] = set()
         self._lock = threading.Lock()
         threading.Thread(target=self._accept, daemon=True).start()
 
@@ -25,6 +26,11 @@ class LinkProxy:
             if mode not in ("drop", self._mode):
                 _shut_down(*self._sockets)
             self._mode = mode
+
+    def silence(self) -> None:
+        """Let the open connections lose all data and never end, as if a machine had died. New ones work."""
+        with self._lock:
+            self._silent.update(self._sockets)
 
     def stop(self) -> None:
         self.set_mode("close")
@@ -53,9 +59,9 @@ class LinkProxy:
     def _copy(self, source: socket.socket, sink: socket.socket) -> None:
         with suppress(OSError):
             while data := source.recv(1 << 16):
-                if self._mode == "pass":
+                if self._mode == "pass" and source not in self._silent:
                     sink.sendall(data)
-        if self._mode == "pass":
+        if self._mode == "pass" and source not in self._silent:
             _shut_down(source, sink)
 
 

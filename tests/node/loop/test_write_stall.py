@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import pytest
 
+from redraft.error_codes import NO_LEADER
 from redraft.keyspace.cache.value_cache import ValueCache
+from redraft.node.base.wait_limit import wait_limit_ms
 from redraft.node.loop.write_stall import MAX_REPORT_MS, MAX_RESERVED_MS
 from support.fleet import RAFT_TICK_MS, Fleet, say
+from support.processes import ReplyError
 from support.shards import ShardedWorld, fleet_of_two_shards, run_with_jobs
 from support.world import Client, World
 
@@ -65,6 +68,28 @@ def test_the_end_of_a_stall_does_not_end_client_pause() -> None:
     assert writer.replies() == []
     world.advance(1000)
     assert writer.pipeline() == [b"OK"]
+
+
+def test_writes_fail_once_a_stall_exceeds_the_wait_limit() -> None:
+    world = World(**SMALL)
+    writer = world.connect()
+    held = write_until_held(writer)
+    world.advance(wait_limit_ms(world.settings))
+    world.node.raft_tick()
+    assert writer.pipeline(f"EXISTS k{held}") == [ReplyError(NO_LEADER), 0]
+    assert world.connect()("SET later 1") == ReplyError(NO_LEADER)
+    world.finish()
+    assert writer("SET later 1") == b"OK"
+
+
+def test_a_leader_whose_flush_alone_lags_transfers_its_leadership() -> None:
+    fleet = Fleet(node_stall_timeout=1000)
+    fleet.elect()
+    shrink(fleet[1])
+    client = fleet[1].connect()
+    assert not all(say(fleet, client, f"SET k{number} {VALUE}") for number in range(100))
+    fleet.pass_time(1500)
+    assert fleet.leader() != 1
 
 
 def test_a_stalled_node_skips_no_raft_ticks() -> None:

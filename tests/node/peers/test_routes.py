@@ -1,11 +1,11 @@
-"""When node 1 dials node 2 through node 3, and which requests it relays itself."""
+"""When node 1 dials node 2 again or through node 3, and which requests it relays itself."""
 
 from __future__ import annotations
 
 import pytest
 
 from redraft.errors import CommandError
-from redraft.node.peers.dial_plan import DialPlan
+from redraft.node.peers.dial_plan import CONFIRM_SECONDS, DialPlan
 from redraft.node.peers.routes import DIRECT, MIN_RELAYED
 from redraft.node.transport.handshake import relay_purpose
 from redraft.node.transport.keepalive import Keepalive
@@ -41,6 +41,11 @@ class Dialer:
         assert self.plan.claim(route, self.now)
         self.plan.on_opened(route, self.now)
 
+    def wait_for_relay(self, seconds, act=lambda: None):
+        """Like `wait`, for a link whose direct route is dialed first, and gets no answer."""
+        assert self.wait(seconds, act) == [DIRECT, 3]
+        self.plan.on_failed(DIRECT, self.now)
+
     def wait(self, seconds, act=lambda: None):
         """Return the first routes that become due in this time."""
         for _ in range(round(20 * seconds)):
@@ -63,7 +68,7 @@ def dialer():
 def test_a_silent_link_is_relayed_and_each_relapse_delays_the_return(dialer):
     for delay in (2, 4, 8):
         assert dialer.wait(1) == []
-        assert dialer.wait(0.5) == [3]
+        dialer.wait_for_relay(0.5)
         dialer.open(3)
         assert dialer.routes.relayed() == {2: 3}
         assert dialer.wait(delay - 0.1, dialer.pong) == []
@@ -74,7 +79,7 @@ def test_a_silent_link_is_relayed_and_each_relapse_delays_the_return(dialer):
 @pytest.mark.parametrize("reason", [{"stalled_ms": 200}, {"receiving": True}])
 def test_keepalives_excuse_missing_pongs(dialer, reason):
     assert dialer.wait(4, lambda: dialer.keepalive(**reason)) == []
-    assert dialer.wait(2.1, dialer.keepalive) == [3]
+    dialer.wait_for_relay(2.1, dialer.keepalive)
 
 
 def test_a_large_incoming_frame_excuses_missing_pongs(dialer):
@@ -82,13 +87,43 @@ def test_a_large_incoming_frame_excuses_missing_pongs(dialer):
 
 
 def test_short_stalls_of_a_peer_do_not_hide_a_broken_link_to_it(dialer):
-    assert dialer.wait(1.5, lambda: (dialer.keepalive(stalled_ms=200), speak(dialer.peers[2], pong=0))) == [3]
+    dialer.wait_for_relay(1.5, lambda: (dialer.keepalive(stalled_ms=200), speak(dialer.peers[2], pong=0)))
 
 
 def test_a_link_that_recovers_during_the_attempt_is_kept(dialer):
-    assert dialer.wait(2) == [3]
+    dialer.wait_for_relay(2)
     dialer.pong()
     assert not dialer.plan.claim(3, dialer.now)
+
+
+def test_a_silent_link_is_replaced_if_it_stays_silent_after_the_peer_answers_a_hello(dialer):
+    dialer.report = {}
+    assert dialer.wait(2) == [DIRECT]
+    answered_at = dialer.now
+    while not dialer.plan.claim(DIRECT, dialer.now):
+        dialer.plan.on_failed(DIRECT, dialer.now)
+        assert dialer.wait(1.1) == [DIRECT]
+    assert CONFIRM_SECONDS <= dialer.now - answered_at < 2 * CONFIRM_SECONDS
+
+
+def test_a_peer_that_resumes_keeps_its_link(dialer):
+    dialer.report = {}
+    assert dialer.wait(2) == [DIRECT]
+    assert not dialer.plan.claim(DIRECT, dialer.now)
+    dialer.plan.on_failed(DIRECT, dialer.now)
+    assert dialer.wait(3, dialer.pong) == []
+
+
+def test_a_link_that_cannot_be_replaced_is_closed_after_the_stall_timeout(dialer):
+    dialer.report, dialer.world.settings.node_stall_timeout = {}, 4000
+    assert dialer.wait(2) == [DIRECT]
+    dialer.wait(2)
+    assert not dialer.routes.give_up_if_silent(2)
+    dialer.wait(0.6)
+    assert dialer.routes.give_up_if_silent(2)
+    dialer.world.settle()
+    assert dialer.peers[2].closed
+    assert not dialer.routes.give_up_if_silent(3)
 
 
 def test_a_node_that_is_down_is_dialed_only_directly_and_first_when_it_returns(dialer):
@@ -116,6 +151,7 @@ def test_a_link_that_keeps_closing_after_its_handshake_is_relayed(dialer):
 
 def test_the_option_disables_both_roles(dialer):
     dialer.world.node.settings.peer_relay = False
+    assert dialer.wait(3) == [DIRECT]
     assert dialer.wait(3) == []
     with pytest.raises(CommandError, match="peer-relay is disabled"):
         dialer.routes.admit(2, b"3")

@@ -306,8 +306,7 @@ class LockTable:
                 if turn.ready_ticks > MAX_TURN_TICKS:
                     del self._queue[turn]
             elif turn.may_fail and turn.queued_ticks > max_ticks:
-                self.remove(turn)
-                turn.has_timed_out = True
+                turn.ready_ticks, turn.has_timed_out = 0, True
                 turn.on_ready()
             elif is_late(turn.queued_ticks) and not self._waits_for_fault(turn.keys):
                 self._starved.renew(turn, turn.keys, turn.queued_ticks)

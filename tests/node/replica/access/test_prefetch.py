@@ -16,7 +16,7 @@ from redraft.keyspace.cold import read_latency
 from redraft.node.replica.access import prefetcher
 from redraft.shard import cold_keys
 from support.fleet import Fleet, say
-from support.shards import PartiallyReplicatedWorld, fleet_of_four, know_each_other
+from support.shards import PartiallyReplicatedWorld, fleet_of_four, know_each_other, run_with_jobs
 from support.table_calls import EVERY, FIXTURES, drawn
 from support.world import World
 
@@ -301,3 +301,22 @@ def test_the_commands_of_a_long_transaction_are_looked_at_once(monkeypatch: pyte
         replies = say(fleet, client, "EXEC")
         finish(fleet)
     assert (replies + client.replies())[-1] == [1] * 3000
+
+
+@pytest.mark.parametrize("line", ["GET a", "INCR a", "EVAL return(redis.call('get',KEYS[1])) 1 a"])
+def test_a_read_that_hangs_fails_the_node_and_ends_its_requests(line: str) -> None:
+    fleet = three_nodes()
+    sick = fleet[1]
+    sick.settings.node_stall_timeout = 1000
+    say(fleet, client := sick.connect(), "SET a 1")
+    with slow_disks(sick), mock.patch.object(sick.node.network.inbound, "cut", lambda _: fleet.cut(1)):
+        assert say(fleet, client, line) == []
+        fleet.pass_time(7000)
+        assert sick.node.disk.stalled_ms
+        assert [str(each).split()[0] for each in client.replies()] == ["CLUSTERDOWN"]
+        finish(fleet)
+    fleet.heal()
+    fleet.pass_time(1000)
+    client.ask("GET a")
+    run_with_jobs(fleet, 2000)
+    assert client.replies() == [b"1"]

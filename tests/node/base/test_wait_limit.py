@@ -1,0 +1,93 @@
+"""Each wait of a non-blocking request ends with an error that says whether the request ran."""
+
+from __future__ import annotations
+
+from unittest import mock
+
+import pytest
+
+from redraft.error_codes import NO_LEADER, UNKNOWN_OUTCOME
+from redraft.node.base import wait_limit
+from redraft.node.transactions.coordinator import Coordinator
+from redraft.node.transactions.lock_set import LockSet
+from redraft.node.transactions.participant.branches import Branches
+from redraft.node.transactions.speculation import Speculation
+from redraft.raft.leader import Leader
+from support.cross_shard import A, B, run, sharded_fleet, start
+from support.fleet import RAFT_TICK_MS
+from support.processes import ReplyError
+
+STALL_MS, LIMIT_MS = 1000, 6000
+NOT_RUN, UNKNOWN = [ReplyError(NO_LEADER)], [ReplyError(UNKNOWN_OUTCOME)]
+SCRIPT = f"EVAL return(redis.call([[incr]],KEYS[1])+redis.call([[incr]],KEYS[2])) 2 {A} {B}"
+
+
+@pytest.fixture
+def fleet(monkeypatch):
+    monkeypatch.setattr(wait_limit, "FAILOVER_MS", LIMIT_MS - STALL_MS)
+    return sharded_fleet(node_stall_timeout=STALL_MS)
+
+
+def replies_at_the_limit(fleet, *clients):
+    fleet.pass_time(LIMIT_MS - 4 * RAFT_TICK_MS)
+    assert [each.replies() for each in clients] == [[]] * len(clients)
+    fleet.pass_time(10 * RAFT_TICK_MS)
+    return [each.replies() for each in clients]
+
+
+def stuck_script(fleet):
+    """Start a script at node 3 that renews its locks and never runs."""
+
+    def wait(*_):
+        while True:
+            yield
+
+    with mock.patch.object(Speculation, "run", wait):
+        client = start(fleet, SCRIPT, node=3)
+        fleet.settle()
+    assert fleet[2].node.shards[1].locks.holders
+    return client
+
+
+def test_a_lock_that_is_renewed_but_not_used_is_revoked_when_it_delays_others(fleet):
+    stuck_script(fleet)
+    reader = start(fleet, f"INCR {B}", node=2)
+    fleet.pass_time(STALL_MS - 2 * RAFT_TICK_MS)
+    assert reader.replies() == []
+    fleet.pass_time(6 * RAFT_TICK_MS)
+    assert reader.replies() == [1]
+
+
+def test_requests_behind_a_lock_that_never_ends_fail_without_effect(fleet):
+    with mock.patch.object(Branches, "tick"), mock.patch.object(Coordinator, "tick"):
+        stuck_script(fleet)
+        clients = [start(fleet, f"INCR {B}", node=node) for node in (1, 2)]
+        assert replies_at_the_limit(fleet, *clients) == [NOT_RUN] * 2
+    clients[0].ask(f"INCR {B}")
+    fleet.pass_time(2 * STALL_MS)
+    assert clients[0].replies() == [1]
+
+
+def test_a_transaction_that_gets_no_lock_fails_without_effect(fleet):
+    with mock.patch.object(LockSet, "receive"):
+        clients = [start(fleet, line) for line in (SCRIPT, f"MSET {A} 1 {B} 1", f"MGET {A} {B}")]
+        assert replies_at_the_limit(fleet, *clients) == [NOT_RUN] * 3
+    assert run(fleet, f"MGET {A} {B}", SCRIPT) == [[None, None], 2]
+
+
+def test_client_pause_has_its_own_timeout(fleet):
+    run(fleet, f"CLIENT PAUSE {LIMIT_MS + 2000} WRITE", node=2)
+    clients = [start(fleet, line, node=node) for node in (1, 2) for line in (f"SET {B} 1", f"MSET {A} 1 {B} 1")]
+    assert replies_at_the_limit(fleet, *clients) == [[]] * 4
+    fleet.pass_time(2000)
+    assert [each.replies() for each in clients] == [[b"OK"]] * 4
+
+
+@pytest.mark.parametrize("node", [2, 1], ids=["at the leader", "forwarded"])
+def test_a_write_that_is_never_applied_has_an_unknown_outcome(fleet, node):
+    with mock.patch.object(Leader, "commit", return_value=False):
+        client = start(fleet, f"INCR {B}", node=node)
+        assert replies_at_the_limit(fleet, client) == [UNKNOWN]
+    fleet[2].node.shards[1].shard.raft.leader.commit()
+    fleet.pass_time(1000)
+    assert run(fleet, f"INCR {B}") == [2]
