@@ -309,7 +309,7 @@ def test_a_read_that_hangs_fails_the_node_and_ends_its_requests(line: str) -> No
     sick = fleet[1]
     sick.settings.node_stall_timeout = 1000
     say(fleet, client := sick.connect(), "SET a 1")
-    with slow_disks(sick), mock.patch.object(sick.node.network.inbound, "cut", lambda _: fleet.cut(1)):
+    with slow_disks(sick), mock.patch.object(sick.node.network.inbound, "cut", side_effect=lambda _: fleet.cut(1)):
         assert say(fleet, client, line) == []
         fleet.pass_time(7000)
         assert sick.node.disk.stalled_ms
