@@ -79,7 +79,8 @@ def hung_sole_replica(driver: Driver) -> None:
             DETECTION_NS + 10 * SECOND,
             "a request beside a hung disk gets no reply",
         )
-        require(str(request.replies[-1]).startswith(("UNKNOWN", "CLUSTERDOWN")), f"got {request.replies}")
+        has_error = any(str(each).startswith(("UNKNOWN", "CLUSTERDOWN")) for each in request.replies[-1:])
+        require(has_error, f"a request beside a hung disk gets {request.replies} instead of an error")
     driver.send(3, ("INCR", other)).result(PROMPT_NS)
 
 
