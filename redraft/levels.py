@@ -58,6 +58,7 @@ with an error if restarted on their data directory. A new cluster starts at the 
 | 29    | JSON documents and search indexes; entry format 5          | commands.json, node.search         |
 | 30    | Writes are the same on every machine; entry format 6       | shard.entry                        |
 | 30    | A JSON.DEL that empties the root deletes the key           | commands.json.assignments          |
+| 30    | Leaders report waits for CLIENT PAUSE; others are bounded  | node.transactions.coordinator      |
 """
 
 FIRST = 1
@@ -109,6 +110,7 @@ PAGES = 28
 JSON_AND_SEARCH = 29
 PORTABLE_WRITES = 30
 EMPTIED_DOCUMENTS = 30
+PAUSE_REPORTS = 30
 NEWEST = 30
 """The highest level this version supports."""
 

@@ -375,7 +375,7 @@ _EFFECTIVE = (
     _row(RAFT, "node-stall-timeout", Int(1000, 3_600_000), "30000",
          "Milliseconds a node may stall on a long command or slow disk before peers consider it failed. A separate "
          "process sends keepalives during the stall. A crashed node is still detected after election-timeout. No "
-         "single wait of a non-blocking request exceeds this by more than about 20 seconds."),
+         "single wait of a non-blocking request exceeds this by more than 20 seconds."),
     _row(RAFT, "peer-relay", _YES_NO, "yes",
          "Reach a peer through a third member while the direct link is broken, and relay such links for others.",
          is_fixed=True),

@@ -84,6 +84,11 @@ def _maybe_packed(commands: list[list[bytes]]) -> bytes | None:
     return pack_all(commands)
 
 
+def _is_forwarded_exec(session: Session, argv: list[bytes]) -> bool:
+    """Whether the client's node has already counted a call, and shown it to its monitors."""
+    return argv is REQUEUED_EXEC and session.kind is SessionKind.PROXY
+
+
 class Dispatcher:
     """Dispatches commands to the shard or to session command handlers."""
 
@@ -217,12 +222,7 @@ class Dispatcher:
         if count is Refusal.SHARED:
             session.out.append(UNSHARE * len(commands))
         elif count is Refusal.OVERDUE:
-            error = CommandError(NO_LEADER)
-            self._statistics.errors.count(error.text)
-            session.backlog.extend(commands[1:])
-            self.refuse(session, commands[0], error)
-            session.last_command = self._node.table.maybe_called(commands[0])
-            self._registry.unblock(session, error)
+            self._time_out(session, commands)
         elif count:
             self._route_prefix(session, commands[:count], commands[count:], permit)
         else:
@@ -232,6 +232,9 @@ class Dispatcher:
     def _awaits_values(self, session: Session, commands: list[list[bytes]], permit: ReadPermit) -> bool:
         """Whether some commands must wait for cold values. If so, the ones before them have been dispatched."""
         count = self._access.prefetch.admit(session, commands)
+        if count is None:
+            self._time_out(session, commands)
+            return True
         if count >= len(commands):
             return False
         if not count:
@@ -240,6 +243,15 @@ class Dispatcher:
         session.prefetched = commands[0], count
         self._route_prefix(session, commands[:count], commands[count:], permit)
         return True
+
+    def _time_out(self, session: Session, commands: list[list[bytes]]) -> None:
+        """Fail the first command without executing it, and leave the rest for later."""
+        error = CommandError(NO_LEADER)
+        self._statistics.errors.count(error.text)
+        session.backlog.extend(commands[1:])
+        self.refuse(session, commands[0], error)
+        session.last_command = self._node.table.maybe_called(commands[0])
+        self._registry.unblock(session, error)
 
     def _route_prefix(
         self, session: Session, prefix: list[list[bytes]], rest: list[list[bytes]], permit: ReadPermit
@@ -332,8 +344,8 @@ class Dispatcher:
             return False
         else:
             self._state.activate()
-            self._busy.caller = session.id
-            session.reply(self._session_commands.execute(session, command, argv, permit))
+            self._busy.caller, is_counted = session.id, not _is_forwarded_exec(session, argv)
+            session.reply(self._session_commands.execute(session, command, argv, permit, is_counted=is_counted))
         return True
 
     def _answer_noops(self, session: Session, command: Command, commands: list[list[bytes]]) -> bool:
@@ -455,7 +467,10 @@ class Dispatcher:
             session.reply(QUEUED)
             return True
         if command.kind is Kind.SESSION:
-            session.reply(self._session_commands.execute(session, command, argv, permit))
+            is_counted = not _is_forwarded_exec(session, argv)
+            session.reply(self._session_commands.execute(session, command, argv, permit, is_counted=is_counted))
+            if not is_counted:
+                return True
         elif where is Destination.NO_DATA:
             self._recorder.feed_monitors(session, command, argv)
             run = partial(self._scripts.run_without_data, command)

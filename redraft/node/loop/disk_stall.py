@@ -6,7 +6,8 @@ links and accepts no new ones. To its peers it has failed, so their usual recove
 shards elect leaders, and forwarded requests are resolved. Its keepalives continue and name the cause. The node's own
 clients get errors. It returns as soon as the operation completes.
 
-A shard's sole voter keeps leading, since no other node could. It answers reads, and fails writes (`shards.timeouts`).
+A shard's sole voter keeps leading, since no other node could. It answers reads of resident values, and fails writes
+(`shards.timeouts`).
 
 The operations that count are the log's writes and fsyncs, the server's periodic probe, the reads of cold values, and a
 rebuild of the log. A flush may take any time; if the disk hangs, so does the probe.
@@ -51,15 +52,16 @@ class DiskStall:
                 self._begin(oldest_ms)
             disk.stalled_ms = oldest_ms
             node.network.inbound.cut(node.network.inbound.linked_from())
-            node.memory.prefetcher.give_up()
         elif disk.stalled_ms:
             log.warning("the disk responds again after %d s", disk.stalled_ms // 1000)
             disk.stalled_ms = disk.began_ns[DETECTED_STALL] = 0
+            node.memory.prefetcher.set_disk_hung(is_hung=False)
 
     def _begin(self, stalled_ms: int) -> None:
         node = self._node
         log.error("the disk has not responded for %d s: refusing writes and peers until it does", stalled_ms // 1000)
         node.disk.began_ns[DETECTED_STALL] = node.clock.monotonic_ns() - stalled_ms * 1_000_000
+        node.memory.prefetcher.set_disk_hung(is_hung=True)
         if not node.config.raft.is_alone:
             node.config.raft.on_wake_needed()
             node.config.raft.step_down()

@@ -63,8 +63,10 @@ class BatchTimeouts:
             if not registry.should_disconnect(session):
                 session.out.append(encode(CommandError(UNKNOWN_OUTCOME), session.protocol))
             registry.disconnect(session)
+        elif (calls := registry.batched_calls.get(session.id)) is not None:
+            for sender, _ in calls():
+                self._give_up(sender)
         elif session.parent is not None:
-            session.kill()  # its owner then disconnects any other clients that share it
             self._give_up(session.parent)
         elif session.kind is SessionKind.PROXY:
             self._fail_proxy(session, UNKNOWN_OUTCOME)

@@ -12,7 +12,7 @@ from functools import partial
 from redraft.error_codes import NO_LEADER, UNKNOWN_OUTCOME
 from redraft.ids import NodeId
 from redraft.keyspace.key_set import KeySet
-from redraft.levels import KEY_LOCKS
+from redraft.levels import KEY_LOCKS, PAUSE_REPORTS
 from redraft.node.transactions.attempt import Attempt
 from redraft.node.transactions.batching import batches_of
 from redraft.node.transactions.environment import Environment
@@ -187,8 +187,7 @@ class Coordinator:
             attempt.tick()
         for operation in self.queue:
             operation.queued_ticks += 1
-        if not any(each.locks.is_paused for each in self.attempts.values()):
-            self._limit_waits()
+        self._limit_waits()
         self._runnable = dict.fromkeys(self.attempts)
         self.reconsider()
         if errors := self._env.availability.tick({shard for each in self.queue for shard in each.shards}):
@@ -199,17 +198,24 @@ class Coordinator:
 
     def _limit_waits(self) -> None:
         """End the operations that have waited for too long. An attempt treats that as the loss of its leaders."""
-        max_ticks = self._env.messenger.max_wait_ticks
+        max_ticks, excused = self._env.messenger.max_wait_ticks, set[int]()
+        if max_ticks and self._env.node.table.level < PAUSE_REPORTS:
+            return  # any wait may be for the end of a CLIENT PAUSE
         for attempt in self.attempts.values():
+            if max_ticks and attempt.locks.is_excused:
+                excused.update(*[each.shards for each in attempt.operations])
+                continue
             for operation in attempt.operations:
                 operation.waited_ticks += 1
             if any(each.waited_ticks > max_ticks for each in attempt.operations):
                 attempt.locks.lose([*attempt.locks.claims])
-        for operation in self.queue:
-            operation.waited_ticks += 1
-        if overdue := [each for each in self.queue if each.waited_ticks > max_ticks]:
+        waiting = [*self.queue, *self.prefetching]
+        for operation in waiting:
+            operation.waited_ticks += not excused or excused.isdisjoint(operation.shards)
+        if overdue := [each for each in waiting if each.waited_ticks > max_ticks]:
             self.queue = [each for each in self.queue if each.waited_ticks <= max_ticks]
             for operation in overdue:
+                self.prefetching.pop(operation, None)
                 operation.fail(NO_LEADER)
 
     def fail_all(self) -> None:

@@ -156,9 +156,12 @@ class LockSet:
         return len(self.grants) < len(self._wanted) and any(map(self._is_blocked, self.claims.values()))
 
     @property
-    def is_paused(self) -> bool:
-        """Whether it waits for the end of a CLIENT PAUSE."""
-        return any(each.waiting is not None and each.waiting.is_paused for each in self.claims.values())
+    def is_excused(self) -> bool:
+        """Whether its wait has no limit: for the end of a CLIENT PAUSE, or for a large frame to reach a leader."""
+        return any(
+            (each.waiting is not None and each.waiting.is_paused) or self._messenger.is_receiving(each.leader)
+            for each in self.claims.values()
+        )
 
     def silent_shards(self) -> list[int]:
         """The shards whose leaders have not answered for an election timeout."""

@@ -79,6 +79,10 @@ class Messenger:
         settings = self._node.settings
         return 0 if self._node.disk.stalled_ms else wait_limit_ms(settings) // settings.heartbeat_interval
 
+    def is_receiving(self, node: NodeId) -> bool:
+        """Whether a large frame is in transit to a node."""
+        return self._liveness.is_receiving(node)
+
     def has_timed_out(self, node: NodeId, silent_ticks: int) -> bool:
         """Whether a silent node is presumed to have failed. One that reports a stall is not, nor is a gateway, which
         cannot report one: its link is closed instead."""

@@ -102,7 +102,7 @@ class TransactionService:
         operation.on_write_failed = self._node.registry.refuse_queued_writes
         if operation.session in self._traced:
             self._node.stats.requests.mark_cross_shard(operation.session)
-        self.coordinator.prefetching[operation] = None
+        self.coordinator.prefetching[operation], self.is_active = None, True
         if not (
             self._node.memory.value_cache.cold_databases
             and self._node.memory.prefetcher.defers(
@@ -112,10 +112,9 @@ class TransactionService:
             self._enqueue(operation)
 
     def _enqueue(self, operation: Operation) -> None:
-        if operation in self.coordinator.prefetching:  # otherwise it was failed at shutdown
+        if operation in self.coordinator.prefetching:  # otherwise it has failed
             del self.coordinator.prefetching[operation]
             self.coordinator.queue.append(operation)
-            self.is_active = True
 
     def _send(self, to: NodeId, message: TransactionMessage) -> None:
         """Send a message from outside `step`."""
@@ -173,7 +172,8 @@ class TransactionService:
             if not (self._messenger.inbox or self._changed):
                 break
         self._active = {each: None for each in self._active if not each.is_idle}
-        self.is_active = bool(self._active or coordinator.queue or coordinator.attempts or self._availability.outages)
+        has_operations = coordinator.prefetching or coordinator.queue or coordinator.attempts
+        self.is_active = bool(self._active or has_operations or self._availability.outages)
         if self.is_active and not self._has_timer:
             self._has_timer = True
             due_ns = self._node.clock.monotonic_ns() + self._node.settings.heartbeat_interval * 1_000_000

@@ -7,13 +7,16 @@ from unittest import mock
 import pytest
 
 from redraft.error_codes import NO_LEADER, UNKNOWN_OUTCOME
+from redraft.levels import NEWEST
 from redraft.node.base import wait_limit
+from redraft.node.routing.held_sessions import HOLD_MS
+from redraft.node.transactions import coordinator
 from redraft.node.transactions.coordinator import Coordinator
 from redraft.node.transactions.lock_set import LockSet
 from redraft.node.transactions.participant.branches import Branches
 from redraft.node.transactions.speculation import Speculation
 from redraft.raft.leader import Leader
-from support.cross_shard import A, B, run, sharded_fleet, start
+from support.cross_shard import A, B, C, D, run, sharded_fleet, start
 from support.fleet import RAFT_TICK_MS
 from support.processes import ReplyError
 
@@ -33,6 +36,11 @@ def replies_at_the_limit(fleet, *clients):
     assert [each.replies() for each in clients] == [[]] * len(clients)
     fleet.pass_time(10 * RAFT_TICK_MS)
     return [each.replies() for each in clients]
+
+
+def no_commits(fleet, node, shard):
+    stuck, commit = fleet[node].node.shards[shard].shard.raft.leader, Leader.commit
+    return mock.patch.object(Leader, "commit", lambda leader: leader is not stuck and commit(leader))
 
 
 def stuck_script(fleet):
@@ -83,9 +91,42 @@ def test_client_pause_has_its_own_timeout(fleet):
     assert [each.replies() for each in clients] == [[b"OK"]] * 4
 
 
+def test_client_pause_excuses_no_transaction_in_other_shards(fleet):
+    run(fleet, f"CLIENT PAUSE {2 * LIMIT_MS} WRITE", node=3)
+    paused = start(fleet, f"MSET {C} 1 {D} 1")
+    fleet.pass_time(4 * RAFT_TICK_MS)
+    with no_commits(fleet, 2, 1):
+        run(fleet, f"INCR {B}", node=2)
+        assert replies_at_the_limit(fleet, paused, start(fleet, f"MSET {A} 1 {B} 1")) == [[], NOT_RUN]
+
+
+def test_a_transaction_that_is_never_prepared_has_an_unknown_outcome(fleet):
+    with no_commits(fleet, 2, 1):
+        client = start(fleet, f"MSET {A} 1 {B} 1")
+        fleet.pass_time(HOLD_MS)
+        assert replies_at_the_limit(fleet, client) == [UNKNOWN]
+
+
+def test_no_transaction_times_out_while_leaders_may_not_report_a_pause(fleet, monkeypatch):
+    monkeypatch.setattr(coordinator, "PAUSE_REPORTS", NEWEST + 1)
+    with no_commits(fleet, 2, 1):
+        run(fleet, f"INCR {B}", node=2)
+        assert replies_at_the_limit(fleet, start(fleet, f"MSET {A} 1 {B} 1")) == [[]]
+
+
+def test_only_the_clients_with_a_stuck_call_in_a_shared_batch_get_the_error(fleet):
+    fleet[1].settings.pipeline_order = "relaxed"
+    with no_commits(fleet, 1, 3):
+        served, stuck = (start(fleet, f"INCR {A}", f"INCR {key}") for key in (B, D))
+        fleet.settle()
+        assert served.replies() == [1, 1]
+        assert replies_at_the_limit(fleet, served, stuck) == [[], UNKNOWN]
+    assert (served.closed, stuck.closed) == (False, True)
+
+
 @pytest.mark.parametrize("node", [2, 1], ids=["at the leader", "forwarded"])
 def test_a_write_that_is_never_applied_has_an_unknown_outcome(fleet, node):
-    with mock.patch.object(Leader, "commit", return_value=False):
+    with no_commits(fleet, 2, 1):
         client = start(fleet, f"INCR {B}", node=node)
         assert replies_at_the_limit(fleet, client) == [UNKNOWN]
     fleet[2].node.shards[1].shard.raft.leader.commit()

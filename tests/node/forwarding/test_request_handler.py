@@ -187,3 +187,15 @@ def test_a_disconnect_closes_the_proxy_sessions_on_all_shards() -> None:
     client.hang_up()
     fleet.settle()
     assert [len(fleet[node].node.registry.proxies) for node in (1, 2)] == [0, 0]
+
+
+@pytest.mark.parametrize("is_monitored", [False, True])
+def test_only_the_node_of_the_client_counts_and_shows_a_forwarded_exec(is_monitored):
+    fleet = Fleet()
+    fleet.elect()
+    monitor, client = fleet[1].connect(), fleet[2].connect()
+    say(fleet, monitor, "MONITOR" if is_monitored else "PING")
+    say(fleet, client, "WATCH key")
+    assert say(fleet, client, "MULTI", "INCR key", "EXEC")[-1] == [1]
+    assert [b"cmdstat_exec" in fleet[node].connect()("INFO commandstats") for node in (1, 2)] == [False, True]
+    assert b'"EXEC"' not in monitor.raw

@@ -34,6 +34,7 @@ class _Request:
     keys: list[ColdKey]
     size_bytes: int
     on_ready: Callable[[], None]
+    may_fail: bool
     unread: int = 0
 
 
@@ -67,19 +68,22 @@ class Prefetcher:
         self._in_flight_bytes = 0
         self.running: dict[_Read, None] = {}
         """The unfinished jobs."""
+        self.is_disk_hung = False
+        """Whether a synchronous read would block the event loop indefinitely."""
         self._idle_ticks = 0
 
     @property
     def is_active(self) -> bool:
         """Whether there are cold values, and reading them inline would be slow."""
-        return bool(self._cache.cold_databases) and self.latency.is_slow
+        return bool(self._cache.cold_databases) and (self.latency.is_slow or self.is_disk_hung)
 
     @property
     def limit_bytes(self) -> int:
         return max(MIN_STAGED_BYTES, min(MAX_STAGED_BYTES, self._cache.limit_bytes // STAGED_DIVISOR))
 
-    def defers(self, keys: Iterable[ColdKey], on_ready: Callable[[], None]) -> bool:
-        """Return whether the caller should wait for these keys. If so, a later tick begins by calling `on_ready`."""
+    def defers(self, keys: Iterable[ColdKey], on_ready: Callable[[], None], *, may_fail: bool = False) -> bool:
+        """Return whether the caller should wait for these keys. If so, a later tick begins by calling `on_ready`. With
+        `may_fail` that also happens when the disk hangs, and the caller must then not read them."""
         if not self.is_active:
             return False
         wanted: list[ColdKey] = []
@@ -91,7 +95,7 @@ class Prefetcher:
                 wanted.append(cold)
                 size += cold.size_bytes
         if wanted:
-            self.queued.append(_Request(wanted, size, on_ready))
+            self.queued.append(_Request(wanted, size, on_ready, may_fail))
         return bool(wanted)
 
     def start(self) -> None:
@@ -120,13 +124,14 @@ class Prefetcher:
                 self.running[read] = None
                 self._jobs.add(read.run, partial(self._on_read, read), is_read=True)
 
-    def give_up(self) -> None:
-        """End all waits, because the disk hangs."""
-        requests = {id(each): each for waiting in (self.queued, *self._in_flight.values()) for each in waiting}
-        self.ready += [each.on_ready for each in requests.values()]
-        self.queued.clear()
-        for waiting in self._in_flight.values():
-            waiting.clear()
+    def set_disk_hung(self, *, is_hung: bool) -> None:
+        """Record the state of the disk. If it hangs, end the waits that may fail."""
+        self.is_disk_hung = is_hung
+        for waiting in (self.queued, *self._in_flight.values()) if is_hung else ():
+            for request in waiting:
+                if request.may_fail:
+                    self.ready.append(request.on_ready)
+                    request.on_ready, request.may_fail = lambda: None, False
 
     def _on_read(self, read: _Read) -> None:
         del self.running[read]

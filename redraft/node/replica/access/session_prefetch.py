@@ -44,9 +44,14 @@ class SessionPrefetch:
             for cold in cold_keys.of_call(self._shard.keyspace, command, argv, database)
         )
 
-    def admit(self, session: Session, commands: list[list[bytes]]) -> int:
-        """Return how many of the commands may be dispatched now. If none, the session will be resumed."""
+    def admit(self, session: Session, commands: list[list[bytes]]) -> int | None:
+        """Return how many of the commands may be dispatched now. If none, the session will be resumed. None means that
+        the first must fail, because the disk hangs."""
         prefetched, session.prefetched = session.prefetched, None
+        if self._prefetcher.is_disk_hung and session.authenticated:
+            if all(cold.is_staged() for cold in self._look_ahead(session, commands[:1])[0]):
+                return 1
+            return 0 if session.segments else None
         if not (self._prefetcher.latency.is_slow and session.authenticated):
             return len(commands)
         if prefetched is not None and prefetched[0] == commands[0]:
@@ -57,7 +62,7 @@ class SessionPrefetch:
         if session.segments:  # it resumes after its pending writes, which could not be requeued if it were blocked
             return 0 if self._prefetcher.defers(keys, lambda: None) else count
         blocked = Blocked("disk")
-        if not self._prefetcher.defers(keys, partial(self._resume, session, blocked)):
+        if not self._prefetcher.defers(keys, partial(self._resume, session, blocked), may_fail=True):
             return count
         session.prefetched = commands[0], count
         self._registry.block(session, blocked)

@@ -15,6 +15,7 @@ from redraft.keyspace.cache.replacement import unload
 from redraft.keyspace.cold import read_latency
 from redraft.node.replica.access import prefetcher
 from redraft.shard import cold_keys
+from support.cross_shard import sharded_fleet
 from support.fleet import Fleet, say
 from support.shards import PartiallyReplicatedWorld, fleet_of_four, know_each_other, run_with_jobs
 from support.table_calls import EVERY, FIXTURES, drawn
@@ -320,3 +321,35 @@ def test_a_read_that_hangs_fails_the_node_and_ends_its_requests(line: str) -> No
     client.ask("GET a")
     run_with_jobs(fleet, 2000)
     assert client.replies() == [b"1"]
+
+
+@pytest.mark.parametrize(
+    "lines", [["GET a"], ["INCR a"], ["MGET a b"], ["RENAME a b"], ["MULTI", "GET a", "EXEC"]], ids=" ".join
+)
+def test_a_sole_voter_refuses_what_would_read_a_hung_disk(lines: list[str]) -> None:
+    fleet = sharded_fleet("one node", node_stall_timeout=1000)
+    first, second = fleet[1].connect(), fleet[1].connect()
+    say(fleet, first, "MSET a 1 b 2")
+    with slow_disks(fleet[1]):
+        for client, wait_ms in ((first, 1200), (second, 200)):
+            client.ask(*lines)
+            fleet.pass_time(wait_ms)
+            assert "CLUSTERDOWN" in str(client.replies()[-1])
+        assert say(fleet, first, "GET missing") == [None]
+        finish(fleet)
+    fleet.pass_time(100)
+    first.ask("MGET a b")
+    finish(fleet)
+    assert first.replies() == [[b"1", b"2"]]
+
+
+def test_a_follower_applies_nothing_that_would_read_a_hung_disk() -> None:
+    fleet = three_nodes()
+    fleet[2].settings.node_stall_timeout = 1000
+    say(fleet, client := fleet[1].connect(), "SET a 1")
+    with slow_disks(fleet[2]):
+        assert say(fleet, client, "INCR a") == [2]
+        fleet.pass_time(1500)
+        assert fleet[2].node.disk.stalled_ms
+        finish(fleet)
+    assert say(fleet, fleet[2].connect(), "READONLY", "GET a") == [b"OK", b"2"]
