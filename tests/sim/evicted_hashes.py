@@ -7,6 +7,8 @@ be evicted at any time, even while its slot is sealed.
 from __future__ import annotations
 
 from collections.abc import Collection
+from functools import cache
+from itertools import count
 from typing import TYPE_CHECKING, Any
 
 from redraft.levels import EVICTIONS
@@ -110,8 +112,15 @@ class EvictedHashes:
         self.evicted += 1
 
 
+@cache
+def _tag_of(slot: int) -> int:
+    return next(number for number in count() if key_slot(b"%d" % number) == slot)
+
+
 def name_in(prefix: str, slots: Collection[int], random: Random) -> str:
     """Return a random key in one of the slots."""
+    if len(slots) == 1 and parameter("tags_names", drawn=True):  # guessing would take thousands of tries
+        return f"{prefix}:{random.randrange(10**9)}{{{_tag_of(*slots)}}}"
     name = ""
     while not name or key_slot(name.encode()) not in slots:
         name = f"{prefix}:{random.randrange(10**9)}"

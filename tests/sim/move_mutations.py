@@ -4,6 +4,12 @@ from __future__ import annotations
 
 from sim.mutation import Mutation
 
+_UNCHECKED = (
+    "node/replica/access/execution_check.py", "return shard.accepts_slots(self.slots(session, commands))",
+    "return True",
+)  # fmt: skip
+"""Removes the last check of slot ownership, which would mask a bug in routing."""
+
 MIGRATION_MUTATIONS = (
     Mutation("late-owner", "a delayed command makes a shard own slots that it declined", (
         ("keyspace/ownership.py", "if coming is None or (coming.attempt, coming.next) != (attempt, number):",
@@ -18,12 +24,12 @@ MIGRATION_MUTATIONS = (
     ), shards=2, only="cutover", profiles="light migrations idle"),
     Mutation("guests-not-looked-at", "a leader executes forwarded commands without checking slot ownership", (
         ("node/forwarding/request_handler.py", "not (request.is_internal or self._has_slots(request))", "False"),
+        _UNCHECKED,
     ), shards=3, only="move"),
     Mutation("unshared-in-old-shard", "reads that met a lock are repeated in the shard that their slots have left", (
         ("node/routing/pipeline_batcher.py", "open(sender, shared.shard_index, batch.map_version)",
          "open(sender, shared.shard_index, self._slot_map.version)"),
-        ("node/replica/access/execution_check.py", "return shard.accepts_slots(self.slots(session, commands))",
-         "return True"),
+        _UNCHECKED,
     ), shards=2, only="flush", profiles="light idle migrations gateways shared-keys rare-rounds"),
     Mutation("taken-back-though-given", "the source reclaims slots that the destination owns", (
         ("node/migration/task.py", "        if answer == encode(OWNED, 2):\n            yield from self._give()",
@@ -35,6 +41,7 @@ MIGRATION_MUTATIONS = (
     Mutation("table-before-log", "routing follows the metadata and ignores migrations in the shard logs", (
         ("node/base/slot_map.py", "            elif given is not None:\n", "            elif False:\n"),
         ("node/base/slot_map.py", "            if shard_ctx.shard.closed:\n", "            if False:\n"),
+        _UNCHECKED,
     ), shards=3, only="move"),
     Mutation("keys-left-behind", "migrated keys are not deleted from the source", (
         ("commands/slot_moves.py", "context.keyspace.delete_slots(slots, CLEARED_KEYS)",
@@ -86,11 +93,13 @@ MIGRATION_MUTATIONS = (
         ("node/replica/flush/flusher.py", "self._shard.keyspace.rewrite_all()\n        return writer", "return writer"),
     ), shards=2, only="move new_shard flush"),
     Mutation("any-epoch-will-do", "a leader accepts requests routed with a stale ownership epoch", (
-        ("node/forwarding/request_handler.py", " and not closed and request.epoch >= ownership.epoch:",
-         " and not closed:"),
+        ("node/forwarding/request_handler.py", "ownership.is_routable_with(request.epoch))",
+         "ownership.is_routable_with(ownership.epoch))"),
+        _UNCHECKED,
     ), shards=2, only="cutover", profiles="light migrations idle spare-nodes", copies=1),
     Mutation("epoch-stays", "a shard's epoch does not advance when it transfers slots", (
         ("keyspace/ownership.py", "epoch=self.epoch + 1, leaving=given", "leaving=given"),
+        _UNCHECKED,
     ), shards=2, only="cutover", profiles="light migrations idle spare-nodes", copies=1),
     Mutation("new-log-is-trusted", "a node that lost an added shard's log votes with an empty log", (
         ("node/node.py", "self.network.state_loss.begin_group(group, shard_ctx.shard.raft)", "pass"),

@@ -21,7 +21,7 @@ PROFILES: dict[str, dict[str, Any]] = {
         "expiry_events": False, "search": False, "gateways": 0, "shared_keys": False,
         "upgrade_share": 0.2, "single_shard_upgrade_share": 0.0, "release_levels": (1, 18, 22),
         "upgrade_step_ns": 6 * SECOND, "slowdown": 1, "timings": ((100, 1000), (150, 1000), (50, 500)),
-        "fault_intervals_ns": (SECOND // 2, 2 * SECOND, 6 * SECOND),
+        "fault_intervals_ns": (SECOND // 2, 2 * SECOND, 6 * SECOND), "tags_names": False,
         "rounds": ("append", "register", "expiry", "queue", "rename", "wakeup", *["append"] * 4, "queue"),
     },
     # Three nodes, little load and every requested fault: the cheapest runs.
