@@ -1,4 +1,4 @@
-"""Test data that every release accepts, and a version-independent way to read it back."""
+"""Test data that every release accepts, and a version-independent way to read it and the newer data back."""
 
 from __future__ import annotations
 
@@ -7,8 +7,9 @@ from contextlib import suppress
 from itertools import count
 from typing import Any
 
-from redraft.cli.common.client import NodeClient
+from redraft.cli.common.client import NodeClient, pairs
 from redraft.errors import UserError
+from upgrade import documents
 from upgrade.releases import Node
 
 DATABASES = ("0", "7")
@@ -33,13 +34,16 @@ def populate(node: Node, name: str) -> None:
 
 
 def read_all(node: Node) -> dict[tuple[str, bytes], Any]:
-    """The value and expiry time of every key that `populate` wrote."""
+    """The value and expiry time of every `data:` key, and what the indexes find."""
     found = {}
     with NodeClient(node.address) as client:
         for database in DATABASES:
             client("SELECT", database)
             for key in client("KEYS", "data:*"):
                 found[database, key] = _value(client, key), client("PEXPIRETIME", key)
+                if key.decode().endswith(documents.FIRST):
+                    name = key.decode().removeprefix("data:").removesuffix(documents.FIRST)
+                    found[database, f"the indexes of {name}".encode()] = documents.search(client, name)
     assert found, f"{node.address} has no data"
     return found
 
@@ -52,11 +56,17 @@ def _value(client: NodeClient, key: bytes) -> Any:
             return set(client("SMEMBERS", key))
         case b"hash":
             flat = client("HGETALL", key)
-            return dict(zip(flat[::2], flat[1::2], strict=True))
+            names, values = flat[::2], flat[1::2]
+            if key.endswith(b"expiring-fields"):
+                values = [*zip(values, client("HPEXPIRETIME", key, "FIELDS", str(len(names)), *names), strict=True)]
+            return dict(zip(names, values, strict=True))
         case b"zset":
             return client("ZRANGE", key, "0", "-1", "WITHSCORES")
         case b"stream":
-            return client("XRANGE", key, "-", "+"), client("XPENDING", key, "workers")
+            groups = [pairs(group)["name"] for group in client("XINFO", "GROUPS", key)]
+            return client("XRANGE", key, "-", "+"), [client("XPENDING", key, group) for group in groups]
+        case b"ReJSON-RL":
+            return client("JSON.GET", key)
     return client("GET", key)
 
 

@@ -132,6 +132,18 @@ class Node:
         assert self._process.wait(START_SECONDS) == 0, f"{self.address} did not stop cleanly"
         self._process = None
 
+    def freeze(self) -> None:
+        """Suspend the server and its child processes, whose connections stay open."""
+        assert self._process is not None
+        os.killpg(self._process.pid, signal.SIGSTOP)
+
+    def wait_exit(self) -> int:
+        """Wait until the server exits by itself, and return its status."""
+        process = self._process
+        assert process is not None
+        wait_for(f"{self.address} to exit", lambda: process.poll() is not None)
+        return process.returncode
+
     def kill(self) -> None:
         """Kill the server and its child processes, if it runs."""
         if self._process is not None:

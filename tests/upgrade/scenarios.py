@@ -4,20 +4,27 @@ from __future__ import annotations
 
 import re
 import time
+from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
 from redraft.cli.common.client import pairs
 from redraft.errors import UserError
-from redraft.levels import NEWEST, REDIS_8, TRANSACTIONS
+from redraft.levels import JSON_AND_SEARCH, KEY_LOCKS, NEWEST, PAGES, REDIS_8, TRANSACTIONS
+from upgrade import documents, pages
 from upgrade.dataset import Writer, assert_contents, populate, read_all
+from upgrade.prepared import PreparedTransactions, assert_resolved
 from upgrade.releases import CURRENT, Build, Node, Release, wait_for
 from upgrade.transfers import Transfers
 
 SCRIPT = "return redis.call('INCR', KEYS[1])"
 REDIS_7_RESULTS, REDIS_8_RESULTS = (b"before", False), (b"after", True)
 """What `_changed_results` returns for writes logged below the feature level `REDIS_8`, and from it on."""
+NEWER_DATA = ((pages, PAGES), (documents, JSON_AND_SEARCH))
+"""The modules with further test data, and the feature level that each needs."""
+SECRET = ("--cluster-secret", "s")
+TIMING = ("--election-timeout", 2000)
 
 
 class Upgrade:
@@ -26,6 +33,10 @@ class Upgrade:
     def __init__(self, release: Release, old: Build, directory: Path) -> None:
         self._release, self._old, self._directory = release, old, directory
         self._sharding = ("--initial-shards", 3) if release.has_shards else ()
+        self._paging = pages.OPTIONS if release.level >= PAGES else ()
+        self._single = (*SECRET, *self._paging) if release.has_gateways else ()
+        """The options of a single node."""
+        self._newer_data = [each for each, level in NEWER_DATA if release.level >= level]
         self._old_results = REDIS_8_RESULTS if release.level >= REDIS_8 else REDIS_7_RESULTS
         self._nodes: list[Node] = []
 
@@ -36,79 +47,160 @@ class Upgrade:
 
     def restart(self) -> None:
         """A crashed node's image and log open in the new version, and survive its own crash."""
-        node = self._node().start(self._old, *self._sharding).wait_ready()
+        node = self._node().start(self._old, *self._single, *self._sharding).wait_ready()
         assert node.status()["version"] == self._release.version
+        gateways = self._gateways([node], self._old, CURRENT)
         for name in ("old", "new"):
-            populate(node, f"{name}-image")
+            self._populate(node, f"{name}-image")
             node("SAVE")
-            populate(node, f"{name}-log")
+            for entry in (node, *gateways):
+                self._change(entry, "old-image")
+            self._populate(gateways[-1] if gateways else node, f"{name}-log")
             results = _log_changed_commands(node, name)
             assert results == (self._old_results if name == "old" else REDIS_8_RESULTS), results
             expected = read_all(node)
             node.kill()
-            assert_contents(node.start(CURRENT).wait_ready(), expected)
+            self._assert_paged(node)
+            assert_contents(node.start(CURRENT, *self._single).wait_ready(), expected)
             assert _changed_results(node, name) == results
             _wait_for_level([node])
+            if gateways and name == "old" and self._release.level < NEWEST:
+                _assert_asks_for_upgrade(gateways.pop(0))
+            for gateway in gateways:
+                assert_contents(gateway.wait_ready(), expected)
+        self.close()
+        self._resolve_prepared([CURRENT] * 3, in_image=True)
 
     def rolling(self) -> None:
         """Three nodes are upgraded one by one under load, while the new command line inspects them."""
-        nodes = [self._node() for _ in range(3)]
-        members = ",".join(f"{number}={node.address}" for number, node in enumerate(nodes, 1))
-        options = ("--cluster-secret", "s", "--initial-cluster", members, "--election-timeout", 2000, *self._sharding)
+        nodes, options = self._cluster()
         for node in nodes:
             node.start(self._old, *options)
         for node in nodes:
             node.wait_ready()
-        populate(nodes[0], "before")
+        gateways = self._gateways(nodes, self._old, CURRENT)
+        serving = [*nodes, *gateways]
+        self._populate(nodes[0], "before")
         expected = read_all(nodes[0])
         if self._release.has_shards:
             wait_for("the split", lambda: self._old.run("split", 1, "-a", nodes[0].address))
-        with Writer(nodes) as writer, Transfers(nodes if self._release.level >= TRANSACTIONS else []) as transfers:
+        with Writer(serving) as writer, Transfers(serving if self._release.level >= TRANSACTIONS else []) as transfers:
             for upgraded, node in enumerate(nodes):
                 self._choose_leaders(nodes, upgraded)
                 transfers.wait_for_progress()
                 self._check_tools(nodes, upgraded)
-                populate(nodes[0], f"mixed-{upgraded}")
+                self._populate(gateways[upgraded % 2] if gateways else nodes[0], f"mixed-{upgraded}")
                 assert _log_changed_commands(nodes[0], f"mixed-{upgraded}") == self._old_results
                 if self._release.has_shards:
                     assert nodes[0]("EVAL", SCRIPT, 1, f"data:script:{upgraded}") == 1
+                if self._newer_data:
+                    node("SAVE")
+                    self._change(gateways[0], f"mixed-{upgraded}")
                 expected = read_all(nodes[-1]) | expected
+                for gateway in gateways:
+                    assert_contents(gateway, expected)
+                if gateways and node is nodes[-1]:  # the old gateway would exit when the level rises
+                    gateways[0].stop()
+                    gateways[0].start(CURRENT, *_gateway_options(nodes)).wait_ready()
                 # The first node is also rolled back once, which must work until the feature level rises.
                 for build in (CURRENT,) if upgraded else (CURRENT, self._old, CURRENT):
                     node.stop()
+                    self._assert_paged(node)
                     assert_contents(node.start(build, *options).wait_ready(), expected)
             _wait_for_level(nodes)
             transfers.wait_for_progress()
         wait_for("all outcomes", lambda: not pairs(nodes[0]("REDRAFT", "TRANSACTIONS"))["count"])
         transfers.assert_atomic()
-        for node in nodes:
+        for node in serving:
             assert_contents(node, expected)
             writer.assert_applied_once(node)
             assert _log_changed_commands(node, node.address) == REDIS_8_RESULTS
+        self._change(nodes[0], "before")
         for shard in range(1, len(nodes[0]("REDRAFT", "SHARDS")) + 1):
             wait_for(f"equal replicas of shard {shard}", partial(_have_equal_digests, nodes, shard))
         self._old.run("status", "-a", nodes[0].address)
+        self.close()
+        self._resolve_prepared([CURRENT, self._old, self._old], in_image=False)
 
     def backup(self) -> None:
         """The release's backup and log archive verify and restore, and the new version continues both."""
         backups, archive, node = self._directory / "backups", self._directory / "archive", self._node()
         for name, build in (("old", self._old), ("new", CURRENT)):
-            node.start(build, "--archive-log", archive, *self._sharding).wait_ready()
+            node.start(build, "--archive-log", archive, *self._single, *self._sharding).wait_ready()
             _wait_for_archive(node)
-            populate(node, name)
+            gateways = self._gateways([node], CURRENT)
+            self._populate(gateways[0] if gateways else node, name)
+            self._change(node, "old")
             results = _log_changed_commands(node, name)
             expected = read_all(node)
             build.run("backup", "--to", backups, "-a", node.address)
             _wait_for_archive(node)
-            node.kill()
+            self.close()
             for source in (backups, archive):
                 restored = self._node()
                 CURRENT.run("backup", "verify", source)
                 CURRENT.run("restore", "--from", source, "--dir", restored.directory)
-                assert_contents(restored.start(CURRENT).wait_ready(), expected)
+                if source is backups:
+                    self._assert_paged(restored)
+                assert_contents(restored.start(CURRENT, *SECRET).wait_ready(), expected)
                 assert _changed_results(restored, name) == results
                 assert _log_changed_commands(restored, "restored") == REDIS_8_RESULTS
-                restored.kill()
+                for gateway in self._gateways([restored], CURRENT):
+                    assert_contents(gateway, expected)
+                self._change(restored, "old")
+                self.close()
+        self._restore_prepared()
+
+    def _resolve_prepared(self, builds: Sequence[Build], *, in_image: bool) -> None:
+        """Transactions that the release left prepared are resolved when its nodes restart with these builds."""
+        if self._release.level >= KEY_LOCKS:
+            prepared = PreparedTransactions(*self._cluster(), self._old)
+            prepared.start()
+            prepared.kill_while_prepared(in_image=in_image)
+            prepared.restart(builds)
+
+    def _restore_prepared(self) -> None:
+        """The release's archive restores to a time at which transactions were prepared."""
+        if self._release.level < KEY_LOCKS:
+            return
+        archive, (nodes, options) = self._directory / "prepared-archive", self._cluster()
+        prepared = PreparedTransactions(nodes, (*options, "--archive-log", archive), self._old)
+        prepared.start()
+        _wait_for_archive(*nodes)
+        at_ms = prepared.kill_while_prepared(in_image=False)
+        prepared.restart([self._old] * 3)
+        _wait_for_archive(*nodes)
+        self.close()
+        restored = self._node()
+        output = CURRENT.run("restore", "--from", archive, "--dir", restored.directory, "--at", at_ms)
+        assert output.count("was in doubt") == 3, output
+        assert_resolved(restored.start(CURRENT).wait_ready())
+
+    def _populate(self, node: Node, name: str) -> None:
+        populate(node, name)
+        for data in self._newer_data:
+            data.populate(node, name)
+
+    def _change(self, node: Node, name: str) -> None:
+        for data in self._newer_data:
+            data.change(node, name)
+
+    def _assert_paged(self, node: Node) -> None:
+        if self._paging:
+            pages.assert_paged(node.directory)
+
+    def _cluster(self) -> tuple[list[Node], tuple[object, ...]]:
+        """Three new nodes, and their options."""
+        nodes = [self._node() for _ in range(3)]
+        members = ",".join(f"{number}={node.address}" for number, node in enumerate(nodes, 1))
+        return nodes, (*SECRET, "--initial-cluster", members, *TIMING, *self._sharding, *self._paging)
+
+    def _gateways(self, members: list[Node], *builds: Build) -> list[Node]:
+        """Start a gateway of each build, if the release has gateways."""
+        if not self._release.has_gateways:
+            return []
+        gateways = [self._node().start(build, *_gateway_options(members)) for build in builds]
+        return [gateway.wait_ready() for gateway in gateways]
 
     def _node(self) -> Node:
         self._nodes.append(Node(self._directory))
@@ -130,8 +222,11 @@ class Upgrade:
                 assert all(each.address in output for each in nodes), output
                 assert "recover" not in output, output
             is_new = upgraded and node is nodes[0]
-            output = run("transactions", status=0 if is_new else 4)
-            assert ("node 3 did not answer" if is_new else "upgrade") in output, output
+            if self._release.level >= KEY_LOCKS:
+                assert "did not answer" not in run("transactions")
+            else:
+                output = run("transactions", status=0 if is_new else 4)
+                assert ("node 3 did not answer" if is_new else "upgrade") in output, output
             if self._release.has_shards or (upgraded == 2 and node is nodes[0]):
                 run(*export)
                 assert b"data:before:counter" in export[2].read_bytes()
@@ -157,6 +252,17 @@ def _changed_results(node: Node, name: str) -> tuple[bytes, bool]:
     return node("GET", f"format:{name}:string"), node("TTL", f"format:{name}:list") > 0
 
 
+def _gateway_options(members: list[Node]) -> tuple[object, ...]:
+    return "--gateway", ",".join(node.address for node in members), *SECRET, *(TIMING if len(members) > 1 else ())
+
+
+def _assert_asks_for_upgrade(gateway: Node) -> None:
+    """Fail unless a gateway exits because of the cluster's feature level."""
+    status, log = gateway.wait_exit(), gateway.log.read_text()
+    assert status != 0, log
+    assert f"the cluster is at feature level {NEWEST}" in log, log
+
+
 def _run_at(node: Node, *words: object, status: int = 0) -> str:
     return CURRENT.run(*words, "-a", node.address, status=status)
 
@@ -165,14 +271,14 @@ def _wait_for_level(nodes: list[Node]) -> None:
     wait_for("the newest feature level", lambda: all(node.status()["feature-level"] == NEWEST for node in nodes))
 
 
-def _wait_for_archive(node: Node) -> None:
+def _wait_for_archive(*nodes: Node) -> None:
     now_ms = time.time() * 1000
 
-    def is_archived() -> bool:
+    def is_archived(node: Node) -> bool:
         found = re.search(rb"archive_log_until_ms:(\d+)", node("INFO", "storage"))
         return found is not None and int(found[1]) > now_ms
 
-    wait_for("the archive to catch up", is_archived)
+    wait_for("the archive to catch up", lambda: any(map(is_archived, nodes)))
 
 
 def _have_equal_digests(nodes: list[Node], shard: int) -> bool:

@@ -13,6 +13,8 @@ from upgrade.releases import Node, wait_for
 
 ACCOUNTS = [f"account:{number}" for number in range(12)]
 CLIENTS_PER_NODE = 2
+MAX_PER_SECOND = 50
+"""Transfers of all clients together, which must leave CPU time for the checks that run meanwhile."""
 SCRIPT = "return {redis.call('DECR', KEYS[1]), redis.call('INCR', KEYS[2]), redis.call('INCR', KEYS[3])}"
 
 
@@ -42,7 +44,7 @@ class Transfers:
         random = Random(number)
         while not self._stopped.wait(0.1):
             with suppress(UserError), NodeClient(self._nodes[number].address) as client:
-                while not self._stopped.wait(0.02):
+                while not self._stopped.wait(len(self._nodes) / MAX_PER_SECOND):
                     self._acknowledged[number].append(self._transfer(client, random))
                     if random.random() < 0.1:
                         balances = client("MGET", *ACCOUNTS)
