@@ -108,6 +108,8 @@ NO_LEADER = "CLUSTERDOWN no leader was found in time: the command was not execut
 IS_MOVING = "CLUSTERDOWN the slot is on its way to another shard, which takes too long"
 """A slot migration takes too long, for example because one of the two shards has no leader."""
 EARLIER_WRITE_FAILED = "CLUSTERDOWN an earlier write in the pipeline failed: the command was not executed"
+DISK_HUNG = "CLUSTERDOWN the disk of this node does not respond: the command was not executed"
+"""Sent to a new connection, which is then closed, while an fsync blocks the event loop."""
 STALE_MIGRATION = "ERR the move goes on otherwise"
 """The command belongs to a migration attempt that has been superseded."""
 NO_DISK = (

@@ -20,6 +20,7 @@ import logging
 import threading
 import time
 from collections.abc import Callable
+from contextlib import nullcontext
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -146,7 +147,7 @@ class App(BaseApp):
                 reactor = Reactor(node, persistence, listeners, certificates)
                 self._scrubber = Scrubber(node, store, storages, reactor.wake)
                 gc_control.enable_manual_gc()
-                with DiskWatchdog(node, reactor, directory.log_path):
+                with DiskWatchdog(node, reactor, directory.log_path, http.reporting_hung_disk if http else nullcontext):
                     trio.run(self._serve, node, reactor, persistence, http)
                 if node.network.members.was_removed() or isinstance(self._failure, RemovedError):
                     directory.set_identity(structs.replace(directory.identity, removed=True))

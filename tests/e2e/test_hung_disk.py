@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from urllib.error import HTTPError
+from urllib.request import urlopen
+
 import pytest
 
 from support.command_line import redraft
-from support.processes import Connection
+from support.processes import START_SECONDS, Connection
 from support.real_cluster import RealCluster, eventually, insist
 from support.shims import build_shim
 
@@ -18,7 +21,7 @@ def cluster(request, tmp_path):
     try:
         for node in cluster.ports:
             cluster.env = {"LD_PRELOAD": str(shim), "SLOW_FSYNC_FILE": str(tmp_path / f"fsync{node}")}
-            cluster.start(node)
+            cluster.start(node, "--http-port", "0")
         cluster.wait_settled()
         for node in cluster.ports:
             cluster.client(node).config_set("node-stall-timeout", 2000)
@@ -38,6 +41,11 @@ def expect_failover_and_recovery(cluster, sick):
     cause = f"node {sick} at 127.0.0.1:{cluster.ports[sick]} has a disk that does not respond"
     eventually(lambda: cause in redraft("health", "-a", f"127.0.0.1:{cluster.ports[healthy]}")[1])
     eventually(lambda: is_refused(cluster.ports[sick]))
+    assert "disk" in redraft("health", "-a", f"127.0.0.1:{cluster.ports[sick]}")[1]
+    with pytest.raises(HTTPError) as refusal:
+        urlopen(f"http://127.0.0.1:{cluster.servers[sick].wait_http_port()}/readyz", timeout=START_SECONDS)
+    with refusal.value as response:
+        assert (response.status, b"the disk" in response.read()) == (503, True)
     order(cluster, sick, "0")
     eventually(lambda: redraft("health", "-a", f"127.0.0.1:{cluster.ports[sick]}")[0] == 0)
     assert insist(cluster.client(sick), "GET", "key") == b"after"

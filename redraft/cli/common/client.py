@@ -19,6 +19,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple, Protocol
 
 from redraft.common.addresses import is_url, parse_endpoints, split_address, with_port
+from redraft.error_codes import DISK_HUNG
 from redraft.errors import EXIT_REFUSED, EXIT_UNREACHABLE, EXIT_USAGE, MESSAGE_SEPARATOR, UserError
 from redraft.node.transport.login import LOGIN, login_proof
 from redraft.resp.client import NOTHING, BadReplyError, ErrorReply, ReplyReader
@@ -213,6 +214,8 @@ class NodeClient:
                 self._reader.feed(data)
         except (OSError, BadReplyError) as error:
             raise self._connection_error(error) from error
+        if isinstance(reply, ErrorReply) and str(reply) == DISK_HUNG:
+            raise UserError(f"{self.address} does not answer: its disk does not respond", exit_code=EXIT_UNREACHABLE)
         return reply
 
     def _connection_error(self, error: Exception) -> UserError:

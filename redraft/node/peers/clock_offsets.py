@@ -97,7 +97,7 @@ class ClockOffsets:
         self.is_skewed = False
         """Whether this node's wall clock is persistently off by more than a second."""
         self._confirmed_ns = 0
-        """When a measurement last agreed with `is_skewed`."""
+        """When a measurement last agreed with `is_skewed`, on the running clock: a pause leaves outdated reports."""
         self.span: Span | None = None
         """The majority time at the last Raft tick, if known."""
         self.ticked_ns = 0
@@ -153,8 +153,8 @@ class ClockOffsets:
             self.is_skewed if span is None else abs(self.offset_ms) > (SYNCHRONIZED_MS if self.is_skewed else SKEWED_MS)
         )
         if seems_skewed == self.is_skewed:
-            self._confirmed_ns = now_ns
-        elif now_ns - self._confirmed_ns >= SKEW_DEBOUNCE_NS:
+            self._confirmed_ns = self._node.running.now_ns()
+        elif self._node.running.now_ns() - self._confirmed_ns >= SKEW_DEBOUNCE_NS:
             self.is_skewed = seems_skewed
             if seems_skewed:
                 log.warning(

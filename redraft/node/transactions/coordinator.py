@@ -125,6 +125,10 @@ class Coordinator:
         self.pacer.on_started()
         locks_keys = env.node.table.level >= KEY_LOCKS and all(each.locks_keys for each in self.attempts.values())
         fresh, self.queue = self.queue[self._examined :], self.queue[: self._examined]
+        if env.node.disk.stalled_ms:  # a prepared write would keep its keys locked
+            for operation in [each for each in fresh if not each.only_reads]:
+                operation.fail(NO_LEADER)
+            fresh = [each for each in fresh if each.only_reads]
         fresh = read_merged(env, fresh)
         if not locks_keys and self.attempts:
             self.queue += fresh

@@ -79,10 +79,14 @@ class Operation(ABC):
         """How many lost a lock after work that may have stalled this node."""
 
     @property
+    def only_reads(self) -> bool:
+        """Whether it is known or declared to change no data."""
+        return self.is_read_only or self.declares_no_writes
+
+    @property
     def kind(self) -> Hashable:
         """Equal for operations that need the same kind of lock."""
-        only_reads = self.is_read_only or self.declares_no_writes
-        return only_reads, self.keys.is_whole, self.serves_waiter, self.feeds_waiter, self.has_priority
+        return self.only_reads, self.keys.is_whole, self.serves_waiter, self.feeds_waiter, self.has_priority
 
     @abstractmethod
     def plan(self, slot_map: SlotMap) -> None:

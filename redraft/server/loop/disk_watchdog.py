@@ -15,9 +15,11 @@ import os
 import socket
 import tempfile
 import threading
-from contextlib import suppress
+from collections.abc import Callable
+from contextlib import AbstractContextManager, suppress
 from pathlib import Path
 
+from redraft.error_codes import DISK_HUNG
 from redraft.node.base.disk_state import PROBE
 from redraft.node.node import Node
 from redraft.server.loop.reactor import Reactor
@@ -32,16 +34,18 @@ MAX_INTERVAL_SECONDS = 10.0
 CONFIRM_SECONDS = 1.0
 """The loop counts as blocked if it runs no tick in this time, also after the process was stopped by a signal."""
 POLL_SECONDS = 0.05
-DISK_STALLED = b"-CLUSTERDOWN the disk of this node does not respond: the command was not executed\r\n"
 
 
 class DiskWatchdog:
     """Runs both threads for the duration of a `with` block."""
 
-    def __init__(self, node: Node, reactor: Reactor, directory: Path) -> None:
+    def __init__(
+        self, node: Node, reactor: Reactor, directory: Path, refusing_http: Callable[[], AbstractContextManager[None]]
+    ) -> None:
         self._node = node
         self._reactor = reactor
         self._directory = directory
+        self._refusing_http = refusing_http
         self._stopped = threading.Event()
         self._watcher = threading.Thread(target=self._watch, name="disk watchdog", daemon=True)
 
@@ -77,7 +81,8 @@ class DiskWatchdog:
                 self._reactor.wake()
                 self._stopped.wait(CONFIRM_SECONDS)
                 if self._is_blocked(ticks):
-                    self._shed_clients(ticks)
+                    with self._refusing_http():
+                        self._shed_clients(ticks)
 
     def _is_blocked(self, ticks: int) -> bool:
         """Whether the disk hangs, and the loop has completed no more than this number of ticks."""
@@ -114,5 +119,5 @@ def _refuse_all(listener: Listener) -> list[socket.socket]:
         while True:
             accepted.append(sock := listener.socket.accept()[0])
             if not listener.tls:
-                sock.send(DISK_STALLED, socket.MSG_DONTWAIT)
+                sock.send(f"-{DISK_HUNG}\r\n".encode(), socket.MSG_DONTWAIT)
     return accepted

@@ -1,7 +1,8 @@
 """Answers HTTP requests while the event loop cannot: alive, but not ready.
 
-Loading data or a runaway script can block the main thread for minutes, and a node waiting for its cluster has no event
-loop yet. A failed liveness probe would make Kubernetes kill it, so a thread answers meanwhile, one client at a time.
+Loading data, a runaway script or a hung disk can block the main thread for minutes, and a node waiting for its cluster
+has no event loop yet. A failed liveness probe would make Kubernetes kill it, so a thread answers meanwhile, one client
+at a time.
 """
 
 from __future__ import annotations
@@ -28,6 +29,7 @@ TIMEOUT_SECONDS, MAX_READS = 0.5, 4
 MAX_BYTES = 16 * 1024
 STARTING = "the node is starting: loading its data or waiting for its cluster"
 BUSY = "the node is busy running a script; wait, or send SCRIPT KILL or FUNCTION KILL to its Redis port"
+HUNG_DISK = "the disk does not respond, and blocks the event loop"
 
 
 class FallbackResponder:

@@ -16,8 +16,8 @@ import ssl
 import sys
 import time
 import traceback
-from collections.abc import Awaitable, Callable
-from contextlib import closing, suppress
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import partial
 from socket import SHUT_WR
 from typing import Any, NoReturn, TypeVar
@@ -45,7 +45,7 @@ from redraft.server.net.connection import Listener
 from redraft.server.net.listeners import address_of, bind_http
 from redraft.server.system.fd_limits import max_http_clients
 from redraft.server.web.connections import ConnectionPool
-from redraft.server.web.fallback_responder import BUSY, STARTING, FallbackResponder
+from redraft.server.web.fallback_responder import BUSY, HUNG_DISK, STARTING, FallbackResponder
 from redraft.server.web.node_view import NodeView
 
 log = logging.getLogger("redraft.http")
@@ -102,6 +102,14 @@ class HttpPort:
                 self._fallback = FallbackResponder(self._listeners, self._certificates, BUSY)
                 trio.lowlevel.current_trio_token().run_sync_soon(self._stop_fallback)
         serve_redis_clients()
+
+    @contextmanager
+    def reporting_hung_disk(self) -> Iterator[None]:
+        """Answer new connections while an fsync blocks the event loop. Called from another thread."""
+        with ExitStack() as stack:
+            with suppress(OSError, RuntimeError):
+                stack.callback(FallbackResponder(self._listeners, self._certificates, HUNG_DISK).stop)
+            yield
 
     def _stop_fallback(self) -> None:
         if self._fallback is not None:

@@ -82,9 +82,11 @@ def test_a_sole_voter_serves_reads_and_says_which_writes_may_have_run():
     proposed = start(fleet, f"INCR {A}")
     fleet.pass_time(STALL_MS + 2 * RAFT_TICK_MS)
     assert (proposed.replies(), proposed.closed) == ([ReplyError(UNKNOWN_OUTCOME)], True)
-    late = [start(fleet, line) for line in (f"INCR {C}", f"MSET {B} 2 {C} 2")]
-    fleet.pass_time(3 * RAFT_TICK_MS)
-    assert [each.replies() for each in late] == [[ReplyError(NO_LEADER)]] * 2
+    script = f"EVAL redis.call([[incr]],KEYS[1])redis.call([[incr]],KEYS[2]) 2 {B} {C}"
+    for lines in ([f"INCR {C}"], [f"MSET {B} 2 {C} 2"], [script], ["MULTI", f"INCR {B}", f"INCR {C}", "EXEC"]):
+        late = start(fleet, *lines)
+        fleet.pass_time(3 * RAFT_TICK_MS)
+        assert NO_LEADER in str(late.replies()[-1])
     assert run(fleet, f"GET {B}") == [b"1"]
     release(fleet[1])
     fleet.pass_time(4 * RAFT_TICK_MS)

@@ -540,3 +540,15 @@ def test_idle_time_and_active_expiry_do_not_use_the_wall_clock(world: World, cli
     alone(world, 200)
     assert client("DBSIZE") == 0
     assert b" age=0 idle=0 " in client("CLIENT LIST")
+
+
+def test_a_pause_of_the_node_does_not_confirm_that_its_clock_is_skewed(settled: Fleet) -> None:
+    world = settled[2]
+    world.node.running.run_until(world.clock.ns)
+    settled.pass_time(3000, paused=(2,))
+    wall(settled, 2, 8000)  # as it seems from the reports that were queued meanwhile
+    world.node.running.run_until(1 << 62)
+    settled.pass_time(1000)
+    assert not world.node.network.clock_offsets.is_skewed
+    settled.pass_time(1500)
+    assert world.node.network.clock_offsets.is_skewed
