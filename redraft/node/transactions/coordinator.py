@@ -19,6 +19,7 @@ from redraft.node.transactions.environment import Environment
 from redraft.node.transactions.local_reads import read_merged
 from redraft.node.transactions.operation import Operation
 from redraft.node.transactions.pacer import Pacer
+from redraft.node.transactions.prefetch import operation_keys
 from redraft.node.transport.transaction_messages import LockReply, Vote
 
 MAX_BATCH_WEIGHT = 4000
@@ -125,10 +126,8 @@ class Coordinator:
         self.pacer.on_started()
         locks_keys = env.node.table.level >= KEY_LOCKS and all(each.locks_keys for each in self.attempts.values())
         fresh, self.queue = self.queue[self._examined :], self.queue[: self._examined]
-        if env.node.disk.stalled_ms:  # a prepared write would keep its keys locked
-            for operation in [each for each in fresh if not each.only_reads]:
-                operation.fail(NO_LEADER)
-            fresh = [each for each in fresh if each.only_reads]
+        if env.node.disk.stalled_ms:
+            fresh = self._without_disk(fresh)
         fresh = read_merged(env, fresh)
         if not locks_keys and self.attempts:
             self.queue += fresh
@@ -142,6 +141,16 @@ class Coordinator:
             self.pacer.running += len(batch)
             self.pacer.running_weight += attempt.weight
             self._taken.update(attempt.locks.keys)
+
+    def _without_disk(self, operations: list[Operation]) -> list[Operation]:
+        """Return the operations that need no disk, and fail the others. A prepared write would keep its keys locked."""
+        kept = []
+        for operation in operations:
+            if operation.only_reads and all(cold.is_staged() for cold in operation_keys(self._env.node, operation)):
+                kept.append(operation)
+            else:
+                operation.fail(NO_LEADER)
+        return kept
 
     def _take_ready(self, operations: list[Operation]) -> list[Operation]:
         """Return the operations that can start, and append the others to the queue."""

@@ -105,6 +105,7 @@ class TransactionService:
         self.coordinator.prefetching[operation], self.is_active = None, True
         if not (
             self._node.memory.value_cache.cold_databases
+            and not self._node.disk.stalled_ms  # the coordinator fails it instead
             and self._node.memory.prefetcher.defers(
                 operation_keys(self._node, operation), partial(self._enqueue, operation)
             )

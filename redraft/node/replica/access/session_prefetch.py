@@ -10,7 +10,7 @@ from itertools import chain, islice
 
 from redraft.commands.command import Command
 from redraft.commands.table import CommandTable
-from redraft.commands.traits import NOT_QUEUED
+from redraft.commands.traits import EXECUTES_QUEUE, NOT_QUEUED
 from redraft.keyspace.cold.store import ColdKey
 from redraft.node.clients.blocked import Blocked
 from redraft.node.clients.registry import SessionRegistry
@@ -49,9 +49,7 @@ class SessionPrefetch:
         the first must fail, because the disk hangs."""
         prefetched, session.prefetched = session.prefetched, None
         if self._prefetcher.is_disk_hung and session.authenticated:
-            if all(cold.is_staged() for cold in self._look_ahead(session, commands[:1])[0]):
-                return 1
-            return 0 if session.segments else None
+            return self._look_ahead(session, commands)[1] or (0 if session.segments else None)
         if not (self._prefetcher.latency.is_slow and session.authenticated):
             return len(commands)
         if prefetched is not None and prefetched[0] == commands[0]:
@@ -69,7 +67,8 @@ class SessionPrefetch:
         return 0
 
     def _look_ahead(self, session: Session, commands: list[list[bytes]]) -> tuple[list[ColdKey], int]:
-        """The cold keys of the leading commands, and the number of those commands."""
+        """The cold keys of the leading commands, and the number of those commands. While the disk hangs, they end
+        before the first that would read it."""
         commands = commands[:MAX_LOOKAHEAD_CALLS]
         queued: list[list[bytes]] = []
         if session.multi is not None:
@@ -77,12 +76,15 @@ class SessionPrefetch:
             ends = (at for at, each in enumerate(called) if each is not None and NOT_QUEUED in each.traits)
             if queuing := next(ends, len(commands)):
                 return [], queuing  # their values are needed only at EXEC
-            queued = [argv for _, argv in session.multi]
+            if (first := cold_keys.command_of(self._table, commands[0])) and EXECUTES_QUEUE in first.traits:
+                queued = [argv for _, argv in session.multi]
         found = cold_keys.of_calls(self._shard.keyspace, self._table, queued + commands, session.database)
         keys = list(chain.from_iterable(islice(found, len(queued)))) if queued else []
-        size = 0
+        size, is_hung = 0, self._prefetcher.is_disk_hung
+        if is_hung and not all(map(ColdKey.is_staged, keys)):
+            return keys, 0
         for position, needed in enumerate(found):
-            if size >= LOOKAHEAD_BYTES:
+            if size >= LOOKAHEAD_BYTES or (is_hung and not all(map(ColdKey.is_staged, needed))):
                 return keys, position
             for cold in needed:
                 keys.append(cold)

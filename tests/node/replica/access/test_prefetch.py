@@ -353,3 +353,20 @@ def test_a_follower_applies_nothing_that_would_read_a_hung_disk() -> None:
         assert fleet[2].node.disk.stalled_ms
         finish(fleet)
     assert say(fleet, fleet[2].connect(), "READONLY", "GET a") == [b"OK", b"2"]
+
+
+def test_only_calls_that_need_a_hung_disk_fail_and_they_leave_nothing_behind() -> None:
+    for fleet in (Fleet(1, node_stall_timeout=1000), sharded_fleet("one node", node_stall_timeout=1000)):
+        world, client = fleet[1], fleet[1].connect()
+        say(fleet, client, "MSET a 1 b 2")
+        with slow_disks(world):
+            client.ask("GET a")
+            fleet.pass_time(1200)
+            assert len(client.replies()) == 1
+            assert say(fleet, client, "MULTI", "GET a", "DISCARD", "PING") == [b"OK", b"QUEUED", b"OK", b"PONG"]
+            assert say(fleet, client, *["GET missing"] * 5000) == [None] * 5000
+            with mock.patch.object(prefetcher, "_Request") as request:
+                client.ask("MGET a b")
+                fleet.pass_time(200)
+            assert (str(client.replies()[0]).split()[0], request.called) == ("CLUSTERDOWN", False)
+            finish(fleet)
