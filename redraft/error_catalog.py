@@ -25,7 +25,8 @@ PREFIXES = {
     "BUSYGROUP": Explanation("The consumer group exists.", "Use it."),
     "BUSYKEY": Explanation("The key to restore exists.", "Add REPLACE."),
     "CLUSTERDOWN": Explanation(
-        "No leader was found in time, the keys stayed locked or migrating, or an earlier pipelined write failed.",
+        "No leader was found in time, the keys stayed locked or migrating, the disk hangs, or an earlier pipelined "
+        "write failed.",
         "Retry. If it persists, run `redraft status`.",
     ),
     "CROSSSLOT": Explanation(

@@ -386,5 +386,6 @@ def test_members_prints_a_human_readable_table(alone: Server) -> None:
         "reachable",
         "snapshot",
         "forgetful",
+        "stall",
     ]
     assert text.splitlines()[1].split()[:3] == ["1", f"127.0.0.1:{alone.port}", "leader"]

@@ -84,11 +84,6 @@ def _maybe_packed(commands: list[list[bytes]]) -> bytes | None:
     return pack_all(commands)
 
 
-def _is_forwarded_exec(session: Session, argv: list[bytes]) -> bool:
-    """Whether the client's node has already counted a call, and shown it to its monitors."""
-    return argv is REQUEUED_EXEC and session.kind is SessionKind.PROXY
-
-
 class Dispatcher:
     """Dispatches commands to the shard or to session command handlers."""
 
@@ -344,7 +339,7 @@ class Dispatcher:
             return False
         else:
             self._state.activate()
-            self._busy.caller, is_counted = session.id, not _is_forwarded_exec(session, argv)
+            self._busy.caller, is_counted = session.id, argv is not REQUEUED_EXEC
             session.reply(self._session_commands.execute(session, command, argv, permit, is_counted=is_counted))
         return True
 
@@ -467,7 +462,7 @@ class Dispatcher:
             session.reply(QUEUED)
             return True
         if command.kind is Kind.SESSION:
-            is_counted = not _is_forwarded_exec(session, argv)
+            is_counted = argv is not REQUEUED_EXEC  # which was counted and shown when the client sent it
             session.reply(self._session_commands.execute(session, command, argv, permit, is_counted=is_counted))
             if not is_counted:
                 return True

@@ -6,6 +6,7 @@ from itertools import pairwise
 
 import pytest
 
+from redraft.error_codes import NO_LEADER
 from redraft.errors import DiskFullError
 from redraft.node.base.process_info import NoProcess, StoreNeeds
 from redraft.node.loop.disk_quota import MAX_STALL_MS
@@ -269,7 +270,9 @@ def test_writes_wait_for_a_flush_that_fits_after_reclaiming(ends: bool, monkeypa
     if ends:
         disk.store_needs = StoreNeeds
     pass_time(world, 1000 if ends else MAX_RECLAIM_MS)
-    assert saver.replies() == writer.replies() == [b"OK"]
+    assert saver.replies() == [b"OK"]
+    assert writer.replies() == [b"OK" if ends else ReplyError(NO_LEADER)], "the wait of a write has a lower limit"
+    assert writer("SET b 2") == b"OK"
 
 
 def test_an_exhausted_leader_resigns_and_catches_up_later() -> None:

@@ -45,6 +45,7 @@ def test_a_new_leader_applies_its_backlog_over_several_ticks() -> None:
     fleet = without_the_third()
     behind, raft = fleet[3].node, fleet[3].node.shards[0].shard.raft
     fleet[3].clock.look_ns = 5_000_000
+    behind.network.clock_offsets.tick = mock.Mock()  # its simulated work puts its clock ahead of the others
     has, is_heir = [0], False
     for _ in range(200):
         for world in fleet.worlds.values():
@@ -60,6 +61,7 @@ def test_a_new_leader_applies_its_backlog_over_several_ticks() -> None:
     assert has[-1] == WRITES
     assert max(later - now for now, later in pairwise(has)) <= 4
     assert raft.term == fleet[1].node.shards[0].shard.raft.term == 2
+    assert behind.shards[0].holds_lease
 
 
 def test_a_snapshot_can_stay_queued_for_minutes() -> None:
