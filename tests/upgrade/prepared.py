@@ -24,6 +24,8 @@ REPLICAS = {1: [1], 2: [1, 2], 3: [1, 2, 3]}
 COMMITTED, ABORTED = ("{b}committed", "{c}committed"), ("{b}aborted", "{a}aborted")
 """The keys of each transaction. The tags b, c and a belong to shards 1, 2 and 3."""
 KEYS = (*COMMITTED, *ABORTED)
+CLOCK_MARGIN_MS = 300
+"""Exceeds the difference between a shard's clock and the wall clock."""
 
 
 class PreparedTransactions:
@@ -60,9 +62,12 @@ class PreparedTransactions:
                 client.send(b"".join(pack(tuple(line.encode().split())) for line in lines))
             wait_for("two prepared transactions", lambda: b"cross_shard_undecided:2" in first("INFO", "transactions"))
             ids = _undecided(first)
+            at_ms = time.time_ns() // 1_000_000
             if in_image:
                 first("SAVE")
-            at_ms = time.time_ns() // 1_000_000
+            else:  # an outcome has the time of its transaction, so only a later entry ends a restore before it
+                wait_for("a later time", lambda: time.time_ns() // 1_000_000 > at_ms + CLOCK_MARGIN_MS)
+                first("SET", "{b}later", 1)
             for node in self._nodes:
                 node.kill()
         assert len(ids) == 2, ids

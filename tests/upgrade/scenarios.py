@@ -173,7 +173,8 @@ class Upgrade:
         self.close()
         restored = self._node()
         output = CURRENT.run("restore", "--from", archive, "--dir", restored.directory, "--at", at_ms)
-        assert output.count("was in doubt") == 3, output
+        outcomes = re.findall(r"shard 1: .* was in doubt, and is (\w+)", output)
+        assert sorted(outcomes) == ["aborted", "committed"], output
         assert_resolved(restored.start(CURRENT).wait_ready())
 
     def _populate(self, node: Node, name: str) -> None:
