@@ -1,19 +1,21 @@
 """Heavy load: large values, slow commands and floods.
 
-No node may lose data or exit. The report shows the impact on other clients.
+No node may lose data, exit or leave a command unanswered. The report shows the impact on other clients.
 """
 
 from __future__ import annotations
 
 import random
 import socket
+import time
 from contextlib import suppress
 
 from chaos.nodes import Nodes
 from support.processes import ReplyError
 
 LARGE_BYTES = 64 << 20
-LARGE_SECONDS = 60.0
+REPLY_SECONDS = 60.0
+"""A first attempt, the retries and a last attempt may take 16 s each."""
 MEMBERS = 200_000
 """Set size at which commands take about a second."""
 PINGS = 100_000
@@ -60,7 +62,10 @@ class Heavy:
         return f"node {node}"
 
     def _ask(self, node: int, *words: str) -> object:
-        reply = self._nodes.ask(node, *words, seconds=LARGE_SECONDS)
+        began = time.monotonic()
+        reply = self._nodes.ask(node, *words, seconds=REPLY_SECONDS)
+        if reply is None and time.monotonic() - began >= REPLY_SECONDS:
+            self._findings.append(f"node {node} does not answer {words[0]} within {REPLY_SECONDS:.0f} s")
         if isinstance(reply, ReplyError) and not str(reply).startswith(SOUND):
             self._findings.append(f"node {node} answers {words[0]} with {reply}")
         return reply

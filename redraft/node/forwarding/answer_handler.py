@@ -29,6 +29,7 @@ from redraft.node.dispatch.transaction import Transactions
 from redraft.node.dispatch.transaction_plan import TransactionPlan
 from redraft.node.forwarding.forwarder import HOLD_MS, Forwarder
 from redraft.node.forwarding.outcome_inquiries import OutcomeInquiries
+from redraft.node.forwarding.retry_limit import RetryLimit
 from redraft.node.replica.access.blocking import FOLLOW_MS, BlockedCall, Blocking
 from redraft.node.replica.access.lock_gate import UNSHARE
 from redraft.node.scripts.handover import Handover
@@ -79,6 +80,7 @@ class AnswerHandler:
         peers: Outbox,
         handover: Handover,
         inquiries: OutcomeInquiries,
+        retries: RetryLimit,
     ) -> None:
         self._node = node
         self._shard = state.shard
@@ -90,6 +92,7 @@ class AnswerHandler:
         self._peers = peers
         self._handover = handover
         self._inquiries = inquiries
+        self._retries = retries
         self.script_spans: Event[[bytes, list[int]]] = Event()
         """The leader reported the name of a script that left the shard, and the shards that it used."""
         self.replies_recovered: Event[[Session]] = Event()
@@ -191,8 +194,10 @@ class AnswerHandler:
         if request.watches:
             self._forwarder.abort(request)
             return
-        if request.client_writes or request.has_multi:
+        if request.client_writes or request.has_multi:  # the limit applies once its calls are sent separately
             self._forwarder.take_back(request)
+        elif not self._may_retry(request):
+            self._forwarder.fail(request, NO_LEADER)
         elif request.unblock_reply is not NO_REPLY:
             self._forwarder.end(request)
             self._registry.unblock(request.session, request.unblock_reply)
@@ -207,6 +212,13 @@ class AnswerHandler:
                 request.asked_ns, request.deadline_ns = now_ns, self._node.running.now_ns() + HOLD_MS * 1_000_000
             self._forwarder.hold(request)
         self._forwarder.reroute_if_moved([request])
+
+    def _may_retry(self, request: ForwardedRequest) -> bool:
+        """Whether a request that had no effect is within its limit. A blocking command may outlast many leaders."""
+        if request.may_wait or request.is_internal:
+            return True
+        queued = [] if request.split is None else request.split.queued
+        return self._retries.allows(request.session, queued[0][1] if queued else request.commands[0])
 
     def _extend_deadline(self, request: ForwardedRequest) -> None:
         """Exclude a request's time in flight: it had a leader meanwhile, perhaps a stalled one."""
@@ -256,7 +268,7 @@ class AnswerHandler:
                 self._forwarder.fail(request, errors.UNBLOCKED_BY_CHANGE)
             elif request.watches:
                 self._forwarder.abort(request)
-            elif request.may_be_endless:
+            elif request.may_be_endless or not self._may_retry(request):
                 self._forwarder.fail(request, NO_LEADER)
             else:
                 self._extend_deadline(request)

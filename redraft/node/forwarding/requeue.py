@@ -16,6 +16,7 @@ from redraft.commands.command import Command
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import Segment, Session
 from redraft.node.dispatch.transaction_plan import REQUEUED_EXEC
+from redraft.node.forwarding.retry_limit import RetryLimit
 from redraft.node.replica.access.proxy_sessions import ProxySessions
 from redraft.shard.batch import Batch, EffectReplay, Transaction
 from redraft.shard.mixed import Mixed
@@ -30,8 +31,11 @@ class _Piece(NamedTuple):
     """Whether the client wants the replies."""
 
 
-def reroute(registry: SessionRegistry, proxies: ProxySessions, batches: Sequence[Batch]) -> None:
-    """Remove the retryable commands from `batches` and requeue them. The caller handles the rest."""
+def reroute(
+    registry: SessionRegistry, proxies: ProxySessions, retries: RetryLimit, batches: Sequence[Batch]
+) -> set[Session]:
+    """Remove the retryable commands from `batches` and requeue them. The caller handles the rest. Returns the sessions
+    whose commands have reached the retry limit."""
     segments = {segment for batch in batches for segment in batch.owners}
     pieces: dict[Session, list[_Piece]] = {
         segment.session: []
@@ -47,13 +51,23 @@ def reroute(registry: SessionRegistry, proxies: ProxySessions, batches: Sequence
                     piece = _Piece(command, argvs[position : position + count], taker in segments)
                     pieces[taker.session].append(piece)
                 position += count
-    begun = {
-        session
-        for session, own in pieces.items()
-        if proxies.refuse(session) or _requeue_session(registry, session, own)
-    }
+    begun, overdue = set[Session](), set[Session]()
+    for session, own in pieces.items():
+        if proxies.refuse(session):
+            begun.add(session)
+        elif own and not retries.allows(session, _first_call(own[0])):
+            overdue.add(session)
+        elif _requeue_session(registry, session, own):
+            begun.add(session)
     for batch in batches:
         batch.owners = [segment for segment in batch.owners if segment.session not in begun]
+    return overdue
+
+
+def _first_call(piece: _Piece) -> list[bytes]:
+    if isinstance(piece.command, Transaction) and (steps := piece.command.before_speculation().steps):
+        return steps[0].argv
+    return piece.argvs[0]
 
 
 def _waits_only_for(segments: set[Segment], session: Session) -> bool:

@@ -39,12 +39,15 @@ class Resubmission:
         self.is_stopped = False
         """Whether the node is shutting down."""
 
-    def take(self, batches: Sequence[Batch]) -> None:
+    def take(self, batches: Sequence[Batch], excluded: set[Session]) -> None:
         """Take over the calls of batches that will never execute. They precede any that were taken before."""
         if self.is_stopped or self._table.level < EXACTLY_ONCE:
             return
         found: dict[Session, list[tuple[Segment, WithdrawnCall]]] = {
-            each.session: [] for batch in batches for each in batch.owners if self._can_wait(each.session)
+            each.session: []
+            for batch in batches
+            for each in batch.owners
+            if each.session not in excluded and self._can_wait(each.session)
         }
         for run in [run for batch in batches for run in batch.items]:
             start = 0

@@ -259,7 +259,7 @@ class ShardContext(ShardState):
         )
         self.answer_handler = AnswerHandler(
             node, self, self.forwarder, self.blocking, node.registry, self.exec,
-            node.stats.recorder, node.peers, self.handover, node.inquiries,
+            node.stats.recorder, node.peers, self.handover, node.inquiries, node.retries,
         )  # fmt: skip
         self.answer_handler.script_spans.subscribe(node.scripting.spanning.record_by_name)
         self.follower_dispatch = FollowerDispatch(

@@ -63,14 +63,15 @@ class ReplyDelivery:
         self._memory_quota = memory_quota
         self._registry = node.registry
         self._handover = handover
+        self._retries = node.retries
         self._resubmission = Resubmission(node.table, node.registry, handover)
         self._scheduler = node.clients.scheduler
 
     def deliver(self, outcomes: list[Outcome]) -> None:
         """Deliver the replies of executed batches to their sessions."""
         if free := [outcome.batch for outcome in outcomes if outcome.is_retryable]:
-            reroute(self._registry, self._proxies, free)
-            self._resubmission.take(free)
+            overdue = reroute(self._registry, self._proxies, self._retries, free)
+            self._resubmission.take(free, overdue)
         if outcomes and self._node.settings.maxmemory:
             self._memory_quota.refresh()
         if self._registry.exec_undo.pending:

@@ -22,6 +22,7 @@ from redraft.node.feed.components import FeedComponents
 from redraft.node.forwarding.forwarder import Forwarder
 from redraft.node.forwarding.outcome_inquiries import OutcomeInquiries
 from redraft.node.forwarding.read_index import ReadIndexReads
+from redraft.node.forwarding.retry_limit import RetryLimit
 from redraft.node.peers.clock_offsets import ClockOffsets
 from redraft.node.peers.components import NetworkComponents
 from redraft.node.replica.shard_clock import ShardClock
@@ -73,6 +74,7 @@ class NodeServices(NodeState[S_co]):
         self.feeds = FeedComponents(self, queries, peer_sync, self.clients.channels)
         self.stats = StatsComponents(self, registry, peers, queries, self.clients.siblings, on_mode_changed)
         self.inquiries = OutcomeInquiries(self, self.network.queries, self.network.liveness, self.registry.timers)
+        self.retries = RetryLimit(self, registry.timers)
         self.cursors = Cursors(self.id, clock, registry.timers)
         self.report_barrier = ReportBarrier(self, registry)
         self.scripting = ScriptingComponents(self, self.registry, self.network, factories.busy)

@@ -6,9 +6,10 @@ from unittest import mock
 
 import pytest
 
-from redraft.error_codes import NO_LEADER, UNKNOWN_OUTCOME
+from redraft.error_codes import NO_LEADER, NOT_PROPOSED, UNKNOWN_OUTCOME
 from redraft.levels import NEWEST
 from redraft.node.base import wait_limit
+from redraft.node.forwarding.request_handler import RequestHandler
 from redraft.node.routing.held_sessions import HOLD_MS
 from redraft.node.transactions import coordinator
 from redraft.node.transactions.coordinator import Coordinator
@@ -132,3 +133,60 @@ def test_a_write_that_is_never_applied_has_an_unknown_outcome(fleet, node):
     fleet[2].node.shards[1].shard.raft.leader.commit()
     fleet.pass_time(1000)
     assert run(fleet, f"INCR {B}") == [2]
+
+
+def lose_answers(fleet, duration_ms):
+    """Reset the links between nodes 1 and 2 every second, before node 2 reads any request."""
+    with mock.patch.object(RequestHandler, "on_request"):
+        for _ in range(duration_ms // 1000):
+            fleet.pass_time(1000)
+            fleet.cut_between(1, 2)
+            fleet.heal()
+
+
+@pytest.mark.parametrize(
+    "lines", [[f"GET {B}"], [f"INCR {B}"], [f"SET {B} {'1' * 5000}"], ["MULTI", f"INCR {B}", "EXEC"]],
+    ids=["read", "batched write", "large write", "transaction"],
+)  # fmt: skip
+def test_a_request_is_retried_only_until_the_limit(monkeypatch, lines):
+    monkeypatch.setattr(wait_limit, "FAILOVER_MS", LIMIT_MS - STALL_MS)
+    fleet = sharded_fleet("remote", node_stall_timeout=STALL_MS)
+    client = start(fleet, *lines)
+    lose_answers(fleet, LIMIT_MS)
+    assert set(client.replies()) <= {b"OK", b"QUEUED"}
+    lose_answers(fleet, 4000)
+    assert client.replies() == NOT_RUN
+    client.ask(f"INCR {B}")
+    lose_answers(fleet, 3000)
+    fleet.pass_time(1000)
+    assert client.replies() == [1]
+    fleet.pass_time(LIMIT_MS)
+    assert not fleet[1].node.retries._retried
+
+
+def test_a_blocking_command_is_retried_for_as_long_as_it_may_wait(fleet):
+    client = start(fleet, f"BLPOP {B} 0")
+    lose_answers(fleet, 2 * LIMIT_MS)
+    run(fleet, f"RPUSH {B} job", node=2)
+    fleet.pass_time(1000)
+    assert client.replies() == [[B.encode(), b"job"]]
+
+
+@pytest.mark.parametrize("lines", [[f"INCR {B}"], ["MULTI", f"INCR {B}", "EXEC"]], ids=["write", "transaction"])
+def test_the_attempts_of_the_clients_own_node_count_towards_the_limit(fleet, lines):
+    client, shard_ctx = start(fleet, *lines, node=2), fleet[2].node.shards[1]
+
+    def step_down(*_, **__):
+        if shard_ctx.shard.unproposed():
+            shard_ctx.shard.raft.step_down()
+        return []
+
+    with (
+        mock.patch.object(shard_ctx.shard, "propose", step_down),
+        mock.patch.object(fleet[1].node.shards[1].shard.raft, "_campaign"),
+        mock.patch.object(fleet[3].node.shards[1].shard.raft, "_campaign"),
+    ):
+        fleet.pass_time(LIMIT_MS + 4000)
+    assert client.replies()[-1] == ReplyError(NOT_PROPOSED)
+    fleet.pass_time(3000)
+    assert run(fleet, f"INCR {B}") == [1]

@@ -28,6 +28,7 @@ PROMPT_NS = 250 * MS
 TIMEOUT_NS = 1500 * MS
 """Enough for one that waits for an election timeout."""
 RECOVERY_NS = 8 * SECOND
+CLIENT_TIMEOUT_NS = 60 * SECOND
 
 Hold = tuple[str, int, int]
 """A protocol message, its sender and its receiver."""
@@ -46,7 +47,7 @@ class Request:
         self._cluster = cluster
         self._text = f"{commands} at m{node}"
         self._count = len(commands)
-        self.connection = ShortConnection(cluster.host(node), lambda _: None)
+        self.connection = ShortConnection(cluster.host(node), lambda _: None, CLIENT_TIMEOUT_NS)
         self.replies = self.connection.replies
         cluster.note_event(None, f"a client sends {self._text}")
         self.connection.send_immediately(*commands)

@@ -2,8 +2,13 @@
 
 from __future__ import annotations
 
+from unittest import mock
+
 from redraft.cluster.reports import DISK
+from redraft.error_codes import NO_LEADER
 from redraft.ids import GroupId
+from redraft.node.base.wait_limit import FAILOVER_MS
+from redraft.node.forwarding.request_handler import RequestHandler
 from sim.events import MS, SECOND
 from sim.invariants import require
 from sim.machine import Machine
@@ -16,9 +21,13 @@ DETECTION_NS = 5 * STALL_MS // 4 * MS + 4 * SECOND
 """The delay of the disk probe, the stall timeout, and an election."""
 
 
-def _hang(driver: Driver, node: int, *, inline: bool) -> Machine:
+def _shorten_stall_timeout(driver: Driver) -> None:
     for machine in driver.cluster.serving():
         machine.node.settings.node_stall_timeout = STALL_MS
+
+
+def _hang(driver: Driver, node: int, *, inline: bool) -> Machine:
+    _shorten_stall_timeout(driver)
     sick = driver.machines[node]
     sick.inline = inline
     sick.hang_disk()
@@ -82,6 +91,25 @@ def hung_sole_replica(driver: Driver) -> None:
         has_error = any(str(each).startswith(("UNKNOWN", "CLUSTERDOWN")) for each in request.replies[-1:])
         require(has_error, f"a request beside a hung disk gets {request.replies} instead of an error")
     driver.send(3, ("INCR", other)).result(PROMPT_NS)
+
+
+def stalling_request(driver: Driver) -> None:
+    """A request that stalls each leader beyond the timeout, as a huge value can, fails and has no effect."""
+    gateway, (key,) = driver.start_gateway(), driver.keys(2)
+    _shorten_stall_timeout(driver)
+    on_request = RequestHandler.on_request
+
+    def stall(handler, sender, request) -> None:
+        if key.encode() in request.commands and handler._shard.raft.leader is not None:
+            driver.machines[handler._node.id].clock.spend(DETECTION_NS)
+        on_request(handler, sender, request)
+
+    commands = driver.random.choice([[("GET", key)], *[each(key) for each in KEYED]])
+    with mock.patch.object(RequestHandler, "on_request", stall):
+        reply = driver.send(gateway, *commands).wait((STALL_MS + FAILOVER_MS) * MS + 4 * DETECTION_NS)
+    expect(str(reply), NO_LEADER, "a request that stalls each leader")
+    driver.cluster.run(DETECTION_NS)
+    expect(driver.call(gateway, "INCR", key), 1, "a write after a refused request")
 
 
 def dead_links(driver: Driver) -> None:
