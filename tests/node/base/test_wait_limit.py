@@ -18,7 +18,7 @@ from redraft.node.transactions.participant.branches import Branches
 from redraft.node.transactions.speculation import Speculation
 from redraft.raft.leader import Leader
 from support.cross_shard import A, B, C, D, run, sharded_fleet, start
-from support.fleet import RAFT_TICK_MS
+from support.fleet import RAFT_TICK_MS, Fleet
 from support.processes import ReplyError
 
 STALL_MS, LIMIT_MS = 1000, 6000
@@ -173,19 +173,23 @@ def test_a_blocking_command_is_retried_for_as_long_as_it_may_wait(fleet):
 
 
 @pytest.mark.parametrize("lines", [[f"INCR {B}"], ["MULTI", f"INCR {B}", "EXEC"]], ids=["write", "transaction"])
-def test_the_attempts_of_the_clients_own_node_count_towards_the_limit(fleet, lines):
-    client, shard_ctx = start(fleet, *lines, node=2), fleet[2].node.shards[1]
+def test_the_attempts_of_the_clients_own_node_count_towards_the_limit(monkeypatch, lines):
+    monkeypatch.setattr(wait_limit, "FAILOVER_MS", LIMIT_MS - STALL_MS)
+    fleet = Fleet(node_stall_timeout=STALL_MS)
+    fleet.elect()
+    shard, *others = (world.node.shards[0].shard for world in fleet.worlds.values())
+    for each in others:
+        monkeypatch.setattr(each.raft._amnesia, "may_campaign", lambda _: False)
 
-    def step_down(*_, **__):
-        if shard_ctx.shard.unproposed():
-            shard_ctx.shard.raft.step_down()
+    client, propose = start(fleet, *lines), shard.propose
+
+    def step_down(*args, **options):
+        if not client.session.segments:
+            return propose(*args, **options)
+        shard.raft.step_down()
         return []
 
-    with (
-        mock.patch.object(shard_ctx.shard, "propose", step_down),
-        mock.patch.object(fleet[1].node.shards[1].shard.raft, "_campaign"),
-        mock.patch.object(fleet[3].node.shards[1].shard.raft, "_campaign"),
-    ):
+    with mock.patch.object(shard, "propose", step_down):
         fleet.pass_time(LIMIT_MS + 4000)
     assert client.replies()[-1] == ReplyError(NOT_PROPOSED)
     fleet.pass_time(3000)
