@@ -178,7 +178,7 @@ class LockGate:
                 yield []
                 if command.role is Role.BEGIN and session.permissions is None:  # otherwise MULTI may be denied
                     queued = queued or []
-                elif not command.traits.isdisjoint((SELECTS, NOT_QUEUED)) or "no_auth" in command.flags:
+                elif affects_later_calls(command):
                     return
 
     def _with_databases(self, queued: list[tuple[Command, list[bytes]]], database: int) -> Iterator[Call]:
@@ -211,3 +211,8 @@ class LockGate:
     def prune(self) -> None:
         """Forget the sessions whose turns have ended unused, as when their slots have moved."""
         self._turns = {session: each for session, each in self._turns.items() if self._locks.is_queued(each[0])}
+
+
+def affects_later_calls(command: Command) -> bool:
+    """Whether a command may change a session's database, transaction or user."""
+    return not command.traits.isdisjoint((SELECTS, NOT_QUEUED)) or "no_auth" in command.flags

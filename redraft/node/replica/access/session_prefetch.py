@@ -15,6 +15,7 @@ from redraft.keyspace.cold.store import ColdKey
 from redraft.node.clients.blocked import Blocked
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import Session
+from redraft.node.replica.access.lock_gate import affects_later_calls
 from redraft.node.replica.access.prefetcher import LOOKAHEAD_BYTES, Prefetcher
 from redraft.shard import cold_keys
 from redraft.shard.shard import Shard
@@ -48,8 +49,10 @@ class SessionPrefetch:
         """Return how many of the commands may be dispatched now. If none, the session will be resumed. None means that
         the first must fail, because the disk hangs."""
         prefetched, session.prefetched = session.prefetched, None
-        if self._prefetcher.is_disk_hung and session.authenticated:
-            return self._look_ahead(session, commands)[1] or (0 if session.segments else None)
+        if self._prefetcher.is_disk_hung:
+            commands = self._until_session_changes(commands[:MAX_LOOKAHEAD_CALLS])
+            count = self._look_ahead(session, commands)[1] if session.authenticated else len(commands)
+            return count or (0 if session.segments else None)
         if not (self._prefetcher.latency.is_slow and session.authenticated):
             return len(commands)
         if prefetched is not None and prefetched[0] == commands[0]:
@@ -65,6 +68,13 @@ class SessionPrefetch:
         session.prefetched = commands[0], count
         self._registry.block(session, blocked)
         return 0
+
+    def _until_session_changes(self, commands: list[list[bytes]]) -> list[list[bytes]]:
+        """The leading commands whose keys are certain. A wrong guess would read the disk in the event loop."""
+        for count, argv in enumerate(commands, 1):
+            if (command := cold_keys.command_of(self._table, argv)) is not None and affects_later_calls(command):
+                return commands[:count]
+        return commands
 
     def _look_ahead(self, session: Session, commands: list[list[bytes]]) -> tuple[list[ColdKey], int]:
         """The cold keys of the leading commands, and the number of those commands. While the disk hangs, they end

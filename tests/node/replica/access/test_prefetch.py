@@ -370,3 +370,24 @@ def test_only_calls_that_need_a_hung_disk_fail_and_they_leave_nothing_behind() -
                 fleet.pass_time(200)
             assert (str(client.replies()[0]).split()[0], request.called) == ("CLUSTERDOWN", False)
             finish(fleet)
+
+
+@pytest.mark.parametrize(
+    ("before", "lines"),
+    [
+        (["AUTH p", "MULTI", "GET b"], ["WATCH x", "EXEC"]),
+        (["AUTH p", "MULTI", "GET b"], ["MULTI", "EXEC"]),
+        (["AUTH p", "SELECT 1"], ["RESET", "AUTH p", "GET b"]),
+        (["AUTH p"], ["SELECT 99", "GET b"]),
+        (["PING"], ["AUTH p", "GET b"]),
+    ],
+)
+def test_no_change_of_the_session_hides_a_read_of_a_hung_disk(before, lines) -> None:
+    fleet = Fleet(1, node_stall_timeout=1000)
+    say(fleet, first := fleet[1].connect(), "MSET a 1 b 2", "CONFIG SET requirepass p")
+    with slow_disks(fleet[1]):
+        first.ask("GET a")
+        fleet.pass_time(1200)
+        say(fleet, client := fleet[1].connect(), *before)
+        assert "CLUSTERDOWN" in str(say(fleet, client, *lines)[-1])
+        finish(fleet)
