@@ -15,7 +15,7 @@ SICK_MUTATIONS = (
         ("node/shards/context.py", "        self._timeouts.tick()\n", ""),
     ), scenario="hung-sole-replica"),
     Mutation("endless-retries", "a request that stalls each leader is retried without end", (
-        ("node/forwarding/retry_limit.py", "if known is argv:", "if False:"),
+        ("node/base/wait_limit.py", "self._count < MIN_ATTEMPTS or", "True or"),
     ), scenario="stalling-request"),
     Mutation("silent-link-stays", "a direct link that has fallen silent is not dialed again", (
         ("node/peers/dial_plan.py", "if now < self._first_hello_at + CONFIRM_SECONDS:", "if True:"),

@@ -10,8 +10,25 @@ from redraft.config.settings import Settings
 
 FAILOVER_MS = 15_000
 """Enough to elect a leader after a stalled one, and to learn from it what the old one has executed."""
+MIN_ATTEMPTS = 3
+"""Before the limit applies to retries. An attempt may have had a reason to be long, such as CLIENT PAUSE."""
 
 
 def wait_limit_ms(settings: Settings) -> int:
     """The longest wait, on the running clock or in Raft ticks."""
     return settings.node_stall_timeout + FAILOVER_MS
+
+
+class Failures:
+    """The attempts of one request that had no effect. Each has its own bound, but a request that stalls its leader
+    beyond `node-stall-timeout` stalls the next one too."""
+
+    def __init__(self) -> None:
+        self._count = self._first_ms = 0
+
+    def allow_retry(self, settings: Settings, running_ms: int) -> bool:
+        """Count a failure, and return whether another attempt may follow."""
+        if not self._count:
+            self._first_ms = running_ms
+        self._count += 1
+        return self._count < MIN_ATTEMPTS or running_ms - self._first_ms < wait_limit_ms(settings)

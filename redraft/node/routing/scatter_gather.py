@@ -26,10 +26,9 @@ from typing import NamedTuple
 
 from redraft.commands.command import Command, Kind
 from redraft.commands.traits import WATCHES
-from redraft.error_codes import UNKNOWN_OUTCOME
+from redraft.error_codes import IS_MOVING, UNKNOWN_OUTCOME
 from redraft.errors import CommandError
 from redraft.node.base.slot_map import SlotMap
-from redraft.node.base.state import NodeState
 from redraft.node.clients.blocked import Blocked
 from redraft.node.clients.memory_limits import MemoryLimits
 from redraft.node.clients.registry import SessionRegistry
@@ -38,6 +37,7 @@ from redraft.node.clients.unknown_outcome import ends_with_lost_leader
 from redraft.node.routing.scan import Scan
 from redraft.node.routing.sub_sessions import SubSessions
 from redraft.node.shards.context import ShardContext
+from redraft.node.shards.services import NodeServices
 from redraft.node.transactions.splitting import ERRORS, ReplyMerger, SubRequest, policy_of
 from redraft.resp.budget import TOO_LARGE
 from redraft.resp.encoder import encode
@@ -50,6 +50,7 @@ NOT_EXECUTED = (b"-CLUSTERDOWN ", BUSY, NO_REPLICAS)
 NOT_BUSY = b"-NOTBUSY "
 PARTLY_REFUSED = b"-UNKNOWN a shard has too few good replicas: the write may have been applied to other shards\r\n"
 PARTLY_BUSY = b"-UNKNOWN a shard is busy running a script: the write may have been applied to other shards\r\n"
+_UNKNOWN = encode(CommandError(UNKNOWN_OUTCOME), 2)
 
 OnReplies = Callable[[list[bytes]], bytes | None]
 """Returns the client's reply given those of the sub-requests, or None if it has started a further sub-request."""
@@ -60,7 +61,11 @@ class Repeat(NamedTuple):
 
     argv: list[bytes]
     shard_indexes: Callable[[Session], Sequence[int]] | None
-    """Returns the shards to repeat it on, keeping the first reply. None to reroute the command from scratch."""
+    """For a write, returns the shards to repeat it on. Other commands are routed again from scratch."""
+    is_once: bool = False
+    """Whether the first reply counts. A shard that received a library through a migration refuses to load it again."""
+    has_begun: bool = False
+    """Whether an earlier round may have had an effect."""
 
 
 class _ScatteredCommand(NamedTuple):
@@ -76,10 +81,11 @@ class ScatterGather:
     """Tracks a node's in-flight multi-shard commands."""
 
     def __init__(
-        self, node: NodeState[ShardContext], registry: SessionRegistry, limits: MemoryLimits, slot_map: SlotMap
+        self, node: NodeServices[ShardContext], registry: SessionRegistry, limits: MemoryLimits, slot_map: SlotMap
     ) -> None:
         self._sub_sessions = SubSessions(node, registry)
         self._registry = registry
+        self._retries = node.retries
         self._limits = limits
         self._slot_map = slot_map
         self.in_flight: list[_ScatteredCommand] = []
@@ -110,7 +116,7 @@ class ScatterGather:
             if is_done_in_part and error.startswith(NO_REPLICAS):
                 return PARTLY_REFUSED
             if command.kind is Kind.DATA_WRITE and is_done_in_part and ends_with_lost_leader(error):
-                return encode(CommandError(UNKNOWN_OUTCOME), 2)
+                return _UNKNOWN
             return error
 
         self._begin(session, dict(sub_requests), reply, again, watches=WATCHES in command.traits)
@@ -196,8 +202,7 @@ class ScatterGather:
             elif not all(map(Session.is_done, scattered.parts)):
                 continue
             elif scattered.again is not None and scattered.map_version != self._slot_map.version:
-                if scattered.again.shard_indexes is None or not self._slot_map.is_any_frozen():
-                    self._repeat(scattered, scattered.again)
+                self._repeat(scattered, scattered.again)
             else:
                 replies = [b"".join(sub_session.out) for sub_session in scattered.parts]
                 self._end(scattered)
@@ -210,20 +215,25 @@ class ScatterGather:
         return len(scattered.parts) > 1 and self._limits.replies.exceeds_limit(size)
 
     def _repeat(self, scattered: _ScatteredCommand, again: Repeat) -> None:
-        replies = [b"".join(sub_session.out) for sub_session in scattered.parts]
-        self._end(scattered)
-        if again.shard_indexes is None:
-            self._registry.reroute(scattered.session, [again.argv])
-            return
-        done = [each for each in replies if not each.startswith(ERRORS)]
-        # A shard that received the library through a migration refuses to load it again.
-        answer = scattered.merge_replies(done or replies)
-        self._begin(
-            scattered.session,
-            dict.fromkeys(again.shard_indexes(scattered.session), again.argv),
-            lambda _: answer,
-            again,
-        )
+        """Start the next round. A write that has begun stays here, also while slots are frozen: if it were routed
+        again, an error could claim that it has not run."""
+        session, replies = scattered.session, [b"".join(sub_session.out) for sub_session in scattered.parts]
+        has_begun = again.has_begun or not all(each.startswith(NOT_EXECUTED) for each in replies)
+        shard_indexes = again.shard_indexes if has_begun else None
+        if not self._retries.allows(session, again.argv):
+            self._end(scattered)
+            self._registry.finish(session, _UNKNOWN if shard_indexes else encode(CommandError(IS_MOVING), 2))
+        elif shard_indexes is None:
+            self._end(scattered)
+            self._registry.reroute(session, [again.argv])
+        elif not self._slot_map.is_any_frozen():
+            self._end(scattered)
+            merge = scattered.merge_replies
+            if not again.has_begun:
+                done = [each for each in replies if not each.startswith(ERRORS)]
+                merge = partial(_merge_repeated, merge, merge(done or replies) if again.is_once else None)
+            commands = dict.fromkeys(shard_indexes(session), again.argv)
+            self._begin(session, commands, merge, again._replace(has_begun=True))
 
     def _end(self, scattered: _ScatteredCommand) -> None:
         self.in_flight.remove(scattered)
@@ -241,3 +251,10 @@ class ScatterGather:
         assert {
             sub_session.id for scattered in self.in_flight for sub_session in scattered.parts
         } <= self._registry.sub_sessions.keys()
+
+
+def _merge_repeated(merge: OnReplies, first_reply: bytes | None, replies: list[bytes]) -> bytes | None:
+    """The reply to a write, given the replies of its last round."""
+    if any(each.startswith((*NOT_EXECUTED, _UNKNOWN)) for each in replies):
+        return _UNKNOWN
+    return first_reply or merge(replies)

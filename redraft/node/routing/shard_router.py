@@ -509,9 +509,9 @@ class ShardRouter:
                 if self._local_shards.has_stale_topology(session, found.command):
                     self._registry.disconnect(session)
                     return True
-                is_once = NOT_TWICE in found.command.traits
-                shard_indexes = partial(self._local_shards.shard_indexes, found.command) if is_once else None
-                again = None if found.command.has_keys else Repeat(argv, shard_indexes)
+                writes, is_once = found.command.kind is Kind.DATA_WRITE, NOT_TWICE in found.command.traits
+                shard_indexes = partial(self._local_shards.shard_indexes, found.command) if writes else None
+                again = None if found.command.has_keys else Repeat(argv, shard_indexes, is_once)
                 self._node.stats.recorder.feed_monitors(session, found.command, argv)
                 if isinstance(divided, Scan):
                     self._scatter_gather.begin_scan(session, found.command, divided, Repeat(argv, None))

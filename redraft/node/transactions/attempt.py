@@ -16,6 +16,7 @@ from redraft.keyspace.transactions import Mark, TransactionHeader
 from redraft.keyspace.waiters import DbKey, ListEnd
 from redraft.levels import EXACTLY_ONCE, ONE_PHASE_COMMIT
 from redraft.node.base.slot_map import shard_index_of
+from redraft.node.base.wait_limit import Failures
 from redraft.node.forwarding.forwarder import HOLD_MS
 from redraft.node.forwarding.outcome_inquiries import Inquiry
 from redraft.node.replica.min_replicas import TOO_FEW_REPLICAS, needs_replicas
@@ -87,7 +88,7 @@ class Attempt:
         self.has_replied = False
         """Whether the operations were completed early."""
         self._refusals: dict[int, str] = {}
-        self._has_expired = self._publishes = False
+        self._has_expired = self._has_submitted = self._publishes = False
         self._inquired: set[int] = set()
         self._request: RequestId | None = None
         self._recovering: dict[int, Inquiry] = {}
@@ -207,13 +208,20 @@ class Attempt:
                 operation.obstacles = operation  # retry alone, so as not to fail with another client's slow script
             if operation.waited_ticks > self._env.messenger.max_wait_ticks:
                 operation.fail(NO_LEADER)
-            elif operation.retries > MAX_RETRIES:
+            elif operation.retries > MAX_RETRIES or not self._may_submit_again(operation):
                 operation.fail(TOO_SLOW if self._has_expired else NO_LEADER)
             elif operation.expired_attempts >= MAX_EXPIRED_ATTEMPTS:
                 operation.fail(TOO_SLOW)
             else:
                 again.append(operation)
         return again
+
+    def _may_submit_again(self, operation: Operation) -> bool:
+        """Apply the limit on retries. Until an operation is submitted, its `waited_ticks` span its attempts."""
+        if not (self._has_submitted and self.locks.lost):
+            return True
+        operation.failures = operation.failures or Failures()
+        return operation.failures.allow_retry(self._env.node.settings, self._env.node.running.now_ms())
 
     # Locking.
 
@@ -320,7 +328,7 @@ class Attempt:
     def _submit(self, execution: Execution, partition: Partition) -> None:
         env, locks, speculation = self._env, self.locks, self._speculation
         locks.release(locks.claims.keys() - execution.used.keys() - partition.sections.keys())
-        self._ticks = 0
+        self._ticks, self._has_submitted = 0, True
         for operation in self.operations:
             operation.reserved_ticks = operation.waited_ticks = 0
         terms = {grant.group: grant.term for grant in locks.grants.values()}
@@ -455,6 +463,7 @@ class Attempt:
                 if not operation.is_read_only:
                     operation.session.written.update(written)
                 if operation.is_postponed:
+                    operation.failures = None
                     postponed.append(operation)
                 operation.complete(replies[operation])
             elif operation.is_read_only:

@@ -9,6 +9,7 @@ from redraft.commands.command import Command
 from redraft.keyspace.key_set import KeySet
 from redraft.keyspace.waiters import DbKey, ListEnd
 from redraft.node.base.slot_map import SlotMap
+from redraft.node.base.wait_limit import Failures
 from redraft.node.clients.session import Session
 from redraft.node.transactions.execution import Execution
 from redraft.node.transport.transaction_messages import Granted
@@ -73,6 +74,8 @@ class Operation(ABC):
         self.reserved_ticks = 0
         """Those for which its attempts have waited for reserved keys, since it last submitted anything."""
         self.retries = 0
+        self.failures: Failures | None = None
+        """The attempts that lost a leader after they had submitted the current work."""
         self.refused_attempts = 0
         """How many of its attempts had an entry that a shard refused."""
         self.expired_attempts = 0

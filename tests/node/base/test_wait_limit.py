@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from unittest import mock
 
+import hiredis
 import pytest
 
+from redraft.cluster.slot_moves import MoveSlots
 from redraft.error_codes import NO_LEADER, NOT_PROPOSED, UNKNOWN_OUTCOME
 from redraft.levels import NEWEST
 from redraft.node.base import wait_limit
@@ -15,6 +17,7 @@ from redraft.node.transactions import coordinator
 from redraft.node.transactions.coordinator import Coordinator
 from redraft.node.transactions.lock_set import LockSet
 from redraft.node.transactions.participant.branches import Branches
+from redraft.node.transactions.participant.participant import Participant
 from redraft.node.transactions.speculation import Speculation
 from redraft.raft.leader import Leader
 from support.cross_shard import A, B, C, D, run, sharded_fleet, start
@@ -26,9 +29,13 @@ NOT_RUN, UNKNOWN = [ReplyError(NO_LEADER)], [ReplyError(UNKNOWN_OUTCOME)]
 SCRIPT = f"EVAL return(redis.call([[incr]],KEYS[1])+redis.call([[incr]],KEYS[2])) 2 {A} {B}"
 
 
-@pytest.fixture
-def fleet(monkeypatch):
+@pytest.fixture(autouse=True)
+def short_limit(monkeypatch):
     monkeypatch.setattr(wait_limit, "FAILOVER_MS", LIMIT_MS - STALL_MS)
+
+
+@pytest.fixture
+def fleet():
     return sharded_fleet(node_stall_timeout=STALL_MS)
 
 
@@ -148,8 +155,7 @@ def lose_answers(fleet, duration_ms):
     "lines", [[f"GET {B}"], [f"INCR {B}"], [f"SET {B} {'1' * 5000}"], ["MULTI", f"INCR {B}", "EXEC"]],
     ids=["read", "batched write", "large write", "transaction"],
 )  # fmt: skip
-def test_a_request_is_retried_only_until_the_limit(monkeypatch, lines):
-    monkeypatch.setattr(wait_limit, "FAILOVER_MS", LIMIT_MS - STALL_MS)
+def test_a_request_is_retried_only_until_the_limit(lines):
     fleet = sharded_fleet("remote", node_stall_timeout=STALL_MS)
     client = start(fleet, *lines)
     lose_answers(fleet, LIMIT_MS)
@@ -160,6 +166,7 @@ def test_a_request_is_retried_only_until_the_limit(monkeypatch, lines):
     lose_answers(fleet, 3000)
     fleet.pass_time(1000)
     assert client.replies() == [1]
+    client.ask(f"BLPOP {C} 0")
     fleet.pass_time(LIMIT_MS)
     assert not fleet[1].node.retries._retried
 
@@ -174,7 +181,6 @@ def test_a_blocking_command_is_retried_for_as_long_as_it_may_wait(fleet):
 
 @pytest.mark.parametrize("lines", [[f"INCR {B}"], ["MULTI", f"INCR {B}", "EXEC"]], ids=["write", "transaction"])
 def test_the_attempts_of_the_clients_own_node_count_towards_the_limit(monkeypatch, lines):
-    monkeypatch.setattr(wait_limit, "FAILOVER_MS", LIMIT_MS - STALL_MS)
     fleet = Fleet(node_stall_timeout=STALL_MS)
     fleet.elect()
     shard, *others = (world.node.shards[0].shard for world in fleet.worlds.values())
@@ -194,3 +200,57 @@ def test_the_attempts_of_the_clients_own_node_count_towards_the_limit(monkeypatc
     assert client.replies()[-1] == ReplyError(NOT_PROPOSED)
     fleet.pass_time(3000)
     assert run(fleet, f"INCR {B}") == [1]
+
+
+@pytest.mark.parametrize("line", [f"MSET {A} 1 {B} 1", f"MGET {A} {B}", SCRIPT], ids=["write", "read", "script"])
+def test_a_cross_shard_operation_is_submitted_again_only_until_the_limit(line):
+    fleet, on_submit = sharded_fleet("remote", node_stall_timeout=STALL_MS), Participant._on_submit
+    client = start(fleet, line)
+    with mock.patch.object(Participant, "_on_submit", lambda self, *args: self._node.id == 2 or on_submit(self, *args)):
+        lose_answers(fleet, LIMIT_MS - 1000)
+        assert client.replies() == []
+        lose_answers(fleet, 4000)
+    assert client.replies() == NOT_RUN
+    fleet.pass_time(1000)
+    assert run(fleet, f"MGET {A} {B}") == [[None, None]]
+
+
+def test_a_paused_write_survives_two_failures_far_apart(fleet):
+    run(fleet, f"CLIENT PAUSE {LIMIT_MS + 3000} WRITE", node=2)
+    client = start(fleet, f"INCR {B}")
+    for wait_ms in (500, LIMIT_MS + 1000):
+        fleet.pass_time(wait_ms)
+        fleet.cut_between(1, 2)
+        fleet.heal()
+    fleet.pass_time(3000)
+    assert client.replies() == [1]
+
+
+@pytest.mark.parametrize("recovers", [False, True])
+@pytest.mark.parametrize(
+    ("words", "reply"),
+    [(("FLUSHDB",), b"OK"), (("FUNCTION", "LOAD", "#!lua name=l\nredis.register_function('f', function() end)"), b"l")],
+)
+def test_a_scattered_write_that_has_begun_is_never_reported_as_not_run(words, reply, recovers):
+    fleet = sharded_fleet("remote", node_stall_timeout=STALL_MS, auto_rebalance=False, redirect="moved")
+    node, client, tick_all = fleet[1].node, fleet[1].connect(), fleet.tick_all
+
+    def cut_destination_when_frozen():
+        tick_all()
+        if node.slot_map.is_any_frozen() and not fleet.cuts:
+            fleet.cut(2)
+
+    with no_commits(fleet, 1, 0), mock.patch.object(fleet, "tick_all", cut_destination_when_frozen):
+        client.send(hiredis.pack_command(words))
+        fleet.settle()
+        node.network.proposals.propose(MoveSlots(((16000, 16010),), 2), lambda _: None)
+        fleet.pass_time(1000)
+    assert node.slot_map.is_any_frozen()
+    node.shards[0].shard.raft.leader.commit()
+    node.shards[0].activate()
+    fleet.pass_time(1000)
+    assert client.replies() == []
+    if recovers:
+        fleet.heal()
+    fleet.pass_time(LIMIT_MS)
+    assert client.replies() == ([reply] if recovers else UNKNOWN)
