@@ -26,7 +26,7 @@ FAILOVER_MUTATIONS = (
     directed("commit-replies-not-recovered", "a coordinator gives up the replies of a lost leader", "killed-leader",
              (ATTEMPT, "self._request is not None and self.locks.lost:", "False:")),
     directed("no-resubmission", "a deposed leader fails its clients' pipelines", "absent-leader",
-             ("node/shards/delivery.py", "self._resubmission.take(free)", "pass")),
+             ("node/shards/delivery.py", "self._resubmission.take(free, overdue)", "pass")),
     directed("script-overtakes-write", "a script leaves its shard before its session's earlier write is applied",
              "absent-leader", ("node/scripts/handover.py", "follows_writes=follows_writes", "follows_writes=False")),
     directed("own-pause-counts", "a node's own pause counts against its wait for a leader", "long-pause",

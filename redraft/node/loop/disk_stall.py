@@ -32,8 +32,10 @@ class DiskStall:
     def __init__(self, node: NodeServices[ShardContext], log_repair: LogRepair) -> None:
         self._node = node
         self._log_repair = log_repair
-        self._first_seen_ms: dict[Hashable, int] = {}
-        """The unfinished operations. The running clock times them: a paused process has yet to notice their end."""
+        self._ages_ms: dict[Hashable, int] = {}
+        """The unfinished operations."""
+        self._running_ms = self._monotonic_ms = 0
+        """When they were last timed."""
         node.disk.began_ns = node.network.liveness.shared_status.disk_began_ns
 
     def tick(self) -> None:
@@ -42,11 +44,11 @@ class DiskStall:
         unfinished: list[Hashable] = [*filter(None, disk.began_ns[:DETECTED_STALL]), *node.memory.prefetcher.running]
         if node.is_repairing_log:
             unfinished.append(self._log_repair.began_ns)
-        if not (unfinished or self._first_seen_ms):
+        if not (unfinished or self._ages_ms):
             return
-        now_ms = node.running.now_ms()
-        self._first_seen_ms = {each: self._first_seen_ms.get(each, now_ms) for each in unfinished}
-        oldest_ms = now_ms - min(self._first_seen_ms.values(), default=now_ms)
+        step_ms, ages = self._take_elapsed_ms(), self._ages_ms
+        self._ages_ms = {each: ages[each] + step_ms if each in ages else 0 for each in unfinished}
+        oldest_ms = max(self._ages_ms.values(), default=0)
         if oldest_ms >= node.settings.node_stall_timeout:
             if not disk.stalled_ms:
                 self._begin(oldest_ms)
@@ -56,6 +58,16 @@ class DiskStall:
             log.warning("the disk responds again after %d s", disk.stalled_ms // 1000)
             disk.stalled_ms = disk.began_ns[DETECTED_STALL] = 0
             node.memory.prefetcher.set_disk_hung(is_hung=False)
+
+    def _take_elapsed_ms(self) -> int:
+        """The time since the last call. The running clock alone would miss most of it at an overloaded node, whose
+        ticks are all late. But one late tick counts only in part: a paused process has yet to notice what has ended."""
+        node = self._node
+        running_ms, monotonic_ms = node.running.now_ms(), node.clock.monotonic_ns() // 1_000_000
+        late_ms = min(monotonic_ms - self._monotonic_ms, node.settings.node_stall_timeout // 3)
+        elapsed_ms = max(running_ms - self._running_ms, late_ms)
+        self._running_ms, self._monotonic_ms = running_ms, monotonic_ms
+        return elapsed_ms
 
     def _begin(self, stalled_ms: int) -> None:
         node = self._node

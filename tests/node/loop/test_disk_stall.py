@@ -75,6 +75,16 @@ def test_a_pause_of_the_process_does_not_count(fleet):
     assert fleet[2].node.disk.stalled_ms == 0
 
 
+def test_an_overloaded_node_finds_out_in_time(fleet):
+    hang(fleet[2])
+    fleet.pass_time(RAFT_TICK_MS)
+    for _ in range(4):
+        fleet[2].node.running.run_until(fleet[2].clock.ns)
+        fleet[2].clock.ns += STALL_MS // 4 * 1_000_000
+        fleet[2].node.raft_tick()
+    assert fleet[2].node.disk.stalled_ms >= STALL_MS
+
+
 def test_a_sole_voter_serves_reads_and_says_which_writes_may_have_run():
     fleet = sharded_fleet("one node", node_stall_timeout=STALL_MS)
     run(fleet, f"SET {B} 1")

@@ -6,9 +6,10 @@ from unittest import mock
 
 from redraft.cluster.reports import DISK
 from redraft.error_codes import NO_LEADER
-from redraft.ids import GroupId
+from redraft.ids import GroupId, NodeId
 from redraft.node.base.wait_limit import FAILOVER_MS
 from redraft.node.forwarding.request_handler import RequestHandler
+from redraft.node.transport.outbox import Request
 from sim.events import MS, SECOND
 from sim.invariants import require
 from sim.machine import Machine
@@ -99,7 +100,7 @@ def stalling_request(driver: Driver) -> None:
     _shorten_stall_timeout(driver)
     on_request = RequestHandler.on_request
 
-    def stall(handler, sender, request) -> None:
+    def stall(handler: RequestHandler, sender: NodeId, request: Request) -> None:
         if key.encode() in request.commands and handler._shard.raft.leader is not None:
             driver.machines[handler._node.id].clock.spend(DETECTION_NS)
         on_request(handler, sender, request)
