@@ -24,6 +24,7 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import NamedTuple
 
+from redraft.commands.blocking_pops import with_remaining_timeout
 from redraft.commands.command import Command, Kind
 from redraft.commands.traits import WATCHES
 from redraft.error_codes import IS_MOVING, UNKNOWN_OUTCOME
@@ -64,6 +65,8 @@ class Repeat(NamedTuple):
     """For a write, returns the shards to repeat it on. Other commands are routed again from scratch."""
     is_once: bool = False
     """Whether the first reply counts. A shard that received a library through a migration refuses to load it again."""
+    waits_since_ms: int | None = None
+    """For a command with its own timeout (WAIT), the monotonic time at which it began."""
     has_begun: bool = False
     """Whether an earlier round may have had an effect."""
 
@@ -85,7 +88,7 @@ class ScatterGather:
     ) -> None:
         self._sub_sessions = SubSessions(node, registry)
         self._registry = registry
-        self._retries = node.retries
+        self._node = node
         self._limits = limits
         self._slot_map = slot_map
         self.in_flight: list[_ScatteredCommand] = []
@@ -111,12 +114,8 @@ class ScatterGather:
             if error is None:
                 return merge_replies(replies)
             is_done_in_part = any(not each.startswith(NOT_EXECUTED) for each in replies)
-            if command.kind is Kind.DATA_WRITE and is_done_in_part and error.startswith(BUSY):
-                return PARTLY_BUSY
-            if is_done_in_part and error.startswith(NO_REPLICAS):
-                return PARTLY_REFUSED
-            if command.kind is Kind.DATA_WRITE and is_done_in_part and ends_with_lost_leader(error):
-                return _UNKNOWN
+            if is_done_in_part and (command.kind is Kind.DATA_WRITE or error.startswith(NO_REPLICAS)):
+                return _as_partial(error) or error
             return error
 
         self._begin(session, dict(sub_requests), reply, again, watches=WATCHES in command.traits)
@@ -218,9 +217,13 @@ class ScatterGather:
         """Start the next round. A write that has begun stays here, also while slots are frozen: if it were routed
         again, an error could claim that it has not run."""
         session, replies = scattered.session, [b"".join(sub_session.out) for sub_session in scattered.parts]
-        has_begun = again.has_begun or not all(each.startswith(NOT_EXECUTED) for each in replies)
+        has_begun = again.has_begun or any(not each.startswith(ERRORS) or each == _UNKNOWN for each in replies)
         shard_indexes = again.shard_indexes if has_begun else None
-        if not self._retries.allows(session, again.argv):
+        if again.waits_since_ms is not None:
+            self._end(scattered)
+            passed_ms = self._node.steady_ms - again.waits_since_ms
+            self._registry.reroute(session, [with_remaining_timeout(again.argv, passed_ms)])
+        elif not self._node.retries.allows(session, again.argv):  # also bounds the wait for frozen slots
             self._end(scattered)
             self._registry.finish(session, _UNKNOWN if shard_indexes else encode(CommandError(IS_MOVING), 2))
         elif shard_indexes is None:
@@ -232,8 +235,8 @@ class ScatterGather:
             if not again.has_begun:
                 done = [each for each in replies if not each.startswith(ERRORS)]
                 merge = partial(_merge_repeated, merge, merge(done or replies) if again.is_once else None)
-            commands = dict.fromkeys(shard_indexes(session), again.argv)
-            self._begin(session, commands, merge, again._replace(has_begun=True))
+            commands = {each: [again.argv] for each in shard_indexes(session)}
+            self.schedule(session, commands, merge, again._replace(has_begun=True))
 
     def _end(self, scattered: _ScatteredCommand) -> None:
         self.in_flight.remove(scattered)
@@ -255,6 +258,13 @@ class ScatterGather:
 
 def _merge_repeated(merge: OnReplies, first_reply: bytes | None, replies: list[bytes]) -> bytes | None:
     """The reply to a write, given the replies of its last round."""
-    if any(each.startswith((*NOT_EXECUTED, _UNKNOWN)) for each in replies):
-        return _UNKNOWN
-    return first_reply or merge(replies)
+    return next(filter(None, map(_as_partial, replies)), None) or first_reply or merge(replies)
+
+
+def _as_partial(reply: bytes) -> bytes | None:
+    """If a shard could not take its part of a write that has begun elsewhere, the error that says so."""
+    if reply.startswith(BUSY):
+        return PARTLY_BUSY
+    if reply.startswith(NO_REPLICAS):
+        return PARTLY_REFUSED
+    return _UNKNOWN if reply.startswith(ERRORS) and ends_with_lost_leader(reply) else None

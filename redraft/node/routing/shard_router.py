@@ -30,6 +30,7 @@ from redraft.commands.traits import (
     BY_NODE,
     EXECUTES_QUEUE,
     IN_ANY_SHARD,
+    MAY_WAIT,
     NOT_TWICE,
     PICKS,
     SCANS,
@@ -511,7 +512,8 @@ class ShardRouter:
                     return True
                 writes, is_once = found.command.kind is Kind.DATA_WRITE, NOT_TWICE in found.command.traits
                 shard_indexes = partial(self._local_shards.shard_indexes, found.command) if writes else None
-                again = None if found.command.has_keys else Repeat(argv, shard_indexes, is_once)
+                since_ms = self._node.steady_ms if MAY_WAIT in found.command.traits else None
+                again = None if found.command.has_keys else Repeat(argv, shard_indexes, is_once, since_ms)
                 self._node.stats.recorder.feed_monitors(session, found.command, argv)
                 if isinstance(divided, Scan):
                     self._scatter_gather.begin_scan(session, found.command, divided, Repeat(argv, None))

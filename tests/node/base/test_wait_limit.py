@@ -254,3 +254,12 @@ def test_a_scattered_write_that_has_begun_is_never_reported_as_not_run(words, re
         fleet.heal()
     fleet.pass_time(LIMIT_MS)
     assert client.replies() == ([reply] if recovers else UNKNOWN)
+
+
+def test_migrations_do_not_extend_the_timeout_of_wait():
+    fleet = sharded_fleet(auto_rebalance=False)
+    client = start(fleet, f"SET {A} 1", "WAIT 5 2500")
+    for slot in range(16000, 16003):
+        fleet[1].node.network.proposals.propose(MoveSlots(((slot, slot),), 2), lambda _: None)
+        fleet.pass_time(1000)
+    assert client.replies() == [b"OK", 2]
