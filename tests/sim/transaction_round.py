@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from linearizability.list_append import Outcome
 
+from redraft.keyspace.cold.lost_values import RETRY
 from redraft.levels import TRANSACTIONS
 from sim.clients import NOT_EXECUTED, NOT_LOCAL
 from sim.events import MS, SECOND
@@ -124,6 +125,8 @@ class TransactionRound:
         if client.machine.relaxes_guarantees or is_legacy:
             self._is_checkable = False
             return Outcome.UNKNOWN
+        if isinstance(reply, list) and ReplyError(RETRY) in reply:
+            reply = ReplyError(RETRY)  # reads fail singly, in a transaction that then must have written nothing
         if not isinstance(reply, ReplyError):
             self._clients.answers += 1
             is_partial = isinstance(reply, list) and any(isinstance(each, ReplyError) for each in reply)

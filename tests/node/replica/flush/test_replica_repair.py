@@ -11,7 +11,7 @@ from redraft.errors import CorruptDataError, DiskFullError
 from redraft.keyspace.cache.replacement import unload
 from redraft.raft.log import Gap
 from redraft.values.pages.store import PAGE_PREFIX
-from support.cross_shard import run, sharded_fleet
+from support.cross_shard import A, B, run, sharded_fleet, start
 from support.fleet import Fleet, say
 from support.world import World
 
@@ -226,6 +226,19 @@ def test_a_script_on_a_corrupt_leader_logs_nothing() -> None:
     fleet.pass_time(300)
     assert REPLICA_CORRUPT.matches(str(client.replies()))
     assert_repaired(fleet, 1, [b"1"] * 3)
+
+
+@pytest.mark.parametrize("node", [2, 3], ids=["leader", "follower"])
+def test_corruption_at_the_coordinator_refuses_a_whole_transaction(node: int) -> None:
+    lines = ["MULTI", f"EVAL redis.call([[incr]],KEYS[1]) 1 {A}", f"INCR {B}", "EXEC"]
+    fleet = sharded_fleet()
+    run(fleet, f"MSET {A} 1 {B} 1")
+    fleet.pass_time(300)
+    corrupt(fleet[node], B.encode())
+    client = start(fleet, *lines, node=node)
+    fleet.pass_time(3000)
+    assert REPLICA_CORRUPT.matches(str(client.replies()[-1]))
+    assert run(fleet, f"MGET {A} {B}") == [[b"1", b"1"]]
 
 
 def test_a_halted_replica_passes_on_entries_that_only_it_has() -> None:
