@@ -13,6 +13,7 @@ from linearizability.list_append import Append, Outcome, Read, Transaction, chec
 
 from sim.clients import REPEATS_NS
 from sim.events import MS
+from sim.invariants import require
 from sim.profiles import parameter
 from sim.scripted_client import Command, Script, ScriptedClient
 from sim.transaction_round import REFUSALS, RETRY_NS, TransactionRound, in_multi
@@ -59,6 +60,7 @@ class AppendRound(TransactionRound):
 
     def _record(self, client: ScriptedClient, steps: Steps, outcome: Outcome, replies: Any, call_ns: int = 0) -> None:
         if outcome is Outcome.DONE:
+            require(not any(isinstance(each, list) for each in replies), f"{replies} is not the reply to {steps}")
             steps = [
                 Read(step.key, tuple(map(int, (reply or b"").split()))) if isinstance(step, Read) else step
                 for step, reply in zip(steps, replies, strict=True)

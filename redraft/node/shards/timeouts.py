@@ -57,7 +57,7 @@ class BatchTimeouts:
 
     def _give_up(self, session: Session) -> None:
         registry = self._node.registry
-        if session.closed or session.killed:
+        if session.closed or session.killed or session.kind is SessionKind.NODE:  # a migration keeps waiting
             return
         if session.kind is SessionKind.CLIENT:
             if not registry.should_disconnect(session):

@@ -20,6 +20,7 @@ from redraft.node.transactions.participant.branches import Branches
 from redraft.node.transactions.participant.participant import Participant
 from redraft.node.transactions.speculation import Speculation
 from redraft.raft.leader import Leader
+from redraft.slots import key_slot
 from support.cross_shard import A, B, C, D, run, sharded_fleet, start
 from support.fleet import RAFT_TICK_MS, Fleet
 from support.processes import ReplyError
@@ -263,3 +264,16 @@ def test_migrations_do_not_extend_the_timeout_of_wait():
         fleet[1].node.network.proposals.propose(MoveSlots(((slot, slot),), 2), lambda _: None)
         fleet.pass_time(1000)
     assert client.replies() == [b"OK", 2]
+
+
+@pytest.mark.parametrize(("node", "shard"), [(1, 3), (2, 1)], ids=["source", "destination"])
+def test_a_migration_outlasts_a_leader_that_applies_nothing(node, shard):
+    fleet = sharded_fleet(node_stall_timeout=STALL_MS, auto_rebalance=False)
+    slot = key_slot(D.encode())
+    run(fleet, f"SET {D} 1")
+    with no_commits(fleet, node, shard):
+        fleet[1].node.network.proposals.propose(MoveSlots(((slot, slot),), 2), lambda _: None)
+        fleet.pass_time(LIMIT_MS + 1000)
+    fleet[node].node.shards[shard].shard.raft.leader.commit()
+    fleet.pass_time(3000)
+    assert (fleet[1].node.slot_map.owners[slot], run(fleet, f"INCR {D}")) == (1, [2])
