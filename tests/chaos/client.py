@@ -36,7 +36,10 @@ class Client:
             host=host, port=port, socket_timeout=timeout, socket_connect_timeout=timeout, retry=Retry(NoBackoff(), 0),
             **options,
         )  # fmt: skip
-        self._connection.connect()
+        try:
+            self._connection.connect()
+        except exceptions.ClusterDownError as error:  # a node whose disk hangs refuses the handshake
+            raise exceptions.ConnectionError(str(error)) from error
 
     def pipeline(self, commands: list[list[str]]) -> list[Any]:
         """Send commands and return their replies, with errors as `ReplyError`. Raises one of BROKEN."""

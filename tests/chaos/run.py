@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
@@ -58,6 +59,12 @@ def run(
     load = Load(nodes, clients, seed, pause_seconds)
     faults = Faults(nodes, load, random_)
     found: list[str] = []
+
+    def on_thread_error(failure: threading.ExceptHookArgs) -> None:
+        found.append(f"a thread of the test ended with {failure.exc_value!r}")
+        excepthook(failure)
+
+    excepthook, threading.excepthook = threading.excepthook, on_thread_error
     try:
         nodes.start_all()
         nodes.wait_for_leader()
@@ -94,6 +101,7 @@ def run(
         )
         return Outcome(page, figures, found, load, faults.events)
     finally:
+        threading.excepthook = excepthook
         nodes.close()
         faults.close()
 
