@@ -34,7 +34,6 @@ from redraft.node.clients.blocked import Blocked
 from redraft.node.clients.memory_limits import MemoryLimits
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import Session
-from redraft.node.clients.unknown_outcome import ends_with_lost_leader
 from redraft.node.routing.scan import Scan
 from redraft.node.routing.sub_sessions import SubSessions
 from redraft.node.shards.context import ShardContext
@@ -115,7 +114,7 @@ class ScatterGather:
                 return merge_replies(replies)
             is_done_in_part = any(not each.startswith(NOT_EXECUTED) for each in replies)
             if is_done_in_part and (command.kind is Kind.DATA_WRITE or error.startswith(NO_REPLICAS)):
-                return _as_partial(error) or error
+                return _as_partial(error) or (_UNKNOWN if _UNKNOWN in replies else error)
             return error
 
         self._begin(session, dict(sub_requests), reply, again, watches=WATCHES in command.traits)
@@ -257,8 +256,9 @@ class ScatterGather:
 
 
 def _merge_repeated(merge: OnReplies, first_reply: bytes | None, replies: list[bytes]) -> bytes | None:
-    """The reply to a write, given the replies of its last round."""
-    return next(filter(None, map(_as_partial, replies)), None) or first_reply or merge(replies)
+    """The reply to a write, given the replies of its last round. A mere repetition fails with ERR."""
+    refusals = [each for each in replies if each.startswith(ERRORS) and not each.startswith(b"-ERR ")]
+    return next(filter(None, [*map(_as_partial, refusals), *refusals]), None) or first_reply or merge(replies)
 
 
 def _as_partial(reply: bytes) -> bytes | None:
@@ -267,4 +267,4 @@ def _as_partial(reply: bytes) -> bytes | None:
         return PARTLY_BUSY
     if reply.startswith(NO_REPLICAS):
         return PARTLY_REFUSED
-    return _UNKNOWN if reply.startswith(ERRORS) and ends_with_lost_leader(reply) else None
+    return _UNKNOWN if reply.startswith((*NOT_EXECUTED, _UNKNOWN)) else None
