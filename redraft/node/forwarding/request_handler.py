@@ -17,6 +17,7 @@ from functools import partial
 
 from redraft.commands import errors
 from redraft.commands.command import Command
+from redraft.commands.traits import MAY_WAIT
 from redraft.errors import CommandError, CorruptDataError
 from redraft.ids import NodeId
 from redraft.keyspace.reply_cache import RequestId
@@ -203,8 +204,8 @@ class RequestHandler:
                 continue  # the command will be rejected
             if request.has_multi and not slots:
                 continue  # MULTI or EXEC
-            if "pubsub" in command.flags:
-                continue  # any node publishes to any channel
+            if "pubsub" in command.flags or MAY_WAIT in command.traits:
+                continue  # any node publishes to any channel, and WAIT concerns the log
             may_name_any = not slots or (command.may_cross_slots is not None and command.may_cross_slots(argv))
             if may_name_any or not self._shard.accepts_slots(slots):
                 return False

@@ -8,6 +8,7 @@ applied.
 
 An all-shard command is repeated if slots moved meanwhile, since the destination may have received keys or function
 libraries that no sub-request covered. If the repeat would be rejected (FUNCTION LOAD), the client gets the first reply.
+WAIT concerns the logs that took the client's writes, wherever the keys are now, so it is repeated only if it failed.
 
 The first error becomes the reply. However, a write that may have been applied to some shards returns UNKNOWN if another
 shard has no leader, has too few replicas or is blocked by a script.
@@ -109,13 +110,7 @@ class ScatterGather:
             command.forwarded_calls -= max(0, len(done) - 1)  # count the sub-requests as one call
             if policy_of(command, "response_policy") == "one_succeeded":
                 return (done or [each for each in replies if not each.startswith(NOT_BUSY)] or replies)[0]
-            error = next((each for each in replies if each.startswith(ERRORS)), None)
-            if error is None:
-                return merge_replies(replies)
-            is_done_in_part = any(not each.startswith(NOT_EXECUTED) for each in replies)
-            if is_done_in_part and (command.kind is Kind.DATA_WRITE or error.startswith(NO_REPLICAS)):
-                return _as_partial(error) or (_UNKNOWN if _UNKNOWN in replies else error)
-            return error
+            return _first_error(replies, is_write=command.kind is Kind.DATA_WRITE) or merge_replies(replies)
 
         self._begin(session, dict(sub_requests), reply, again, watches=WATCHES in command.traits)
 
@@ -199,13 +194,18 @@ class ScatterGather:
                 registry.finish(scattered.session, encode(CommandError(TOO_LARGE), 2))
             elif not all(map(Session.is_done, scattered.parts)):
                 continue
-            elif scattered.again is not None and scattered.map_version != self._slot_map.version:
+            elif scattered.again is not None and self._is_outdated(scattered, scattered.again):
                 self._repeat(scattered, scattered.again)
             else:
                 replies = [b"".join(sub_session.out) for sub_session in scattered.parts]
                 self._end(scattered)
                 if (reply := scattered.merge_replies(replies)) is not None:
                     registry.finish(scattered.session, reply)
+
+    def _is_outdated(self, scattered: _ScatteredCommand, again: Repeat) -> bool:
+        return scattered.map_version != self._slot_map.version and (
+            again.waits_since_ms is None or any(b"".join(each.out).startswith(ERRORS) for each in scattered.parts)
+        )
 
     def _is_too_large(self, scattered: _ScatteredCommand) -> bool:
         """Whether the combined replies exceed the reply limit, which only reads can do."""
@@ -253,6 +253,15 @@ class ScatterGather:
         assert {
             sub_session.id for scattered in self.in_flight for sub_session in scattered.parts
         } <= self._registry.sub_sessions.keys()
+
+
+def _first_error(replies: list[bytes], *, is_write: bool) -> bytes | None:
+    """The reply to a command if one of its sub-requests failed."""
+    error = next((each for each in replies if each.startswith(ERRORS)), None)
+    is_done_in_part = any(not each.startswith(NOT_EXECUTED) for each in replies)
+    if error is not None and is_done_in_part and (is_write or error.startswith(NO_REPLICAS)):
+        return _as_partial(error) or (_UNKNOWN if _UNKNOWN in replies else error)
+    return error
 
 
 def _merge_repeated(merge: OnReplies, first_reply: bytes | None, replies: list[bytes]) -> bytes | None:

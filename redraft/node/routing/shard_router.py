@@ -358,9 +358,8 @@ class ShardRouter:
     def _shard_index(self, session: Session, command: Command, argv: list[bytes]) -> int:
         """Return a command's shard index, or `MULTI_SHARD`, `FROZEN` or `OUTDATED`."""
         if session.is_internal and not command.has_keys and EXECUTES_QUEUE not in command.traits:
-            is_outdated = spans_all_shards(command) and self._node.shards[
-                session.shard_index
-            ].request_handler.is_outdated(session)
+            handler = self._node.shards[session.shard_index].request_handler
+            is_outdated = spans_all_shards(command) and MAY_WAIT not in command.traits and handler.is_outdated(session)
             return OUTDATED if is_outdated else session.shard_index
         if EXECUTES_QUEUE in command.traits:
             shard_indexes = set().union(
@@ -491,7 +490,8 @@ class ShardRouter:
         found = shard_ctx.resolver.resolve(session, argv, may_serve=True, in_shard=False)  # each gets its own permit
         if found.where is Destination.HERE:
             assert found.command is not None
-            if session.multi is None and not found.command.has_keys and self._slot_map.is_any_frozen():
+            covers_all_keys = not (found.command.has_keys or MAY_WAIT in found.command.traits)
+            if session.multi is None and covers_all_keys and self._slot_map.is_any_frozen():
                 self.held.hold(session, argv)  # keys in frozen slots would be missed
                 return False
             if self._is_coordinated(session, found.command):

@@ -16,11 +16,18 @@ from redraft.errors import CommandError
 from redraft.node.base.state import ShardState
 from redraft.node.base.wait_limit import wait_limit_ms
 from redraft.node.clients.origin import SessionKind
-from redraft.node.clients.session import Session
+from redraft.node.clients.session import ReplyMode, Segment, Session
 from redraft.node.shards.delivery import ReplyDelivery
 from redraft.node.shards.services import NodeServices
 from redraft.resp.encoder import encode
+from redraft.shard.batch import Batch
 from redraft.shard.shard import AppliedPoint
+
+
+def _muted(batch: Batch) -> set[Session]:
+    """The sessions with a call whose reply is discarded (`Session.reply_segment`)."""
+    segments = {each for run in batch.items for each, _ in run.recipients if type(each) is Segment}
+    return {each.session for each in segments.difference(batch.owners)}
 
 
 class BatchTimeouts:
@@ -51,16 +58,17 @@ class BatchTimeouts:
             self._waits_at, self._since_ms = shard.applied, now_ms
         if node.disk.stalled_ms or now_ms - self._since_ms >= wait_limit_ms(node.settings):
             in_flight = [batch for batch in shard.unapplied() if batch.index is not None]
+            muted = {session for batch in in_flight for session in _muted(batch)}
             for segment in [each for batch in in_flight for each in batch.owners]:
-                self._give_up(segment.session)
+                self._give_up(segment.session, is_muted=segment.session in muted)
             self._delivery.deliver(shard.reject_held_back(NO_LEADER))
 
-    def _give_up(self, session: Session) -> None:
+    def _give_up(self, session: Session, *, is_muted: bool = False) -> None:
         registry = self._node.registry
         if session.closed or session.killed or session.kind is SessionKind.NODE:  # a migration keeps waiting
             return
         if session.kind is SessionKind.CLIENT:
-            if not registry.should_disconnect(session):
+            if session.reply_mode is ReplyMode.ON and not (is_muted or registry.should_disconnect(session)):
                 session.out.append(encode(CommandError(UNKNOWN_OUTCOME), session.protocol))
             registry.disconnect(session)
         elif (calls := registry.batched_calls.get(session.id)) is not None:

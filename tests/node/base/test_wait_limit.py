@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import ExitStack
 from unittest import mock
 
 import hiredis
@@ -12,6 +13,7 @@ from redraft.error_codes import NO_LEADER, NOT_PROPOSED, UNKNOWN_OUTCOME
 from redraft.levels import NEWEST
 from redraft.node.base import wait_limit
 from redraft.node.forwarding.request_handler import RequestHandler
+from redraft.node.migration.manager import MigrationManager
 from redraft.node.routing.held_sessions import HOLD_MS
 from redraft.node.transactions import coordinator
 from redraft.node.transactions.coordinator import Coordinator
@@ -255,6 +257,40 @@ def test_a_scattered_write_that_has_begun_is_never_reported_as_not_run(words, re
         fleet.heal()
     fleet.pass_time(LIMIT_MS)
     assert client.replies() == ([reply] if recovers else UNKNOWN)
+
+
+@pytest.mark.parametrize("layout", ["replicated", "remote"])
+@pytest.mark.parametrize("node", [1, 3])
+@pytest.mark.parametrize("is_frozen_first", [False, True])
+def test_a_frozen_slot_does_not_delay_wait(layout, node, is_frozen_first):
+    fleet = sharded_fleet(layout, auto_rebalance=False)
+    client = start(fleet, f"SET {D} 1", *[] if is_frozen_first else ["WAIT 5 3000"], node=node)
+    tick_all = fleet.tick_all
+    with ExitStack() as stack:
+
+        def stop_when_frozen():
+            tick_all()
+            if fleet[1].node.slot_map.is_any_frozen() and not isinstance(MigrationManager.step, mock.Mock):
+                stack.enter_context(mock.patch.multiple(MigrationManager, step=mock.Mock(), tick=mock.Mock()))
+
+        stack.enter_context(mock.patch.object(fleet, "tick_all", stop_when_frozen))
+        fleet[1].node.network.proposals.propose(MoveSlots(((16000, 16010),), 2), lambda _: None)
+        fleet.pass_time(1000)
+        if is_frozen_first:
+            client.ask("WAIT 5 2000")
+        fleet.pass_time(2000 + 4 * RAFT_TICK_MS)
+    assert fleet[1].node.slot_map.is_any_frozen()
+    assert client.replies()[-1:] == [2 if layout == "replicated" else 0]
+
+
+@pytest.mark.parametrize("mode", ["OFF", "SKIP"])
+@pytest.mark.parametrize("line", [f"INCR {B}", f"MSET {A} 1 {B} 1", "FUNCTION FLUSH"])
+@pytest.mark.parametrize("node", [2, 1], ids=["at the leader", "forwarded"])
+def test_a_client_that_wants_no_reply_gets_no_error(fleet, mode, line, node):
+    with no_commits(fleet, 2, 1):
+        client = start(fleet, f"CLIENT REPLY {mode}", line, node=node)
+        fleet.pass_time(HOLD_MS + LIMIT_MS + 1000)
+    assert client.replies() == []
 
 
 def test_migrations_do_not_extend_the_timeout_of_wait():

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from redraft.error_codes import UNKNOWN_OUTCOME
-from redraft.node.routing.scatter_gather import PARTLY_BUSY, PARTLY_REFUSED, _merge_repeated
+from redraft.node.routing.scatter_gather import PARTLY_BUSY, PARTLY_REFUSED, _first_error, _merge_repeated
 
 UNKNOWN, OOM, EXISTS = f"-{UNKNOWN_OUTCOME}\r\n".encode(), b"-OOM full\r\n", b"-ERR Library 'l' already exists\r\n"
 
@@ -23,3 +23,11 @@ UNKNOWN, OOM, EXISTS = f"-{UNKNOWN_OUTCOME}\r\n".encode(), b"-OOM full\r\n", b"-
 )
 def test_the_first_reply_counts_unless_a_shard_refuses_the_repetition(replies, merged):
     assert _merge_repeated(pytest.fail, b"+l\r\n", replies) == merged
+
+
+@pytest.mark.parametrize(
+    ("replies", "error"),
+    [([b"+OK\r\n"] * 2, None), ([b"+OK\r\n", OOM], OOM), ([OOM, UNKNOWN], UNKNOWN), ([OOM, OOM], OOM)],
+)
+def test_an_unknown_outcome_precedes_a_refusal_in_the_first_round(replies, error):
+    assert _first_error(replies, is_write=True) == error
