@@ -28,7 +28,7 @@ def _timeout_ms(context: SessionContext, word: bytes) -> int:
 
 
 def _last_write(context: SessionContext) -> int:
-    return context.session.written.get(context.shard_ctx.shard.group, 0)
+    return max(context.session.written.get(context.shard_ctx.shard.group, 0), context.shard_ctx.lifecycle.slots_index)
 
 
 def _wait(context: SessionContext, wanted: DurabilityTarget, timeout_ms: int) -> Any:

@@ -1,8 +1,8 @@
 """WAIT and WAITAOF: how many nodes have a client's last write on disk.
 
 An acknowledged write is already on a majority of disks; these commands can wait for more. Followers acknowledge entries
-after their fsync, so the leader compares their match indexes with the index of the client's last write. All nodes count
-for a client that has not written.
+after their fsync, so the leader compares their match indexes with the index of the client's last write. That may have
+gone to another shard, so a node must also have the shard's last migration.
 
 Invariant: a session has at most one wait, and is blocked while it lasts.
 """

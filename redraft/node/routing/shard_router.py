@@ -490,7 +490,8 @@ class ShardRouter:
         found = shard_ctx.resolver.resolve(session, argv, may_serve=True, in_shard=False)  # each gets its own permit
         if found.where is Destination.HERE:
             assert found.command is not None
-            covers_all_keys = not (found.command.has_keys or MAY_WAIT in found.command.traits)
+            asks_logs = MAY_WAIT in found.command.traits and self._slot_map.all_shards()[-1] < len(self._node.shards)
+            covers_all_keys = not (found.command.has_keys or asks_logs)
             if session.multi is None and covers_all_keys and self._slot_map.is_any_frozen():
                 self.held.hold(session, argv)  # keys in frozen slots would be missed
                 return False

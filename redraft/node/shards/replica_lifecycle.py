@@ -46,6 +46,8 @@ class ReplicaLifecycle:
         self._watches = watches
         self.ownership, self.conf = state.shard.keyspace.ownership, state.shard.applied.conf
         """The shard's slots and members at the last slot map refresh."""
+        self.slots_index = 0 if self.ownership is None else state.shard.applied.index
+        """A log index by which the shard had received the keys of all its slots."""
         self.drop_pending = False
         """Whether the replica is to be dropped as soon as possible. Cannot be cancelled."""
         self.ignores_raft = False
@@ -60,7 +62,10 @@ class ReplicaLifecycle:
 
     def _refresh_routing(self) -> None:
         """Refresh the slot map, which trusts this replica's slots only while it is a group member."""
-        self.ownership, self.conf = self._shard.keyspace.ownership, self._shard.applied.conf
+        before, after = self.ownership, self._shard.keyspace.ownership
+        if after is not None and (before is None or before.slots != after.slots):
+            self.slots_index = self._shard.applied.index
+        self.ownership, self.conf = after, self._shard.applied.conf
         self._node.slots_changed.emit()
 
     def _detect_split(self) -> None:

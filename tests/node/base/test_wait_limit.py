@@ -26,6 +26,7 @@ from redraft.slots import key_slot
 from support.cross_shard import A, B, C, D, run, sharded_fleet, start
 from support.fleet import RAFT_TICK_MS, Fleet
 from support.processes import ReplyError
+from support.shards import OneShardWorld, finish_moves, fleet_of_two_shards, know_each_other
 
 STALL_MS, LIMIT_MS = 1000, 6000
 NOT_RUN, UNKNOWN = [ReplyError(NO_LEADER)], [ReplyError(UNKNOWN_OUTCOME)]
@@ -291,6 +292,39 @@ def test_a_client_that_wants_no_reply_gets_no_error(fleet, mode, line, node):
         client = start(fleet, f"CLIENT REPLY {mode}", line, node=node)
         fleet.pass_time(HOLD_MS + LIMIT_MS + 1000)
     assert client.replies() == []
+
+
+def test_wait_follows_a_write_into_the_shard_that_it_has_moved_to():
+    fleet = fleet_of_two_shards()
+    fleet.kill(3)
+    client = start(fleet, "SET a 1")
+    fleet[1].node.network.proposals.propose(MoveSlots(((8192, 16383),), 1), lambda _: None)
+    finish_moves(fleet)
+    client.ask("WAIT 2 100")
+    fleet.pass_time(500)
+    assert client.replies() == [b"OK", 1]
+
+
+def test_wait_is_held_until_its_node_has_created_all_shards():
+    fleet, clients = Fleet(world=OneShardWorld, auto_rebalance=False), []
+    fleet.elect()
+    know_each_other(fleet)
+    fleet.cut(3)
+    run(fleet, "REDRAFT SPLIT 1")
+    finish_moves(fleet)
+    fleet[1].node.network.proposals.propose(MoveSlots(((0, 8191),), 2), lambda _: None)
+    finish_moves(fleet)
+    fleet.heal()
+    tick_all = fleet.tick_all
+
+    def ask_in_each_tick():
+        if len(clients) < 40:
+            clients.append(start(fleet, "WAIT 1 100", node=3))
+        tick_all()
+
+    with mock.patch.object(fleet, "tick_all", ask_in_each_tick):
+        fleet.pass_time(2000)
+    assert all(each.replies() in ([1], [2]) for each in clients)
 
 
 def test_migrations_do_not_extend_the_timeout_of_wait():
