@@ -172,7 +172,7 @@ class Node(NodeServices[ShardContext]):
         inbound.bytes_received.subscribe(self.timing.quiescence.on_bytes)
         inbound.accepted.subscribe(self.stats.counters.record_peer_connection)
         self.link_lost.subscribe(self.stats.sibling_monitors.drop_subscriber)
-        self.clients.scheduler.chunk_ready.subscribe(self.input.parse)
+        self.clients.slices.chunk_ready.subscribe(self.input.parse)
         self.link_opened.subscribe(self.sentinel.on_link_opened)
         self.shutdown.finished.subscribe(self.tracking.barrier.stop)
         self.shard_added.subscribe(self.tracking.add_shard)
@@ -181,7 +181,7 @@ class Node(NodeServices[ShardContext]):
         self.registry.session_closed.subscribe(
             self._forget_session,
             self.stats.recorder.remove_monitor,
-            self.clients.scheduler.forget,
+            self.clients.slices.forget,
             self.clients.channels.forget,
             self.routing.pipeline_batcher.forget,
         )
@@ -310,8 +310,8 @@ class Node(NodeServices[ShardContext]):
             self.memory.eviction.step(begins_tick=True)
         if self.memory.prefetcher.ready:
             self.memory.prefetcher.notify()
-        if self.clients.scheduler.preempted:
-            self.clients.scheduler.run_preempted()
+        if self.clients.slices.preempted:
+            self.clients.slices.run_preempted()
 
     def drive_raft(self, *, entries_first: bool = False) -> list[Persist]:
         """Propose batched writes and apply committed entries. Returns the Readies to persist next.
@@ -418,7 +418,7 @@ class Node(NodeServices[ShardContext]):
             or self.registry.fanout
             or self.tracking.barrier.has_work
             or self.memory.eviction.is_behind
-            or self.clients.scheduler.preempted
+            or self.clients.slices.preempted
             or self.user_service.requests.collecting
             or self.clients.incremental.unfinished
             or self.routing.pipeline_batcher.queued
@@ -536,7 +536,7 @@ class Node(NodeServices[ShardContext]):
         if not self.loading:
             for part in (
                 self.config,
-                self.clients.scheduler,
+                self.clients.slices,
                 self.network.state_loss,
                 self.slot_map,
                 self.routing.scatter_gather,

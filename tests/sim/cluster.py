@@ -12,7 +12,7 @@ from redraft.cluster.plan import next_placement
 from redraft.commands import slot_moves
 from redraft.ids import FIRST_SHARD_GROUP, METADATA_GROUP, SLOT_COUNT, GroupId, NodeId
 from redraft.levels import NEWEST, TRANSACTIONS
-from redraft.node.clients import scheduler
+from redraft.node.clients import time_slices
 from redraft.node.migration import chunks, task, throttle
 from redraft.node.replica.flush import flusher
 from redraft.raft.messages import AnyMessage
@@ -47,7 +47,7 @@ SETTINGS: dict[str, Any] = {
     "dir": "/redraft-data",
 }
 """Small logs and images, so that flushes and snapshots are frequent."""
-WHOLE = (scheduler.PIECE_BYTES, scheduler.SLOW_PIECE_BYTES, scheduler.SMALL_CHUNK_BYTES)
+WHOLE = (time_slices.PIECE_BYTES, time_slices.SLOW_PIECE_BYTES, time_slices.SMALL_CHUNK_BYTES)
 PIECES = (200, 50, 100)
 FOCUS_TRIES = 200
 MOVES_NS = 900 * SECOND
@@ -79,7 +79,7 @@ class Cluster:
         chunks.QUIET_FACTOR, throttle.BUSY_COMMANDS_PER_SECOND, task.THROTTLED_CHANGES = 2, 20, 4
         task.FEW_CHANGES, slot_moves.CLEARED_KEYS = 1, 5
         # Make a few hundred bytes exceed the per-client parsing budget.
-        scheduler.PIECE_BYTES, scheduler.SLOW_PIECE_BYTES, scheduler.SMALL_CHUNK_BYTES = (
+        time_slices.PIECE_BYTES, time_slices.SLOW_PIECE_BYTES, time_slices.SMALL_CHUNK_BYTES = (
             PIECES if small_pieces else WHOLE
         )
         self.seed = seed

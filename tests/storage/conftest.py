@@ -19,7 +19,7 @@ import pytest
 from redraft.config.settings import Settings
 from redraft.ids import FIRST_SHARD_GROUP, METADATA_GROUP, GroupId, NodeId
 from redraft.keyspace.keyspace import Keyspace
-from redraft.node.clients import scheduler
+from redraft.node.clients import time_slices
 from redraft.node.commands.all import TABLE
 from redraft.node.lifecycle import begin_to_serve
 from redraft.node.node import Node
@@ -326,7 +326,7 @@ def wait_until_quiet(database: Any) -> None:
 @pytest.fixture(autouse=True)
 def _turns_without_end(monkeypatch: pytest.MonkeyPatch) -> None:
     """With `FakeClock`, every command would use up a client's time slice."""
-    monkeypatch.setattr(scheduler, "TIME_SLICE_NS", 1 << 60)
+    monkeypatch.setattr(time_slices, "TIME_SLICE_NS", 1 << 60)
 
 
 @pytest.fixture(scope="session", name="wait_until_quiet")

@@ -15,8 +15,8 @@ from redraft.node.clients.peer_barrier import PeerBarrier
 from redraft.node.clients.pubsub import Channels
 from redraft.node.clients.pubsub_scope import PubSubScope
 from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.scheduler import Scheduler
 from redraft.node.clients.siblings import Siblings
+from redraft.node.clients.time_slices import TimeSlices
 from redraft.node.transport.outbox import Outbox
 from redraft.node.transport.peer_sync import PeerSync
 from redraft.node.transport.queries import PeerQueries
@@ -36,7 +36,7 @@ class ClientComponents:
     ) -> None:
         settings, clock = node.settings, node.clock
         self._on_pause_changed = on_pause_changed
-        self.scheduler = Scheduler(settings, clock, registry, node.log_throttle)
+        self.slices = TimeSlices(settings, clock, registry, node.log_throttle)
         self.incremental = IncrementalRunner(clock, registry)
         self.limits = MemoryLimits(settings, registry)
         self.pause = Pause(registry, clock, self._report_pause)

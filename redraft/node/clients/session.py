@@ -209,7 +209,7 @@ class Session:
         self.backlog_arrival = 0
         """The sequence number of the last input received while blocked; it applies once the session resumes."""
         self.unread: deque[memoryview] = deque()
-        """Unparsed input that follows the backlog (see `scheduler`)."""
+        """Unparsed input that follows the backlog (see `time_slices`)."""
         self.segments: deque[Segment] = deque()
         self.out: list[bytes] = []
         """Encoded replies ready to be sent."""

@@ -2,7 +2,7 @@
 
 `SessionRegistry.refuse_queued_writes` starts the refusal. The session leaves the fast path, so that each of its
 commands reaches the resolver, which rejects the writes (`node.dispatch.write_order`). Later input queues behind
-`END_OF_REFUSAL`, where the scheduler ends the refusal. A proxy session's refusal ends with its request.
+`END_OF_REFUSAL`, where `TimeSlices` ends the refusal. A proxy session's refusal ends with its request.
 """
 
 from __future__ import annotations

@@ -38,8 +38,8 @@ from redraft.node.clients.level_wait import LevelWait
 from redraft.node.clients.origin import SessionKind
 from redraft.node.clients.pause import Pause
 from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.scheduler import PIECE_BYTES, Scheduler, walk_ns
 from redraft.node.clients.session import Session
+from redraft.node.clients.time_slices import PIECE_BYTES, TimeSlices, walk_ns
 from redraft.node.dispatch.mixed_dispatch import MixedDispatch
 from redraft.node.dispatch.read_batcher import ReadBatcher
 from redraft.node.dispatch.resolver import Destination, Resolved, Resolver
@@ -107,7 +107,7 @@ class Dispatcher:
         scripts: Scripts,
         session_commands: SessionCommands,
         statistics: NodeStatistics,
-        scheduler: Scheduler,
+        slices: TimeSlices,
         watches: Watches,
     ) -> None:
         self._node = node
@@ -135,7 +135,7 @@ class Dispatcher:
         self._scripts = scripts
         self._session_commands = session_commands
         self._statistics = statistics
-        self._scheduler = scheduler
+        self._slices = slices
         self._watches = watches
         self.permit_missing: Event[[Session, list[list[bytes]], bytes | None]] = Event()
         """Commands arrived that this node may not execute as the leader."""
@@ -180,7 +180,7 @@ class Dispatcher:
         if command.kind is READ:
             if session.segments:
                 self._route_each(session, command, commands, permit)
-            elif len(commands) > 1 and len(commands) > self._scheduler.reads_until_check(command):
+            elif len(commands) > 1 and len(commands) > self._slices.reads_until_check(command):
                 self._read_long_run(session, command, commands, permit)
             elif self._registry.should_batch_reads and permit.kind is LEADER:
                 self._read_batcher.enqueue(session, commands, command)
@@ -204,8 +204,8 @@ class Dispatcher:
         ):
             self._route_each(session, command, commands, permit)
             return
-        if len(commands) > 1 and len(commands) > (limit := self._scheduler.max_calls(command)):
-            self._scheduler.preempt(session, commands[limit:])
+        if len(commands) > 1 and len(commands) > (limit := self._slices.max_calls(command)):
+            self._slices.preempt(session, commands[limit:])
             commands = commands[:limit]
             packed = pack_all(commands)
         self._access.write(session, command, commands, packed)
@@ -258,7 +258,7 @@ class Dispatcher:
         if session.is_blocked():
             session.backlog.extend(rest)
         elif not (session.closed or session.close_after_reply):
-            self._scheduler.preempt(session, rest)
+            self._slices.preempt(session, rest)
 
     def _route_each(
         self, session: Session, run: Command | None, commands: list[list[bytes]], permit: ReadPermit, start: int = 0
@@ -266,13 +266,13 @@ class Dispatcher:
         """Dispatch the commands from `start`, one by one unless they qualify as mixed calls. `run` is their common
         command if they were admitted as a run."""
         self._state.activate()
-        access, admit_run, scheduler = self._access, self._admit_run, self._scheduler
+        access, admit_run, slices = self._access, self._admit_run, self._slices
         command = None
         check_at, mixed_at = REPLIES_PER_CHECK, 1 if run is None else len(commands)
         for position, argv in (rest := enumerate(commands[start:], start)):
             if position:
-                if scheduler.is_exhausted():
-                    self._scheduler.preempt(session, commands[position:])
+                if slices.is_exhausted():
+                    self._slices.preempt(session, commands[position:])
                     return
                 if position >= check_at:
                     if self.enforce_output_limit(session):
@@ -295,7 +295,7 @@ class Dispatcher:
                 if not (command.denies_oom and self._shard.batch.logged_bytes >= self._memory_quota.remaining_bytes):
                     if command.growth is None:
                         access.write(session, command, [argv])
-                        scheduler.charge(command)
+                        slices.charge(command)
                     elif not self._write(session, command, argv):
                         session.backlog.extend(commands[position:])
                         return
@@ -307,7 +307,7 @@ class Dispatcher:
                 and not (self._watches.watchers or self._memory_quota.may_be_full())
             ):
                 access.write(session, command, [argv])
-                scheduler.charge(command)
+                slices.charge(command)
                 continue
             if session.multi is None or not self.transaction_step(session, None, argv, permit):
                 found = self._resolver.resolve(session, argv, may_serve=True)
@@ -353,11 +353,11 @@ class Dispatcher:
 
     def _reserve_memory(self, session: Session, command: Command, commands: list[list[bytes]]) -> bool:
         """Reserve memory for one time slice of a run of writes. Returns whether they are certain to fit."""
-        calls = [(command, argv, session.database) for argv in commands[: self._scheduler.max_calls(command)]]
+        calls = [(command, argv, session.database) for argv in commands[: self._slices.max_calls(command)]]
         return self._quota.admit(calls, may_wait=True) is Verdict.LOG
 
     def _may_batch_script(self, session: Session) -> bool:
-        """Calls in a later batch would prevent deferring the session's earlier scripts (`scheduler`)."""
+        """Calls in a later batch would prevent deferring the session's earlier scripts (`time_slices`)."""
         return not (session.segments and self._shard.scripts_wait_ahead())
 
     def _route_scripts(self, session: Session, command: Command, commands: list[list[bytes]]) -> None:
@@ -365,8 +365,8 @@ class Dispatcher:
         if not self._may_batch_script(session):
             session.backlog.extend(commands)
             return
-        if len(commands) > 1 and len(commands) > (limit := self._scheduler.max_calls(command)):
-            self._scheduler.preempt(session, commands[limit:])
+        if len(commands) > 1 and len(commands) > (limit := self._slices.max_calls(command)):
+            self._slices.preempt(session, commands[limit:])
             commands = commands[:limit]
         if not self._state.is_activated:
             self._state.activate()
@@ -377,13 +377,13 @@ class Dispatcher:
         self, session: Session, command: Command, commands: list[list[bytes]], permit: ReadPermit
     ) -> None:
         """Execute a run of reads in parts, until the session's time slice ends."""
-        position, count = 0, self._scheduler.reads_until_check(command)
+        position, count = 0, self._slices.reads_until_check(command)
         while position < len(commands):
             if position:
                 if self.enforce_output_limit(session):
                     return
-                if self._scheduler.is_exhausted():
-                    self._scheduler.preempt(session, commands[position:])
+                if self._slices.is_exhausted():
+                    self._slices.preempt(session, commands[position:])
                     return
             part, began_ns = commands[position : position + count], self._node.clock.monotonic_ns()
             replies = self._access.read([(session, len(part))], command, part, session.database)
@@ -392,7 +392,7 @@ class Dispatcher:
                 return
             session.out.append(encode_all(replies, session.protocol))
             position += count
-            count = self._scheduler.adapt_reads_until_check(count, began_ns)
+            count = self._slices.adapt_reads_until_check(count, began_ns)
 
     def enforce_output_limit(self, session: Session) -> bool:
         """Close a session whose replies in this tick alone exceed client-output-buffer-limit. Returns whether it did.
@@ -446,7 +446,7 @@ class Dispatcher:
             self._level_wait.defer(session)
             return False
         if where is Destination.UNROUTED:
-            self._scheduler.preempt(session)
+            self._slices.preempt(session)
             return False
         if where is Destination.COMMITTING:
             if session.unapplied_commits:
@@ -544,7 +544,7 @@ class Dispatcher:
         if verdict is Verdict.WAIT:
             return False
         self._access.write(session, command, [argv], is_metered=verdict is Verdict.TRY)
-        self._scheduler.charge(command, walk_ns(self._shard.keyspace, session, command, argv))
+        self._slices.charge(command, walk_ns(self._shard.keyspace, session, command, argv))
         return True
 
     def _read(self, session: Session, command: Command, argv: list[bytes]) -> None:

@@ -11,8 +11,8 @@ from itertools import chain
 from redraft.commands.command import Command
 from redraft.commands.table import CommandTable
 from redraft.node.admission.checks import Admission
-from redraft.node.clients.scheduler import CHECK_INTERVAL_NS, MAX_READS_PER_CHECK, PIECE_BYTES, Scheduler
 from redraft.node.clients.session import Session
+from redraft.node.clients.time_slices import CHECK_INTERVAL_NS, MAX_READS_PER_CHECK, PIECE_BYTES, TimeSlices
 from redraft.node.replica.access.shard_access import ShardAccess
 from redraft.node.replica.memory.memory_quota import MemoryQuota
 from redraft.node.replica.memory.write_quota import Verdict, WriteQuota
@@ -38,7 +38,7 @@ class MixedDispatch:
         admission: Admission,
         memory_quota: MemoryQuota,
         quota: WriteQuota,
-        scheduler: Scheduler,
+        slices: TimeSlices,
     ) -> None:
         self._shard = shard
         self._table = table
@@ -46,7 +46,7 @@ class MixedDispatch:
         self._admission = admission
         self._memory_quota = memory_quota
         self._quota = quota
-        self._scheduler = scheduler
+        self._slices = slices
 
     def dispatch(self, session: Session, chunk: list[list[bytes]], start: int, packed: bytes | None) -> int:
         """Dispatch calls from `start`, at most until the time slice and the output buffer must be checked. Returns
@@ -78,7 +78,7 @@ class MixedDispatch:
         if mixed.grows and not self._reserve_memory(session, mixed, argvs):
             return reads
         session.last_command = commands[-1]
-        self._scheduler.ends_ns -= mixed.apply_ns
+        self._slices.ends_ns -= mixed.apply_ns
         precedes_script = start + count < len(chunk) and self._is_script(chunk[start + count])
         self._access.write(session, mixed, argvs, packed, precedes_script=precedes_script)
         return count
@@ -114,11 +114,11 @@ class MixedDispatch:
         """Execute reads until the time slice ends, or queue them behind a log entry. Returns their number."""
         count = len(argvs)
         replies = self._access.read(
-            [(session, count)], Mixed(commands), argvs, session.database, session, until_ns=self._scheduler.ends_ns
+            [(session, count)], Mixed(commands), argvs, session.database, session, until_ns=self._slices.ends_ns
         )
         if replies is None:
             for command in commands:
-                self._scheduler.charge(command)
+                self._slices.charge(command)
             return count
         session.out.append(encode_all(replies, session.protocol))
         return len(replies)

@@ -18,8 +18,8 @@ from redraft.node.base.read_permit import ReadPermit
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.batching import BatchKey, check_batched, replies_by_client
 from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.scheduler import Scheduler
 from redraft.node.clients.session import Session
+from redraft.node.clients.time_slices import TimeSlices
 from redraft.node.replica.access.shard_access import ShardAccess
 from redraft.node.replica.leadership import Leadership
 from redraft.resp.encoder import encode_each
@@ -38,14 +38,14 @@ class ReadBatcher:
         access: ShardAccess,
         registry: SessionRegistry,
         leadership: Leadership,
-        scheduler: Scheduler,
+        slices: TimeSlices,
     ) -> None:
         self._node = node
         self._state = state
         self._access = access
         self._registry = registry
         self._leadership = leadership
-        self._scheduler = scheduler
+        self._slices = slices
         self.queued: dict[BatchKey, list[PendingReads]] = {}
         """The reads that this node executes as the leader before the tick ends."""
         self.unbatched: Event[[list[PendingReads], ReadPermit | None]] = Event()
@@ -86,7 +86,7 @@ class ReadBatcher:
             session, commands, command = reading
             if (
                 command is None
-                or (len(commands) > 1 and len(commands) > self._scheduler.reads_until_check(command))
+                or (len(commands) > 1 and len(commands) > self._slices.reads_until_check(command))
                 or (must_wait and must_wait(command, commands, session.database))
             ):
                 left.append(reading)

@@ -56,8 +56,8 @@ from redraft.node.clients.exec_undo import ExecUndo
 from redraft.node.clients.level_wait import LevelPendingError, LevelWait
 from redraft.node.clients.pause import Pause
 from redraft.node.clients.report_barrier import ReportBarrier
-from redraft.node.clients.scheduler import CHECK_INTERVAL_NS, walk_ns
 from redraft.node.clients.session import Session
+from redraft.node.clients.time_slices import CHECK_INTERVAL_NS, walk_ns
 from redraft.node.dispatch.transaction_plan import Queued
 from redraft.node.dispatch.write_order import WriteOrder
 from redraft.node.peers.bootstrap import Bootstrap

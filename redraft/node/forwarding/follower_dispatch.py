@@ -12,8 +12,8 @@ from redraft.commands.command import Command, Kind
 from redraft.commands.traits import STATELESS, UNWATCHES, WATCHES
 from redraft.node.admission.checks import Admission
 from redraft.node.base.state import NodeState, ShardState
-from redraft.node.clients.scheduler import CHECK_INTERVAL_NS, Scheduler, walk_ns
 from redraft.node.clients.session import ReplyMode, Session
+from redraft.node.clients.time_slices import CHECK_INTERVAL_NS, TimeSlices, walk_ns
 from redraft.node.dispatch.dispatcher import REPLIES_PER_CHECK, Dispatcher, skip
 from redraft.node.dispatch.forward_request import ForwardedRequest
 from redraft.node.dispatch.resolver import Destination, Resolver
@@ -62,7 +62,7 @@ class FollowerDispatch:
         resolver: Resolver,
         dispatcher: Dispatcher,
         script_cache: ReceivedScripts,
-        scheduler: Scheduler,
+        slices: TimeSlices,
         watches: Watches,
     ) -> None:
         self._node = node
@@ -75,7 +75,7 @@ class FollowerDispatch:
         self._resolver = resolver
         self._dispatcher = dispatcher
         self._script_cache = script_cache
-        self._scheduler = scheduler
+        self._slices = slices
         self._watches = watches
         self._exec = node.table.lookup_logged(EXEC)
 
@@ -137,13 +137,13 @@ class FollowerDispatch:
         return True
 
     def _route_each(self, session: Session, commands: list[list[bytes]]) -> None:
-        scheduler = self._scheduler
+        slices = self._slices
         where, gathered = Destination.HERE, ForwardedRequest(session, [])
         has_script_read = False
         for position, argv in (rest := enumerate(commands)):
-            if position and scheduler.is_exhausted():
+            if position and slices.is_exhausted():
                 self._send(where, gathered)
-                scheduler.preempt(session, commands[position:])
+                slices.preempt(session, commands[position:])
                 return
             if position and not position % REPLIES_PER_CHECK and self._dispatcher.enforce_output_limit(session):
                 return

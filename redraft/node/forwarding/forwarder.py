@@ -42,8 +42,8 @@ from redraft.node.clients.blocked import Blocked
 from redraft.node.clients.no_touch import NO_TOUCH_FLAG
 from redraft.node.clients.origin import SessionKind
 from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.scheduler import Scheduler
 from redraft.node.clients.session import NO_REPLY, Session
+from redraft.node.clients.time_slices import TimeSlices
 from redraft.node.dispatch.dispatcher import Dispatcher
 from redraft.node.dispatch.forward_request import NO_TARGET, ForwardedRequest
 from redraft.node.dispatch.resolver import Resolver
@@ -90,7 +90,7 @@ class Forwarder:
         memory_quota: MemoryQuota,
         dispatcher: Dispatcher,
         slot_map: SlotMap,
-        scheduler: Scheduler,
+        slices: TimeSlices,
         watches: Watches,
         inquiries: OutcomeInquiries,
     ) -> None:
@@ -109,7 +109,7 @@ class Forwarder:
         self._memory_quota = memory_quota
         self._dispatcher = dispatcher
         self._slot_map = slot_map
-        self._scheduler = scheduler
+        self._slices = slices
         self._watches = watches
         self.requests: dict[int, ForwardedRequest] = {}
         """Unanswered requests, by session id."""
@@ -449,7 +449,7 @@ class Forwarder:
             session.begin_multi(request.split.queued)
             commands = [REQUEUED_EXEC]
         later = self._registry.detach_backlog(session)
-        self._scheduler.begin()
+        self._slices.begin()
         self._dispatcher.route(session, commands, None, permit)
         self._registry.resume_with(session, later)
 

@@ -32,8 +32,8 @@ from redraft.node.base.slot_map import SlotMap
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.blocked import Blocked
 from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.scheduler import Scheduler
 from redraft.node.clients.session import Session
+from redraft.node.clients.time_slices import TimeSlices
 from redraft.node.dispatch.dispatcher import Dispatcher
 from redraft.node.dispatch.forward_request import NO_TARGET, ForwardedRequest
 from redraft.node.dispatch.read_batcher import PendingReads, ReadBatcher
@@ -84,7 +84,7 @@ class ReadIndexReads:
         peers: Outbox,
         dispatcher: Dispatcher,
         slot_map: SlotMap,
-        scheduler: Scheduler,
+        slices: TimeSlices,
         prepared: PreparedKeys,
     ) -> None:
         self._prepared = prepared
@@ -99,7 +99,7 @@ class ReadIndexReads:
         self._peers = peers
         self._dispatcher = dispatcher
         self._slot_map = slot_map
-        self._scheduler = scheduler
+        self._slices = slices
         self.queued: list[PendingReads] = []
         """Reads received since the last read index request."""
         self._rounds: dict[int, Round] = {}
@@ -237,7 +237,7 @@ class ReadIndexReads:
                 continue
             waited = session.blocked is not None
             later = self._registry.detach_backlog(session)
-            self._scheduler.begin()
+            self._slices.begin()
             if permit is _STALE:  # expire keys by the current time, not the last entry's
                 with self._shard.read_clock.as_of(self._state.state_ms):
                     self._dispatcher.route(session, commands, None, permit)

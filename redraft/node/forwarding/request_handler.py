@@ -27,9 +27,9 @@ from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.no_touch import set_no_touch
 from redraft.node.clients.recording import Recording
 from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.scheduler import Scheduler
 from redraft.node.clients.script_reads import ScriptReads
 from redraft.node.clients.session import ReplyMode, Session
+from redraft.node.clients.time_slices import TimeSlices
 from redraft.node.dispatch.dispatcher import Dispatcher
 from redraft.node.dispatch.mixed_dispatch import MixedDispatch
 from redraft.node.dispatch.transaction_plan import REQUEUED_EXEC
@@ -91,7 +91,7 @@ class RequestHandler:
         dispatcher: Dispatcher,
         mixed: MixedDispatch,
         slot_map: SlotMap,
-        scheduler: Scheduler,
+        slices: TimeSlices,
         watches: Watches,
         script_reads: ScriptReads,
     ) -> None:
@@ -110,7 +110,7 @@ class RequestHandler:
         self._dispatcher = dispatcher
         self._mixed = mixed
         self._slot_map = slot_map
-        self._scheduler = scheduler
+        self._slices = slices
         self._watches = watches
         self._script_reads = script_reads
         self._unsent: dict[NodeId, list[Answer]] = {}
@@ -185,10 +185,10 @@ class RequestHandler:
                 if request.watch_records:
                     self._watches.adopt(proxy, request.watch_records)
                 proxy.begin_multi(queued)
-                self._scheduler.begin()
+                self._slices.begin()
                 self._dispatcher.route(proxy, [REQUEUED_EXEC], None, self._leadership.permit())
         else:
-            self._scheduler.begin()
+            self._slices.begin()
             self._dispatcher.route(proxy, commands, packed, self._leadership.permit())
 
     def _has_slots(self, request: Request) -> bool:

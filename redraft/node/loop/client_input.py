@@ -1,7 +1,7 @@
 """Parses client input and passes the commands on for routing.
 
 Input gets a sequence number on arrival, and its read permit is issued afterwards (`read_permit`). A normal-sized socket
-read is parsed immediately; larger input is parsed incrementally (`scheduler`).
+read is parsed immediately; larger input is parsed incrementally (`time_slices`).
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from redraft.node.base.read_permit import ReadPermit
-from redraft.node.clients import scheduler
+from redraft.node.clients import time_slices
 from redraft.node.clients.session import Session
 from redraft.node.routing.shard_router import ShardRouter
 from redraft.node.shards.context import ShardContext
@@ -28,7 +28,7 @@ class ClientInput:
         self._registry = node.registry
         self._inbound = node.network.inbound
         self._limits = node.clients.limits
-        self._scheduler = node.clients.scheduler
+        self._slices = node.clients.slices
         self._statistics = node.stats.counters
         self._first = first = node.shards[0]
         self._gate = gate
@@ -62,10 +62,10 @@ class ClientInput:
             session.arrival = next(self._registry.sequence)
         else:
             session.backlog_arrival = next(self._registry.sequence)
-        if len(data) > scheduler.SMALL_CHUNK_BYTES or session.unread:
-            self._scheduler.feed(session, data)
+        if len(data) > time_slices.SMALL_CHUNK_BYTES or session.unread:
+            self._slices.feed(session, data)
         elif session.tracking is not None:
-            self._scheduler.begin()
+            self._slices.begin()
             self.parse(session, data)
         else:  # `parse`, inlined because nearly all input takes this path
             permit = self._first.leadership.sole_voter_permit or self._first.leadership.permit()
@@ -75,12 +75,12 @@ class ClientInput:
             if next(self._sampler.choices):
                 self._tracer.begin(session, commands)
             if len(commands) > 1:
-                self._scheduler.begin()
+                self._slices.begin()
             self.route(session, commands, packed, permit)
             if parser.waiting or parser.error is not None:
                 self._parse_remaining(session, permit)
         if session.backlog or session.unread or session.multi:
-            self._scheduler.check_input(session)
+            self._slices.check_input(session)
         if session.out or session.close_after_reply:
             self._registry.outgoing[session] = None
 
@@ -117,10 +117,10 @@ class ClientInput:
 
     def resume(self, session: Session) -> None:
         """Route the backlog of a session that is no longer waiting, to any shard."""
-        scheduler = self._scheduler
-        if session.blocked is not None or session.closed or scheduler.is_preempted(session):
+        slices = self._slices
+        if session.blocked is not None or session.closed or slices.is_preempted(session):
             return
-        scheduler.begin()
+        slices.begin()
         if session.is_internal and session.out:  # replies accumulate across ticks until the request completes
             self._limits.replies.unmetered_bytes = 0
         session.arrival = max(session.arrival, session.backlog_arrival)
@@ -131,6 +131,6 @@ class ClientInput:
             session.backlog.clear()
             self.route(session, commands, None, self._first.leadership.permit())
         if session.unread:
-            scheduler.process_input(session)
+            slices.process_input(session)
         if session.parser.error is not None:
             session.fail_protocol()

@@ -25,7 +25,7 @@ class RoutingComponents:
         self._transactions = transactions
         self.scatter_gather = ScatterGather(node, node.registry, node.clients.limits, node.slot_map)
         self.pipeline_batcher = PipelineBatcher(
-            node, node.registry, node.clients.limits, node.stats.recorder, node.slot_map, node.clients.scheduler
+            node, node.registry, node.clients.limits, node.stats.recorder, node.slot_map, node.clients.slices
         )
         self.router: ShardRouter | None = None
         """Routes commands by key; None while one shard owns all slots and no search has needed it."""
@@ -70,7 +70,7 @@ class RoutingComponents:
             node.scripting.cache,
             node.slot_map,
             self.scatter_gather,
-            node.clients.scheduler,
+            node.clients.slices,
             CrossShardRequests(node, self._transactions),
         )
         self.enabled.emit(self.router)

@@ -14,8 +14,8 @@ from redraft.commands import errors
 from redraft.commands.command import Command, Kind, Role
 from redraft.commands.traits import EXECUTES_QUEUE, READS_LIBRARY, SELECTS
 from redraft.errors import CommandError
-from redraft.node.clients.scheduler import TIME_SLICE_NS
 from redraft.node.clients.session import Session
+from redraft.node.clients.time_slices import TIME_SLICE_NS
 from redraft.node.dispatch.transaction_plan import database_after
 from redraft.node.routing.spanning_watches import watchers_of
 from redraft.node.shards.context import ShardContext

@@ -37,8 +37,8 @@ from redraft.node.clients.memory_limits import MemoryLimits
 from redraft.node.clients.no_touch import NO_TOUCH_FLAG
 from redraft.node.clients.origin import Origin
 from redraft.node.clients.registry import HELD, SessionRegistry
-from redraft.node.clients.scheduler import Scheduler
 from redraft.node.clients.session import Session
+from redraft.node.clients.time_slices import TimeSlices
 from redraft.node.replica.access.lock_gate import UNSHARE
 from redraft.node.routing.sub_sessions import SubSessions
 from redraft.node.shards.context import ShardContext
@@ -50,7 +50,7 @@ from redraft.shard.entry import pack_all
 from redraft.shard.executor import RUN_NS, too_large
 
 MAX_CALLS = 2000
-"""A batch accepts no more clients at this many calls, about one time slice of work (`scheduler`)."""
+"""A batch accepts no more clients at this many calls, about one time slice of work (`time_slices`)."""
 MAX_BYTES = 1 << 20
 """Size limit of a shared batch of writes, since each sub-request becomes one request and one log entry."""
 MAX_FREE = 2
@@ -119,14 +119,14 @@ class PipelineBatcher:
         limits: MemoryLimits,
         recorder: StatsRecorder,
         slot_map: SlotMap,
-        scheduler: Scheduler,
+        slices: TimeSlices,
     ) -> None:
         self._node = node
         self._registry = registry
         self._limits = limits
         self._recorder = recorder
         self._slot_map = slot_map
-        self._scheduler = scheduler
+        self._slices = slices
         self.queued: list[_PipelineBatch] = []
         """Batches that have not been dispatched yet."""
         self.has_writes = False
@@ -209,10 +209,10 @@ class PipelineBatcher:
         )  # stable, so calls for one key keep their order
         batch.replies = [b""] * len(order)
         self.in_flight.append(batch)
-        self._scheduler.begin()
+        self._slices.begin()
         arrival, start, max_read = next(self._registry.sequence), 0, 0
         if batch.command is not None and batch.reads and batch.is_shared:
-            max_read = self._scheduler.reads_until_check(batch.command) * len(batch.clients)
+            max_read = self._slices.reads_until_check(batch.command) * len(batch.clients)
         while start < len(order):
             shard_index = shard_indexes[order[start]]
             end = bisect_right(order, shard_index, start, key=shard_indexes.__getitem__)

@@ -44,8 +44,8 @@ from redraft.node.admission.checks import Admission
 from redraft.node.base.read_permit import ReadPermit
 from redraft.node.base.slot_map import FROZEN, SlotMap
 from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.scheduler import Scheduler
 from redraft.node.clients.session import Session
+from redraft.node.clients.time_slices import TimeSlices
 from redraft.node.dispatch.resolver import Destination, Resolved
 from redraft.node.routing import spanning_watches
 from redraft.node.routing.cross_shard import MAX_PIPELINE_BYTES, CrossShardRequests
@@ -99,7 +99,7 @@ class ShardRouter:
         script_cache: ReceivedScripts,
         slot_map: SlotMap,
         scatter_gather: ScatterGather,
-        scheduler: Scheduler,
+        slices: TimeSlices,
         cross_shard: CrossShardRequests,
     ) -> None:
         self._cross_shard = cross_shard
@@ -110,7 +110,7 @@ class ShardRouter:
         self._script_cache = script_cache
         self._slot_map = slot_map
         self._scatter_gather = scatter_gather
-        self._scheduler = scheduler
+        self._slices = slices
         self.is_partitioned = False
         """Whether the node has had several shards. Until then, any keys may be used together."""
         self.held = HeldSessions(node, registry)
@@ -157,7 +157,7 @@ class ShardRouter:
         size, backlog = sum(map(len, chain.from_iterable(commands))), session.backlog
         backlog.extend(commands)  # `route` appends to a backlog that is not empty
         while session.unread and size < MAX_PIPELINE_BYTES and len(backlog) < MAX_AT_ONCE:
-            size += self._scheduler.parse_piece(session)
+            size += self._slices.parse_piece(session)
         commands = list(backlog)
         backlog.clear()
         return commands
@@ -194,7 +194,7 @@ class ShardRouter:
         if not (is_ordered or self._should_batch(session, run, shard_indexes)):
             return None
         if run is not None:
-            called = [run] * min(len(known), self._scheduler.max_calls(run))
+            called = [run] * min(len(known), self._slices.max_calls(run))
         elif mixed := self._admission.admit_prefix(session, commands, transactions=is_ordered, unbatched=True):
             called = mixed.commands
         else:
@@ -246,8 +246,8 @@ class ShardRouter:
                 begin, shard_index = position, found
                 if session.is_blocked():
                     break
-                if not session.is_internal and self._scheduler.is_exhausted():  # a dispatcher always takes one command
-                    self._scheduler.preempt(session, commands[position:])
+                if not session.is_internal and self._slices.is_exhausted():  # a dispatcher always takes one command
+                    self._slices.preempt(session, commands[position:])
                     return
             if found == FROZEN and not self._node.shards[0].resolver.write_order.refuses(session, argv):
                 session.backlog.extend(commands[position:])
@@ -309,7 +309,7 @@ class ShardRouter:
         if was_routed_by_keys and shard_indexes == {shard_ctx.shard_index}:
             self.held.hold(session, commands[0])
         else:
-            self._scheduler.preempt(session)
+            self._slices.preempt(session)
 
     def reroute_waiting(self) -> None:
         """Reroute the sessions waiting for a slot or for its former shard, after a slot map change."""

@@ -25,9 +25,9 @@ from redraft.errors import CommandError
 from redraft.node.admission.access_control import AccessControl
 from redraft.node.admission.session_commands import CallContext
 from redraft.node.base.state import NodeState, ShardState
-from redraft.node.clients.scheduler import TIME_SLICE_NS, Scheduler
 from redraft.node.clients.script_reads import ScriptReads
 from redraft.node.clients.session import Segment
+from redraft.node.clients.time_slices import TIME_SLICE_NS, TimeSlices
 from redraft.node.replica.access.watches import Watches
 from redraft.node.scripts.caller import count_untracked, count_with_permissions, permissions_of
 from redraft.node.scripts.calls import (
@@ -71,7 +71,7 @@ class Scripts:
     _access: AccessControl
     _recorder: StatsRecorder
     _script_reads: ScriptReads
-    _scheduler: Scheduler
+    _slices: TimeSlices
     _watches: Watches
 
     def __post_init__(self) -> None:
@@ -268,7 +268,7 @@ class Scripts:
         if spent_ns < TIME_SLICE_NS:
             return False
         if type(owner) is Segment and not self._recorder.monitors:
-            self._scheduler.requeue(owner, take_out)
+            self._slices.requeue(owner, take_out)
         return True
 
 

@@ -175,7 +175,7 @@ class ShardContext(ShardState):
             node.report_barrier,
             node.registry.exec_undo,
         )
-        self.read_batcher = ReadBatcher(node, self, self.access, node.registry, self.leadership, node.clients.scheduler)
+        self.read_batcher = ReadBatcher(node, self, self.access, node.registry, self.leadership, node.clients.slices)
         self.mixed = MixedDispatch(
             self.shard,
             node.table,
@@ -183,7 +183,7 @@ class ShardContext(ShardState):
             node.policy.admission,
             self.memory_quota,
             self.quota,
-            node.clients.scheduler,
+            node.clients.slices,
         )
         self.dispatcher = Dispatcher(
             node,
@@ -204,7 +204,7 @@ class ShardContext(ShardState):
             self.scripts,
             self.session_commands,
             node.stats.counters,
-            node.clients.scheduler,
+            node.clients.slices,
             self.watches,
         )
         self.exec = Transactions(
@@ -235,7 +235,7 @@ class ShardContext(ShardState):
             node.peers,
             self.dispatcher,
             node.slot_map,
-            node.clients.scheduler,
+            node.clients.slices,
             self.prepared_keys,
         )
         self.write_batcher = WriteBatcher(node, self, node.registry, self.needs_leader)
@@ -253,7 +253,7 @@ class ShardContext(ShardState):
             self.memory_quota,
             self.dispatcher,
             node.slot_map,
-            node.clients.scheduler,
+            node.clients.slices,
             self.watches,
             node.inquiries,
         )
@@ -273,7 +273,7 @@ class ShardContext(ShardState):
             self.resolver,
             self.dispatcher,
             node.scripting.cache,
-            node.clients.scheduler,
+            node.clients.slices,
             self.watches,
         )
         self.request_handler = RequestHandler(
@@ -291,7 +291,7 @@ class ShardContext(ShardState):
             self.dispatcher,
             self.mixed,
             node.slot_map,
-            node.clients.scheduler,
+            node.clients.slices,
             self.watches,
             node.scripting.reads,
         )
@@ -380,7 +380,7 @@ class ShardContext(ShardState):
         )
         return Scripts(
             ScriptSources(node, self.shard, node.scripting.cache, policy), policy, node, self.shard, node.policy.access,
-            node.stats.recorder, node.scripting.reads, node.clients.scheduler, self.watches,
+            node.stats.recorder, node.scripting.reads, node.clients.slices, self.watches,
         )  # fmt: skip
 
     def _register(self, node: NodeServices[ShardContext]) -> None:

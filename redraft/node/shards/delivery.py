@@ -65,7 +65,7 @@ class ReplyDelivery:
         self._handover = handover
         self._retries = node.retries
         self._resubmission = Resubmission(node.table, node.registry, handover)
-        self._scheduler = node.clients.scheduler
+        self._slices = node.clients.slices
 
     def deliver(self, outcomes: list[Outcome]) -> None:
         """Deliver the replies of executed batches to their sessions."""
@@ -115,7 +115,7 @@ class ReplyDelivery:
                 if (
                     (session.backlog or session.unread)
                     and not session.segments
-                    and not self._scheduler.is_preempted(session)
+                    and not self._slices.is_preempted(session)
                 ):
                     resumed.append(session)
         if self._handover.postponed:

@@ -15,8 +15,8 @@ from collections.abc import Callable
 from redraft.node.base.slot_map import SlotMap, shard_index_of
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.scheduler import Scheduler
 from redraft.node.clients.session import NO_REPLY, Segment, Session
+from redraft.node.clients.time_slices import TimeSlices
 from redraft.node.tracking.client import CachingClient
 from redraft.node.tracking.freshness import INTERVAL_NS, Freshness
 from redraft.node.tracking.groups import CommandGroup, next_group
@@ -39,7 +39,7 @@ class Gate:
         self,
         node: NodeState[ShardState],
         registry: SessionRegistry,
-        scheduler: Scheduler,
+        slices: TimeSlices,
         slot_map: SlotMap,
         clients: dict[Session, CachingClient],
         freshness: Freshness,
@@ -48,7 +48,7 @@ class Gate:
     ) -> None:
         self._node = node
         self._registry = registry
-        self._scheduler = scheduler
+        self._slices = slices
         self._slot_map = slot_map
         self._clients = clients
         self._freshness = freshness
@@ -93,8 +93,8 @@ class Gate:
             if len(session.backlog) == client.waiting:
                 if not (self._try_finish(client) and session.backlog):
                     return
-                if not is_first and self._scheduler.is_exhausted():
-                    self._scheduler.preempt(session)
+                if not is_first and self._slices.is_exhausted():
+                    self._slices.preempt(session)
                     return
                 self._begin(client, next_group(self._node.table, session, client.mode, session.backlog))
             is_first = False

@@ -67,7 +67,7 @@ class TrackingService:
         self.gate = Gate(
             node,
             node.registry,
-            node.clients.scheduler,
+            node.clients.slices,
             node.slot_map,
             self.clients,
             self._freshness,

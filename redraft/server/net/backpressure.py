@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from redraft.common.clock import Clock
-from redraft.node.clients.scheduler import Scheduler
 from redraft.node.clients.session import Session
+from redraft.node.clients.time_slices import TimeSlices
 from redraft.resp.budget import ReplyBudget
 
 STALL_NS = 1_000_000_000
@@ -20,7 +20,7 @@ STALL_NS = 1_000_000_000
 class Backpressure:
     """Pauses clients whose unsent replies exceed half the reply limit. `wake` schedules a tick."""
 
-    def __init__(self, turns: Scheduler, budget: ReplyBudget, clock: Clock, wake: Callable[[], None]) -> None:
+    def __init__(self, turns: TimeSlices, budget: ReplyBudget, clock: Clock, wake: Callable[[], None]) -> None:
         self._turns = turns
         self._budget = budget
         self._clock = clock

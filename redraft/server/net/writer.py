@@ -40,7 +40,7 @@ class Writer:
         self._wake = wake
         self._epoll = epoll
         self._close = close
-        self.backpressure = Backpressure(node.clients.scheduler, node.clients.limits.replies, node.clock, wake)
+        self.backpressure = Backpressure(node.clients.slices, node.clients.limits.replies, node.clock, wake)
         self._backlogged: set[Session] = set()
         """The clients that may have more than `GUARANTEED_BYTES` unsent."""
         self._unchecked_bytes = 0

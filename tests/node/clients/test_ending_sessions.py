@@ -63,7 +63,7 @@ def test_a_preempted_client_may_close_during_the_script_of_another() -> None:
     client.send(hiredis.pack_command(("ECHO", "x")) + LONG_SCRIPT)
     other.ask("ECHO x", "PING")
     world.tick()
-    assert [*world.node.clients.scheduler.preempted] == [client.session, other.session]
+    assert [*world.node.clients.slices.preempted] == [client.session, other.session]
 
     def close_other() -> None:
         other.hang_up()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from unittest import mock
 
-from redraft.node.clients.scheduler import TIME_SLICE_NS
+from redraft.node.clients.time_slices import TIME_SLICE_NS
 from redraft.server.net.backpressure import STALL_NS
 from redraft.server.net.connection import Connection
 from redraft.server.net.writer import Writer
@@ -35,7 +35,7 @@ class Pipeline:
         while node.has_deferred_work():
             node.begin_tick()
             self.writer.send_all()
-        node.clients.scheduler.check()
+        node.clients.slices.check()
 
 
 def test_a_slow_reader_gets_more_replies_than_may_be_unread() -> None:

@@ -1,4 +1,4 @@
-"""Time slices limit each client's share of a tick without changing its replies (`redraft.node.clients.scheduler`)."""
+"""Time slices limit each client's share of a tick without changing its replies (`redraft.node.clients.time_slices`)."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from redraft.node.clients.scheduler import PIECE_BYTES, SLOW_PIECE_BYTES, TIME_SLICE_NS
+from redraft.node.clients.time_slices import PIECE_BYTES, SLOW_PIECE_BYTES, TIME_SLICE_NS
 from support.fleet import Fleet, say
 from support.tries import tries
 from support.world import Client, World

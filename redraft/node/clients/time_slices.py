@@ -87,7 +87,7 @@ def walk_ns(keyspace: Keyspace, session: Session, command: Command, argv: list[b
     return total_ns
 
 
-class Scheduler:
+class TimeSlices:
     """Assigns time slices to a node's sessions."""
 
     def __init__(self, settings: Settings, clock: Clock, registry: SessionRegistry, log_throttle: LogThrottle) -> None:
