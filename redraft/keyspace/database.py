@@ -360,6 +360,7 @@ class Database:
                 self.field_deadlines.set(key, summary)
             if len(footprint.packable) > MAX_PACKABLE:
                 self.cache.changed[self], self.cache.is_urgent = None, True
+                self.cache.request_trim()
         if self.cache.recency is not None:
             self.cache.recency.touch((key,))
         if not keeps_deadline and self.deadlines.size:
@@ -506,6 +507,7 @@ class Database:
         if key not in self.footprint.uncounted:
             self.footprint.on_change(key, value)
         self.cache.changed[self] = None
+        self.cache.request_trim()
 
     def _release_old(self, key: bytes, old: Stored, new: Stored) -> None:
         """Account for the replacement of a value that is not `bytes`, and free it unless it is also the new value."""
@@ -605,6 +607,7 @@ class Database:
         self.field_deadlines = FieldDeadlines(self.segments, self.expiry_index)
         self.dirty, self.dirty_strings, self.dirty_slots, self.slot_counts = set(), {}, 0, None
         self.in_flight = self.cache.changed[self] = None
+        self.cache.request_trim()
 
     def _before_change(self, key: bytes, *, notify: bool = True) -> None:
         if self.flushing is not None:

@@ -274,10 +274,10 @@ class Keyspace:
         for database in self.parts():
             database.cache, database.footprint.pages = cache, cache.pages
 
-    @property
-    def cache_changes(self) -> dict[CachedDatabase, None]:
-        """The databases that the cache must measure again."""
-        return self.cache.changed
+    def remeasure(self, database: CachedDatabase) -> None:
+        """Have the cache measure a database again."""
+        self.cache.changed[database] = None
+        self.cache.request_trim()
 
     def is_speculative(self, generation: int, key: bytes, value: object) -> bool:
         """Whether a value is under this key only until the running speculation is rolled back."""

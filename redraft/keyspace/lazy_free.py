@@ -9,7 +9,7 @@ Invariant: no other code reads or modifies a queued object.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any
 
 from redraft.values.paged.string import PagedString
@@ -26,7 +26,7 @@ LAZY_FREE_ALLOCATIONS = 64
 class LazyFreeQueue:
     """Objects waiting to be freed, newest first."""
 
-    __slots__ = ("_pending", "freed_objects", "pending_objects")
+    __slots__ = ("_pending", "freed_objects", "on_queued", "pending_objects")
 
     def __init__(self) -> None:
         self._pending: list[tuple[Any, int]] = []
@@ -35,6 +35,8 @@ class LazyFreeQueue:
         """Values, and keys of emptied databases, that are still to be freed."""
         self.freed_objects = 0
         """Objects freed since the last CONFIG RESETSTAT."""
+        self.on_queued: Callable[[], None] = lambda: None
+        """Schedules `free_some`; set by the node."""
 
     def __len__(self) -> int:
         return len(self._pending)
@@ -46,6 +48,7 @@ class LazyFreeQueue:
                 value, objects = DiscardedPages(value.trees()), 0 if isinstance(value, PagedString) else objects
             self._pending.append((value, objects))
             self.pending_objects += objects
+            self.on_queued()
 
     def on_unlinked(self, value: AnyValue) -> None:
         """Count an UNLINKed value as lazily freed if Redis would, even though it is too small to be queued here."""
@@ -57,17 +60,21 @@ class LazyFreeQueue:
         self._pending += [(segment, 1) for segment in segments]
         self._pending += [(part, 0) for part in parts]
         self.pending_objects += sum(map(len, segments))
+        self.on_queued()
 
     def retire_keys(self, parts: Sequence[list[bytes] | set[bytes]]) -> None:
         """Queue discarded containers of keys, if they are large together."""
         if sum(map(len, parts)) > LARGE_MEMBERS:
             self._pending += [(part, 0) for part in parts]
+            self.on_queued()
 
     def inherit(self, other: LazyFreeQueue) -> None:
         """Take over the pending objects and counters of another queue."""
         self._pending += other._pending
         self.pending_objects += other.pending_objects
         self.freed_objects += other.freed_objects
+        self.on_queued = other.on_queued
+        self.on_queued()
 
     def free_some(self, members: int) -> None:
         """Free about `members` members."""

@@ -84,6 +84,7 @@ class DatabaseUndoLog:
         if self.saved:
             self._restore_keys()
             database.cache.changed[database] = None
+            database.cache.request_trim()
             self._undo_log.indexes.on_rolled_back(database, self.saved)
         database.changes, database.expired, database.expired_fields = self._changes, self._expired, self._expired_fields
         database.dirty, database.dirty_strings = self._dirty, self._dirty_strings

@@ -38,16 +38,20 @@ def begin_to_serve(node: Node, persist: Callable[[list[Persist]], None]) -> None
     settle()
     node.user_service.start()
     node.loading = False
+    node.cache_epoch += 1
     serve_reports(node)
     node.on_mode_changed()
-    node.routing.refresh()
+    node.slots_changed.emit()
     for shard_ctx in node.shards:
         shard_ctx.leadership.refresh()
+        shard_ctx.data_changed.emit()
+        shard_ctx.request_drive()
     settle()
     if all(raft.is_alone for raft in rafts.values()):
         for _ in range(BOOTSTRAP_STEPS):
-            node.placement.membership.tick()
+            node.placement.reconciler.tick()
             settle()
+    node.scheduler.start()
 
 
 def flush_at_stop(node: Node) -> None:
@@ -65,8 +69,8 @@ def flush_at_stop(node: Node) -> None:
 
 def _close_log_gaps(node: Node) -> None:
     # Completing one shard's flush can reveal corruption in another shard's log.
-    while node.guards.log_repair.has_gaps():
-        node.guards.log_repair.close_gaps()
+    while node.log_repair.has_gaps():
+        node.log_repair.close_gaps()
         for shard_ctx in node.shards:
             if shard_ctx.flusher.gap_end:
                 shard_ctx.flusher.run_to_end()

@@ -1,16 +1,4 @@
-"""The I/O-free core of a node: the phases of a tick.
-
-On each wake-up the server calls `begin_tick`, then `ClientInput.receive` for all input. While `drive_raft` returns
-something to persist, it persists that and calls `on_persisted`. Finally it calls `end_tick` and sends the pending
-replies. The simulator does the same with virtual time and disks. While a persist runs in another thread the server
-skips `drive_raft`, so writes accumulate into the next entry; this is how group commit works.
-
-The node never blocks, accesses files, or reads a clock other than the injected one. Disk work is submitted as a job,
-which the server runs in a thread and completes on the node's thread.
-
-A tick visits only the shards activated by a command, a peer message or a timer, for as long as they have work. A read
-that is answered immediately does not activate its shard. Other events that do not, such as a disconnect, are handled at
-the latest in the shard's periodic work on a Raft tick.
+"""Assembles a node from its components, and connects their events. `loop.tick` drives it.
 
 Invariants (`check`): every session with ready replies is in `SessionRegistry.outgoing`; the fast path is enabled
 exactly when `allows_fast_path` holds.
@@ -39,13 +27,18 @@ from redraft.node.gateway.components import GatewayComponents
 from redraft.node.latency.observer import StageObserver
 from redraft.node.loop.busy_input import BusyInput
 from redraft.node.loop.client_input import ClientInput
-from redraft.node.loop.guards import GuardComponents
+from redraft.node.loop.disk_quota import DiskQuota
+from redraft.node.loop.disk_stall import DiskStall
 from redraft.node.loop.live_settings import follow_settings
+from redraft.node.loop.log_repair import LogRepair
+from redraft.node.loop.out_of_memory import OutOfMemory
 from redraft.node.loop.peer_input import PeerInput
 from redraft.node.loop.raft_timing import raft_config
 from redraft.node.loop.server_hooks import ServerHooks
 from redraft.node.loop.shutdown import GracefulShutdown
+from redraft.node.loop.tick import TickLoop
 from redraft.node.loop.timing import TimingComponents
+from redraft.node.loop.write_stall import WriteStall
 from redraft.node.migration.components import MigrationComponents
 from redraft.node.placement.components import PlacementComponents
 from redraft.node.routing.components import RoutingComponents
@@ -53,11 +46,9 @@ from redraft.node.routing.spanning_watches import close_sub_watchers
 from redraft.node.sentinel.discovery import SentinelDiscovery
 from redraft.node.shards.builder import OpenShard, ShardBuilder
 from redraft.node.shards.context import ShardContext, Stored
-from redraft.node.shards.ready_loop import Persist
-from redraft.node.shards.services import Factories, NodeServices
+from redraft.node.shards.services import Factories
 from redraft.node.tracking.service import TrackingService
 from redraft.node.transactions.service import TransactionService
-from redraft.node.transport.clock_messages import ClockReport
 from redraft.node.users.service import UserService
 from redraft.node.users.startup_gate import StartupGate
 from redraft.raft.config import RaftConfig
@@ -69,11 +60,8 @@ DEFAULT_FACTORIES = Factories()
 log = logging.getLogger("redraft.node")
 
 
-class Node(NodeServices[ShardContext]):
-    """A node's shards and groups of components, and the order in which a tick drives them.
-
-    All methods are called from one thread; `lifecycle` starts and stops the node.
-    """
+class Node(TickLoop):
+    """A node's shards and groups of components. `lifecycle` starts and stops it."""
 
     def __init__(
         self,
@@ -98,7 +86,6 @@ class Node(NodeServices[ShardContext]):
         """
         self._fixed_raft_config = fixed_raft_config
         first_shards = first_shards or len(stored)
-        self._is_persisting = False
         run_id = f"{random.getrandbits(160):040x}"
         timing = fixed_raft_config or raft_config(settings, node_id, len(stored))
         config = MetadataGroup(RaftNode(timing, logs[METADATA_GROUP], Index(0), random=random), level)
@@ -118,10 +105,13 @@ class Node(NodeServices[ShardContext]):
         self.peer_input = PeerInput(
             self, self.migration.payload_elision, self.timing.quiescence, self.transactions, self.gateways.messages
         )
-        self.guards = GuardComponents(self)
+        self.log_repair = LogRepair(self, self.registry, self.network.state_loss, self.storage.integrity)
+        self.disk_stall = DiskStall(self, self.log_repair)
+        self.out_of_memory = OutOfMemory(self)
+        self.write_stall = WriteStall(self)
+        self.disk_quota = DiskQuota(self, self.network.members, self.network.state_loss, self.write_stall.schedule)
         self.shutdown = GracefulShutdown(self, self.registry, self.transactions)
         self.server = ServerHooks()
-        self._tracer = self.stats.requests
         self._stages = StageObserver(self, self.transactions.coordinator)
 
         self._builder = ShardBuilder(self, open_shard, first_shards, partial(SessionContext, self), factories)
@@ -150,9 +140,7 @@ class Node(NodeServices[ShardContext]):
         self.gateways.links.opened.subscribe(self.on_link_opened)
         self.gateways.links.lost.subscribe(self.on_link_lost)
         self.slots_changed.subscribe(self.routing.refresh)
-        self.entries_applied.subscribe(
-            self.placement.membership.step, self.guards.out_of_memory.on_entries_applied, self.memory.eviction.step
-        )
+        self.slots_changed.subscribe(self.scheduler.raft_tick.task(self._grow, self._lacks_shard))
         self.stats.recorder.was_reset.subscribe(self.memory.eviction.reset_statistics)
         self.link_lost.subscribe(self.network.queries.on_link_lost)
         proposals.applied.subscribe(
@@ -192,6 +180,8 @@ class Node(NodeServices[ShardContext]):
         """Add the next shard, at startup or at run time."""
         self.shards.append(shard_ctx)
         self.awake.append(shard_ctx)
+        self.rafts[shard_ctx.shard.group] = shard_ctx.shard.raft
+        shard_ctx.leadership.won.subscribe(self.placement.reconciler.schedule)
         self.timing.timeouts.add(shard_ctx.shard.raft)
         self.placement.leader_transfers.add_shard(shard_ctx)
         self.transactions.add_shard(shard_ctx)
@@ -201,12 +191,16 @@ class Node(NodeServices[ShardContext]):
         self.routing.confine_scripts(shard_ctx)
         shard_ctx.dispatcher.misrouted.subscribe(partial(self.routing.reroute, shard_ctx))
         shard_ctx.activate()
+        shard_ctx.request_drive()
         self.shard_added.emit(shard_ctx)
+
+    def _lacks_shard(self) -> bool:
+        return FIRST_SHARD_GROUP + len(self.shards) in self.config.metadata.shards
 
     def _grow(self) -> None:
         """Create and start the next shard, if the cluster metadata lists one that this node lacks."""
         group = GroupId(FIRST_SHARD_GROUP + len(self.shards))
-        if group not in self.config.metadata.shards:
+        if not self._lacks_shard():
             return
         timing = self._fixed_raft_config or raft_config(self.settings, self.id, len(self.shards) + 1)
         shard_ctx = self._builder.create(group, timing)
@@ -218,23 +212,6 @@ class Node(NodeServices[ShardContext]):
         if shard_ctx.shard.raft.is_alone:
             shard_ctx.shard.raft.campaign()
         self.routing.refresh()
-
-    def drop_idle_shards(self) -> None:
-        """Remove idle shards from `visited`."""
-        visited = self.visited
-        self.visited = []
-        for shard_ctx in visited:
-            shard_ctx.is_visited = shard_ctx.is_activated or shard_ctx.upkeep.is_busy()
-            shard_ctx.is_activated = False
-            if shard_ctx.is_visited:
-                self.visited.append(shard_ctx)
-
-    def congested(self) -> bool:
-        """Whether to stop reading from clients because too many proposals are uncommitted."""
-        for shard_ctx in self.visited:
-            if shard_ctx.shard.congested:
-                return not self.loading
-        return False
 
     def flush(self, on_done: Callable[[str | None], None] | None = None) -> None:
         """Write all shards' memtables into their images, then call `on_done` with None or the first failure."""
@@ -249,11 +226,6 @@ class Node(NodeServices[ShardContext]):
         for shard_ctx in self.shards:
             shard_ctx.activate()
             shard_ctx.flusher.request(on_shard_done, on_shard_done)
-
-    def clock_report(self) -> ClockReport:
-        """Return this node's clock readings for a frame, with the replicated time of each awake shard."""
-        now_ns = self.clock.monotonic_ns()
-        return self.shards[0].clocks.report([shard_ctx.clocks.shard_report(now_ns) for shard_ctx in self.awake[1:]])
 
     # Sessions.
 
@@ -277,229 +249,7 @@ class Node(NodeServices[ShardContext]):
         self.policy.access.log_out(session)
         return session
 
-    # Ticks.
-
-    def begin_tick(self) -> None:
-        """Refresh the cached times, fire timers and resume deferred work."""
-        self.clients.limits.replies.reset()
-        if self.timing.ticker.is_asleep:
-            self.timing.ticker.wake()
-        self.now_ms = self.clock.now_ms()
-        now_ns = self.clock.monotonic_ns()
-        first = self.shards[0]
-        steady_ms, state_ms = self.steady_ms, first.state_ms
-        self.steady_ms = now_ns // 1_000_000
-        if not self.loading:
-            first.update_time(now_ns)
-            if not first.is_activated and (
-                steady_ms != self.steady_ms or state_ms != first.state_ms or first.shard.raft.has_ready()
-            ):
-                first.visit()
-            if self.visited:
-                self.drop_idle_shards()
-                for shard_ctx in self.visited:
-                    if shard_ctx is not first:
-                        shard_ctx.update_time(now_ns)
-        if (due_ns := self.registry.timers.next_ns()) is not None and due_ns <= now_ns:
-            for shard_ctx in self.awake:
-                shard_ctx.visit()
-            self.registry.timers.fire(now_ns)
-        if not self.loading:
-            for shard_ctx in self.visited:
-                shard_ctx.upkeep.begin_tick()
-            self.memory.eviction.step(begins_tick=True)
-        if self.memory.prefetcher.ready:
-            self.memory.prefetcher.notify()
-        if self.clients.slices.preempted:
-            self.clients.slices.run_preempted()
-
-    def drive_raft(self, *, entries_first: bool = False) -> list[Persist]:
-        """Propose batched writes and apply committed entries. Returns the Readies to persist next.
-
-        Call again after `on_persisted` until the result is empty. With `entries_first`, followers persist new entries
-        before applying committed ones.
-        """
-        if self.registry.woken:
-            self.registry.wake()
-        self._dispatch_queued()
-        if self.is_repairing_log:
-            if not self.guards.log_repair.may_end():
-                self.send_urgent()
-                return []
-            self.on_persisted(self.guards.log_repair.end())
-        persists = self._drive_groups(entries_first=entries_first)
-        if not persists and self.transactions.is_active:  # act on the entries just applied within the same tick
-            self.transactions.step()
-            persists = self._drive_groups(entries_first=entries_first)
-        return persists
-
-    def _drive_groups(self, *, entries_first: bool) -> list[Persist]:
-        persists = []
-        if self.config.raft.has_ready() and (ready := self.network.proposals.drive_raft()) is not None:
-            persists.append(Persist(self.config.group, self.config.raft, ready))
-        for shard_ctx in self.visited:
-            if (persist := shard_ctx.ready_loop.drive_raft(entries_first=entries_first)) is not None:
-                persists.append(persist)
-        if persists:
-            self._is_persisting = True
-        return persists
-
-    def _dispatch_queued(self) -> None:
-        """Dispatch pipeline batches, execute batched reads, and forward batched writes and held requests."""
-        if self.transactions.is_active and not self.loading:
-            self.transactions.step()
-        if self.routing.pipeline_batcher.queued:
-            self.routing.pipeline_batcher.begin()
-        for shard_ctx in self.visited:
-            if shard_ctx.read_batcher.queued:
-                shard_ctx.read_batcher.execute()
-            if shard_ctx.write_batcher.queued:
-                shard_ctx.write_batcher.send(shard_ctx.forwarder.send_now)
-            if shard_ctx.forwarder.held:
-                shard_ctx.forwarder.step()
-
-    def on_persisted(self, persists: list[Persist]) -> None:
-        """Report the Readies from `drive_raft` as durable. During a log repair they are held until it ends."""
-        if self.is_repairing_log:
-            self.guards.log_repair.hold(persists)
-            return
-        self._is_persisting = False
-        if self._tracer.is_active:
-            self._stages.on_persisted()
-        for group, raft, ready in persists:
-            if ready.messages:
-                self.peers.send_raft(group, ready.messages)
-            raft.advance(ready)
-            if group != self.config.group:
-                shard_ctx = self.shards[group - FIRST_SHARD_GROUP]
-                shard_ctx.visit()
-                shard_ctx.ready_loop.has_advanced = True
-
-    def send_urgent(self) -> None:
-        """Send the Raft messages that need not wait for the current persist."""
-        self.peers.send_raft(self.config.group, self.config.raft.take_urgent())
-        for shard_ctx in self.awake:
-            self.peers.send_raft(shard_ctx.shard.group, shard_ctx.shard.raft.take_urgent())
-
-    def end_tick(self, *, idle: bool = False) -> None:
-        """Run this tick's background work. `idle` means that there was no input."""
-        self._advance_internal_sessions()
-        if self.registry.fanout:
-            self.registry.advance_fanout()
-        if self.clients.incremental.unfinished:
-            self.clients.incremental.step()
-        if self.loading:
-            return
-        if self.memory.value_cache.needs_trim():
-            self.memory.value_cache.trim()
-        if not self.disk.is_ample:
-            self.guards.disk_quota.step()
-        self.guards.write_stall.step()
-        for shard_ctx in self.visited:
-            shard_ctx.upkeep.end_tick(idle=idle)
-        if self.memory.prefetcher.queued:
-            self.memory.prefetcher.start()
-
-    def _advance_internal_sessions(self) -> None:
-        """Advance the work that waits on internal sessions: multi-shard commands and migrations."""
-        routing = self.routing
-        if routing.scatter_gather.in_flight:  # `bulk_writer` uses it even with one shard
-            routing.scatter_gather.answer_finished()
-        if routing.router is not None:
-            if routing.pipeline_batcher.in_flight:
-                routing.pipeline_batcher.answer_finished()
-            self.migration.manager.step()
-            self.transactions.end_tick()
-
-    def has_deferred_work(self) -> bool:
-        """Whether work is left for the next tick: unfinished commands, published messages, or keys to move."""
-        return bool(
-            self.registry.woken
-            or self.registry.fanout
-            or self.tracking.barrier.has_work
-            or self.memory.eviction.is_behind
-            or self.clients.slices.preempted
-            or self.user_service.requests.collecting
-            or self.clients.incremental.unfinished
-            or self.routing.pipeline_batcher.queued
-            or self.memory.prefetcher.has_work()
-            or (self.transactions.is_active and self.transactions.has_work())
-            or self.migration.manager.has_deferred_work
-            or self.memory.value_cache.has_work()
-        )
-
-    def has_writes(self) -> bool:
-        """Whether any writes are ready to be proposed."""
-        if self.loading or self.is_repairing_log:
-            return False
-        if self.transactions.is_active and self.transactions.coordinator.can_start():
-            return True
-        for shard_ctx in self.visited:
-            if shard_ctx.shard.may_propose():
-                return True
-        return self.routing.pipeline_batcher.has_writes
-
-    def wants_tick(self) -> bool:
-        """Whether another tick should follow at once."""
-        if self.is_repairing_log and not self.guards.log_repair.may_end():
-            return self.has_deferred_work() or True in [shard_ctx.flusher.active() for shard_ctx in self.visited]
-        if not self.loading:
-            for shard_ctx in self.visited:
-                if shard_ctx.upkeep.wants_tick():
-                    return True
-            if self.network.proposals.pending() and self.config.raft.has_ready():
-                return True  # a session that resumed late in the tick has proposed a metadata change
-        return self.has_deferred_work()
-
-    def raft_tick(self) -> None:
-        """Advance the Raft clocks and run periodic work."""
-        if not self.loading:
-            self.guards.disk_stall.tick()
-            self.timing.tick_groups()
-            self._grow()
-            for part in (self.network.proposals, self.placement, self.migration.slot_recovery):
-                part.tick()
-            if self.routing.router is not None:
-                self.routing.router.held.tick()
-                self.migration.manager.tick()
-            self.guards.out_of_memory.tick()
-            self.guards.write_stall.tick()
-            self.policy.min_replicas.refresh()
-            self.network.fencing.tick()
-            self.network.state_loss.tick()
-            self.guards.disk_quota.tick(is_minor=self.timing.ticker.is_minor)
-            self.network.liveness.tick()
-            self.sentinel.tick()
-            self.gateways.tick()
-            if not self.timing.ticker.is_minor:
-                self.timing.timeouts.tick(self.awake)
-            self.memory.value_cache.tick()
-            self.memory.prefetcher.tick()
-            self.stats.shard_load.tick()
-            self._stages.tick(is_persisting=self._is_persisting)
-            self.feeds.events.tick()
-            self.feeds.keys.tick()
-            for shard_ctx in self.ticked:
-                shard_ctx.on_raft_tick()
-            self.memory.eviction.tick()
-
-    def take_frames(self) -> list[tuple[NodeId, bytes]]:
-        """Return this tick's outgoing frames, one per peer."""
-        if not self.loading:
-            if self.registry.woken:
-                self.registry.wake()
-            self._dispatch_queued()
-            for shard_ctx in self.visited:
-                if shard_ctx.reads.queued:
-                    shard_ctx.reads.request_index()
-            self._advance_internal_sessions()
-            if self.registry.proxies:  # even without links: only client sessions may remain in the outgoing set
-                self.registry.answer_proxies()
-            if self.tracking.barrier.is_active:
-                self.tracking.end_tick()
-            if self._tracer.is_active:
-                self._stages.before_sending(is_persisting=self._is_persisting)
-        return self.peers.take_frames(self.clock_report) if self.peers.has_links() else []
+    # Links.
 
     def on_link_opened(self, peer: NodeId) -> None:
         """Handle a new outbound link to a peer."""
@@ -534,6 +284,7 @@ class Node(NodeServices[ShardContext]):
         self.clients.incremental.check()
         assert self.fast_path == self.allows_fast_path()
         if not self.loading:
+            self.check_wake_ups()
             for part in (
                 self.config,
                 self.clients.slices,
@@ -547,6 +298,14 @@ class Node(NodeServices[ShardContext]):
                 part.check()
             for shard_ctx in self.shards:
                 shard_ctx.check_components()
+
+    def check_wake_ups(self) -> None:
+        """Assert that all pending work is scheduled."""
+        self.scheduler.check()
+        assert METADATA_GROUP in self.scheduler.groups or not self.config.raft.has_ready(), "lost wake-up of metadata"
+        for shard_ctx in self.shards:
+            shard_ctx.ready_loop.check()
+            shard_ctx.active_expiry.check()
 
 
 class SessionContext(CallContext):

@@ -273,13 +273,14 @@ class Leader:
         """Send the commit index only with entries and heartbeats, until `broadcast_commit`."""
         self._defers_commit = True
 
-    def send_commit(self, member: NodeId) -> None:
-        """Send a follower the current commit index, even if that is deferred or entries are in flight."""
-        if (progress := self.followers.get(member)) is None:
-            return
-        progress.needs_commit_of = self._log.last_index
-        if progress.commit_sent < self._log.committed:
-            self._commit_needs[member], self._to_send = self._log.committed, True
+    def send_commit(self, member: NodeId) -> bool:
+        """Send a follower the current commit index, even if that is deferred or entries are in flight. Returns whether
+        there is anything to send."""
+        if (progress := self.followers.get(member)) is not None:
+            progress.needs_commit_of = self._log.last_index
+            if progress.commit_sent < self._log.committed:
+                self._commit_needs[member], self._to_send = self._log.committed, True
+        return self._to_send
 
     def broadcast_commit(self) -> None:
         """Send any deferred commit index and stop deferring."""

@@ -146,6 +146,8 @@ class RaftNode:
         """Whether a leader reported this node as a non-member and none has replicated to it since."""
         self.is_quiesced = False
         """Whether this member is quiesced and needs no ticks."""
+        self.on_input: Callable[[], None] = lambda: None
+        """Called before any input but a tick. The driver must check `has_ready` afterwards."""
         self.on_wake_needed: Callable[[], None] = lambda: None
         """Called when a quiesced leader gets a request, so that the driver wakes it."""
         self._reset_timeout()
@@ -322,6 +324,7 @@ class RaftNode:
         A follower notifies its leader, which may just be slow. It keeps refusing other candidates unless
         `silent_ticks`, the length of the leader's silence, is nonzero.
         """
+        self.on_input()
         if not self.is_quiesced:
             return
         self.is_quiesced = False
@@ -338,6 +341,7 @@ class RaftNode:
     def on_leader_silent(self, silent_ticks: int) -> None:
         """Report that the leader's node has been silent for `silent_ticks`. A woken follower stops waiting for the
         leader and handles any deferred vote request."""
+        self.on_input()
         if self._promise.wake_grace_ticks:
             self._promise.wake_grace_ticks = 0
             self._elapsed_ticks = max(self._elapsed_ticks, silent_ticks)
@@ -346,6 +350,7 @@ class RaftNode:
 
     def reconfigure(self, config: RaftConfig) -> None:
         """Switch to new timeouts. Existing vote promises still hold."""
+        self.on_input()
         before, self._config = self._config, config
         self._follower.config = config
         if before.tick_ms and config.tick_ms:
@@ -357,10 +362,11 @@ class RaftNode:
     def reset(self) -> None:
         """Restart with an empty log after removal from the group. The term, vote, vote promise, amnesiac state and the
         driver's callbacks carry over."""
-        kept = self.on_wake_needed, self.apply_gate, self.position_at_removal, self.leader_id
+        self.on_input()
+        kept = self.on_input, self.on_wake_needed, self.apply_gate, self.position_at_removal, self.leader_id
         amnesia = self._amnesia
         RaftNode.__init__(self, self._config, self._storage, Index(0), None, self._random)
-        self.on_wake_needed, self.apply_gate, self.position_at_removal, self.leader_id = kept
+        self.on_input, self.on_wake_needed, self.apply_gate, self.position_at_removal, self.leader_id = kept
         self._amnesia.amnesiac_peers.update(amnesia.amnesiac_peers)
         if amnesia.amnesiac:
             self.mark_amnesiac()
@@ -380,6 +386,7 @@ class RaftNode:
         Any other node may be an old copy of a former voter, which would then elect itself in a term above the real
         leader's. This reduces the risk without removing it, since the metadata may be stale.
         """
+        self.on_input()
         if term < self.term:
             if self.leader_id == NO_NODE or (is_replica and self.conf.is_unknown):
                 self._elapsed_ticks = 0
@@ -393,6 +400,7 @@ class RaftNode:
     def learn_committed(self, after: Position, entries: list[Entry]) -> None:
         """Copy committed entries from any member. Only for a node outside the group, whose whole log came this way and
         includes `after`. Raises DivergedError."""
+        self.on_input()
         first_new = self._log.try_append(after.index, after.term, entries)
         if first_new is None:
             raise DivergedError(f"committed entry {after.index} conflicts with a member's log")
@@ -403,6 +411,7 @@ class RaftNode:
 
     def on_keepalive(self, member: NodeId, term: Term, leader: NodeId) -> None:
         """Handle an out-of-band keepalive from `member`, which regards `leader` (possibly itself) as leading `term`."""
+        self.on_input()
         if term != self.term:
             return
         if self.leader is not None:
@@ -413,6 +422,7 @@ class RaftNode:
 
     def campaign(self) -> None:
         """Start an election (paper, section 5.2) if this member is eligible."""
+        self.on_input()
         self._campaign(pre=self._config.pre_vote and not self.is_alone)
 
     def propose(self, data: bytes, kind: EntryKind = EntryKind.NORMAL) -> Index:
@@ -450,11 +460,12 @@ class RaftNode:
 
     def send_commit(self, member: NodeId) -> None:
         """Send the commit index to a follower that is waiting for it."""
-        if self.leader is not None:
-            self.leader.send_commit(member)
+        if self.leader is not None and self.leader.send_commit(member):
+            self.on_input()
 
     def broadcast_commit(self) -> None:
         """Resume sending the commit index as soon as it advances."""
+        self.on_input()
         if self.leader is not None:
             self.leader.broadcast_commit()
 
@@ -504,11 +515,13 @@ class RaftNode:
 
     def send_snapshot(self, to: NodeId, meta: SnapshotMeta) -> None:
         """Tell a follower from `snapshot_requests` to install the snapshot that the driver has delivered."""
+        self.on_input()
         if self.leader is not None:
             self.leader.send_snapshot(to, meta)
 
     def reject_snapshot(self, message: InstallSnapshot) -> None:
         """Reject an InstallSnapshot whose files are gone. The reply makes no vote promise."""
+        self.on_input()
         if message.term == self.term:
             index = message.meta.index
             self._reply(AppendReply(self._config.id, message.sender, self.term, index, round=0, rejected=True))
@@ -521,11 +534,13 @@ class RaftNode:
         The member still stores entries and votes. It campaigns last, since it may have the only complete log, and then
         leads only until another voter has that log.
         """
+        self.on_input()
         self.is_halted = True
         self._log.apply_pauses.add(PauseReason.HALTED)
 
     def step_down(self) -> None:
         """Stop leading at once, and tell the most up-to-date voter to campaign."""
+        self.on_input()
         if self.leader is not None:
             self._messages += self.leader.last_messages()
             self._become_follower(self.term, NO_NODE)
@@ -537,6 +552,7 @@ class RaftNode:
 
     def resume_at(self, index: Index) -> None:
         """Continue applying after `index`, where a snapshot has replaced the halted state machine."""
+        self.on_input()
         self.is_halted = False
         self._log.apply_pauses.discard(PauseReason.HALTED)
         self._applied = self._log.applying = index
@@ -569,6 +585,7 @@ class RaftNode:
 
     def mark_amnesiac(self) -> None:
         """Mark this member as amnesiac and step down."""
+        self.on_input()
         if self.amnesiac:
             return
         self._amnesia.amnesiac = True
@@ -582,6 +599,7 @@ class RaftNode:
 
         The driver must call `restart_recovery` before the next Ready, and truncate the stored log.
         """
+        self.on_input()
         if self.role is not Role.FOLLOWER:
             self._become_follower(self.term, NO_NODE)
         if self.is_halted:  # entries released before the halt will not be applied
@@ -602,6 +620,7 @@ class RaftNode:
 
     def suspend_elections(self, elections: int) -> None:
         """Refuse votes for `elections` election timeouts, and campaign only on an explicit `campaign` call."""
+        self.on_input()
         self._promise.extend(elections * self._config.election_ticks)
 
     def on_recovery_quorum(
@@ -612,6 +631,7 @@ class RaftNode:
 
         `skips_term` means that this member may have voted in the next term, for a new voter unknown to the quorum.
         """
+        self.on_input()
         assert self.amnesiac
         if not self.has_recovery_quorum:
             if term > self.term:
@@ -648,6 +668,7 @@ class RaftNode:
 
     def mark_peer_amnesiac(self, member: NodeId, *, is_aware: bool) -> None:
         """Mark a peer as amnesiac. `is_aware` says whether the peer is aware of its loss."""
+        self.on_input()
         if self.leader is not None and member not in self.amnesiac_peers:
             self._save_watermarks(self.leader)
             self.leader.reset_progress(member)
@@ -658,11 +679,13 @@ class RaftNode:
     def on_peer_restart(self, member: NodeId) -> None:
         """Handle a peer's restart. The leader probes an amnesiac peer again, because it is not checked for further loss
         and may not know how far it had caught up."""
+        self.on_input()
         if self.leader is not None and member in self.amnesiac_peers:
             self.leader.reset_progress(member)
 
     def mark_peer_recovered(self, member: NodeId) -> None:
         """Mark a peer as recovered."""
+        self.on_input()
         if member in self.amnesiac_peers:
             self._amnesia.mark_peer_recovered(member)
             if self.leader is not None:
@@ -681,10 +704,12 @@ class RaftNode:
 
     def on_lost(self, member: NodeId) -> None:
         """Report that a member's connection broke or its snapshot transfer failed."""
+        self.on_input()
         if self.leader is not None:
             self.leader.on_lost(member)
 
     def _require_leader(self) -> Leader:
+        self.on_input()
         if self.leader is None:
             raise NotLeaderError(self.leader_id)
         if self.is_quiesced:
@@ -693,6 +718,7 @@ class RaftNode:
 
     def step(self, message: AnyMessage) -> None:
         """Handle a message from a peer. Raises DivergedError."""
+        self.on_input()
         if message.term > self.term:
             ahead = message.term - self.term
             if isinstance(message, Vote) and message.transfer_id != NO_TRANSFER:
@@ -823,6 +849,7 @@ class RaftNode:
 
     def resume_apply(self, reason: PauseReason = PauseReason.REQUEST) -> None:
         """Return committed entries again, unless they are also withheld for another reason."""
+        self.on_input()
         self._log.apply_pauses.discard(reason)
 
     @property

@@ -257,7 +257,7 @@ class App(BaseApp):
             node.on_persisted(persists)
         node.user_service.store.open(read_access(directory), partial(write_access, directory))
         begin_to_serve(node, persistence.write_now)
-        store.enable_rebuild(node.guards.log_repair, threading.Lock)
+        store.enable_rebuild(node.log_repair, threading.Lock)
         node.stats.counters.keys_loaded = sum(
             shard_ctx.shard.keyspace.statistics()["keys"] for shard_ctx in node.shards
         )

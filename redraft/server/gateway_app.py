@@ -61,10 +61,6 @@ class MemoryWriter:
         """No write is ever pending."""
         return True
 
-    def take(self) -> list[Persist]:
-        """No write is ever pending."""
-        return []
-
 
 class GatewayApp(BaseApp):
     """One gateway process."""

@@ -147,7 +147,10 @@ class Shard:
         """Whether scripts have used up this tick's time budget. The driver resets it after each tick."""
         self.batch = Batch()
         """The open batch, which receives new commands."""
-        self._closed: deque[Batch] = deque()
+        self.queued: deque[Batch] = deque()
+        """The closed batches that have yet to be proposed."""
+        self.on_work: Callable[[], None] = lambda: None
+        """Schedules `propose`; set by the node. Must follow whatever else makes `may_propose` true."""
         self._in_flight: deque[Batch] = deque()
         self._steps_in_flight = 0
         """How many of those belong to cross-shard transactions. Their keys are locked, so no batch waits for them."""
@@ -192,6 +195,7 @@ class Shard:
 
     def add_write(self, owner: Any, command: Command, argv: list[bytes], database: int) -> Batch:
         """Add a write to the open batch and return that batch."""
+        self.on_work()
         batch = self.batch
         batch.add_write(owner, command, argv, database)
         if batch.logged_bytes >= BATCH_BYTES:
@@ -200,6 +204,7 @@ class Shard:
 
     def add_writes(self, owner: Any, command: Command, argvs: list[list[bytes]], database: int, packed: bytes) -> Batch:
         """Add a run of writes, RESP-encoded in `packed`, to the open batch and return that batch."""
+        self.on_work()
         batch = self.batch
         batch.add_writes(owner, command, argvs, database, packed)
         if batch.logged_bytes >= BATCH_BYTES:
@@ -216,6 +221,7 @@ class Shard:
         may_overtake: bool = False,
     ) -> None:
         """Add mixed calls, whose writes are RESP-encoded in `packed`, to the open batch."""
+        self.on_work()
         if may_overtake:
             self.batch.add_mixed_before_scripts(owner, mixed, argvs, database, packed)
         else:
@@ -225,6 +231,7 @@ class Shard:
 
     def add_transaction(self, owner: Any, transaction: Transaction, argv: list[bytes], database: int) -> Batch:
         """Add a transaction with writes to the open batch and return that batch."""
+        self.on_work()
         batch = self.batch
         batch.add_transaction(owner, transaction, argv, database)
         if batch.logged_bytes >= BATCH_BYTES:
@@ -233,6 +240,7 @@ class Shard:
 
     def add_metered(self, owner: Any, command: Command, argv: list[bytes], database: int) -> None:
         """Add a write that is logged only if speculative execution shows that it fits in memory."""
+        self.on_work()
         self.batch.add_metered(owner, command, argv, database)
         if self.batch.logged_bytes >= BATCH_BYTES:
             self._close_batch()
@@ -241,6 +249,7 @@ class Shard:
         self, owner: Any, command: Command, argvs: list[list[bytes]], database: int, may_overtake: bool = False
     ) -> Batch:
         """Add a run of speculative commands (scripts) to the open batch and return that batch."""
+        self.on_work()
         batch = self.batch
         words = argvs[0] if len(argvs) == 1 else chain.from_iterable(argvs)
         batch.add_speculative(owner, command, argvs, database, sum(map(len, words)), may_overtake=may_overtake)
@@ -260,6 +269,7 @@ class Shard:
 
     def end_batch(self) -> None:
         """Close the open batch, so that later commands go into a new entry."""
+        self.on_work()
         if self.batch.items:
             self.batch.is_early = True
             self._close_batch()
@@ -277,10 +287,11 @@ class Shard:
 
     def last_batch(self) -> Batch:
         """The last batch that holds a write and is not applied, or else the open one."""
+        self.on_work()
         if self.batch.items:
             return self.batch
-        if self._closed:
-            return self._closed[-1]
+        if self.queued:
+            return self.queued[-1]
         for batch in reversed(self._in_flight):
             if not batch.is_exclusive:
                 return batch
@@ -293,7 +304,7 @@ class Shard:
     def needs_no_entry(self, command: Command, argvs: list[list[bytes]], database: int) -> bool:
         """Whether these calls of a `may_be_noop` write can run as reads: they are no-ops on the current state
         and no write is pending."""
-        if self.batch.items or self._in_flight or self._closed:
+        if self.batch.items or self._in_flight or self.queued:
             return False
         db = self.keyspace.maybe_database(database)
         if db is None:
@@ -308,7 +319,7 @@ class Shard:
 
     def unapplied(self) -> list[Batch]:
         """Return the unapplied batches in order."""
-        return [*self._in_flight, *self._closed, self.batch]
+        return [*self._in_flight, *self.queued, self.batch]
 
     def has_applied_earlier_terms(self) -> bool:
         """Whether this replica leads, and has applied all that earlier leaders have logged."""
@@ -321,17 +332,17 @@ class Shard:
 
     def has_pending_speculation(self) -> bool:
         """Whether any batch is awaiting speculative execution."""
-        return bool(self.batch.speculative) or any(batch.speculative for batch in self._closed)
+        return bool(self.batch.speculative) or any(batch.speculative for batch in self.queued)
 
     def scripts_wait_ahead(self) -> bool:
         """Whether a batch ahead of the open one is awaiting speculative execution."""
-        return any(batch.speculative for batch in self._closed)
+        return any(batch.speculative for batch in self.queued)
 
     @property
     def congested(self) -> bool:
         """Whether writes need backpressure: Raft deferred the last proposal, or batches awaiting speculation hold at
         least `BATCH_BYTES`."""
-        closed = self._closed
+        closed = self.queued
         if not closed:
             return False
         return (
@@ -347,15 +358,15 @@ class Shard:
         With no entry in flight, any non-empty batch qualifies. Below the in-flight limit it must be full or urgent and
         contain no script, since a script must see all earlier writes. A batch closed early always qualifies.
         """
-        if not (self.batch.items or self._closed):
+        if not (self.batch.items or self.queued):
             return False
         return self._is_batch_due() and not (self.holds_back() or self.raft.is_halted)
 
     def _is_batch_due(self) -> bool:
-        if self._closed and self._closed[0].is_early:
+        if self.queued and self.queued[0].is_early:
             return True
         if not (in_flight := len(self._in_flight) - self._steps_in_flight):
-            return bool(self.batch.items or (self._closed and self._closed[0].speculative))
+            return bool(self.batch.items or (self.queued and self.queued[0].speculative))
         if self.batch.speculative:
             return False
         return in_flight < MAX_IN_FLIGHT and (self.batch.logged_bytes >= FULL_BYTES or self.batch.is_urgent)
@@ -368,7 +379,7 @@ class Shard:
 
     def unproposed(self) -> list[Batch]:
         """Return the batches that are waiting to be proposed, in order."""
-        return [*self._closed, self.batch] if self.batch.items else [*self._closed]
+        return [*self.queued, self.batch] if self.batch.items else [*self.queued]
 
     @property
     def time_ms(self) -> int:
@@ -393,7 +404,7 @@ class Shard:
         return not self._has_deferred_entry() and self.raft.accepts_proposal(len(batch.data))
 
     def _has_deferred_entry(self) -> bool:
-        return bool(self._closed and self._closed[0].data)
+        return bool(self.queued and self.queued[0].data)
 
     def read_exclusive(self, batch: Batch, time_ms: int) -> None:
         """Execute a lock holder's batch of reads at its transaction's time, without a log entry."""
@@ -426,18 +437,18 @@ class Shard:
             return outcomes
         # Close the open batch only when no other is queued. Otherwise a steady stream of scripts would always keep a
         # batch queued, and every WATCH would fail.
-        while self._closed or (self.batch.items and (everything or self._is_batch_due())):
+        while self.queued or (self.batch.items and (everything or self._is_batch_due())):
             if self.raft.is_halted:
                 break  # the batches go to the next leader
-            if not self._closed:
+            if not self.queued:
                 self._close_batch()
-            batch = self._closed.popleft()
+            batch = self.queued.popleft()
             batch.is_early = False
             if not batch.writes:
                 outcomes.append(self._execute(batch, entry.EntryHeader(self.applied.time_ms, 0)))
                 continue
             if batch.speculative and (len(self._in_flight) > self._steps_in_flight or self.is_speculation_paused):
-                self._closed.appendleft(batch)
+                self.queued.appendleft(batch)
                 break
             self._time_ms = max(self._time_ms, now_ms)
             try:
@@ -457,7 +468,7 @@ class Shard:
             try:
                 batch.index = self.raft.propose(data)
             except (UncommittedFullError, TransferInProgressError):
-                self._closed.appendleft(batch)
+                self.queued.appendleft(batch)
                 break
             except NotLeaderError as error:
                 outcomes.append(_refused(batch, f"CLUSTERDOWN the write was refused: {error}"))
@@ -584,14 +595,14 @@ class Shard:
         """Reject all unproposed batches after losing leadership. The log decides the outcome of the others."""
         if self.batch.items:
             self._close_batch()
-        outcomes = [_refused(batch, NOT_PROPOSED, is_retryable=True) for batch in self._closed]
-        self._closed.clear()
+        outcomes = [_refused(batch, NOT_PROPOSED, is_retryable=True) for batch in self.queued]
+        self.queued.clear()
         return outcomes
 
     def reject_held_back(self, text: str) -> list[Outcome]:
         """Reject the batches that a stalled transaction holds back, but keep the commands that must be logged."""
         batches = self.unproposed()
-        self._closed.clear()
+        self.queued.clear()
         self.batch = Batch()
         return self._reject(batches, text)
 
@@ -604,6 +615,7 @@ class Shard:
 
     def fail_in_flight(self, term: Term) -> list[Outcome]:
         """Time out the batches proposed in `term` or earlier, with an unknown outcome."""
+        self.on_work()
         outcomes: list[Outcome] = []
         while self._in_flight and (self._in_flight[0].term or 0) <= term:
             outcomes.append(_refused(self._pop_in_flight(), UNKNOWN_OUTCOME))
@@ -631,7 +643,7 @@ class Shard:
         return batch
 
     def _close_batch(self) -> None:
-        self._closed.append(self.batch)
+        self.queued.append(self.batch)
         self.batch = Batch()
 
     def _execute(self, batch: Batch, header: entry.EntryHeader) -> Outcome:
@@ -701,6 +713,7 @@ class Shard:
 
     def install(self, keyspace: Keyspace, applied: AppliedPoint) -> None:
         """Replace the state with a snapshot and abandon any running flush."""
+        self.on_work()
         old = self.keyspace
         if self.flush is not None:
             old.end_flush()
@@ -738,7 +751,7 @@ class Shard:
             "group": self.group,
             "applied_index": self.applied.index,
             "flushed_index": self.flushed,
-            "batches_in_flight": len(self._in_flight) + len(self._closed),
+            "batches_in_flight": len(self._in_flight) + len(self.queued),
             "logged_bytes_since_flush": self.logged_bytes_since_flush,
             **self.keyspace.statistics(),
         }

@@ -277,7 +277,7 @@ def _settle(fleet: Fleet) -> None:
         for each in world.node.shards:
             send_commit_to_all(each.shard.raft)
             if each.shard.raft.has_ready():
-                each.ready_loop.request_drive()
+                each.request_drive()
     fleet.settle()
 
 

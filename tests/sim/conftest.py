@@ -10,7 +10,7 @@ import redraft.node.commands.all  # noqa: F401 - declares all commands in their 
 from sim import cluster
 
 CHANGED = (
-    cluster.flusher, cluster.throttle, cluster.chunks, cluster.task, cluster.slot_moves, cluster.slices,
+    cluster.flusher, cluster.throttle, cluster.chunks, cluster.task, cluster.slot_moves, cluster.time_slices,
 )  # fmt: skip
 """The modules whose batch sizes `sim.cluster` overrides."""
 

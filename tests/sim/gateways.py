@@ -114,14 +114,12 @@ class GatewayMachine(Machine):
         self.level = NEWER
         self.start()
 
-    def _write(self, persists: list[Persist]) -> None:
+    def write(self, persists: list[Persist]) -> bool:
         self._storage.write(persists)
-        self.node.on_persisted(persists)
-        self._collect()
+        return True
 
-    def _raft_tick(self) -> None:
-        self._raft_ticks = False
-        self.node.timing.ticker.tick()
+    def _after_raft_tick(self) -> None:
+        self._raft_ticks = self._has_raft_ticked = False
         self.keeper.poll()
 
 

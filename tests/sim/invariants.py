@@ -116,6 +116,10 @@ class Seen:
         """Summary of the Raft state. While it is unchanged, only leases need checking."""
 
 
+WAKE_UP_CHECK_EVERY = 16
+"""Events between searches for a lost wake-up, which other work may soon conceal."""
+
+
 class Invariants:
     """Checks the invariants of one cluster."""
 
@@ -298,9 +302,11 @@ class Invariants:
             self._look(machine, group, raft)
         if machine.node.memory.value_cache.converts and machine.node.config.metadata.level < PAGES:
             raise InvariantError(f"node {machine.id} stores values in pages that older nodes cannot read")
-        for shard_ctx in machine.node.visited:
+        for shard_ctx in machine.node.shards:
             if (pages := shard_ctx.shard.keyspace.cold_store.pages).pins:
                 check_pins(machine.disk.images[shard_ctx.shard.group], pages)
+        if self._count % WAKE_UP_CHECK_EVERY == 0 and not machine.node.loading:
+            machine.node.check_wake_ups()
         self._count += 1
         if self._count % self._check_every == 0:
             machine.node.check()

@@ -51,5 +51,4 @@ def flush(machine: Machine) -> None:
     """Request a flush of all shards on a running machine."""
     for shard_ctx in machine.node.shards:
         shard_ctx.flusher.request()
-        shard_ctx.visit()
     machine.wake()

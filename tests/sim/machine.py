@@ -1,8 +1,8 @@
 """A simulated machine that drives a real node: ticks, fsyncs, jobs, the Raft clock and links.
 
-It mirrors `server.loop.reactor`, `server.app` and `server.store.log_writer` in the same order. Wake-ups, fsync
-completions and job completions are events. An fsync either blocks the tick (`inline`), as on a fast disk, or overlaps
-later ticks. Input for a paused process waits in its sockets.
+It drives the server's tick (`node.loop.tick`), and mirrors `server.app` and the log writer. Wake-ups, fsync completions
+and job completions are events. An fsync either blocks the tick (`syncs_inline`), as on a fast disk, or overlaps later
+ticks. Input for a paused process waits in its sockets.
 
 Time passes within a tick. Its steps (read, apply, write, finish) become separate events if work takes time or the
 process is suspended between them. Other machines run meanwhile, so a lease can expire mid-tick and the same tick may
@@ -12,7 +12,7 @@ read newly arrived input.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
 from random import Random
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -58,13 +58,13 @@ from sim.watched import (
     LegacyClockOffsets,
     LegacyShardClock,
     SlowBusy,
-    SlowMigrationManager,
     WatchedClocks,
     WatchedForwarding,
     WatchedInbox,
     WatchedPeers,
     WatchedReads,
     WatchedShard,
+    slow_down_migrations,
 )
 from sim.wires import Connection, Network
 from support.footprint_check import checked_table
@@ -178,7 +178,7 @@ class Machine:
         """Whether it is suspended while its clone runs. Only the clone fault resumes it."""
         self.destroyed_logs: dict[GroupId, MemoryStorage] = {}
         """Its logs at the time of permanent corruption. Leaders may still count its acknowledgements."""
-        self.inline = False
+        self.syncs_inline = False
         self.keeper: LinkKeeper
         self.keepalive: KeepaliveSupervisor
         self.log_store: SimLogStore
@@ -186,7 +186,9 @@ class Machine:
         self.ends: dict[Session, ServerEnd] = {}
         self._tick_waits = False
         self._raft_ticks = False
-        self._pending: list[Persist] = []
+        self.is_stepwise = True
+        self._steps: Iterator[None] = iter(())
+        """The rest of the current tick."""
         self._synced = False
         self._in_tick = False
         self._awaits_fsync = False
@@ -213,6 +215,7 @@ class Machine:
         self.with_long_scripts: list[Shard] = []
         """The shards with a pending long script for which the machine has not stalled yet."""
         self._had_input = False
+        self._has_raft_ticked = False
         self._next_raft_ns = 0
         """Local time of the next Raft tick."""
         self._background_waits = False
@@ -278,7 +281,7 @@ class Machine:
         assert identity is not None
         disk = self.disk
         disk.is_lazy = settings.appendfsync != "always"
-        store = self.log_store = SimLogStore(disk, lambda: self.node.guards.log_repair)
+        store = self.log_store = SimLogStore(disk, lambda: self.node.log_repair)
         disk.before_write, disk.before_drop = store.before_write, self._before_drop
         logs = {group: store.open(group, kept) for group, kept in disk.logs.items()}
         self.storages = {group: SimShardStorage(disk, group, logs[group], self.space) for group in disk.images}
@@ -324,15 +327,7 @@ class Machine:
             node.network.state_loss.peer_watermarks.save = disk.save_watermarks
             node.user_service.store.open(disk.access_state, disk.save_access_state)
             node.network.state_loss.begin()
-            node.migration.manager = SlowMigrationManager(
-                self,
-                node,
-                node.migration.payload_elision,
-                node.network.proposals,
-                node.registry,
-                node.peers,
-                node.slot_map,
-            )
+            slow_down_migrations(self, node.migration.manager)
             node.timing.quiescence.idle_threshold_ticks = QUIESCE_TICKS[self.number % len(QUIESCE_TICKS)]
             node.timing.quiescence.first_idle_threshold_ticks = FIRST_QUIESCE_TICKS[
                 self.number % len(FIRST_QUIESCE_TICKS)
@@ -349,13 +344,12 @@ class Machine:
             self._tick_waits = self._raft_ticks = self._in_tick = self._synced = False
             self._awaits_fsync = self._sync_waits = self._is_due = False
             self._next = None
-            self._pending = []
             self._sending = set()
             self._jobs = {}
             self.receivers = {}
             self._timer_ns = 0
             self._background_waits = False
-            self.inline = self.random.random() < 0.5
+            self.syncs_inline = self.random.random() < 0.5
             self.keeper = LinkKeeper(self)
             self.keepalive = KeepaliveSupervisor(self)
             self.cluster.opened(self)
@@ -626,7 +620,11 @@ class Machine:
         except (StorageError, DivergedError) as error:
             self.fail(error)
         self.cluster.changed(self)
-        if self.up and not self._in_tick and (self.inbox or self._raft_ticks or (self._pending and self._synced)):
+        if (
+            self.up
+            and not self._in_tick
+            and (self.inbox or self._raft_ticks or (self.node.persisting and self._synced))
+        ):
             self.wake()
 
     def _takes_time(self, step: Callable[[], None]) -> bool:
@@ -683,7 +681,7 @@ class Machine:
         while self.inbox:
             if not self._reading:
                 # Read all peer input before a Raft tick.
-                if not self._raft_ticks and not self.node.has_writes() and self.random.random() < 0.5:
+                if not self._raft_ticks and not self.node.pending_writes() and self.random.random() < 0.5:
                     break
                 self._reading = len(self.inbox)
                 self.node.input.expect(self._reading)
@@ -694,23 +692,28 @@ class Machine:
                 return
             if self._takes_time(self._read):
                 return
-        if self._raft_ticks:
-            self._raft_tick()
-            if not self.up or self._takes_time(self._persist):
-                return
-        self._persist()
+        self._steps, self._has_raft_ticked = self.node.finish_tick(self, has_input=self._had_input), False
+        self._step()
 
-    def _persist(self) -> None:
-        if self._pending:
-            if not self._synced:
-                self.node.send_urgent()
+    def _step(self) -> None:
+        """Continue the tick until a step takes time."""
+        while not (self.with_long_scripts and not self.node.persisting and self._is_stalled_by_script()):
+            if next(self._steps, True):
                 self._end_tick()
                 return
-            persists, self._pending, self._synced = self._pending, [], False
-            self.node.on_persisted(persists)
-            if self._takes_time(self._collect):
+            if self._has_raft_ticked:
+                self._after_raft_tick()
+            if not self.up or self._awaits_fsync or self._takes_time(self._step):
                 return
-        self._collect()
+
+    def prepare_raft_tick(self) -> bool:
+        """Allow a Raft tick if all input was read after it became due."""
+        self._has_raft_ticked = self._raft_ticks and not self.inbox
+        return self._has_raft_ticked
+
+    def is_durable(self) -> bool:
+        """Whether the pending fsync has completed."""
+        return self._synced
 
     def _is_stalled_by_script(self) -> bool:
         """Stall if a long script runs next (`sim.long_scripts`). Returns whether the tick was deferred."""
@@ -719,7 +722,7 @@ class Machine:
         if long_scripts is None or len(waiting) == len(self.with_long_scripts):
             return False
         self.clock.spend(long_scripts.announce(self))
-        return self._takes_time(self._collect)
+        return self._takes_time(self._step)
 
     def _serve_while_busy(self) -> None:
         """Answer local and forwarded requests during a long script, as the reactor does."""
@@ -737,41 +740,28 @@ class Machine:
                     self.close(end, by_peer=True)
                 else:
                     self.node.busy_input.receive(end.session, chunks[0])
-        self._transmit(responder.take_frames())
-        registry.send_within_tick(self._send_replies)
+        self.send_frames(responder.take_frames())
+        registry.send_within_tick(self.send_replies)
 
-    def _collect(self) -> None:
-        if self.with_long_scripts and self._is_stalled_by_script():
-            return
-        persists = self.node.drive_raft(entries_first=self.inline)
-        step = partial(self._write, persists) if persists else self._end_tick
-        if not self._takes_time(step):
-            step()
-
-    def _write(self, persists: list[Persist]) -> None:
-        self._send_frames()
+    def write(self, persists: list[Persist]) -> bool:
+        """Write to the log, and start an fsync if one is needed."""
         self.disk.write([(group, ready.hard_state, ready.entries) for group, _, ready in persists])
         appendfsync = str(self.node.settings.appendfsync)
         if not any(persist.needs_fsync(appendfsync) for persist in persists):
             if appendfsync == "everysec" and not self._sync_waits:
                 self._sync_waits = True
                 self.events.after(self.random.randint(MS, 1000 * MS), self._sync_each_second, self.boot)
-            self.node.on_persisted(persists)
-            if not self._takes_time(self._collect):
-                self._collect()
-            return
-        self._pending = persists
-        self.node.disk.began_ns[INLINE_WRITE if self.inline else BACKGROUND_SYNC] = self.clock.shown_ns()
+            return True
+        self._synced = False
+        self.node.disk.began_ns[INLINE_WRITE if self.syncs_inline else BACKGROUND_SYNC] = self.clock.shown_ns()
         takes_ns = self.random.randint(*self.speeds.fsync_ns)
         takes_ns += self.speeds.byte_ns * sum(len(each.data) for _, _, ready in persists for each in ready.entries)
         if self.events.now_ns < self.network.huge_until_ns:
             written = b"".join(each.data for _, _, ready in persists for each in ready.entries)
             takes_ns += self.network.huge_ns(written, self.events.now_ns)
         self.events.after(takes_ns, self._fsynced, (self.boot, self.disk.mark()))
-        if self.inline:
-            self._awaits_fsync = True
-        else:
-            self._end_tick()
+        self._awaits_fsync = self.syncs_inline
+        return False
 
     def _sync_each_second(self, boot: int) -> None:
         """Run the deferred fsync of `everysec`."""
@@ -805,7 +795,7 @@ class Machine:
             return
         if self._awaits_fsync:
             self._awaits_fsync = False
-            self._do(self._persist)
+            self._do(self._step)
         elif not self._in_tick:
             self.wake()
 
@@ -813,28 +803,22 @@ class Machine:
         self._in_tick = False
         self._take_up()
         node = self.node
-        node.end_tick(idle=not self._had_input)
-        self._send_frames()
         if self.clock.spent_ns:  # keepalives must not report future progress
             self.events.after(self.clock.spent_ns, self._report_progress, self.boot)
         else:
             node.network.liveness.on_progress()
-        self._send_replies()
-        while (job := node.jobs.take()) is not None:
-            self._jobs[id(job)] = (job, False)
-            self.events.after(self.random.randint(*self.speeds.job_ns), self._run_job, (self.boot, job))
         for shard_ctx in node.shards:
             while shard_ctx.snapshot_requests:
                 sent = (shard_ctx.shard.group, shard_ctx.snapshot_requests.pop())
                 if sent not in self._sending:
                     self._sending.add(sent)
                     self.keeper.send_snapshot(*sent, partial(self._sending.discard, sent))
-        if node.shutdown_requested is not None and node.shutdown.may_stop() and not self._pending:
+        if node.shutdown_requested is not None and node.shutdown.may_stop() and not self.node.persisting:
             self._stop_now()
             return
         node.timing.ticker.sleep()
         self._ask_raft_tick()
-        if node.has_writes() and not self._pending:
+        if (node.scheduler.groups or node.scheduler.dispatch) and not (node.persisting or node.is_repairing_log):
             self.wake()
         elif node.wants_tick() and not self._background_waits:
             # What is left is a flush: slices of it are far apart, as on a large keyspace, and other ticks come between.
@@ -864,17 +848,14 @@ class Machine:
             self._timer_ns = 0
             self.wake()
 
-    def _send_frames(self) -> None:
-        self._transmit(self.node.take_frames())
-
-    def _transmit(self, frames: list[tuple[NodeId, bytes]]) -> None:
+    def send_frames(self, frames: list[tuple[NodeId, bytes]]) -> None:
         for peer, frame in frames:
             self.events.note(frame)
             self.keeper.send(peer, frame)
             if self.cluster.on_frame is not None:
                 self.cluster.on_frame(self.id, peer, frame)
 
-    def _send_replies(self) -> None:
+    def send_replies(self) -> None:
         node = self.node
         while node.registry.outgoing:
             sessions = node.registry.take_outgoing()
@@ -893,6 +874,11 @@ class Machine:
                     self.close(end)
 
     # Jobs.
+
+    def start_job(self, job: Job) -> None:
+        """Run a job after a random delay."""
+        self._jobs[id(job)] = (job, False)
+        self.events.after(self.random.randint(*self.speeds.job_ns), self._run_job, (self.boot, job))
 
     def _run_job(self, what: tuple[int, Job]) -> None:
         boot, job = what
@@ -960,11 +946,10 @@ class Machine:
             self._raft_ticks = True
             self.wake()
 
-    def _raft_tick(self) -> None:
-        """Run one Raft tick. Ticks missed during a pause are skipped."""
-        self._raft_ticks = False
+    def _after_raft_tick(self) -> None:
+        """Do what the server's tasks do after a Raft tick."""
+        self._raft_ticks = self._has_raft_ticked = False
         node = self.node
-        node.timing.ticker.tick()
         self.keeper.poll()
         if (
             self.random.random() < KEEP_PART

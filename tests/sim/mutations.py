@@ -367,7 +367,7 @@ MUTATIONS = (
         ("node/loop/log_repair.py", "        self._state_loss.on_entries_dropped(group, had)\n", ""),
     ), only="lose_entries"),
     Mutation("copy-counts-at-once", "a node acknowledges entries that only its unfinished log rebuild has", (
-        ("node/node.py", "self.guards.log_repair.hold(persists)\n            return\n", "pass\n"),
+        ("node/node.py", "self.log_repair.hold(persists)\n            return\n", "pass\n"),
     ), only="damage_log"),
     Mutation("proof-without-secret", "the peer handshake does not use the cluster secret", (
         ("node/transport/handshake.py", "key = cluster.key(introduced=introduction_bytes is not None)", 'key = b""'),

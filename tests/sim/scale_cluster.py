@@ -60,7 +60,7 @@ class ScaleCluster(Cluster):
         """Restore the server's values of what the simulator varies to find bugs, and install `scale_components`."""
         machine.node.network.state_loss.sender.__class__ = BriefWatermarks
         machine.node.placement.leader_balancer.__class__ = ManualBalancer
-        machine.inline = True
+        machine.syncs_inline = True
         idle = machine.node.timing.quiescence
         idle.idle_threshold_ticks, idle.first_idle_threshold_ticks = quiescence.IDLE_TICKS, quiescence.FIRST_IDLE_TICKS
         idle.many_awake = quiescence.MANY_AWAKE

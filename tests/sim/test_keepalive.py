@@ -116,7 +116,7 @@ def test_a_command_that_stalls_all_nodes_causes_no_leader_change() -> None:
 def test_two_second_fsyncs_cause_no_leader_change(inline: bool) -> None:
     group = Group()
     for machine in group.cluster.machines.values():
-        machine.inline, machine.speeds = inline, SLOW
+        machine.syncs_inline, machine.speeds = inline, SLOW
     if inline:
         # Otherwise all nodes would stall together and no election timer would advance.
         for machine in group.followers:
@@ -132,7 +132,7 @@ def test_two_second_fsyncs_cause_no_leader_change(inline: bool) -> None:
 def test_reads_do_not_wait_for_an_fsync_in_a_thread() -> None:
     group = Group()
     for machine in group.cluster.machines.values():
-        machine.inline, machine.speeds = False, SLOW
+        machine.syncs_inline, machine.speeds = False, SLOW
     group.ask(group.leader, "SET", "k", "v")
     group.cluster.run(1500 * MS)
     group.ask(group.leader, "GET", "k")
@@ -152,7 +152,7 @@ def test_a_leader_stalled_beyond_the_timeout_loses_leadership() -> None:
 def test_a_leader_with_a_hung_disk_loses_leadership_after_the_timeout() -> None:
     group = Group(node_stall_timeout=5000)
     for machine in group.cluster.machines.values():
-        machine.inline = False
+        machine.syncs_inline = False
     group.leader.speeds = Speeds(fsync_ns=(100 * SECOND, 100 * SECOND))
     group.ask(group.leader, "SET", "k", "v")
     group.cluster.run(4900 * MS)
@@ -238,16 +238,17 @@ def test_leadership_is_stable_while_all_live_followers_forward_huge_values(sende
 def test_a_leader_stalled_at_the_end_of_its_tick_stays_leader(monkeypatch: pytest.MonkeyPatch) -> None:
     """The simulator must not report progress before the five-second tick has ended in true time."""
     group = Group()
-    node, spent = group.leader.node, [5 * SECOND]
-    end_tick = node.end_tick
+    spent = [5 * SECOND]
+    end_tick = group.leader._end_tick
 
-    def slow_end(*, idle: bool) -> None:
-        end_tick(idle=idle)
+    def slow_end() -> None:
+
         group.leader.clock.spend(spent.pop() if spent else 0)
+        end_tick()
 
     group.ask_all()
     group.cluster.run(5 * MS)
-    monkeypatch.setattr(node, "end_tick", slow_end)
+    monkeypatch.setattr(group.leader, "_end_tick", slow_end)
     group.ask_all()
     group.cluster.run(7 * SECOND)
     assert not spent
@@ -259,14 +260,15 @@ def test_sleep_after_a_slow_tick_is_not_reported_as_a_stall(monkeypatch: pytest.
     group = Group()
     group.cluster.run(5 * SECOND)
     machine = group.leader
-    node, end_tick = machine.node, machine.node.end_tick
+    node, end_tick = machine.node, machine._end_tick
     assert node.timing.quiescence.ticks_to_deadline() > 1
 
-    def slow_end(*, idle: bool) -> None:
-        end_tick(idle=idle)
-        machine.clock.spend(MS)
+    def slow_end() -> None:
 
-    monkeypatch.setattr(node, "end_tick", slow_end)
+        machine.clock.spend(MS)
+        end_tick()
+
+    monkeypatch.setattr(group.leader, "_end_tick", slow_end)
     for _ in range(200):
         group.cluster.run(10 * MS)
         assert not node.network.liveness.shared_status.keepalive_for(

@@ -189,21 +189,17 @@ class WatchedClocks(ShardClock):
         super().lead()
 
 
-class SlowMigrationManager(MigrationManager):
-    """Slows migrations as if there were many keys, so that clients write to them concurrently."""
+def slow_down_migrations(machine: Machine, manager: MigrationManager) -> None:
+    """Delay each step as if there were many keys, so that clients write to them concurrently."""
+    next_ns, max_ns, step = 0, machine.random.choice((50, 400)) * MS, manager.step
 
-    def __init__(self, machine: Machine, *parts: Any) -> None:
-        super().__init__(*parts)
-        self._machine = machine
-        self._next_ns = 0
-        self._max_ns = machine.random.choice((50, 400)) * MS
+    def delayed_step() -> None:
+        nonlocal next_ns
+        if (now_ns := machine.cluster.events.now_ns) >= next_ns:
+            next_ns = now_ns + machine.random.randint(0, max_ns)
+            step()
 
-    def step(self) -> None:
-        """Run the next step after a random delay."""
-        now_ns = self._machine.cluster.events.now_ns
-        if now_ns >= self._next_ns:
-            self._next_ns = now_ns + self._machine.random.randint(0, self._max_ns)
-            super().step()
+    manager.step = delayed_step  # type: ignore[method-assign]
 
 
 class SlowBusy(BusyScript):

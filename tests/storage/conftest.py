@@ -146,7 +146,7 @@ class ShardNode:
             image.open_for_writing()
         begin_to_serve(self.node, self._write)
         self.node.network.state_loss.save_boot_history = self.directory.save_boot_history
-        self.store.enable_rebuild(self.node.guards.log_repair)
+        self.store.enable_rebuild(self.node.log_repair)
         self.session = self.node.open_session("client", "node")
         self.answered = 0
         """The replies delivered to the client."""
@@ -170,10 +170,12 @@ class ShardNode:
         self._persist()
         replies = self._take_replies()
         self.answered += len(replies)
-        self.node.end_tick()
+        self.node.scheduler.background.run()
+        self.node.scheduler.end.run()
         if self.node.shards[0].flusher.phase is Phase.WRITING:
             self.at("flushing")
-        while (job := self.node.jobs.take()) is not None:
+        while self.node.jobs.queued:
+            job = self.node.jobs.queued.popleft()
             job.run()
             self.at("image finished")
             job.done()

@@ -233,7 +233,6 @@ def test_corruption_in_a_shared_file_rebuilds_both_images(
     with shared.open("r+b") as opened:
         opened.write(bytes(100))
     node.node.shards[finder].flusher.repair.on_corrupt(CorruptDataError("the data is corrupt"))
-    node.node.shards[finder].visit()
     until(node, lambda: caplog.text.count("image was rebuilt") == 2)
     node.close()
     assert served(open_node()) == {*KEYS}

@@ -198,7 +198,7 @@ def test_the_log_is_kept_until_an_intact_image_exists(node: Any, monkeypatch: py
     while flusher.phase is Phase.WRITING:
         flusher.step()
     flusher.repair.on_corrupt(CorruptDataError("seen by another thread while the flush is being finished"))
-    job = node.node.jobs.take()
+    job = node.node.jobs.queued.popleft()
     job.run()
     job.done()
     assert flusher.repair.needs_rebuild

@@ -46,8 +46,6 @@ def replicate(fleet: Fleet) -> None:
     for node, world in fleet.worlds.items():
         for shard_ctx in () if node in fleet.down else world.node.shards:
             send_commit_to_all(shard_ctx.shard.raft)
-            if shard_ctx.shard.raft.has_ready():
-                shard_ctx.visit()
     fleet.settle()
 
 

@@ -24,7 +24,9 @@ def send_commit_to_all(raft: RaftNode) -> None:
     """Have a leader send the commit index that it is holding back from any follower."""
     if raft.leader is not None:
         raft.leader.set_lazy_commit(is_lazy=False)
-        raft.broadcast_commit()
+        raft.leader.broadcast_commit()
+        if raft.has_ready():
+            raft.on_input()
 
 
 class Fleet:
@@ -104,9 +106,7 @@ class Fleet:
         rafts = [each.shard.raft for node in nodes for each in node.shards[:count]]
         for raft in rafts:
             send_commit_to_all(raft)
-        for shard_ctx in [each for node in nodes for each in node.shards[1:count]]:
-            shard_ctx.visit()
-        if any(raft.has_ready() for raft in rafts):
+        if any(node.scheduler.groups for node in nodes):
             self._come_to_rest()
 
     def _come_to_rest(self) -> None:

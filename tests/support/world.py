@@ -1,6 +1,6 @@
 """A node without sockets, disk or real clock. Tests send bytes, advance time, delay fsyncs and read replies.
 
-`World.tick` mirrors one wake-up of `server.loop.reactor`. The test decides when time passes (`advance`), when an fsync
+`World` drives the same tick as `server.loop.reactor`. The test decides when time passes (`advance`), when an fsync
 completes (`hold`, `release`) and when jobs run (`run_jobs`).
 """
 
@@ -250,6 +250,10 @@ class Client:
 class World:
     """One node with its clients and a fake machine."""
 
+    is_stepwise, syncs_inline = False, True
+    has_raft_clock = False
+    """Whether Raft ticks happen by themselves when they are due."""
+
     def __init__(self, seed: int = 0, node_id: int = 1, start: SnapshotMeta | None = None, **settings: object) -> None:
         self.clock = FakeClock()
         self.frames: list[tuple[NodeId, bytes]] = []
@@ -276,7 +280,6 @@ class World:
         """The initial shard count if shards were added since; otherwise 0."""
         self.level = NEWEST
         """The highest feature level supported after the next start."""
-        self._persisting: list[Persist] = []
         self._unchecked = 0
         """Active ticks since the last invariant check."""
         self._open()
@@ -336,7 +339,6 @@ class World:
         self.clients.clear()
         self.inbox.clear()
         self.jobs.clear()
-        self._persisting = []
         self.hold = False
         self._open()
 
@@ -364,13 +366,7 @@ class World:
         for client, data in inbox:
             if not client.closed:
                 node.receive(client.session, data)
-        self._persist()
-        self._send()
-        node.end_tick(idle=not inbox)
-        if node.registry.outgoing:
-            self._send()
-        while (job := node.jobs.take()) is not None:
-            self.jobs.append(job)
+        next(node.finish_tick(self, has_input=bool(inbox)), None)
         self._unchecked += bool(inbox or self.frames or self.jobs)
         if self._unchecked == CHECK_EVERY:
             self._check()
@@ -379,30 +375,30 @@ class World:
         self._unchecked = 0
         self.node.check()
 
-    def _persist(self) -> None:
-        node = self.node
-        if self._persisting:
-            if self.hold:
-                return
-            persists, self._persisting = self._persisting, []
-            self._write(persists)
-            node.on_persisted(persists)
-        while persists := node.drive_raft(entries_first=True):
-            self.frames += node.take_frames()
-            if self.hold:
-                self._persisting = persists
-                return
-            self._write(persists)
-            node.on_persisted(persists)
+    def prepare_raft_tick(self) -> bool:
+        return self.has_raft_clock
+
+    def start_job(self, job: Job) -> None:
+        self.jobs.append(job)
+
+    def write(self, persists: list[Persist]) -> bool:
+        return self.is_durable()
+
+    def is_durable(self) -> bool:
+        if not self.hold:
+            self._write(self.node.persisting)
+        return not self.hold
+
+    def send_frames(self, frames: list[tuple[NodeId, bytes]]) -> None:
+        self.frames += frames
 
     def _write(self, persists: list[Persist]) -> None:
         for group, _, ready in persists:
             log = self.config_log if group == METADATA_GROUP else self.log
             log.write(ready.hard_state, ready.entries)
 
-    def _send(self) -> None:
+    def send_replies(self) -> None:
         node = self.node
-        self.frames += node.take_frames()
         while node.registry.outgoing:
             sessions = node.registry.take_outgoing()
             for session in sessions:
@@ -441,7 +437,7 @@ class World:
 
     def wants_tick(self) -> bool:
         """Whether another tick has work that needs neither time to pass nor a held fsync."""
-        return bool(self.inbox) or (not self._persisting and self.node.wants_tick())
+        return bool(self.inbox) or (not self.node.persisting and self.node.wants_tick())
 
     def settle(self) -> None:
         """Tick until the node is idle or waits for time, a held fsync or a job."""

@@ -60,9 +60,8 @@ class CachedKeyspace(Protocol):
     def idempotency_records(self) -> CachedDatabase:
         """The database of idempotency records."""
 
-    @property
-    def cache_changes(self) -> dict[CachedDatabase, None]:
-        """The databases that the cache must measure again."""
+    def remeasure(self, database: CachedDatabase) -> None:
+        """Have the cache measure a database again."""
 
     def is_speculative(self, generation: int, key: bytes, value: object) -> bool:
         """Whether a value is under this key only until the running speculation is rolled back."""

@@ -51,7 +51,7 @@ def _maybe_withdraw(keyspace: CachedKeyspace, number: int, reason: str) -> ColdR
                 name = database.generation, key
                 is_speculative = keyspace.is_speculative(*name, value)
                 replace(database, key, marker_of(cast(Value, value), 0))
-                keyspace.cache_changes[database] = None
+                keyspace.remeasure(database)
                 del value  # a traceback from `report` would keep its pages
                 cold_store.withdrawn.setdefault(name, is_speculative)  # first, because `report` may not return
                 if is_speculative:  # the key's own value is intact, and `on_rolled_back` finds the one that is not

@@ -66,6 +66,8 @@ class ValueCache:
 
     def __init__(self) -> None:
         self.limit_bytes = NO_LIMIT
+        self.request_trim: Callable[[], None] = lambda: None
+        """Schedules `trim`; set by the node. Must follow whatever makes `needs_trim` true."""
         self.recency: Recency | None = None
         """Where lookups and writes record their keys; None while accesses are not tracked."""
         self.changed: dict[CachedDatabase, None] = {}
@@ -104,6 +106,7 @@ class ValueCache:
         batch_source: BatchSource | None = None,
     ) -> None:
         """Manage a keyspace. `source` reads a record from its image, and `flush` requests a flush."""
+        self.request_trim()
         self._keyspaces[keyspace] = flush
         keyspace.attach(self)
         keyspace.cold_store.source = source
@@ -117,6 +120,7 @@ class ValueCache:
 
     def replace(self, old: CachedKeyspace, new: AttachableKeyspace) -> None:
         """Manage a keyspace that was loaded from disk instead of `old`, if that was managed."""
+        self.request_trim()
         if (flush := self._keyspaces.pop(old, None)) is not None:
             self.add(new, old.cold_store.source, flush, old.cold_store.batch_source)
             old.cold_store.pages.store.on_unreadable = as_corruption  # ends a reference cycle
@@ -125,6 +129,7 @@ class ValueCache:
 
     def set_limit(self, limit_bytes: int) -> None:
         """Change the budget. A surplus is unloaded over the following ticks."""
+        self.request_trim()
         self.limit_bytes = limit_bytes
         self._decoded_limit_bytes = min(MAX_DECODED_BYTES, limit_bytes // DECODED_DIVISOR)
         self.pages.max_live_bytes = min(MAX_LIVE_BYTES, limit_bytes // DECODED_DIVISOR)
@@ -134,6 +139,7 @@ class ValueCache:
 
     def begin_converting(self) -> None:
         """Set `converts`."""
+        self.request_trim()
         self.converts = True
         self.changed.update(dict.fromkeys(each for keyspace in self._keyspaces for each in keyspace.parts()))
 
@@ -152,6 +158,7 @@ class ValueCache:
             stored = self._load(database, key, stored.counted_bytes)
         if type(stored) is Packed:
             stored = self._decoded.decode(database, key, stored)
+            self.request_trim()
             self.changed[database] = None
             if self._decoded.size_bytes > self._decoded_limit_bytes * 65 // 64:
                 self.is_urgent = True
@@ -202,6 +209,7 @@ class ValueCache:
         return self._trimmed_bytes + added_bytes > self.limit_bytes - self.limit_bytes // PROBATION_DIVISOR
 
     def _install(self, database: CachedDatabase, key: bytes, value: AnyValue | Packed, size: int) -> AnyValue | Packed:
+        self.request_trim()
         database.segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK][key] = value
         database.footprint.on_loaded(value, size)
         if size > self.pages.paged_value_bytes:
@@ -220,6 +228,7 @@ class ValueCache:
 
     def on_applied(self, keyspace: CachedKeyspace, entry_bytes: int, has_grown: bool = False) -> None:
         """Note that a log entry has changed a keyspace. With `has_grown`, it may have added far more than its size."""
+        self.request_trim()
         for database in keyspace.databases.values():
             self.changed[database] = None
         if keyspace.idempotency_records.changes or keyspace.idempotency_records.dirty:  # expiry counts as no change
@@ -240,6 +249,7 @@ class ValueCache:
 
     def on_flushed(self) -> None:
         """Note that a flush has completed, so that its values can be unloaded."""
+        self.request_trim()
         for keyspace in self._keyspaces:
             if keyspace.cold_store.staged:
                 keyspace.cold_store.drop_outdated()
@@ -247,14 +257,18 @@ class ValueCache:
             self._replacement.on_changed()
             self._replacement.awaits_flush = False
 
-    def tick(self) -> None:
-        """Pack some decoded collections, so that none stays live for long without use. Called in each Raft tick."""
+    def tick(self) -> bool:
+        """Pack some decoded collections, so that none stays live for long without use. Called in the Raft tick after a
+        `trim`, and in the next one if it returns True."""
         self._decoded.tick()
         self.pages.pack_oldest(PACKED_PAGES_PER_TICK)
         while self._estimated:
             database, _ = self._estimated.popitem()
             database.footprint.count(MEASURED_PER_TICK, database.stored)
             self.changed[database] = None
+        if self.needs_trim():
+            self.request_trim()
+        return bool(self._decoded.size_bytes or self.pages.live_bytes)
 
     def needs_ticks(self) -> bool:
         """Whether `tick` has enough work that an idle node should not sleep."""

@@ -23,20 +23,16 @@ class Jobs:
     """A node's queue of background jobs."""
 
     def __init__(self) -> None:
-        self._queued: deque[Job] = deque()
-        """The jobs that the server has not taken yet."""
+        self.queued: deque[Job] = deque()
+        """The jobs that have not started. The driver must complete each before the node's files are closed."""
 
     def add(self, run: Callable[[], None], done: Callable[[], None], *, is_read: bool = False) -> None:
         """Queue `run` for a worker thread; `done` is called on the node's thread afterwards."""
-        self._queued.append(Job(run, done, is_read))
-
-    def take(self) -> Job | None:
-        """Dequeue the next job. The caller must run and complete it before the node's files are closed."""
-        return self._queued.popleft() if self._queued else None
+        self.queued.append(Job(run, done, is_read))
 
     def finish(self) -> None:
         """Run all queued jobs synchronously (SHUTDOWN)."""
-        while self._queued:
-            job = self._queued.popleft()
+        while self.queued:
+            job = self.queued.popleft()
             job.run()
             job.done()

@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from random import Random
 from typing import Generic, NamedTuple, TypeVar
 
@@ -15,18 +16,23 @@ from redraft.commands.table import CommandTable
 from redraft.common.clock import Clock
 from redraft.common.log_throttle import LogThrottle
 from redraft.config.settings import Settings
-from redraft.ids import FIRST_SHARD_GROUP, Index, NodeId, is_gateway
+from redraft.ids import FIRST_SHARD_GROUP, GroupId, Index, NodeId, is_gateway
 from redraft.keyspace.idle_budget import IdleBudget
 from redraft.node.base.credentials import Cluster
 from redraft.node.base.disk_state import DiskState
 from redraft.node.base.events import Event
 from redraft.node.base.process_info import NoProcess, ProcessInfo
 from redraft.node.base.running_clock import RunningClock
+from redraft.node.base.scheduler import Scheduler
 from redraft.node.base.user_directory import UserDirectory
 from redraft.redis_version import AUTO, RedisVersion, reported_version
 from redraft.shard.shard import Shard
 
 S_co = TypeVar("S_co", bound="ShardState", covariant=True)
+
+NO_WRITES, FEW_WRITES, MORE_WRITES_EXPECTED, PIPELINED_WRITES, URGENT_WRITES = range(5)
+"""What pending writes demand of the tick before they are proposed: to read the input that has arrived meanwhile, to
+wait briefly for more, to read without waiting, or neither. The highest demand counts."""
 
 
 class ShutdownRequest(NamedTuple):
@@ -44,6 +50,11 @@ class NodeState(Generic[S_co]):
         self.settings = settings
         self.clock = clock
         self.running = RunningClock(clock)
+        self.scheduler = Scheduler()
+        self.rafts = {config.group: config.raft}
+        """The local member of each group."""
+        config.raft.on_input = partial(self.scheduler.groups.__setitem__, config.group, None)
+        config.raft.on_input()
         self.random = random
         table.has_redis_8_formats = self.has_redis_8_formats
         self.table = table
@@ -62,10 +73,15 @@ class NodeState(Generic[S_co]):
         self.started_ns = clock.monotonic_ns()
         self.started_us = clock.now_us()
         """Wall-clock start time. Uptime uses the monotonic clock."""
-        self.now_ms: int = clock.now_ms()
-        """Wall-clock time of this tick. For display only: no deadline depends on it."""
         self.steady_ms: int = clock.monotonic_ns() // 1_000_000
         """Monotonic time of this tick."""
+        self.cache_epoch = 0
+        """Raised to invalidate what shards have cached (`ShardState.refresh`), at least when `steady_ms` changes."""
+        self.has_input = False
+        """Whether this tick had input."""
+        self.last_input_ms = self.steady_ms
+        self.undispatched_writes = NO_WRITES
+        """The demand of the writes that have yet to reach a shard's batch."""
 
         self.idle_budget = IdleBudget()
         self.touch_exemptions = TouchExemptions()
@@ -91,8 +107,8 @@ class NodeState(Generic[S_co]):
         """The indexes of the retired shards (`node.migration.retirement`). Set by the slot map."""
         self.default_index = 0
         """The index of the shard that executes commands without keys: the first with slots. Set by the slot map."""
-        self.visited: list[S_co] = []
-        """The shards with pending work. A tick visits only these."""
+        self.congested_groups: set[GroupId] = set()
+        """The shards that were left congested, and may still be."""
         self.awake: list[S_co] = []
         """The shards that get Raft ticks: those not quiesced, and the first, whose clock every frame carries."""
         self.ticked: Sequence[S_co] = self.awake
@@ -104,8 +120,10 @@ class NodeState(Generic[S_co]):
         """The cluster metadata or a local shard's slot ownership changed."""
         self.routing_needed: Event[[]] = Event()
         """Commands may need the coordinator, although there may be only one shard."""
-        self.entries_applied: Event[[]] = Event()
-        """A shard applied committed entries."""
+        self.snapshot_needed: Event[[int]] = Event()
+        """The shard with this index has `snapshot_requests`."""
+        self.limits_changed: Event[[]] = Event()
+        """This node or a peer has begun or ceased to lack disk space or memory, or to lag in flushing."""
         self.group_waking: Event[[]] = Event()
         """A quiesced Raft group is about to wake."""
         self.link_opened: Event[[NodeId]] = Event()
@@ -119,6 +137,11 @@ class NodeState(Generic[S_co]):
     def default_shard(self) -> S_co:
         """The shard that executes commands without keys."""
         return self.shards[self.default_index]
+
+    @property
+    def now_ms(self) -> int:
+        """The wall-clock time. For display only: no deadline depends on it."""
+        return self.clock.now_ms()
 
     def listed_shards(self) -> list[S_co]:
         """Return the shards that clients and operators see, which are those not retired. Never empty."""
@@ -163,8 +186,8 @@ class ShardState:
         self.shard = shard
         self.shard_index = shard.group - FIRST_SHARD_GROUP
         """The shard's index in `NodeState.shards`."""
-        self.state_ms = node.now_ms
-        """This node's estimate of the shard's replicated clock in this tick."""
+        self._state_ms = node.now_ms
+        self.cache_epoch = -1
         self.is_ready_leader = False
         """Whether this node is the leader, has applied all earlier terms and is not transferring leadership."""
         self.holds_lease = False
@@ -174,9 +197,9 @@ class ShardState:
         self.leader_heard_ns = 0
         """When the leader was last heard from; 0 if never."""
 
-        self.is_visited = False
-        self.is_activated = False
-        """Whether the shard got work since the last tick began, so that at least the next tick visits it."""
+        self.request_drive = partial(node.scheduler.groups.__setitem__, shard.group, None)
+        """Schedules the shard's Ready loop. Input to Raft and new commands in a batch do so by themselves."""
+        shard.on_work = shard.raft.on_input = self.request_drive
         self.is_quiesced = False
         """Whether the group is quiesced: it has no heartbeats and no elections."""
         self.idle_ticks = 0
@@ -191,19 +214,31 @@ class ShardState:
         self.sending_snapshots: dict[NodeId, tuple[int, int]] = {}
         """Bytes sent and total bytes of each outgoing snapshot."""
 
-        self.scheduled: Event[[]] = Event()
-        """Ticks begin to visit the shard, so its cached time needs a refresh."""
+        self.data_changed: Event[[]] = Event()
+        """The replica has executed batches, or its data was replaced."""
         self.woken: Event[[int]] = Event()
         """The shard left quiescence. The argument is the number of ticks for which its leader has been silent."""
         self.flushed: Event[[]] = Event()
         """A flush completed."""
 
+    def refresh(self) -> None:
+        """Update the cached time and quota. Must precede the use of a shard whose `cache_epoch` is not the node's."""
+        raise NotImplementedError
+
+    @property
+    def state_ms(self) -> int:
+        """This node's estimate of the shard's replicated clock in this tick."""
+        if self.cache_epoch != self._node.cache_epoch:
+            self.refresh()
+        return self._state_ms
+
     def activate(self) -> None:
-        """Mark the shard as having work: wake it if quiesced, and schedule it."""
+        """Prepare the shard for use: wake it if quiesced, and restart its idle time."""
         self.idle_ticks = 0
         if self.is_quiesced:
             self.unquiesce()
-        self.visit()
+        if self.cache_epoch != self._node.cache_epoch:
+            self.refresh()
 
     def unquiesce(self, silent_ticks: int = 0) -> None:
         """Leave quiescence. The leader's node has been silent for `silent_ticks`."""
@@ -211,16 +246,6 @@ class ShardState:
         if self.shard_index:
             self._node.awake.append(self)
         self.woken.emit(silent_ticks)
-        self.visit()
-
-    def visit(self) -> None:
-        """Schedule the shard for the next tick, without resetting its idle time."""
-        self.is_activated = True
-        if not self.is_visited:
-            self.is_visited = True
-            self._node.visited.append(self)
-            if self.shard_index:  # every tick refreshes the first shard's time
-                self.scheduled.emit()
 
     def leader_silent_ms(self) -> int:
         """Return the time since the leader was last heard from, or -1 if it never was."""

@@ -1,4 +1,4 @@
-"""Timers for blocked sessions, pauses and sleeps. The caller supplies the current time.
+"""One-shot timers. The caller supplies the current time.
 
 Timers are kept in a heap of (deadline, sequence, timer). As in asyncio, cancellation is lazy: a cancelled timer stays
 in the heap until it reaches the top or more than half of the heap is cancelled. Its callback is released immediately.
@@ -11,6 +11,7 @@ from collections.abc import Callable
 
 from redraft.node.base.running_clock import RunningClock
 
+NEVER_NS = 1 << 63
 MIN_COMPACTION_SIZE = 64
 """Heaps up to this size are never compacted."""
 
@@ -38,6 +39,8 @@ class Timers:
     def __init__(self) -> None:
         self._heap: list[tuple[int, int, Timer]] = []
         self._sequence = 0
+        self.due_ns = NEVER_NS
+        """No timer is due before this time."""
         self._cancelled = 0
         """How many timers in the heap were cancelled."""
 
@@ -67,6 +70,7 @@ class Timers:
     def _push(self, deadline_ns: int, timer: Timer) -> Timer:
         self._sequence += 1
         heapq.heappush(self._heap, (deadline_ns, self._sequence, timer))
+        self.due_ns = self._heap[0][0]
         return timer
 
     def on_cancelled(self) -> None:
@@ -92,6 +96,7 @@ class Timers:
             callback, timer.callback = timer.callback, None
             assert callback is not None
             callback()
+        self.due_ns = NEVER_NS if deadline is None else deadline
 
     def check(self) -> None:
         """Assert the invariant."""

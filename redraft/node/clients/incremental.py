@@ -56,6 +56,7 @@ class IncrementalRunner:
         self._registry = registry
         self.unfinished: deque[_Work] = deque()
         """The commands waiting for their next time slice, in order."""
+        self._schedule = registry.scheduler.background.task(self.step, lambda: self.unfinished)
 
     def answer(self, session: Session, steps: Steps, *, whole: bool) -> Any:
         """Run a command for one time slice, or to completion if `whole` is set. Returns the reply, or blocks the
@@ -64,6 +65,7 @@ class IncrementalRunner:
         if reply is NO_REPLY:
             work = _Work(session, steps, partial(self._registry.unblock, session))
             self.unfinished.append(work)
+            self._schedule()
             self._registry.block(session, Blocked("work", on_cancel=lambda: self.unfinished.remove(work)))
         return reply
 
@@ -71,6 +73,7 @@ class IncrementalRunner:
         """Like `answer`, without a session: `respond` gets the reply, now or in a later tick."""
         if (reply := self._run_slice(steps)) is NO_REPLY:
             self.unfinished.append(_Work(None, steps, respond))
+            self._schedule()
         else:
             respond(reply)
 

@@ -73,7 +73,8 @@ class PeerBarrier:
         session.drain()
         session.add_unconfirmed(-1)
         if not session.closed:
-            self._registry.outgoing[session] = self._registry.woken[session] = None
+            self._registry.outgoing[session] = None
+            self._registry.resume_later(session)
 
     def _on_answers(self, on_done: Callable[[], None], awaited: list[NodeId], answers: dict[NodeId, None]) -> None:
         on_done()

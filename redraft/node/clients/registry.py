@@ -20,7 +20,7 @@ from redraft.common.clock import Clock
 from redraft.config.settings import Settings
 from redraft.ids import GroupId, Index, NodeId
 from redraft.node.base.events import Event
-from redraft.node.base.timers import Timers
+from redraft.node.base.scheduler import Scheduler
 from redraft.node.clients.blocked import Blocked
 from redraft.node.clients.client_ids import ID_LIMIT, client_ids
 from redraft.node.clients.exec_undo import ExecUndo
@@ -45,7 +45,7 @@ MAX_FANOUT_PER_TICK = 512
 class SessionRegistry:
     """The sessions of one node."""
 
-    def __init__(self, settings: Settings, clock: Clock, node: NodeId) -> None:
+    def __init__(self, settings: Settings, clock: Clock, node: NodeId, scheduler: Scheduler) -> None:
         self._settings = settings
         self._clock = clock
         self.clients: dict[int, Session] = {}
@@ -65,7 +65,9 @@ class SessionRegistry:
         """While there are tracking clients: selects and orders the sessions to send to (`tracking.reply_barrier`)."""
         self.on_output: Callable[[dict[Session, None]], None] | None = None
         """Sees the sessions whose output is about to be sent. Set only while requests are being timed."""
-        self.timers = Timers()
+        self.scheduler, self.timers = scheduler, scheduler.timers
+        self._schedule_wake = scheduler.dispatch.task(self.wake, lambda: self.woken)
+        self._schedule_fanout = scheduler.background.task(self.advance_fanout, lambda: self.fanout)
         self.exec_undo = ExecUndo()
         self.session_closed: Event[[Session]] = Event()
         """Callbacks for each closed session, including proxy sessions. They must be idempotent (`clean_up`)."""
@@ -91,6 +93,11 @@ class SessionRegistry:
     def resume(self, session: Session) -> None:
         """Let a session continue with its queued input."""
         self.resumed.emit(session)
+
+    def resume_later(self, session: Session) -> None:
+        """Like `resume`, but when no dispatcher is on the call stack."""
+        self.woken[session] = None
+        self._schedule_wake()
 
     def open(self, address: str, local_address: str, *, unix: bool = False) -> Session:
         """Create the session for a new client connection."""
@@ -190,7 +197,10 @@ class SessionRegistry:
             return
         if session.kind in (SessionKind.CLIENT, SessionKind.PROXY):
             session.begin_write_refusal()
-            (self.outgoing if session.is_internal else self.woken)[session] = None  # ends it if nothing is queued
+            if session.is_internal:  # either ends the refusal if nothing is queued
+                self.outgoing[session] = None
+            else:
+                self.resume_later(session)
 
     def apply_query_buffer_limit(self) -> None:
         """Apply a new `client-query-buffer-limit` to all clients."""
@@ -244,6 +254,7 @@ class SessionRegistry:
     def schedule_fanout(self, sessions: dict[Session, None]) -> None:
         """Schedule the output of these subscribers over the next ticks, since there may be too many for one."""
         self.fanout.update(sessions)
+        self._schedule_fanout()
 
     def advance_fanout(self) -> None:
         """Move up to `MAX_FANOUT_PER_TICK` sessions from `fanout` to `outgoing`."""
@@ -305,7 +316,7 @@ class SessionRegistry:
         elif session.held_messages is not None:
             session.release_messages()
         self.outgoing[session] = None
-        self.woken[session] = None
+        self.resume_later(session)
 
     @staticmethod
     def await_commits(session: Session) -> None:
@@ -354,7 +365,7 @@ class SessionRegistry:
             session.out.append(data)
         self.outgoing[session] = None
         if session.backlog or session.unread or session.parser.error is not None:
-            self.woken[session] = None
+            self.resume_later(session)
 
     def end_wait(self, session: Session) -> bool:
         """End the wait of a client that has closed its sending side, and return whether it had one. If the wait was
@@ -390,4 +401,3 @@ class SessionRegistry:
             session.check()
             assert not session.out or session in self.outgoing or session in self.fanout or session in self.withheld
         assert all(session.segments or session.killed for session in self.exec_undo.pending)
-        self.timers.check()

@@ -29,7 +29,7 @@ class ReportBarrier:
         self._passed: set[Session] = set()
         self.lacks_entries: Event[[GroupId]] = Event()
         """A report has begun to wait for committed entries of a shard."""
-        node.entries_applied.subscribe(self._resume)
+        self._follow_entries = node.scheduler.applied.task(self._resume, lambda: self.waiting)
         registry.session_closed.subscribe(self._passed.discard)
 
     def concerns(self, session: Session) -> bool:
@@ -57,6 +57,7 @@ class ReportBarrier:
 
     def wait(self, session: Session) -> None:
         """Block a session for which `delays` holds. The wait covers its writes to all shards."""
+        self._follow_entries()
         self.waiting[session] = {*self.previewed}
         blocked = Blocked("lock", on_cancel=partial(self.waiting.__delitem__, session))
         self._registry.block(session, blocked)

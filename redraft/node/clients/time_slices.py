@@ -103,6 +103,7 @@ class TimeSlices:
         """The sessions under backpressure, and whether each has missed a time slice."""
         self.chunk_ready: Event[[Session, bytes]] = Event()
         """The next chunk of a session's buffered input is due to be parsed."""
+        self._schedule = registry.scheduler.begin.task(self.run_preempted, lambda: self.preempted)
 
     def begin(self) -> None:
         """Start a session's time slice."""
@@ -141,6 +142,7 @@ class TimeSlices:
         """Preempt a session until the next tick, when it continues with the `remaining` commands."""
         session.backlog.extend(remaining)
         self.preempted[session] = None
+        self._schedule()
 
     def requeue(self, segment: Segment, take_out: Callable[[], list[list[bytes]]]) -> None:
         """Preempt a session whose time slice ended during speculative execution. If it has nothing in flight after

@@ -149,7 +149,7 @@ def _locate(context: SessionContext, key: bytes) -> tuple[Database, ShardContext
         raise CommandError(
             f"ERR this node has no replica of shard {shard_index + 1}; send DEBUG to a node that has one"
         )
-    shard_ctx.visit()  # Updates an idle shard's time.
+    shard_ctx.refresh()
     database = shard_ctx.shard.keyspace.maybe_database(context.session.database)
     if database is None:
         raise CommandError(errors.DB_INDEX_OUT_OF_RANGE)
@@ -283,7 +283,7 @@ def digest(context: SessionContext, argv: list[bytes]) -> Any:
     whole = hashlib.sha1(usedforsecurity=False)
     is_empty = True
     for shard_ctx in filter(_has_replica, context.node.shards):
-        shard_ctx.visit()  # Updates an idle shard's time.
+        shard_ctx.refresh()
         for number, database in shard_ctx.shard.keyspace.databases.items():
             for key in database.keys_from(b""):
                 if database.exists(key, shard_ctx.state_ms):

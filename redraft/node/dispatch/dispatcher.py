@@ -153,6 +153,8 @@ class Dispatcher:
         if session.backlog or session.blocked is not None:
             session.backlog.extend(commands)
             return
+        if self._state.cache_epoch != self._node.cache_epoch:
+            self._state.refresh()
         if permit is None or not self._may_execute(session, commands, permit):
             self._state.activate()
             if permit is None or (permit.kind is LEADER and not self._state.holds_lease):
@@ -169,8 +171,7 @@ class Dispatcher:
             if command is not None and command.is_speculative and not self._watches.watchers:
                 self._route_scripts(session, command, commands)
             elif command is None and len(commands) > 1:
-                if not self._state.is_activated:
-                    self._state.activate()
+                self._state.activate()
                 if (done := self._mixed.dispatch(session, commands, 0, packed)) < len(commands):
                     self._route_each(session, None, commands, permit, done)
             elif commands and (len(commands) > 1 or not self.transaction_step(session, command, commands[0], permit)):
@@ -191,8 +192,7 @@ class Dispatcher:
             return
         if command.may_be_noop and self._answer_noops(session, command, commands):
             return
-        if not self._state.is_activated:
-            self._state.activate()
+        self._state.activate()
         if (
             self._watches.watchers
             or (packed is None and (packed := _maybe_packed(commands)) is None)
@@ -368,8 +368,7 @@ class Dispatcher:
         if len(commands) > 1 and len(commands) > (limit := self._slices.max_calls(command)):
             self._slices.preempt(session, commands[limit:])
             commands = commands[:limit]
-        if not self._state.is_activated:
-            self._state.activate()
+        self._state.activate()
         self._access.write(session, command, commands)
         session.last_command = command
 

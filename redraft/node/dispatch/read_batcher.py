@@ -50,6 +50,7 @@ class ReadBatcher:
         """The reads that this node executes as the leader before the tick ends."""
         self.unbatched: Event[[list[PendingReads], ReadPermit | None]] = Event()
         """These reads could not be batched and must be dispatched one by one."""
+        self._schedule = node.scheduler.dispatch.task(self.execute, lambda: self.queued)
 
     def enqueue(self, session: Session, commands: list[list[bytes]], command: Command) -> None:
         """Queue reads on the leader for batched execution in this tick."""
@@ -58,7 +59,7 @@ class ReadBatcher:
         if (batch := self.queued.get(batch_key)) is not None:
             batch.append((session, commands, command))
         else:
-            self._state.visit()
+            self._schedule()
             self.queued[batch_key] = [(session, commands, command)]
 
     def execute(self) -> None:

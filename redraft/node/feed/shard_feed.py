@@ -69,6 +69,7 @@ class ShardFeed:
         self.source.captured.subscribe(self._on_captured)
         self.source.applied.subscribe(self._on_applied)
         self.source.replaced.subscribe(self._on_replaced)
+        self._schedule = node.scheduler.deferrable_tick.task(self.tick, lambda: self._cursors)
 
     def request(self, kinds: str, *, local_only: bool = False) -> None:
         """Receive these kinds of changes from now on; none stops the feed. With `local_only`, nothing is asked of the
@@ -115,14 +116,12 @@ class ShardFeed:
             self._refresh(self._interest.kinds)
 
     def tick(self) -> None:
-        """Follow leader changes, which wake their shard, and check for lagging replicas."""
-        if self._bypasses_lag:
-            self.source.report_lag()
-        if self._cursors:
-            for state in self._node.awake:
-                self._review(state)
+        """Follow leader changes, which wake their shard."""
+        for state in self._node.awake:
+            self._review(state)
 
     def _refresh(self, kinds: str) -> None:
+        self._schedule()
         node = self._node
         may_need_peers = (self._bypasses_lag or bool(node.config.metadata.copies)) and len(
             node.config.metadata.nodes

@@ -69,6 +69,10 @@ class FeedSource:
         queries.serve(self.protocol.follow, self._on_follow)
         sync.lost.subscribe(lambda peer: self.set_interest(peer, Interest()))
         sync.connected.subscribe(self._resume)
+        if capture.bypasses_lag:
+            self.readers_changed.subscribe(
+                node.scheduler.deferrable_tick.task(self.report_lag, lambda: self._keeps_history)
+            )
 
     # Recording.
 

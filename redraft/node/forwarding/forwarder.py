@@ -120,10 +120,14 @@ class Forwarder:
         """The highest write index in any answer."""
         self._next_number = 1
         self._no_multi_until_ms = 0
-        self._unapplied_indexes: deque[ReadState] = deque()
+        self.unapplied_indexes: deque[ReadState] = deque()
         """Confirmed read indexes that are not yet applied locally."""
         self._proxy_nodes: dict[Session, NodeId] = {}
         """The node holding each session's proxy. The session may itself be a proxy whose slots have moved."""
+        self._schedule = node.scheduler.dispatch.task(self.step)
+        self._schedule_tick = node.scheduler.deferrable_tick.task(
+            self.tick, lambda: self.requests or state.is_leaderless
+        )
 
     @property
     def is_idle(self) -> bool:
@@ -137,6 +141,7 @@ class Forwarder:
     def forward(self, request: ForwardedRequest) -> None:
         """Queue a request and block its session until the reply. It is sent later in the tick, so it cannot complete
         while the caller is still using the session."""
+        self._schedule_tick()
         session = request.session
         request.deadline_ns = self._node.running.now_ns() + HOLD_MS * 1_000_000
         if request.may_wait and request.writes:
@@ -175,6 +180,7 @@ class Forwarder:
     def send_now(self, request: ForwardedRequest) -> bool:
         """Send a request to the leader, if that is another node and there are links both ways. Returns whether it
         was sent."""
+        self._schedule_tick()
         raft = self._shard.raft
         if not self.is_reachable(raft.leader_id):
             return False
@@ -192,11 +198,12 @@ class Forwarder:
         request.to = NO_NODE
         request.round = request.reply_deadline_ns = 0
         self.held[request.session.id] = request
+        self._schedule()
         if self._state.is_quiesced:  # the shard may have quiesced while the request was in flight
             self._state.activate()
 
     def tick(self) -> None:
-        """Time out held requests and those awaiting a former leader. Called on each Raft tick."""
+        """Time out held requests and those awaiting a former leader."""
         now_ns = self._node.running.now_ns()
         if self._peers.busy:
             self.find_endless()
@@ -223,6 +230,8 @@ class Forwarder:
                 request.reply_deadline_ns = 0  # the leader was only briefly unknown, as when dropping the replica
             else:
                 self.fail(request, UNKNOWN_OUTCOME)
+        if self.held:
+            self._schedule()
 
     def find_endless(self) -> None:
         """Mark the scripts that were sent to a busy node."""
@@ -366,9 +375,9 @@ class Forwarder:
 
     def on_read_indexes(self, reads: Iterable[ReadState]) -> None:
         """Execute the held requests whose read index is confirmed and applied."""
-        self._unapplied_indexes.extend(reads)
-        while self._unapplied_indexes and self._unapplied_indexes[0].index <= self._shard.applied.index:
-            read = self._unapplied_indexes.popleft()
+        self.unapplied_indexes.extend(reads)
+        while self.unapplied_indexes and self.unapplied_indexes[0].index <= self._shard.applied.index:
+            read = self.unapplied_indexes.popleft()
             permit = self._reads.permit_for(read)
             for request in [each for each in self.held.values() if each.round == read.context]:
                 if self.held.get(request.session.id) is not request:
@@ -384,7 +393,7 @@ class Forwarder:
 
     def on_leadership_lost(self) -> None:
         """Discard pending read index rounds, which can no longer complete."""
-        self._unapplied_indexes.clear()
+        self.unapplied_indexes.clear()
         for request in self.held.values():
             request.round = 0
 

@@ -102,7 +102,7 @@ class ReadIndexReads:
         self._slices = slices
         self.queued: list[PendingReads] = []
         """Reads received since the last read index request."""
-        self._rounds: dict[int, Round] = {}
+        self.rounds: dict[int, Round] = {}
         self._pending_request = 0
         """Number of the outstanding read index request; 0 for none."""
         self._next_number = 1
@@ -114,6 +114,10 @@ class ReadIndexReads:
         """Sequence number of the latest local request whose read index is confirmed and applied."""
         self._next_context = 1
         self._leader_commit = Index(0)
+        self._schedule = node.scheduler.dispatch.task(
+            self.request_index, lambda: self.queued and not self._pending_request
+        )
+        self._schedule_tick = node.scheduler.raft_tick.task(self.tick, lambda: self.rounds)
 
     # Local reads.
 
@@ -129,16 +133,17 @@ class ReadIndexReads:
         else:
             SessionRegistry.hold(session)
         self.queued.append((session, commands, command))
+        self._schedule()
 
     def has_reader(self, session: Session) -> bool:
         """Whether a session waits for a read index, or for it to be applied."""
-        if not (self.queued or self._rounds):
+        if not (self.queued or self.rounds):
             return False
-        return session in map(itemgetter(0), chain(self.queued, *[found.reads for found in self._rounds.values()]))
+        return session in map(itemgetter(0), chain(self.queued, *[found.reads for found in self.rounds.values()]))
 
     def is_waiting(self, session: Session, argv: list[bytes]) -> bool:
         """Whether this very call still waits for its read index to be applied."""
-        waiting = chain(self.queued, *[found.reads for found in self._rounds.values()])
+        waiting = chain(self.queued, *[found.reads for found in self.rounds.values()])
         return any(each is argv for reader, commands, _ in waiting if reader is session for each in commands)
 
     def _may_wait(self, commands: list[list[bytes]]) -> bool:
@@ -147,7 +152,7 @@ class ReadIndexReads:
 
     def _end(self, session: Session, reply: Any) -> None:
         """Unblock a blocking read that is still waiting for its read index."""
-        for reads in (self.queued, *[found.reads for found in self._rounds.values()]):
+        for reads in (self.queued, *[found.reads for found in self.rounds.values()]):
             reads[:] = [reading for reading in reads if reading[0] is not session]
         self._registry.unblock(session, reply)
 
@@ -166,19 +171,25 @@ class ReadIndexReads:
         self._peers.request_read_index(raft.leader_id, group, found.number, epoch)
 
     def _new_round(self, reads: list[PendingReads]) -> Round:
-        found = self._rounds[self._next_number] = Round(self._next_number, reads, next(self._registry.sequence))
+        self._schedule_tick()
+        found = self.rounds[self._next_number] = Round(self._next_number, reads, next(self._registry.sequence))
         self._next_number += 1
         return found
 
+    def _end_request(self, number: int) -> None:
+        if number == self._pending_request:
+            self._pending_request = 0
+            if self.queued:
+                self._schedule()
+
     def on_read_index(self, answer: ReadIndex) -> None:
         """Handle the leader's read index reply."""
-        if answer.number == self._pending_request:
-            self._pending_request = 0
-        found = self._rounds.get(answer.number)
+        self._end_request(answer.number)
+        found = self.rounds.get(answer.number)
         if found is None:
             return
         if answer.refused:
-            del self._rounds[answer.number]
+            del self.rounds[answer.number]
             self._forward_all(found.reads, found.sent_to)
             return
         found.index, found.time_ms = answer.index, answer.time_ms
@@ -186,13 +197,13 @@ class ReadIndexReads:
 
     def step(self) -> None:
         """Execute the rounds whose read index has been applied."""
-        if not self._rounds:
+        if not self.rounds:
             return
         if self._shard.raft.is_halted:
             return  # they time out and are forwarded
         applied = self._shard.applied.index
-        for found in [each for each in self._rounds.values() if each.index is not None and each.index <= applied]:
-            del self._rounds[found.number]
+        for found in [each for each in self.rounds.values() if each.index is not None and each.index <= applied]:
+            del self.rounds[found.number]
             if found.time_ms is None:
                 self.execute_individually(found.reads, _STALE)
             else:
@@ -259,9 +270,9 @@ class ReadIndexReads:
 
     def reroute(self) -> None:
         """Reroute all waiting reads after a slot map change."""
-        waiting = [each for found in self._rounds.values() for each in found.reads] + self.queued
+        waiting = [each for found in self.rounds.values() for each in found.reads] + self.queued
         waiting += self._read_batcher.drain()
-        self._rounds.clear()
+        self.rounds.clear()
         self.queued, self._pending_request = [], 0
         for session, commands, _ in waiting:
             self._registry.reroute(session, commands)
@@ -291,26 +302,25 @@ class ReadIndexReads:
         self._needs_leader.emit(request)
 
     def tick(self) -> None:
-        """Forward reads that have waited too long. Called on each Raft tick."""
-        for found in list(self._rounds.values()):
+        """Forward reads that have waited too long."""
+        for found in list(self.rounds.values()):
             found.ticks += 1
             if found.ticks >= TIMEOUT_TICKS:
                 self._drop(found)
 
     def needs_ticks(self) -> bool:
         """Whether any reads are waiting; ticks are needed to request their index or time them out."""
-        return bool(self._rounds or self.queued)
+        return bool(self.rounds or self.queued)
 
     def _drop(self, found: Round) -> None:
-        del self._rounds[found.number]
-        if found.number == self._pending_request:
-            self._pending_request = 0
+        del self.rounds[found.number]
+        self._end_request(found.number)
         self._forward_all(found.reads)
 
     def on_lost(self, peer: NodeId) -> None:
         """Handle a peer's loss of leadership or link. Rounds awaiting its reply are forwarded. Its own requests are
         dropped, since it may reuse their numbers after a restart."""
-        for found in [each for each in self._rounds.values() if each.sent_to[0] == peer and each.index is None]:
+        for found in [each for each in self.rounds.values() if each.sent_to[0] == peer and each.index is None]:
             self._drop(found)
         self._remote_requests = {context: asked for context, asked in self._remote_requests.items() if asked[0] != peer}
 
@@ -404,8 +414,8 @@ class ReadIndexReads:
 
     def check(self) -> None:
         """Assert the invariants."""
-        waiting = [session for found in self._rounds.values() for session, _, _ in found.reads]
+        waiting = [session for found in self.rounds.values() for session, _, _ in found.reads]
         waiting += [session for session, _, _ in self.queued]
         assert len(waiting) == len(set(waiting))
         assert all(session.blocked is not None for session in waiting if not session.closed)
-        assert not self._pending_request or self._pending_request in self._rounds
+        assert not self._pending_request or self._pending_request in self.rounds

@@ -98,5 +98,5 @@ def _requeue_session(registry: SessionRegistry, session: Session, pieces: list[_
         session.watch.is_dirty = bool(transaction.watched) and not transaction.watch_records
     session.segments.clear()
     session.backlog.extendleft(reversed(argvs))
-    registry.woken[session] = None
+    registry.resume_later(session)
     return True

@@ -103,7 +103,7 @@ class Resubmission:
             self._handover.start(session, [call for _, call in calls], is_held=is_held, follows_writes=True)
         else:  # they were all handed over, or it only waited for an entry
             session.drain()
-            self._registry.woken[session] = None
+            self._registry.resume_later(session)
 
 
 def _can_run(call: WithdrawnCall) -> bool:

@@ -83,6 +83,8 @@ class WriteBatcher:
         }
         self._free: list[Session] = []
         """Idle internal sessions, kept for reuse."""
+        self.send_now: Callable[[ForwardedRequest], bool]
+        self._schedule = node.scheduler.dispatch.task(self.send, lambda: self.queued)
 
     def enqueue(
         self,
@@ -106,6 +108,7 @@ class WriteBatcher:
         if batch is None or len(batch.packed) >= MAX_BYTES or (has_multi and len(batch.called) >= MAX_MULTI_CALLS):
             batch = self._open[key] = _WriteBatch(has_multi=has_multi)
             self.queued.append(batch)
+            self._schedule()
         batch.client_writes.append((session, commands, packed))
         batch.called += called
         batch.packed += packed
@@ -124,11 +127,11 @@ class WriteBatcher:
         for batch in self._take_queued():
             self._forward_individually(batch.client_writes, NO_TARGET, has_multi=batch.has_multi)
 
-    def send(self, send_now: Callable[[ForwardedRequest], bool]) -> None:
+    def send(self) -> None:
         """Send the queued writes. Called before the tick's frames are sent."""
         for batch in self._take_queued():
             request = self._request(batch)
-            if not send_now(request):
+            if not self.send_now(request):
                 self.unbatch(request)
 
     def _take_queued(self) -> list[_WriteBatch]:

@@ -21,8 +21,3 @@ class GatewayComponents:
         node.gateway_left.subscribe(
             node.peers.forget, network.liveness.forget, network.clock_offsets.forget, node.clients.channels.order.forget
         )
-
-    def tick(self) -> None:
-        """Run the periodic work of a Raft tick."""
-        self.links.tick()
-        self.metadata.send()

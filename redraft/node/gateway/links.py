@@ -92,12 +92,17 @@ class GatewayLinks:
         self.lost: Event[[NodeId]] = Event()
         """The outbound direction of a link closed."""
         node.network.fencing.gateway_proven.subscribe(self._add)
+        self._schedule = node.scheduler.deferrable_tick.task(self.tick, self._has_links)
+
+    def _has_links(self) -> bool:
+        return DuplexLink in map(type, map(self._inbound.link_of, self._inbound.linked_from()))
 
     def on_dialed(self, session: Session, member: NodeId) -> None:
         """At a gateway, start using a connection whose handshake is complete."""
         self._add(session, member, self._node.network.dialer.run_ids[member]).start_sending()
 
     def _add(self, session: Session, peer: NodeId, run_id: str) -> DuplexLink:
+        self._schedule()
         link = DuplexLink(self._node, self, session, peer, run_id)
         self._inbound.accept(session, link)
         return link

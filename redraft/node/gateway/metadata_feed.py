@@ -39,6 +39,7 @@ class MetadataFeed:
         self._queries = queries
         self._sent: dict[NodeId, tuple[Index, Term | None]] = {}
         """The last index and `led_term` that each gateway has."""
+        self._schedule = node.scheduler.deferrable_tick.task(self.send, lambda: self._sent)
         if node.is_gateway:
             queries.serve(UPDATE, self._on_update)
             node.link_opened.subscribe(lambda member: queries.tell(FOLLOW, self._raft.commit_index, [member]))
@@ -50,6 +51,7 @@ class MetadataFeed:
         if is_gateway(gateway):
             self._sent[gateway] = Index(max(0, index)), None
             self.send()
+            self._schedule()
 
     def send(self) -> None:
         """Send each gateway what it lacks."""

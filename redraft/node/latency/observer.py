@@ -27,13 +27,24 @@ class StageObserver:
         self._responder = PartResponder(node)
         self._was_persisting = False
         self._due_ns = 0
+        scheduler = node.scheduler
+        self._tracer.began.subscribe(scheduler.send.task(self.before_sending, self._is_timing))
+        self._await_fsync = scheduler.persisted.task(self.on_persisted)
+        self._schedule_tick = scheduler.periodic(self.tick)
 
-    def before_sending(self, *, is_persisting: bool) -> None:
-        """Called while `RequestTracer.is_active`, when the tick's frames are complete."""
+    def _is_timing(self) -> bool:
+        return bool(self._tracer.fresh or self._responder.timed)
+
+    def _is_persisting(self) -> bool:
+        return bool(self._node.persisting) or self._node.is_repairing_log
+
+    def before_sending(self) -> None:
+        """Update the stages, when the tick's frames are complete."""
         tracer, frames = self._tracer, self._node.peers.unsent_frames()
         if not (tracer.fresh or self._responder.timed):
-            tracer.is_active = False
             return
+        if is_persisting := self._is_persisting():
+            self._await_fsync()
         now_ns = self._node.clock.monotonic_ns()
         if not (frames or tracer.has_changed or is_persisting != self._was_persisting or now_ns >= self._due_ns):
             return
@@ -47,7 +58,7 @@ class StageObserver:
             self._responder.observe(frames, waits, now_ns)
 
     def on_persisted(self) -> None:
-        """End the waits for an fsync. Called while `RequestTracer.is_active`."""
+        """End the waits for an fsync."""
         tracer, now_ns = self._tracer, self._node.clock.monotonic_ns()
         timers = [trace.timer for session in tracer.fresh for trace in tracer.traces[session]]
         for timer in timers + [each.timer for each in self._responder.timed]:
@@ -55,13 +66,15 @@ class StageObserver:
                 timer.enter(OTHER, now_ns)
         tracer.has_changed = True
 
-    def tick(self, *, is_persisting: bool) -> None:
-        """Find and update the slow requests. Called on each Raft tick."""
+    def tick(self) -> None:
+        """Find and update the slow requests."""
         tracer = self._tracer
         tracer.tick()
         self._requester.tick()
+        if tracer.traces or tracer.sampler.weight > 1:
+            self._schedule_tick()
         if tracer.traces:
-            waits, now_ns = Waits(self._node, self._coordinator, is_persisting=is_persisting), tracer.input_ns()
+            waits, now_ns = Waits(self._node, self._coordinator, is_persisting=self._is_persisting()), tracer.input_ns()
             for session, traces in [*tracer.traces.items()]:
                 if session not in tracer.fresh:
                     self._update(session, waits, now_ns)

@@ -139,7 +139,8 @@ class PartResponder:
     def _on_asked(self, sender: NodeId, part: TimePart) -> None:
         if 0 <= shard_index_of(part.group) < len(self._node.shards):
             self.timed.append(_Timed(sender, part, self._node.steady_ms, StageTimer()))
-            self._tracer.is_active = self._tracer.has_changed = True
+            self._tracer.has_changed = True
+            self._tracer.began.emit()
 
     def _on_link_lost(self, peer: NodeId) -> None:
         self.timed = [each for each in self.timed if each.sender != peer]

@@ -20,6 +20,7 @@ Invariant: a shard's quota is recomputed whenever `MemoryQuota.lacks_disk` chang
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 
 from redraft.config.settings import Settings
 from redraft.ids import NodeId, group_name
@@ -41,7 +42,7 @@ FLUSH_DIVISOR, STALL_DIVISOR = 32, 8
 """Unflushed entries of these fractions of the free space start a flush, and stall writes."""
 MIN_FLUSH_BYTES = 256 << 10
 FREQUENT_BYTES = 16 << 30
-"""With less space than this to spare, it is also measured between Raft ticks, every `MEASURE_MS`."""
+"""With less space than this to spare, it is also measured after writes, at most every `MEASURE_MS`."""
 MEASURE_MS = 5
 MAX_STALL_MS = 10_000
 """A node that has been short of space for this long is full, even if it is still reclaiming."""
@@ -61,7 +62,13 @@ def reserve_bytes(settings: Settings, total_bytes: int) -> int:
 class DiskQuota:
     """Measures the local disk, tracks the full disks of the cluster, and updates the shards' write quotas."""
 
-    def __init__(self, node: NodeState[ShardContext], members: Members, state_loss: StateLossDetector) -> None:
+    def __init__(
+        self,
+        node: NodeState[ShardContext],
+        members: Members,
+        state_loss: StateLossDetector,
+        on_stalled: Callable[[], None],
+    ) -> None:
         self._node = node
         self._disk = node.disk
         self._members = members
@@ -74,20 +81,25 @@ class DiskQuota:
         self._was_tight = self._is_exhausted = self._is_needed_for_deletions = False
         self._measured_ms = self._tight_since_ms = self._flush_all_ms = self._behind_until_ms = 0
         self._refused_until_ms = 0
+        self._on_stalled = on_stalled
+        self._measure_after_write = node.scheduler.persisted.task(self.step, lambda: not self._disk.is_ample)
+        self._measure_after_tick = node.scheduler.end.task(self.step, self._is_tight)
+        node.limits_changed.subscribe(node.scheduler.periodic(self.tick))
+
+    def _is_tight(self) -> bool:
+        return self._disk.stalls_writes or self._disk.is_short
 
     def step(self) -> None:
-        """Measure a disk that could fill between two Raft ticks. Called at the end of each tick."""
+        """Measure a disk that could fill between two Raft ticks."""
         if self._node.steady_ms - self._measured_ms >= MEASURE_MS:
             before = self._disk.is_full, self._is_exhausted
             self._measure()
             if before != (self._disk.is_full, self._is_exhausted):
                 self._update_quotas()
 
-    def tick(self, *, is_minor: bool = False) -> None:
-        """Measure the disk, and act on the peers' reports. Called on each Raft tick; a minor one (`ticker`) does not
-        measure a disk with ample space."""
-        if not (is_minor and self._disk.is_ample):
-            self._measure()
+    def tick(self) -> None:
+        """Measure the disk, and act on the peers' reports."""
+        self._measure()
         self._update_quotas()
         for shard_ctx in self._unflushed:
             shard_ctx.flusher.retry_if_due()
@@ -112,7 +124,7 @@ class DiskQuota:
         reserved = unflushed - sum(size for each, size in self._unflushed.items() if each.flusher.has_begun)
         self._is_exhausted = free < reserve // EXHAUSTED_DIVISOR + reserved
         disk.refuses_deletions = free < reserve // LAST_DIVISOR
-        hysteresis = disk.is_full * reserve // 4
+        was_full, hysteresis = disk.is_full, disk.is_full * reserve // 4
         must_wait = self._judge_shortage(free - reserve - unflushed - hysteresis, needs)
         is_lagging = self._limit_unflushed(disk.free_bytes)
         disk.stalls_writes = is_lagging or needs.log_lag >= 1 or must_wait
@@ -125,6 +137,13 @@ class DiskQuota:
             disk.proposal_bytes = (free - reserve // FLOOR_DIVISOR) // needs.processes
         if needs.log_lag >= 2:
             disk.append_bytes = 0
+        if not disk.is_ample:
+            self._measure_after_write()
+        if self._is_tight():
+            self._measure_after_tick()
+            self._on_stalled()
+        if disk.is_full != was_full:
+            node.limits_changed.emit()
 
     def _count_unflushed(self) -> int:
         """Return the size of all unflushed entries. Quiesced shards are visited only if they may need a flush."""

@@ -37,9 +37,10 @@ class DiskStall:
         self._running_ms = self._monotonic_ms = 0
         """When they were last timed."""
         node.disk.began_ns = node.network.liveness.shared_status.disk_began_ns
+        node.scheduler.periodic(self.tick, lambda: self._ages_ms)
 
     def tick(self) -> None:
-        """Time the unfinished operations. Called in each Raft tick."""
+        """Time the unfinished operations."""
         node, disk = self._node, self._node.disk
         unfinished: list[Hashable] = [*filter(None, disk.began_ns[:DETECTED_STALL]), *node.memory.prefetcher.running]
         if node.is_repairing_log:

@@ -23,18 +23,21 @@ class OutOfMemory:
     def __init__(self, node: NodeServices[ShardContext]) -> None:
         self._node = node
         self._full: list[NodeId] = []
+        node.limits_changed.subscribe(node.scheduler.periodic(self.tick, after_writes=True))
+        node.scheduler.applied.task(self._measure_during_replay, lambda: node.loading)()
 
-    def on_entries_applied(self) -> None:
+    def _measure_during_replay(self) -> None:
         """Keep measuring during the replay at startup, which has no ticks."""
         if self._node.loading:
             self._node.memory.guard.measure()
 
     def tick(self) -> None:
-        """Update whether locally led shards accept writes that add data. Called in each Raft tick."""
+        """Update whether locally led shards accept writes that add data."""
         node = self._node
         node.memory.guard.measure()
         if node.memory.guard.is_full != node.is_memory_full:
             node.is_memory_full = node.memory.guard.is_full
+            node.limits_changed.emit()
             message = (
                 "this node is nearly out of memory, so its shards refuse writes that add data; delete keys or add nodes"
                 if node.is_memory_full

@@ -12,7 +12,7 @@ from __future__ import annotations
 import logging
 from itertools import repeat
 
-from redraft.ids import FIRST_SHARD_GROUP, NodeId, Term, group_name, is_gateway
+from redraft.ids import FIRST_SHARD_GROUP, METADATA_GROUP, NodeId, Term, group_name, is_gateway
 from redraft.node.gateway.message_relay import MessageRelay
 from redraft.node.loop.commit_demand import CommitDemand
 from redraft.node.loop.quiescence import Quiescence
@@ -131,8 +131,9 @@ class PeerInput:
         for proposal in frame.proposals:
             self._proposals.on_proposal(sender, proposal)
         if frame.raft or frame.leads:
-            for shard_ctx in node.visited:
-                shard_ctx.leadership.refresh()
+            for group in [*node.scheduler.groups]:
+                if group != METADATA_GROUP:
+                    node.shards[group - FIRST_SHARD_GROUP].leadership.refresh()
         # Deliver these before requests and replies, which may publish later messages.
         if frame.published:
             self._on_published(sender, frame)
@@ -219,9 +220,7 @@ class PeerInput:
             is_heartbeat = isinstance(message, (Heartbeat, HeartbeatReply)) and (
                 not shard_ctx.is_quiesced or raft.is_late_heartbeat_reply(message)
             )
-            if is_heartbeat and not (raft.is_quiesced and is_wake_notice(message)):  # Raft quiesces one tick earlier
-                shard_ctx.visit()
-            else:
+            if not is_heartbeat or (raft.is_quiesced and is_wake_notice(message)):  # Raft quiesces one tick earlier
                 shard_ctx.activate()
             if shard_ctx.lifecycle.ignores_raft or (
                 isinstance(message, InstallSnapshot) and not _can_install(shard_ctx, message)

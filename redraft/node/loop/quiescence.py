@@ -27,7 +27,6 @@ from collections.abc import Collection, Iterator, Sequence
 from typing import Protocol
 
 from redraft.ids import NO_NODE, NodeId
-from redraft.keyspace.database import Database
 from redraft.keyspace.expiry_index import NEVER_MS
 from redraft.levels import FULL_QUIESCENCE
 from redraft.node.base.state import NodeState
@@ -36,7 +35,6 @@ from redraft.node.clients.registry import SessionRegistry
 from redraft.node.peers.bootstrap import Bootstrap
 from redraft.node.peers.clock_offsets import ClockOffsets
 from redraft.node.peers.fencing import PING_INTERVAL_MS, Fencing
-from redraft.node.peers.metadata_proposals import MetadataProposals
 from redraft.node.shards.context import ShardContext
 from redraft.node.transport.liveness import Liveness
 from redraft.raft.member import RaftNode
@@ -100,7 +98,6 @@ class Quiescence:
     def __init__(
         self,
         node: NodeState[ShardContext],
-        proposals: MetadataProposals,
         registry: SessionRegistry,
         fencing: Fencing,
         bootstrap: Bootstrap,
@@ -108,7 +105,6 @@ class Quiescence:
         clock_offsets: ClockOffsets,
     ) -> None:
         self._node = node
-        self._proposals = proposals
         self._registry = registry
         self._fencing = fencing
         self._bootstrap = bootstrap
@@ -257,7 +253,7 @@ class Quiescence:
         idle after one tick without work."""
         node = self._node
         shard_ctx = node.shards[0]
-        if not shard_ctx.idle_ticks or not node.client_idle_ticks or len(node.awake) > 1:
+        if not shard_ctx.idle_ticks or not node.client_idle_ticks or len(node.awake) > 1 or node.scheduler.raft_tick:
             return 1
         idle_ticks = min(shard_ctx.idle_ticks, node.client_idle_ticks)
         raft, table = shard_ctx.shard.raft, node.config.metadata
@@ -265,9 +261,7 @@ class Quiescence:
             raft.is_quiesced and not shard_ctx.is_quiesced
         ):
             return 1
-        if self._bootstrap.in_progress or node.shutdown_requested is not None or self._proposals.pending():
-            return 1
-        if table.moves or table.recovery or shard_ctx.shard.keyspace.cache.needs_ticks():
+        if self._bootstrap.in_progress or node.shutdown_requested is not None:
             return 1
         if raft.leader is not None and self._has_work(shard_ctx, PING_INTERVAL_MS):
             return 1
@@ -289,9 +283,8 @@ class Quiescence:
     def _quiesce(self, shard_ctx: ShardContext) -> None:
         shard_ctx.is_quiesced = True
         if shard_ctx.shard_index:  # the first shard keeps receiving ticks
-            self._liveness.on_quiesce(shard_ctx.shard.group)
             self._quiesced_at[shard_ctx.shard.group] = self._ticks
-        due_ms = self._next_expiry_ms(shard_ctx)
+        due_ms = shard_ctx.active_expiry.next_deadline_ms()
         if due_ms < NEVER_MS and shard_ctx.shard.raft.leader is not None:
             left_ms = max(0, due_ms - shard_ctx.clocks.now_ms())
             deadline_ns = self._node.clock.monotonic_ns() + left_ms * 1_000_000
@@ -300,7 +293,6 @@ class Quiescence:
     def wake(self, shard_ctx: ShardContext, silent_ticks: int = 0) -> None:
         """Wake a quiesced shard."""
         shard_ctx.is_quiesced, shard_ctx.idle_ticks = False, 0
-        self._liveness.on_wake(shard_ctx.shard.group)
         if (timer := self._expiry_timers.pop(shard_ctx.shard.group, None)) is not None:
             timer.cancel()
         ticks = self._ticks - self._quiesced_at.pop(shard_ctx.shard.group, self._ticks)
@@ -316,7 +308,7 @@ class Quiescence:
             if (
                 shard_ctx.is_quiesced
                 and shard_ctx.shard.raft.leader is not None
-                and self._next_expiry_ms(shard_ctx) < NEVER_MS
+                and shard_ctx.active_expiry.next_deadline_ms() < NEVER_MS
             ):
                 shard_ctx.activate()
 
@@ -408,23 +400,14 @@ class Quiescence:
             if raft.is_quiesced and raft.leader is not None and peer in raft.leader.followers:
                 quiescible.activate()
 
-    def _actively_expired(self, shard_ctx: ShardContext) -> list[Database]:
-        """Return the parts of a shard's keyspace that are subject to active expiry (`expiry`)."""
-        keyspace = shard_ctx.shard.keyspace
-        return keyspace.parts() if self._node.settings.active_expire else [keyspace.idempotency_records]
-
-    def _next_expiry_ms(self, shard_ctx: ShardContext) -> int:
-        """Return the first deadline of a key or hash field that is subject to active expiry, or `NEVER_MS`."""
-        databases = self._actively_expired(shard_ctx)
-        return min([min(each.expiry_index.first_ms(), each.field_deadlines.first_ms()) for each in databases])
-
     def _has_work(self, shard_ctx: ShardContext, soon_ms: int) -> bool:
         """Whether a locally led shard has pending work, or a key that expires within `soon_ms`."""
         by_ms = shard_ctx.clocks.now_ms() + soon_ms
         return (
             shard_ctx.shard.has_writes()
-            or shard_ctx.upkeep.wants_tick()
-            or any(database.needs_expiry(by_ms) for database in self._actively_expired(shard_ctx))
+            or bool(shard_ctx.shard.queued)
+            or shard_ctx.flusher.active()
+            or shard_ctx.active_expiry.next_deadline_ms() <= by_ms
         )
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from operator import attrgetter
 
 from redraft.node.base.state import NodeState
 from redraft.node.clients.registry import SessionRegistry
@@ -11,6 +12,8 @@ from redraft.node.loop.raft_timing import RaftTiming
 from redraft.node.loop.ticker import RaftTicker
 from redraft.node.peers.components import NetworkComponents
 from redraft.node.shards.context import ShardContext
+
+_RAFT = attrgetter("shard.raft")
 
 
 class TimingComponents:
@@ -28,7 +31,6 @@ class TimingComponents:
         self.timeouts = RaftTiming(node.settings, node.config.raft)
         self.quiescence = Quiescence(
             node,
-            network.proposals,
             registry,
             network.fencing,
             network.bootstrap,
@@ -46,16 +48,25 @@ class TimingComponents:
         if self.quiescence.tick():
             node.awake = [each for each in node.awake if not (each.shard_index and each.is_quiesced)]
         self.quiescence.wake_needed()
-        self._network.clock_offsets.tick()
-        node.ticked = self.quiescence.select_for_maintenance(node.awake)
-        for shard_ctx in node.ticked:
-            shard_ctx.visit()
-            shard_ctx.clocks.tick()
-            shard_ctx.leadership.check_wall_clock()
+        node.ticked, is_minor = self.quiescence.select_for_maintenance(node.awake), self.ticker.is_minor
+        if not is_minor:
+            self._network.clock_offsets.tick()
+            self.timeouts.tick(node.awake)
+            for shard_ctx in node.ticked:
+                shard_ctx.clocks.tick()
+                shard_ctx.leadership.check_wall_clock()
         if not (self._network.bootstrap.in_progress or node.disk.stalled_ms):  # neither may campaign
-            node.config.raft.tick(now_ms, may_skip_heartbeat=self.ticker.is_minor)
-            for shard_ctx in node.awake:
-                shard_ctx.tick_group(now_ms, may_skip_heartbeat=self.ticker.is_minor)
+            for raft in (node.config.raft, *map(_RAFT, node.awake)):
+                raft.tick(now_ms, may_skip_heartbeat=is_minor)
+                if raft.has_ready():
+                    raft.on_input()
+        for shard_ctx in node.ticked:
+            shard_ctx.leadership.refresh()
+            shard_ctx.timeouts.tick()
+            if shard_ctx.shard.queued:  # Raft may accept them again
+                shard_ctx.request_drive()
+        self._network.fencing.tick(is_minor=is_minor)
+        self._network.liveness.tick()
 
     def _skip_ticks(self, ticks: int) -> None:
         """Count Raft ticks that were skipped while idle (`ticker`)."""

@@ -18,7 +18,6 @@ from __future__ import annotations
 
 import logging
 
-from redraft.node.base.slot_map import shard_index_of
 from redraft.node.base.wait_limit import wait_limit_ms
 from redraft.node.shards.context import ShardContext
 from redraft.node.shards.services import NodeServices
@@ -40,14 +39,20 @@ class WriteStall:
         self._lagging_since_ms = self._flushing_ms = self._stepped_ms = 0
         self._stalled_since_ms = self._resigned_ms = 0
         """On the running clock."""
+        self.schedule = node.scheduler.end.task(self.step)
+        node.memory.filling.subscribe(self.schedule)
+        node.limits_changed.subscribe(node.scheduler.periodic(self.tick))
 
     def step(self) -> None:
-        """Begin or end a stall. Called at the end of each tick."""
+        """Begin or end a stall. Runs at the end of each tick while the value cache is filling or a stall is near."""
         node = self._node
         is_lagging = self._pacer.step() or node.disk.stalls_writes
+        if node.memory.value_cache.recency is not None:
+            self.schedule()
         if not (is_lagging or self._has_lagging_peer or node.is_write_stalled or self._pacer.paused):
             return
-        node.shards[0].idle_ticks = 0  # a sleeping node would be late to report the end of its lag
+        self.schedule()
+        node.scheduler.request_raft_tick()  # a sleeping node would be late to report the end of its lag
         now_ms = node.steady_ms
         if is_lagging and not self._is_lagging:
             self._lagging_since_ms = self._flushing_ms = now_ms
@@ -55,7 +60,9 @@ class WriteStall:
         self._resume_replicas()
         self._check_peers()
         is_brief = not node.is_apply_behind and now_ms - self._lagging_since_ms < MAX_REPORT_MS
-        node.reports_flush_lag = is_lagging and (is_brief or self._is_importing())
+        if (reports_lag := is_lagging and (is_brief or self._is_importing())) != node.reports_flush_lag:
+            node.reports_flush_lag = reports_lag
+            node.limits_changed.emit()
         if node.is_write_stalled:
             node.stats.counters.write_stall_ms += now_ms - self._stepped_ms
         self._stepped_ms = now_ms
@@ -66,7 +73,8 @@ class WriteStall:
             node.clients.pause.set_stalled(is_stalled)
 
     def tick(self) -> None:
-        """Check the peers' reports and the flush reservations. Called in each Raft tick."""
+        """Check the peers' reports and the flush reservations."""
+        self.schedule()
         node = self._node
         self._check_peers()
         self._update_behind()
@@ -109,7 +117,7 @@ class WriteStall:
         )
 
     def _resume_replicas(self) -> None:
-        node, paused = self._node, self._pacer.paused
+        paused = self._pacer.paused
         is_overfull = self._pacer.is_overfull()
         for shard in list(paused):
             if not shard.raft.is_apply_paused:
@@ -121,7 +129,6 @@ class WriteStall:
                     del paused[shard]
             elif not is_overfull or shard.has_applied_earlier_terms():
                 shard.raft.resume_apply()
-                node.shards[shard_index_of(shard.group)].ready_loop.request_drive()
         self._update_behind()
 
     def _update_behind(self) -> None:

@@ -16,7 +16,6 @@ from redraft.commands.command import Kind
 from redraft.commands.slot_moves import MORE, pack_slots
 from redraft.ids import GroupId
 from redraft.levels import TRANSACTIONS
-from redraft.node.base.round_robin import RoundRobin
 from redraft.node.base.slot_map import SlotMap, shard_index_of
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.migration.commit_delay import CommitDelay
@@ -79,27 +78,42 @@ class MigrationManager:
         self._throttle = MigrationThrottle(node.settings)
         self._retired_cleaner = RetiredShardCleaner(node)
         self._pauses = PauseStats()
-        self._round_robin = RoundRobin()
+        self._with_leftovers: list[ShardContext] = []
+        """The shards that have keys of a migration which may be over."""
         self._stepped_ms = -1
         """The start of the last tick that worked on moves."""
-        self.has_deferred_work = False
-        """Whether migration work is ready but did not fit in this tick."""
+        self._schedule = node.scheduler.collect.task(lambda: self.step(), self._is_running)
+        self._schedule_tick = node.scheduler.raft_tick.task(self.tick, self._needs_ticks)
+        node.slots_changed.subscribe(self._on_slots_changed)
+
+    def _on_slots_changed(self) -> None:
+        self._with_leftovers = [
+            each for each in self._node.shards if (own := each.shard.keyspace.ownership) and (own.leaving or own.coming)
+        ]
+        self._schedule_tick()
+
+    def _is_running(self) -> bool:
+        return bool(self._operations or self._clearing or self.unprepared)
+
+    def _needs_ticks(self) -> bool:
+        return bool(self._node.config.metadata.moves or self._retry_ticks or self._with_leftovers) or self._is_running()
 
     def step(self) -> None:
         """Continue the moves whose commands were answered. Where this node leads both shards, answers come at once; so
         work beyond `TICK_BUDGET_MS` waits for the next tick, which then follows immediately."""
         prepares = bool(self.unprepared) and self._throttle.is_quiet()
         if not self._operations and not self._clearing and not prepares:
-            self.has_deferred_work = False
             return
         node = self._node
         passed_ms = node.clock.monotonic_ns() // 1_000_000 - node.steady_ms
-        self.has_deferred_work = self._stepped_ms == node.steady_ms and passed_ms >= TICK_BUDGET_MS
-        if not self.has_deferred_work:
+        if self._stepped_ms == node.steady_ms and passed_ms >= TICK_BUDGET_MS:
+            node.scheduler.request_tick()
+        else:
             self._stepped_ms = node.steady_ms
             if prepares:  # a busy node does this once per Raft tick
                 self.unprepared = self._prepare(node.config.metadata.moves)
-                self.has_deferred_work = bool(self.unprepared)
+                if self.unprepared:
+                    node.scheduler.request_tick()
             may_step = self._may_step()
             for number, operation in list(self._operations.items()):
                 if (may_step or self.progress[number].urgency >= MAX_URGENCY) and not self._is_suspended(number):
@@ -142,7 +156,7 @@ class MigrationManager:
         )
 
     def tick(self) -> None:
-        """Start ready migrations, and abandon those whose source has a new leader. Called on each Raft tick."""
+        """Start ready migrations, and abandon those whose source has a new leader."""
         node = self._node
         table = node.config.metadata
         self._peers.set_elision(self._payload_elision.elide if table.moves else None)
@@ -198,7 +212,7 @@ class MigrationManager:
             )
             self._operations[number] = Operation(self._node, self._registry, task.steps(), task.term)
         self._clear()
-        self._retired_cleaner.tick()
+        self._schedule()
         self.step()
 
     def _sample_load(self) -> None:
@@ -237,7 +251,7 @@ class MigrationManager:
         for group in [group for group, operation in self._clearing.items() if operation.is_over]:
             del self._clearing[group]
         table = self._node.config.metadata
-        for shard_ctx in self._round_robin.take(self._node.shards, self._node.awake):
+        for shard_ctx in self._with_leftovers:
             ownership = shard_ctx.shard.keyspace.ownership
             if ownership is None or shard_ctx.shard.raft.leader is None or shard_ctx.shard.group in self._clearing:
                 continue

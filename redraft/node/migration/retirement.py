@@ -38,9 +38,10 @@ class RetiredShardCleaner:
         self._node = node
         self._next_check_ms = 0
         self._emptied: dict[int, _Emptied] = {}
+        node.slots_changed.subscribe(node.scheduler.deferrable_tick.task(self.tick, lambda: node.retired))
 
     def tick(self) -> None:
-        """Take the next step for each retired replica. Called on each Raft tick."""
+        """Take the next step for each retired replica."""
         node = self._node
         if not node.retired or node.steady_ms < self._next_check_ms or node.is_repairing_log:
             return

@@ -46,9 +46,10 @@ class SlotRecovery:
         self._proposals = proposals
         self._registry = registry
         self._operation: Operation | None = None
+        node.slots_changed.subscribe(node.scheduler.raft_tick.task(self.tick, lambda: node.config.metadata.recovery))
 
     def tick(self) -> None:
-        """Run the next step of a recovery in progress. Called on each Raft tick."""
+        """Run the next step of a recovery in progress."""
         node = self._node
         table = node.config.metadata
         if not table.recovery or self._proposals.pending() or table.level < SLOT_RECOVERY:

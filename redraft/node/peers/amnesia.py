@@ -134,6 +134,8 @@ class StateLossDetector:
         """The peers that have yet to report, for each group with lost state."""
         self.held_back: set[GroupId] = set()
         """The shards in which this node was the sole voter at startup; cleared once all peers have reported."""
+        self._schedule = node.scheduler.periodic(self.tick, after_writes=True)
+        node.limits_changed.subscribe(self._schedule)
 
     # Startup and persistence.
 
@@ -247,12 +249,14 @@ class StateLossDetector:
             self.sender.send_all(peer, self._history)
 
     def tick(self) -> None:
-        """Advance recovery and send changed watermarks; called every Raft tick."""
+        """Advance recovery and send changed watermarks."""
         if self._node.is_gateway:
             return
         self._amnesia_ticks += 1
         self._advance_recovery()
         self.sender.tick(self._history)
+        if self._history.forgotten and any(raft.amnesiac for _, raft in active_groups(self._node)):
+            self._schedule()
 
     def _broadcast(self) -> None:
         for peer in self._peers.linked_to():

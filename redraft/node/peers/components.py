@@ -42,4 +42,4 @@ class NetworkComponents:
         self.routes = Routes(node, self.fencing, self.inbound, self.liveness, self.members)
         self.state_loss = StateLossDetector(node, self.members, peers)
         self.clock_offsets = new_clock_offsets(node, self.members)
-        self.proposals = MetadataProposals(node.config, peers, node.running, node.random)
+        self.proposals = MetadataProposals(node.config, peers, node.running, node.random, node.scheduler)

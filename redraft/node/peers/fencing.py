@@ -270,11 +270,13 @@ class Fencing:
         due, because pings usually go out earlier with other messages."""
         return 1 if self._contenders else max(1, self._ping_due + 1 - self.now)
 
-    def tick(self) -> None:
-        """Send due pings, detect silent peers and fence duplicates; called every Raft tick."""
+    def tick(self, *, is_minor: bool = False) -> None:
+        """Count a Raft tick and send due pings. Unless it is minor, detect silent peers and fence duplicates."""
         self.now += 1
         if self.now >= self._ping_due:
             self._ping()
+        if is_minor and not self._contenders:
+            return
         inbound, disputed = self._inbound, self._disputed()
         for peer in inbound.linked_from():
             link = inbound.link_of(peer)

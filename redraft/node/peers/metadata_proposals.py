@@ -20,6 +20,7 @@ from redraft.errors import CommandError
 from redraft.ids import NO_NODE, NodeId
 from redraft.node.base.events import Event
 from redraft.node.base.running_clock import RunningClock
+from redraft.node.base.scheduler import Scheduler
 from redraft.node.transport.outbox import Outbox
 from redraft.raft.ready import Ready
 
@@ -40,7 +41,9 @@ class _PendingProposal(NamedTuple):
 class MetadataProposals:
     """A node's pending metadata proposals."""
 
-    def __init__(self, config: MetadataGroup, peers: Outbox, running: RunningClock, random: Random) -> None:
+    def __init__(
+        self, config: MetadataGroup, peers: Outbox, running: RunningClock, random: Random, scheduler: Scheduler
+    ) -> None:
         self._config = config
         self._peers = peers
         self._running = running
@@ -51,9 +54,11 @@ class MetadataProposals:
         self._leader = NO_NODE
         self.applied: Event[[]] = Event()
         """A proposal was applied, so the cluster metadata may have changed."""
+        self._schedule_tick = scheduler.raft_tick.task(self.tick, self.pending)
 
     def propose(self, change: Change, done: Done) -> None:
         """Propose a change. `done` is called with None once it is applied, or with the error."""
+        self._schedule_tick()
         proposal = Proposal(self._config.raft.id, self._random.getrandbits(63), change)
         deadline_ns = self._running.now_ns() + PROPOSAL_TIMEOUT_MS * 1_000_000
         self._undecided[proposal.number] = _PendingProposal(proposal, deadline_ns, done)
@@ -94,7 +99,7 @@ class MetadataProposals:
             undecided.done(CommandError(f"ERR {decided.refusal}") if decided.refusal else None)
 
     def tick(self) -> None:
-        """Retry pending proposals and fail those that have timed out; called every Raft tick."""
+        """Retry pending proposals and fail those that have timed out."""
         self._ticks += 1
         leader = self._config.raft.leader_id
         if not self._undecided or (self._ticks % RETRY_TICKS and leader == self._leader):

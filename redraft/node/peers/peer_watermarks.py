@@ -15,6 +15,7 @@ from __future__ import annotations
 import logging
 from collections import Counter
 from collections.abc import Callable, Sequence
+from operator import attrgetter
 
 import msgspec
 from msgspec import structs
@@ -31,6 +32,7 @@ log = logging.getLogger("redraft.cluster")
 Group = tuple[GroupId, RaftNode]
 """A group id and its local Raft member."""
 
+_LIMITS = attrgetter("disk_is_full", "memory_is_full", "flush_lags")
 _Records = dict[NodeId, dict[int, RecordedWatermark]]
 
 
@@ -122,6 +124,8 @@ class PeerWatermarks:
             for _, member in all_groups(self._node):
                 member.on_peer_restart(sender)
         self.watermarks[sender] = watermark
+        if before is None or _LIMITS(before) != _LIMITS(watermark):
+            self._node.limits_changed.emit()
 
     def on_group_watermark(self, sender: NodeId, watermark: Watermark, report: GroupWatermark) -> RaftNode | None:
         """Record a peer's watermark for one group. Returns the group's local Raft member, if any."""

@@ -60,16 +60,13 @@ class AutoSplit:
     def __init__(self, node: NodeState[ShardContext], proposals: MetadataProposals) -> None:
         self._node = node
         self._proposals = proposals
-        self._ticks = 0
+        node.scheduler.every(CHECK_INTERVAL_TICKS, self.tick)
         self._checked_ms = 0
         self._loads: dict[GroupId, Load] = {}
 
     def tick(self) -> None:
-        """Periodically check whether a locally led shard should be split. Called on each Raft tick."""
+        """Check whether a locally led shard should be split."""
         node, table = self._node, self._node.config.metadata
-        self._ticks = (self._ticks + 1) % CHECK_INTERVAL_TICKS
-        if self._ticks:
-            return
         now_ms = node.monotonic_ms()
         passed_ms, self._checked_ms = now_ms - self._checked_ms, now_ms
         if not (node.settings.auto_split or node.settings.auto_split_load or self._loads):

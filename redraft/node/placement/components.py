@@ -27,9 +27,3 @@ class PlacementComponents:
         self.leader_balancer = LeaderBalancer(node, network.clock_offsets)
         self.leader_transfers = LeaderTransfers(node, peers, network.queries, registry.timers, network.clock_offsets)
         self.failover = Failover(self.leader_transfers, registry.timers)
-
-    def tick(self) -> None:
-        """Run the periodic work of a Raft tick."""
-        self.membership.tick()
-        self.leader_balancer.tick()
-        self.auto_split.tick()

@@ -43,7 +43,7 @@ class LeaderBalancer:
     def __init__(self, node: NodeState[ShardContext], clock_offsets: ClockOffsets) -> None:
         self._node = node
         self._wall_clocks = clock_offsets
-        self._ticks = 0
+        node.scheduler.every(CHECK_INTERVAL_TICKS, self.tick)
         self._round_robin = RoundRobin()
         self._since_ns: dict[GroupId, int] = {}
         """When this node became each shard's leader or last attempted a transfer."""
@@ -61,9 +61,8 @@ class LeaderBalancer:
         return self._preferred_leaders[1][without]
 
     def tick(self) -> None:
-        """Transfer the shards whose preferred leader is another node. Called on each Raft tick."""
-        self._ticks = (self._ticks + 1) % CHECK_INTERVAL_TICKS
-        if self._ticks or not self._node.is_sharded():
+        """Transfer the shards whose preferred leader is another node."""
+        if not self._node.is_sharded():
             return
         now_ns = self._node.clock.monotonic_ns()
         moving = {group for move in self._node.config.metadata.moves.values() for group in (move.source, move.to)}

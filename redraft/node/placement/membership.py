@@ -75,6 +75,8 @@ class Membership:
         self._members = members
         self._reconciler = reconciler
         self._pending_changes: list[_PendingChange] = []
+        self._follow_entries = node.scheduler.applied.task(self.step, lambda: self._pending_changes)
+        self._schedule_tick = node.scheduler.raft_tick.task(self.step, lambda: self._pending_changes)
 
     def join(self, session: Session, address: str, incarnation: str, level: int) -> Reply:
         """Admit a new node and reply with its id and the cluster's configuration."""
@@ -256,6 +258,8 @@ class Membership:
         blocker: Callable[[], str] = _nothing,
     ) -> Reply:
         deadline_ns = self._node.running.now_ns() + CHANGE_TIMEOUT_MS * 1_000_000
+        self._follow_entries()
+        self._schedule_tick()
         self._pending_changes.append(_PendingChange(session, is_done, reply, deadline_ns, description, blocker))
         self._registry.block(session, Blocked("members", on_cancel=lambda: self._forget(session)))
         return NO_REPLY
@@ -290,11 +294,6 @@ class Membership:
         self._node.slots_changed.emit()
         self._reconciler.reconcile_soon()
         self.step()
-
-    def tick(self) -> None:
-        """Check pending changes and run the reconciler. Called on each Raft tick."""
-        self.step()
-        self._reconciler.tick()
 
 
 def _listed(nodes: list[NodeId]) -> str:

@@ -112,19 +112,22 @@ class Reconciler:
         self._silent_since_ns: dict[NodeId, int] = {}
         """On the metadata leader: since when each node has been unreachable."""
         node.gateway_left.subscribe(lambda gateway: self._announced_terms.pop(gateway, None))
+        self.schedule = node.scheduler.periodic(self.tick)
 
     def reconcile_soon(self) -> None:
         """Schedule a reconciliation pass for the next Raft tick."""
+        self.schedule()
         self._next_pass_at = 0
 
     def on_link_opened(self, peer: NodeId) -> None:
         """Announce leaders to the peer again, since it may have restarted."""
+        self.schedule()
         self._announced_terms.pop(peer, None)
         if is_gateway(peer):  # its clients are waiting, and an idle node ticks rarely
             self._announce_leadership()
 
     def tick(self) -> None:
-        """Update this node's metadata record and reconcile group membership. Called on each Raft tick."""
+        """Update this node's metadata record and reconcile group membership."""
         self._announce_leadership()
         for peer in self._departing:
             self._announce_to_departing(peer)

@@ -20,14 +20,16 @@ MAX_STALE_KEYS = 10_000
 
 
 class Indexer:
-    """Its methods may be called only while the shard has index definitions."""
+    """The background task that maintains one replica's indexes."""
 
     def __init__(self, node: NodeState[ShardState], shard: Shard, lacks_memory: Callable[[], bool]) -> None:
         self._node, self._shard, self._lacks_memory = node, shard, lacks_memory
+        self.schedule = node.scheduler.background.task(self.step, self.has_work)
+        self._retry = node.scheduler.deferrable_tick.task(self.schedule)
 
     def _behind(self) -> list[Index]:
         """The indexes that can make progress, with the smallest backlog first."""
-        if self._shard.raft.is_halted:
+        if self._shard.raft.is_halted or not self._shard.keyspace.library.indexes:
             return []
         from redraft.search.index import index_of
 
@@ -36,6 +38,8 @@ class Indexer:
             if (index := index_of(keyspace, definition)).is_behind:
                 index.lacks_memory = not index.is_built and bool(index.numbers) and self._lacks_memory()
                 behind += [] if index.lacks_memory else [index]
+                if index.lacks_memory:
+                    self._retry()
         return sorted(behind, key=lambda each: (not each.is_built, not each.is_awaited, len(each.stale)))
 
     def has_work(self) -> bool:

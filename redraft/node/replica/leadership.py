@@ -101,6 +101,9 @@ class Leadership:
         """The leader and term at the last check."""
         self._commit_timer = Timer(lambda: None)
         self._steady_from_index = self._steady_until_ns = 0
+        self._schedule_tick = node.scheduler.raft_tick.task(self.tick, lambda: self._transferee != NO_NODE)
+        self.changed: Event[[]] = Event()
+        """The leader or the term has changed."""
         self.lost: Event[[]] = Event()
         """Called in order when this node loses leadership, before anything else executes."""
         self.peer_deposed: Event[[NodeId]] = Event()
@@ -193,11 +196,7 @@ class Leadership:
             raft.defer_commit_broadcast()
             self._commit_timer.cancel()
             hold_ns = LOCKED_HOLD_NS if self._locks.holders else HOLD_NS
-            self._commit_timer = self._registry.timers.at(now_ns + hold_ns, self._send_commit)
-
-    def _send_commit(self) -> None:
-        self._shard.raft.broadcast_commit()
-        self._state.visit()
+            self._commit_timer = self._registry.timers.at(now_ns + hold_ns, raft.broadcast_commit)
 
     def transfer_leadership(self, raft: RaftNode, to: NodeId) -> None:
         """Transfer leadership of a group to another member. Raises RaftError.
@@ -210,6 +209,7 @@ class Leadership:
             if self._transferee == NO_NODE:
                 self._transfer_deadline_ns = self._node.clock.monotonic_ns() + SCRIPTS_NS
             self._transferee = to
+            self._schedule_tick()
         else:
             raft.transfer_leader(to)
         self.refresh()
@@ -220,6 +220,7 @@ class Leadership:
         if leader is None or not leader.cancel_transfer():
             return False
         self._transferee = NO_NODE
+        self._state.request_drive()
         self.refresh()
         return True
 
@@ -237,7 +238,7 @@ class Leadership:
         return leader is not None and (leader.transferee != NO_NODE or self._transferee != NO_NODE)
 
     def tick(self) -> None:
-        """Start a deferred leadership transfer once the scripts are proposed or time out; called every Raft tick."""
+        """Start a deferred leadership transfer once the scripts are proposed or time out."""
         transferee = self._transferee
         if transferee == NO_NODE:
             return
@@ -249,6 +250,7 @@ class Leadership:
             if raft.leader is not None:
                 with suppress(RaftError):
                     raft.transfer_leader(transferee)
+            self.refresh()
 
     def resign(self, avoiding: Collection[NodeId] = ()) -> None:
         """Transfer this shard and the metadata group, if this node leads them, to the most up-to-date candidate."""
@@ -280,6 +282,7 @@ class Leadership:
         ]
 
     def _on_leader_changed(self, before: NodeId, term: Term) -> None:
+        self.changed.emit()
         node = self._node
         leader_id, new_term = self._leader_and_term
         if before != NO_NODE:

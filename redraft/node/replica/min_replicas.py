@@ -88,6 +88,7 @@ class MinReplicas:
         """The count for each shard led here; empty while the option is off."""
         self.refusing: set[GroupId] = set()
         """The shards that have too few."""
+        self._schedule = node.scheduler.deferrable_tick.task(self.refresh, lambda: node.settings.required_followers)
         self.hold = MinReplicasHold(node.settings, node.config, proposals, self.refresh)
         for name in self.hold.options:
             node.settings.on_change(name, self.refresh)
@@ -114,6 +115,7 @@ class MinReplicas:
         required = self._node.settings.required_followers
         if not (required or self.good_followers):
             return
+        self._schedule()
         earlier, self._behind_since_ns = self._behind_since_ns, {}
         led = [each.shard for each in self._node.listed_shards() if required and each.shard.raft.leader is not None]
         self.good_followers = {shard.group: self._count_good(shard, earlier) for shard in led}

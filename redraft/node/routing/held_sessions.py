@@ -34,6 +34,7 @@ class HeldSessions:
         self._registry = registry
         self._held_until_ms: dict[Session, int] = {}
         """Sessions waiting for a frozen slot or for all shards to have leaders, with their monotonic deadlines."""
+        self._schedule_tick = node.scheduler.raft_tick.task(self.tick, lambda: self._held_until_ms)
 
     def release_all(self) -> None:
         """Resume all sessions, so that their commands are routed again."""
@@ -52,6 +53,7 @@ class HeldSessions:
             blocked.on_timeout = partial(self._end_wait, session, NIL_ARRAY)
             blocked.on_error = partial(self._end_wait, session, CommandError(errors.UNBLOCKED))
         self._registry.block(session, blocked)
+        self._schedule_tick()
 
     def _end_wait(self, session: Session, reply: object) -> None:
         """Reply to a blocking command that is waiting for its slot, without executing it."""
@@ -67,7 +69,7 @@ class HeldSessions:
 
     def tick(self) -> None:
         """Answer waiting topology queries once all shards have leaders or on timeout, and fail commands that have
-        waited too long for a slot. Called on each Raft tick."""
+        waited too long for a slot."""
         dispatcher, registry = self._node.shards[0].dispatcher, self._registry
         for session, until_ms in list(self._held_until_ms.items()):
             if session.killed:

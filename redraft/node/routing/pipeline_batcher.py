@@ -31,7 +31,7 @@ from typing import NamedTuple
 from redraft.commands.command import Command, Kind
 from redraft.error_codes import TOO_LARGE_TO_FORWARD
 from redraft.node.base.slot_map import SlotMap
-from redraft.node.base.state import NodeState
+from redraft.node.base.state import PIPELINED_WRITES, NodeState
 from redraft.node.clients.batching import BatchKey, check_batched
 from redraft.node.clients.memory_limits import MemoryLimits
 from redraft.node.clients.no_touch import NO_TOUCH_FLAG
@@ -129,8 +129,8 @@ class PipelineBatcher:
         self._slices = slices
         self.queued: list[_PipelineBatch] = []
         """Batches that have not been dispatched yet."""
-        self.has_writes = False
-        """Whether an undispatched batch may contain writes."""
+        self._schedule = node.scheduler.dispatch.task(self.begin, lambda: self.queued)
+        self._await_replies = node.scheduler.collect.task(self.answer_finished, lambda: self.in_flight)
         self.in_flight: list[_PipelineBatch] = []
         self._open: dict[BatchKey, _PipelineBatch] = {}
         """Undispatched batches that more clients may join, by command, database and protocol."""
@@ -181,12 +181,14 @@ class PipelineBatcher:
 
     def _new_batch(self, command: Command | None, *, is_shared: bool) -> _PipelineBatch:
         self.queued.append(batch := _PipelineBatch(command, self._slot_map.version, is_shared=is_shared))
-        self.has_writes = self.has_writes or not batch.reads
+        self._schedule()
+        if not batch.reads:
+            self._node.undispatched_writes = PIPELINED_WRITES
         return batch
 
     def begin(self) -> None:
         """Dispatch the queued batches, and answer the clients that complete immediately."""
-        queued, self.queued, self.has_writes = self.queued, [], False
+        queued, self.queued = self.queued, []
         self._open.clear()
         self._registry.should_batch_reads = False
         for batch in queued:
@@ -209,6 +211,7 @@ class PipelineBatcher:
         )  # stable, so calls for one key keep their order
         batch.replies = [b""] * len(order)
         self.in_flight.append(batch)
+        self._await_replies()
         self._slices.begin()
         arrival, start, max_read = next(self._registry.sequence), 0, 0
         if batch.command is not None and batch.reads and batch.is_shared:
@@ -361,8 +364,7 @@ class PipelineBatcher:
 
 def _read(batch: _PipelineBatch, shard_ctx: ShardContext, commands: list[list[bytes]], positions: list[int]) -> bool:
     """Execute reads directly, as `read_batcher` does, unless a key is expired or cold. Returns whether it did."""
-    if not shard_ctx.is_visited:
-        shard_ctx.refresh_clock()
+    shard_ctx.refresh()
     access, command, first = shard_ctx.access, batch.command, batch.clients[0][0]
     if not shard_ctx.check.allows(first, commands, shard_ctx.leadership.permit()):
         return False

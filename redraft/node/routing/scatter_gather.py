@@ -92,6 +92,7 @@ class ScatterGather:
         self._limits = limits
         self._slot_map = slot_map
         self.in_flight: list[_ScatteredCommand] = []
+        self._await_replies = node.scheduler.collect.task(self.answer_finished, lambda: self.in_flight)
 
     def begin(
         self,
@@ -181,6 +182,7 @@ class ScatterGather:
         scattered = _ScatteredCommand(session, parts, on_replies, again, version)
         self._registry.block(session, Blocked("leader", on_cancel=lambda: self._end(scattered)))
         self.in_flight.append(scattered)
+        self._await_replies()
         return parts
 
     def answer_finished(self) -> None:

@@ -340,8 +340,6 @@ class ShardRouter:
         if session.segments and self._would_overtake(shard_ctx, session, commands):
             session.backlog.extend(commands)
             return
-        if not shard_ctx.is_visited:
-            shard_ctx.refresh_clock()
         if shard_index:
             permit = shard_ctx.leadership.sole_voter_permit or shard_ctx.leadership.permit()
         shard_ctx.dispatcher.route(session, commands, packed, permit)

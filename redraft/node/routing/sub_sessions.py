@@ -38,8 +38,6 @@ class SubSessions:
     def dispatch(self, part: Session, commands: list[list[bytes]], packed: bytes | None) -> None:
         """Start commands in a sub-session's shard. With `packed`, writes can be batched with other clients'."""
         shard_ctx = self._node.shards[part.shard_index]
-        if not shard_ctx.is_visited:
-            shard_ctx.refresh_clock()
         shard_ctx.dispatcher.route(part, commands, packed, shard_ctx.leadership.permit())
 
     def release(self, part: Session) -> None:

@@ -172,7 +172,8 @@ class Handover:
                 self._registry.release(session)
             if is_lost:
                 self._registry.disconnect(session)
-            self._registry.outgoing[session] = self._registry.woken[session] = None
+            self._registry.outgoing[session] = None
+            self._registry.resume_later(session)
 
         if follows_writes:
             self.postponed.setdefault(session, []).insert(0, (calls, finish))

@@ -31,6 +31,7 @@ log = logging.getLogger("redraft.node")
 
 GRACE_ELECTION_TIMEOUTS = 2
 """How long a node without a quorum keeps its clients: time for links to reconnect, or for the others to elect."""
+SUBSCRIBER_CHECK_TICKS = 10
 ROLE_CHECKING_LIBRARY = b"ioredis"
 """Rejects an advertised replica whose INFO says master, and ignores the role unless it uses Sentinel."""
 
@@ -85,15 +86,25 @@ class SentinelDiscovery:
         self._quorum_seen_ms = node.monotonic_ms()
         queries.serve(ANNOUNCEMENT, self._on_announcement)
         registry.session_closed.subscribe(self._forget)  # precedes the data channels, which then find nothing to remove
+        self._schedule = node.scheduler.deferrable_tick.task(self.tick, self._needs_ticks)
+        node.scheduler.every(SUBSCRIBER_CHECK_TICKS, self._schedule)
+        for option in ("sentinel-master-name", "sentinel-port"):
+            node.settings.on_change(option, self._schedule)
+        self._schedule()
+
+    def _needs_ticks(self) -> bool:
+        return not self._node.is_gateway and bool(self._is_in_use() or self._new_links or self._saved != SavedView())
 
     def restore(self, view: SavedView, save: Callable[[SavedView], None]) -> None:
         """Start from the previous run's view, and pass each change of it to `save`."""
+        self._schedule()
         self._saved, self._save = view, save
         self._reader.last_master = view.master
         self._reader.peer_ports = dict(view.peer_ports)
 
     def discover(self, session: Session) -> Topology:
         """Return the topology for a client, and follow its changes from now on."""
+        self._schedule()
         audience = self._reader.audience_of(session)
         if not (self._has_clients or audience.at_sentinel_port):
             self._has_clients = self._is_active = True
@@ -142,6 +153,7 @@ class SentinelDiscovery:
 
     def on_link_opened(self, peer: NodeId) -> None:
         """Repeat the announcement for a peer that may have missed it."""
+        self._schedule()
         if self._announced != Announcement() and not is_gateway(peer):
             self._new_links.add(peer)
 
@@ -195,6 +207,7 @@ class SentinelDiscovery:
             self._new_links.clear()
 
     def _on_announcement(self, sender: NodeId, announcement: Announcement) -> None:
+        self._schedule()
         self._reader.peer_ports[sender] = announcement.ports
         self._is_active |= announcement.has_clients
 

@@ -62,7 +62,6 @@ from redraft.node.shards.ready_loop import ReadyLoop
 from redraft.node.shards.replica_lifecycle import ReplicaLifecycle
 from redraft.node.shards.services import Factories, NodeServices
 from redraft.node.shards.timeouts import BatchTimeouts
-from redraft.node.shards.upkeep import ShardUpkeep
 from redraft.raft.messages import SnapshotMeta
 from redraft.shard.batch import Batch
 from redraft.shard.shard import AppliedPoint, Shard
@@ -298,7 +297,7 @@ class ShardContext(ShardState):
 
         self.repair = ReplicaRepair(node, self, self.flusher, self.leadership, storage, node.storage.integrity)
         self.delivery = ReplyDelivery(node, self, self.blocking, self.proxies, self.memory_quota, self.handover)
-        self._timeouts = BatchTimeouts(
+        self.timeouts = BatchTimeouts(
             node, self, self.delivery, lambda proxy, text: node.shards[proxy.shard_index].proxies.fail(proxy, text)
         )
         self.lifecycle = ReplicaLifecycle(
@@ -318,18 +317,11 @@ class ShardContext(ShardState):
             self.durability_waits,
             self.locks,
         )
-        self.upkeep = ShardUpkeep(
-            node,
-            self,
-            self.ready_loop,
-            self.active_expiry,
-            self.memory_quota,
-            self.key_accesses,
-            self.flusher,
-            self.repair,
-            Indexer(node, shard, lambda: node.memory.guard.is_full),
-        )
-        self._idle_flush = IdleFlush(shard, self.flusher, self.visit, node.settings, node.clock, node.registry.timers)
+        self.indexer = Indexer(node, shard, lambda: node.memory.guard.is_full)
+        self._key_sorter = node.storage.key_sorter
+        self._report_accesses = node.scheduler.raft_tick.task(self.key_accesses.report)
+        idle_flush = IdleFlush(shard, self.flusher, node.settings, node.clock, node.registry.timers)
+        self._consider_idle_flush = node.scheduler.raft_tick.task(idle_flush.on_logged)
         self._subscribe()
         self._register(node)
         shard.admit_entry = node.disk.admit_proposal
@@ -337,11 +329,14 @@ class ShardContext(ShardState):
 
     def _subscribe(self) -> None:
         """Connect the events of this shard's components."""
-        self.scheduled.subscribe(self.refresh_clock, self.key_accesses.refresh)
+        self.data_changed.subscribe(self._on_data_changed)
+        self.flushed.subscribe(partial(self._key_sorter.add, self.shard, self.flusher))
+        self.woken.subscribe(lambda _: self.active_expiry.watch())
+        self.write_batcher.send_now = self.forwarder.send_now
         self.needs_leader.subscribe(self.forwarder.forward)
         self.dispatcher.permit_missing.subscribe(self.follower_dispatch.route)
         self.read_batcher.unbatched.subscribe(self.reads.execute_individually)
-        self.repair.started.subscribe(self.ready_loop.request_drive)
+        self.repair.started.subscribe(self.activate, self.request_drive, self.lifecycle.watch)
         self.repair.halted.subscribe(self.reads.reroute, self.blocking.retry_reads, self._node.slots_changed.emit)
         self.locks.logged.subscribe(self._on_logged)
         leadership = self.leadership
@@ -352,7 +347,7 @@ class ShardContext(ShardState):
             leadership.lost.subscribe(part.on_leadership_lost)
         leadership.peer_deposed.subscribe(self.answer_handler.on_leader_lost, self.reads.on_lost)
         leadership.won.subscribe(self.clocks.lead, self.blocking.clear)
-        leadership.became_ready.subscribe(self.memory_quota.refresh)
+        leadership.became_ready.subscribe(self.memory_quota.refresh, self.active_expiry.watch)
         leadership.refreshed.subscribe(self.forwarder.step)
         leadership.transferring.subscribe(partial(self.ready_loop.propose, everything=True))
         self.shard.raft.on_wake_needed = self.activate
@@ -362,7 +357,7 @@ class ShardContext(ShardState):
     def _on_logged(self, batch: Batch, argv: list[bytes], database: int) -> None:
         if self.watches.watchers:
             self.watches.on_batched(self._node.table.lookup_logged(argv), argv, database, batch)
-        self.ready_loop.request_drive()
+        self.activate()
 
     def new_scripts(self, node: NodeServices[ShardContext], site: ScriptSite) -> Scripts:
         """Assemble a script runner with a Lua state of its own."""
@@ -397,7 +392,9 @@ class ShardContext(ShardState):
         node.feeds.keys.source.attach(self)
         self.leadership.won.subscribe(partial(node.feeds.notifications.on_elected, self))
         self.leadership.won.subscribe(node.policy.min_replicas.refresh)
-        node.clients.unpaused.subscribe(self._expire_overdue_keys)
+        self.leadership.changed.subscribe(partial(node.network.liveness.on_leader_changed, self.shard.group))
+        node.settings.on_change("active-expire", self.active_expiry.watch)
+        node.clients.unpaused.subscribe(self.active_expiry.step)  # before a resumed client can count overdue keys
         self.shard.executor.on_slow = node.stats.recorder.on_slow
         for name in Thresholds.__struct_fields__:
             node.settings.on_change(name.replace("_", "-"), self.leadership.replicate_thresholds)
@@ -407,38 +404,29 @@ class ShardContext(ShardState):
             node.settings.on_change(name, self.evictor.candidates.apply_policy)
         self.evictor.candidates.apply_policy()
 
-    def _expire_overdue_keys(self) -> None:
-        """Delete the keys that expired during a pause before a resumed client can count them."""
-        if not self.is_quiesced:
-            self.visit()
-            self.active_expiry.step()
+    def _on_data_changed(self) -> None:
+        self.flusher.on_logged()
+        self._consider_idle_flush()
+        if self.is_ready_leader:
+            self.active_expiry.watch()
+        if self.shard not in self._key_sorter.changed:
+            self._key_sorter.add(self.shard, self.flusher)
+        if self.shard.keyspace.library.indexes:
+            self.indexer.schedule()
 
-    def update_time(self, now_ns: int) -> None:
-        """Refresh `state_ms` for the monotonic time `now_ns`."""
-        self.state_ms = self.clocks.now_ns(now_ns) // 1_000_000
-
-    def refresh_clock(self) -> None:
-        """Refresh the time of a shard that this tick has not visited, so that reads hide expired keys."""
-        self.update_time(self._node.clock.monotonic_ns())
+    def refresh(self) -> None:
+        """Update the cached time and quota."""
+        node = self._node
+        self.cache_epoch = node.cache_epoch
+        if node.loading:
+            return
+        self._state_ms = self.clocks.now_ns(node.clock.monotonic_ns()) // 1_000_000
         if self.shard.raft.leader is not None:
-            self.shard.read_clock.set_clock(self.state_ms)
-
-    def tick_group(self, now_ms: int, *, may_skip_heartbeat: bool) -> None:
-        """Advance the shard's Raft clock by one tick."""
-        raft = self.shard.raft
-        raft.tick(now_ms, may_skip_heartbeat=may_skip_heartbeat)
-        if not self.is_activated and raft.has_ready():
-            self.visit()
-
-    def on_raft_tick(self) -> None:
-        """Run the shard's periodic work after a Raft tick."""
-        self.leadership.tick()
-        self.leadership.refresh()
-        self._idle_flush.tick()
-        self.reads.tick()
-        self.forwarder.tick()
-        self._timeouts.tick()
-        self.key_accesses.report()
+            self.shard.read_clock.set_clock(self._state_ms)
+        if node.settings.maxmemory:
+            self.memory_quota.refresh()
+        self.key_accesses.refresh()
+        self._report_accesses()
 
     def check_components(self) -> None:
         """Assert the invariants of this shard's components."""

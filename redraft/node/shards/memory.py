@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from redraft.ids import GroupId
 from redraft.keyspace.cache.value_cache import ValueCache
+from redraft.node.base.events import Event
 from redraft.node.base.jobs import Jobs
 from redraft.node.base.slot_map import shard_index_of
 from redraft.node.base.state import NodeState, ShardState
@@ -35,11 +36,17 @@ class MemoryComponents:
     ) -> None:
         self._shards = node.shards
         self.value_cache = ValueCache()
+        self._scheduler = scheduler = node.scheduler
+        cache = self.value_cache
+        cache.request_trim = cache.pages.on_grown = scheduler.background.task(self._trim, cache.needs_trim)
+        self._schedule_packing = scheduler.deferrable_tick.task(self._pack)
+        self.filling: Event[[]] = Event()
+        """The cache was trimmed while at least half of its budget is in use."""
         self.value_cache.latency.monotonic_ns = node.clock.monotonic_ns
         self.guard = MemoryGuard(
             node.settings, clients.limits, self.value_cache, node.table, lambda: node.config.metadata.level
         )
-        self.prefetcher = Prefetcher(self.value_cache, jobs)
+        self.prefetcher = Prefetcher(self.value_cache, jobs, scheduler)
         self.guard.reset()
         self.quotas: list[MemoryQuota] = []
         self.duplicates = DuplicateKeys(node.config.versions, self._find_shard)
@@ -53,6 +60,18 @@ class MemoryComponents:
             node, self.evictors, self.quotas, self.eviction_peers, self.eviction_hold, clients.pause
         )
 
+    def _trim(self) -> None:
+        self.value_cache.trim()
+        self._schedule_packing()
+        if self.value_cache.recency is not None:
+            self.filling.emit()
+
+    def _pack(self) -> None:
+        if self.value_cache.tick():
+            self._schedule_packing()
+        if self.value_cache.needs_ticks():
+            self._scheduler.request_raft_tick()
+
     def _find_shard(self, group: GroupId) -> Shard | None:
         return self._shards[shard_index_of(group)].shard if shard_index_of(group) < len(self._shards) else None
 
@@ -61,6 +80,7 @@ class MemoryComponents:
         return sum([quota.usage().held_bytes for quota in self.quotas])
 
     def _refresh_quotas(self) -> None:
-        for state, quota in zip(self._shards, self.quotas, strict=True):
+        for quota in self.quotas:
             quota.refresh()
-            state.visit()
+        if self.quotas:
+            self.eviction.schedule()

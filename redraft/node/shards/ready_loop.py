@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from redraft.ids import METADATA_GROUP, GroupId
-from redraft.node.base.state import ShardState
+from redraft.node.base.state import FEW_WRITES, MORE_WRITES_EXPECTED, NO_WRITES, URGENT_WRITES, ShardState
 from redraft.node.forwarding.forwarder import Forwarder
 from redraft.node.forwarding.read_index import ReadIndexReads
 from redraft.node.replica.access.blocking import Blocking
@@ -100,36 +100,40 @@ class ReadyLoop:
         self._peers = node.peers
         self._applied_ms = -1
         """The start of the last tick that applied entries."""
-        self.has_advanced = False
+        self._has_advanced = False
         """Whether Raft has made progress since the last leadership check."""
-        self.is_behind = False
-        """Whether this tick left entries unapplied or messages unsent."""
+        self._resume_speculation = node.scheduler.end.task(self._end_speculation_pause)
         self.has_one_phase_entry = False
         """Whether the next Ready has a part of a one-phase commit, which must share a write with the other parts."""
 
-    def request_drive(self) -> None:
-        """Make sure that `drive_raft` is called without delay, after Raft was given work outside of it."""
-        self.is_behind = True
-        self._state.activate()
+    def pending_writes(self) -> int:
+        """What the open batch demands of the tick (`base.state.NO_WRITES`)."""
+        shard = self._shard
+        if not shard.may_propose():
+            return NO_WRITES
+        if shard.batch.is_urgent and len(self._node.shards) > 1:
+            return URGENT_WRITES
+        return MORE_WRITES_EXPECTED if shard.expects_more() else FEW_WRITES
 
     def drive_raft(self, *, entries_first: bool) -> Persist | None:
-        """Propose, send, apply and reply until something must be persisted. Returns that Ready, or None. For
-        `entries_first` see `Node.drive_raft`."""
+        """Propose, send, apply and reply until something must be persisted. Returns that Ready, or None. The group
+        stays scheduled while it has work. For `entries_first` see `TickLoop.drive_raft`."""
         node, shard, lifecycle = self._node, self._shard, self._lifecycle
         raft = shard.raft
         if lifecycle.drop_pending:
             lifecycle.try_drop()
-        self.propose()
-        self.is_behind = False
+        if shard.batch.items or shard.queued:
+            self.propose()
         if self._repair.is_active:
             lifecycle.step_repair()
             self._locks.refresh()
         is_one_phase, self.has_one_phase_entry = self.has_one_phase_entry, False
-        # A log repair may have begun after another shard has returned its part.
-        while raft.has_ready() and (is_one_phase or not node.is_repairing_log):
-            self.has_advanced = True
-            if self._applied_ms == node.steady_ms and self._is_over_apply_budget():
-                self.is_behind = True
+        while raft.has_ready():
+            # A log repair may have begun after another shard has returned its part.
+            if node.is_repairing_log and not is_one_phase:
+                break
+            self._has_advanced = True
+            if self._applied_ms == node.steady_ms and not self._state.is_ready_leader and self._is_over_apply_budget():
                 break
             if raft.leader is not None and not raft.is_alone and shard.has_writes():
                 self._leadership.defer_commit_broadcast()
@@ -138,24 +142,11 @@ class ReadyLoop:
                 self._peers.send_raft(shard.group, ready.urgent)
             if ready.snapshot_requests:
                 lifecycle.request_snapshots(ready.snapshot_requests)
-            if ready.snapshot is not None:
-                lifecycle.install(ready.snapshot)
-            if ready.committed or ready.snapshot is not None:
-                self._applied_ms, applied = node.steady_ms, shard.applied
-                outcomes = shard.apply_committed(ready)
-                self._locks.refresh()
-                if self._repair.is_active:
-                    self._repair.step()  # before anything can see a partly applied entry
-                while node.loading and shard.keyspace.lazy_free:  # no tick frees deleted data during a replay
-                    shard.keyspace.free_some(1_000_000)
-                if shard.keyspace.ownership is not lifecycle.ownership or shard.applied.conf is not lifecycle.conf:
-                    lifecycle.on_reconfigured(applied.index)
-                if outcomes:
-                    self._deliver(outcomes)
-                node.entries_applied.emit()
-                self._blocking.on_served(shard.executor.take_served())
-            if ready.reads or not self._state.holds_lease:
+            if has_applied := ready.committed or ready.snapshot is not None:
+                self._apply(ready)
+            if ready.reads or (has_applied and self._forwarder.unapplied_indexes):
                 self._forwarder.on_read_indexes(self._reads.on_read_states(ready.reads))
+            if has_applied and self._reads.rounds:
                 self._reads.step()
             if ready.must_sync:
                 kind = OnePhasePersist if is_one_phase else MultiNodePersist
@@ -164,15 +155,41 @@ class ReadyLoop:
             if ready.messages:
                 self._peers.send_raft(shard.group, ready.messages)
             raft.advance(ready)
-        if self.has_advanced:
-            self.has_advanced = False
+        else:
+            if not ((shard.batch.items or shard.queued) and shard.may_propose()):
+                del node.scheduler.groups[shard.group]
+                if shard.queued and shard.congested:
+                    node.congested_groups.add(shard.group)
+        if self._has_advanced:
+            self._has_advanced = False
             if not (self._state.holds_lease and raft.is_alone):
                 self._leadership.refresh()
-                if not self._state.holds_lease and self._forwarder.held and raft.has_ready():
-                    self.is_behind = True  # a read index request for held commands must still be sent
         if self._durability_waits.wanted:
             self._durability_waits.step()
         return None
+
+    def _apply(self, ready: Ready) -> None:
+        node, state, shard, lifecycle = self._node, self._state, self._shard, self._lifecycle
+        if ready.snapshot is not None:
+            lifecycle.install(ready.snapshot)
+        if state.cache_epoch != node.cache_epoch:
+            state.refresh()
+        self._applied_ms, applied = node.steady_ms, shard.applied
+        outcomes = shard.apply_committed(ready)
+        self._locks.refresh()
+        if self._repair.is_active:
+            self._repair.step()  # before anything can see a partly applied entry
+        while node.loading and shard.keyspace.lazy_free:  # no tick frees deleted data during a replay
+            shard.keyspace.free_some(1_000_000)
+        if shard.keyspace.ownership is not lifecycle.ownership or shard.applied.conf is not lifecycle.conf:
+            lifecycle.on_reconfigured(applied.index)
+        if outcomes:
+            self._deliver(outcomes)
+        state.data_changed.emit()
+        node.scheduler.on_written()
+        if node.scheduler.applied:
+            node.scheduler.applied.run()
+        self._blocking.on_served(shard.executor.take_served())
 
     def _is_over_apply_budget(self) -> bool:
         """Whether the tick's budget for applying other leaders' entries is used up. A node that was down may be a
@@ -187,8 +204,22 @@ class ReadyLoop:
         shard = self._shard
         if everything or shard.may_propose() or shard.congested:
             if self._leadership.is_lost():
-                self.has_advanced = True  # recheck leadership, so that the batched writes are forwarded
+                self._has_advanced = True  # recheck leadership, so that the batched writes are forwarded
                 return
+            if self._state.cache_epoch != self._node.cache_epoch:
+                self._state.refresh()
             outcomes = shard.propose(self._clocks.now_ms(), everything=everything)
             if outcomes:
                 self._deliver(outcomes)
+                self._state.data_changed.emit()
+            if shard.is_speculation_paused:
+                self._resume_speculation()
+
+    def _end_speculation_pause(self) -> None:
+        self._shard.is_speculation_paused = False
+
+    def check(self) -> None:
+        """Assert that the group is scheduled if it has work."""
+        shard = self._shard
+        if shard.raft.has_ready() or shard.may_propose():
+            assert shard.group in self._node.scheduler.groups, f"lost wake-up of shard {shard.group}"

@@ -52,6 +52,14 @@ class ReplicaLifecycle:
         """Whether the replica is to be dropped as soon as possible. Cannot be cancelled."""
         self.ignores_raft = False
         """Whether incoming Raft messages are ignored because the replica may be about to be dropped."""
+        self.watch = node.scheduler.end.task(self._continue, lambda: self.drop_pending or repair.is_active)
+        """Waits for the threads and transfers on which a drop or a repair depends."""
+        self._announce = node.scheduler.background.task(lambda: node.snapshot_needed.emit(state.shard_index))
+
+    def _continue(self) -> None:
+        self._repair.step()  # a log repair suspends the Ready loop
+        if self._repair.can_install() or (self.drop_pending and self._can_drop()):
+            self._state.request_drive()
 
     def on_reconfigured(self, after: Index) -> None:
         """Handle the applied entries after an index, which changed the shard's slots or members."""
@@ -81,18 +89,27 @@ class ReplicaLifecycle:
     def request_snapshots(self, peers: Sequence[NodeId]) -> None:
         """Schedule a snapshot for `peers`, flushing first if there is no image yet or it is too old for a repair."""
         if self._shard.flushed:
-            self._state.snapshot_requests += [peer for peer in peers if self._repair.prepare_image_for(peer)]
+            self._send_snapshots([peer for peer in peers if self._repair.prepare_image_for(peer)])
         else:
-            self._flusher.request(lambda: self._state.snapshot_requests.extend(peers))
+            self._flusher.request(lambda: self._send_snapshots(peers))
+
+    def _send_snapshots(self, peers: Sequence[NodeId]) -> None:
+        self._state.snapshot_requests += peers
+        self._announce()
 
     def schedule_drop(self) -> None:
         """Schedule this replica to be dropped once no flush or snapshot is using it."""
         self.drop_pending = True
         self._state.activate()
+        self._state.request_drive()
+        self.watch()
+
+    def _can_drop(self) -> bool:
+        return not (self._flusher.uses_image() or self._state.reads_snapshot or self._shard.raft.has_pending_snapshot)
 
     def try_drop(self) -> None:
         """Drop the replica, unless a flush or a snapshot is using it."""
-        if self._flusher.uses_image() or self._state.reads_snapshot or self._shard.raft.has_pending_snapshot:
+        if not self._can_drop():
             return
         log.info("shard %d: replica removed from this node; deleting local data", self._shard.group)
         self._node.network.state_loss.on_replica_dropped(self._shard.group, self._shard.raft)
@@ -120,6 +137,7 @@ class ReplicaLifecycle:
         self._blocking.on_log_skipped()
         self._watches.on_leadership_lost()
         self._watches.attach(self._shard.keyspace)
+        self._state.data_changed.emit()
 
     def reload_keyspace(self) -> bool:
         """Flush, then reload the keyspace from the image (DEBUG RELOAD). Returns False if that needs another flush,
@@ -137,4 +155,5 @@ class ReplicaLifecycle:
             return False
         self._shard.executor.replace_keyspace(keyspace)
         self._watches.attach(keyspace)
+        self._state.data_changed.emit()
         return True

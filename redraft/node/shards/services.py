@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from random import Random
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from redraft.cluster.metadata_group import MetadataGroup
 from redraft.commands.table import CommandTable
@@ -33,6 +33,9 @@ from redraft.node.shards.storage import StorageComponents
 from redraft.node.stats.components import StatsComponents
 from redraft.node.transport.outbox import Outbox
 from redraft.shard.shard import Shard
+
+if TYPE_CHECKING:
+    from redraft.node.shards.ready_loop import Persist
 
 
 class Factories(NamedTuple):
@@ -63,9 +66,11 @@ class NodeServices(NodeState[S_co]):
     ) -> None:
         super().__init__(settings, clock, random, table, config, run_id)
         self.jobs = Jobs()
+        self.persisting: list[Persist] = []
+        """The Readies that are being made durable."""
         self.slot_map = SlotMap(self, first_shards)
         self.peers = factories.peers()
-        self.registry = SessionRegistry(settings, clock, self.id)
+        self.registry = SessionRegistry(settings, clock, self.id, self.scheduler)
 
         registry, peers, on_mode_changed = self.registry, self.peers, self.on_mode_changed
         self.network = NetworkComponents(self, registry, peers, factories.clock_offsets)

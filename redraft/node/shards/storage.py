@@ -11,6 +11,7 @@ from redraft.node.replica.flush.flush_queue import FlushQueue
 from redraft.node.replica.flush.flusher import Flusher
 from redraft.node.replica.flush.image_repair import ImageRepair
 from redraft.node.replica.flush.log_retention import LogRetention
+from redraft.node.replica.key_sorter import KeySorter
 
 
 class StorageComponents:
@@ -23,3 +24,4 @@ class StorageComponents:
         self.log_retention = LogRetention(node.settings, node.disk)
         self.image_repairs: list[ImageRepair] = []
         self.integrity = Integrity()
+        self.key_sorter = KeySorter(node)

@@ -24,6 +24,7 @@ from redraft.common.request_latency import (
     merge_latencies,
     summarize,
 )
+from redraft.node.base.events import Event
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.pause import changes_data
 from redraft.node.clients.registry import SessionRegistry
@@ -66,8 +67,8 @@ class RequestTracer:
         """The unanswered requests of each client, oldest first."""
         self.fresh: dict[Session, None] = {}
         """The clients among them whose stage is updated in every tick (`node.latency`)."""
-        self.is_active = False
-        """Whether `node.latency` has work."""
+        self.began: Event[[]] = Event()
+        """`node.latency` has work."""
         self.has_changed = False
         """Whether a request has probably entered another stage."""
         self.polled_ns = 0
@@ -105,7 +106,8 @@ class RequestTracer:
             received_ns = session.last_active_ms * 1_000_000  # it has waited unparsed, and not behind a pop
         self._add(session, Trace(kind, received_ns, calls[-1], weight, weight))
         self.fresh[session] = None
-        self.is_active = self.has_changed = True
+        self.has_changed = True
+        self.began.emit()
 
     def _classify(self, session: Session, calls: list[list[bytes]]) -> str | None:
         distinct = dict(zip(map(_NAME, calls), calls, strict=True)).values()

@@ -17,12 +17,14 @@ class ShardLoad:
     def __init__(self, node: NodeState[ShardState]) -> None:
         self._node = node
         self._samples: deque[tuple[int, list[int]]] = deque([(node.steady_ms, [])], maxlen=SAMPLES)
+        self._set_timer()
 
-    def tick(self) -> None:
-        """Take a sample if one is due. Called on each Raft tick."""
-        node = self._node
-        if node.steady_ms - self._samples[-1][0] >= INTERVAL_MS:
-            self._samples.append((node.steady_ms, [each.shard.executor.commands for each in node.shards]))
+    def _set_timer(self) -> None:
+        self._node.scheduler.deferrable_timers.at((self._node.steady_ms + INTERVAL_MS) * 1_000_000, self._sample)
+
+    def _sample(self) -> None:
+        self._samples.append((self._node.steady_ms, [each.shard.executor.commands for each in self._node.shards]))
+        self._set_timer()
 
     def commands_per_second(self, state: ShardState) -> float:
         """Return a shard's recent command rate."""

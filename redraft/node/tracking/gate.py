@@ -142,7 +142,7 @@ class Gate:
     def _on_left(self, session: Session, waiting: int) -> None:
         if (successor := self._clients.get(session)) is not None:
             successor.waiting = waiting
-        self._registry.woken[session] = None
+        self._registry.resume_later(session)
 
     def _try_finish(self, client: CachingClient) -> bool:
         """Finish the client's group if possible. Returns whether it has none left."""

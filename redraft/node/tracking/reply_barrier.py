@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 
 from redraft.ids import GroupId, NodeId
+from redraft.node.base.events import Event
 from redraft.node.base.slot_map import shard_index_of
 from redraft.node.base.state import ShardState
 from redraft.node.clients.session import Session
@@ -33,8 +34,7 @@ class ReplyBarrier:
         self._gate = gate
         self._waits = waits
         self.is_active = False
-        self.has_work = False
-        """Whether `end_tick` has messages for peers, so that another tick must follow at once."""
+        self.activated: Event[[]] = Event()
         self._is_needed = False
         """Whether this process or a sibling has tracking clients."""
         self._is_stopped = False
@@ -54,7 +54,6 @@ class ReplyBarrier:
 
     def end_tick(self) -> None:
         """Start and advance the waits. Must run before frames and replies are sent, while this `is_active`."""
-        self.has_work = False
         self._inspect(self._registry.outgoing)
         if self._next.writes:
             self._waits.start(self._next, self._tracking_siblings)
@@ -86,6 +85,7 @@ class ReplyBarrier:
 
     def _activate(self) -> None:
         self.is_active, self._registry.output_filter = True, self._select
+        self.activated.emit()
 
     def _on_query(self, _sender: NodeId, writes: Writes, respond: Callable[[None], None]) -> None:
         self._activate()
@@ -130,7 +130,8 @@ class ReplyBarrier:
             restore(self._partly_sent.pop())
         self._inspect(ready)  # a long script sends replies without `end_tick`
         last = self._release() if self._ended else {}
-        self.has_work = bool(self._next.writes or self._responses)
+        if self._next.writes or self._responses:  # `end_tick` has messages for peers
+            self._node.scheduler.request_tick()
         return {each: None for each in ready if each not in self._registry.withheld and each not in last} | last
 
     def _release(self) -> dict[Session, None]:

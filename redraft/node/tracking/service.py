@@ -79,6 +79,7 @@ class TrackingService:
         """When each shard last lost slots, until the feed has reported its changes up to then."""
         self._waits = WriteWaits(node, self.clients, self._freshness, self.gate, self._invalidator, self.redirects)
         self.barrier = ReplyBarrier(node, self.gate, self._waits)
+        self.barrier.activated.subscribe(node.scheduler.send.task(self.end_tick, lambda: self.barrier.is_active))
         self._timer = Timer(None)
         self._waits.timed_out.subscribe(self._on_unreported_writes)
         self._feed.changed.subscribe(self._on_changed)

@@ -40,8 +40,8 @@ class Coordinator:
         """By transaction id."""
         self._steps: dict[int, Generator[None, None, list[Operation]]] = {}
         self._runnable: dict[int, None] = {}
-        self._polling: dict[int, None] = {}
-        self.pacer = Pacer(env.node.registry.timers, env.node.clock)
+        self.polling: dict[int, None] = {}
+        self.pacer = Pacer(env.node.scheduler, env.node.clock, env.messenger.schedule)
         self._map_version = env.slot_map.version
         self._examined = 0
         """The number of leading operations in the queue that cannot start until something changes."""
@@ -78,8 +78,8 @@ class Coordinator:
     def advance(self) -> None:
         """Continue the attempts for which something has happened."""
         self._follow_slots()
-        self._runnable.update(self._polling)
-        self._polling.clear()
+        self._runnable.update(self.polling)
+        self.polling.clear()
         monotonic_ns = self._env.node.clock.monotonic_ns
         while self._runnable:
             runnable, self._runnable = self._runnable, {}
@@ -90,7 +90,7 @@ class Coordinator:
                         next(self._steps[number])
                         attempt.busy_ns += monotonic_ns() - started_ns
                         if attempt.must_poll:
-                            self._polling[number] = None
+                            self.polling[number] = None
                 except StopIteration as end:
                     del self._steps[number]
                     if not (attempt := self.attempts.pop(number)).has_replied:
@@ -108,6 +108,7 @@ class Coordinator:
     def _resume(self, operation: Operation) -> None:
         operation.is_delayed, operation.waited_ticks = False, 0  # it has waited for work that is making progress
         self.reconsider()
+        self._env.messenger.schedule()
 
     def _follow_slots(self) -> None:
         if self._map_version != self._env.slot_map.version:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable
 from typing import NamedTuple
 
 from redraft.ids import NO_NODE, NodeId, is_gateway
@@ -24,18 +25,23 @@ class LocalSubmits(NamedTuple):
 class Messenger:
     """Sends messages. Local ones pass through `inbox` like those of peers, so no handler is reentered."""
 
-    def __init__(self, node: NodeState[ShardContext], peers: Outbox, liveness: Liveness) -> None:
+    def __init__(
+        self, node: NodeState[ShardContext], peers: Outbox, liveness: Liveness, schedule: Callable[[], None]
+    ) -> None:
         self._node = node
         self._peers = peers
         self._liveness = liveness
         self.is_at_gateway = node.is_gateway
         self.inbox: deque[tuple[NodeId, TransactionMessage | LocalSubmits]] = deque()
         self._unanswered: dict[Inquire, None] = {}
+        self.schedule = schedule
+        """Has the service deliver the inbox and advance the protocol."""
 
     def send(self, to: NodeId, message: TransactionMessage) -> None:
         """Send a message. It is lost only if a link is down or breaks."""
         if to == self._node.id:
             self.inbox.append((to, message))
+            self.schedule()
         else:
             self._peers.send_transaction(to, message)
 

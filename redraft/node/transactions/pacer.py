@@ -6,8 +6,11 @@ large batch the next one starts a tick later, so that the clients that were just
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from redraft.common.clock import Clock
-from redraft.node.base.timers import Timer, Timers
+from redraft.node.base.scheduler import Scheduler
+from redraft.node.base.timers import Timer
 
 FEW_OPERATIONS = 4
 """No operation waits because of this many others."""
@@ -19,13 +22,13 @@ DELAY_PER_WEIGHT_NS = 200_000
 class Pacer:
     """Decides when queued operations start."""
 
-    def __init__(self, timers: Timers, clock: Clock) -> None:
-        self._timers = timers
+    def __init__(self, scheduler: Scheduler, clock: Clock, on_due: Callable[[], None]) -> None:
+        self._timers = scheduler.timers
+        self._on_due = on_due
+        self._await_replies = scheduler.end.task(self._on_replies_sent)
         self._clock = clock
         self.running = self.running_weight = 0
         """The number and weight of the operations in attempts that are expected to end soon."""
-        self._expected = 0
-        """The length that the queue will have if the clients just answered send more."""
         self._answered = 0
         self._timer: Timer | None = None
         self._is_due = False
@@ -33,15 +36,12 @@ class Pacer:
     def on_answered(self, count: int) -> None:
         """Record that operations have ended."""
         self._answered += count
+        self._await_replies()
 
-    def end_tick(self, queued: int) -> None:
-        """Record that their replies have been sent."""
-        self._expected = queued + self._answered if self._answered > FEW_OPERATIONS else 0
+    def _on_replies_sent(self) -> None:
+        if self._answered > FEW_OPERATIONS:
+            self._on_due()
         self._answered = 0
-
-    def expects_more(self, queued: int) -> bool:
-        """Whether it is worth waiting a moment for input."""
-        return queued < self._expected
 
     def may_start(self, queued: int) -> bool:
         """Whether to start this many operations now."""
@@ -55,6 +55,7 @@ class Pacer:
 
     def _on_timeout(self) -> None:
         self._timer, self._is_due = None, True
+        self._on_due()
 
     def on_started(self) -> None:
         """Record that the queue has been served."""

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from operator import attrgetter
 
 from redraft.errors import CommandError
 from redraft.ids import GroupId, NodeId
 from redraft.levels import TRANSACTIONS
 from redraft.node.base.slot_map import shard_index_of
+from redraft.node.base.state import FEW_WRITES
 from redraft.node.clients.session import Session
 from redraft.node.shards.context import ShardContext
 from redraft.node.shards.services import NodeServices
@@ -42,6 +44,8 @@ from redraft.node.transport.transaction_messages import (
     Withdraw,
 )
 
+_MUST_STEP = attrgetter("must_step")
+
 
 class TransactionService:
     """The entry point for operations and protocol messages."""
@@ -50,7 +54,13 @@ class TransactionService:
         self._node = node
         self.statistics = TransactionStatistics()
         node.stats.recorder.was_reset.subscribe(self.statistics.reset)
-        self._messenger = Messenger(node, node.peers, node.network.liveness)
+        scheduler = node.scheduler
+        self._schedule = scheduler.dispatch.task(self.step, self.has_work)
+        self._follow_entries = scheduler.applied.task(self._on_applied)
+        self._poll = scheduler.collect.task(self.step)
+        """For the rare waits whose end no message or entry reports."""
+        node.slots_changed.subscribe(self._schedule_if_active)
+        self._messenger = Messenger(node, node.peers, node.network.liveness, self._schedule)
         self._availability = Availability(node, node.slot_map, self._messenger)
         self.scripts = CrossShardScripts(node, self._availability)
         self._relay = Relay(node, self._messenger, self._answer)
@@ -62,7 +72,7 @@ class TransactionService:
                 node.stats.recorder, node.clients.channels.order,
             )
         )  # fmt: skip
-        self.waits = CrossShardWaits(node, self.submit, self._send)
+        self.waits = CrossShardWaits(node, self.submit, self._messenger.send)
         self._notifiers: list[Notifier] = []
         self.participants: list[Participant] = []
         self._active: dict[Participant, None] = {}
@@ -83,9 +93,9 @@ class TransactionService:
         """Create the participant of the next shard."""
         participant = Participant(self._node, shard_ctx, self._messenger, self.statistics)
         self.participants.append(participant)
-        self._notifiers.append(Notifier(self._node, shard_ctx, self._send))
+        self._notifiers.append(Notifier(self._node, shard_ctx, self._messenger.send))
         self.waits.add_shard(shard_ctx)
-        shard_ctx.leadership.lost.subscribe(participant.on_leadership_lost)
+        shard_ctx.leadership.lost.subscribe(participant.on_leadership_lost, self._schedule_if_active)
         shard_ctx.leadership.became_ready.subscribe(partial(self._recover, shard_ctx, participant))
         shard_ctx.locks.needs_step.subscribe(partial(self._activate, participant))
 
@@ -96,6 +106,7 @@ class TransactionService:
     def _activate(self, participant: Participant) -> None:
         self._active[participant] = self._changed[participant] = None
         self.is_active = True
+        self._schedule()
 
     def submit(self, operation: Operation) -> None:
         """Queue an operation. It ends in a later call of `step`."""
@@ -111,16 +122,14 @@ class TransactionService:
             )
         ):
             self._enqueue(operation)
+        self._schedule()
 
     def _enqueue(self, operation: Operation) -> None:
         if operation in self.coordinator.prefetching:  # otherwise it has failed
             del self.coordinator.prefetching[operation]
             self.coordinator.queue.append(operation)
-
-    def _send(self, to: NodeId, message: TransactionMessage) -> None:
-        """Send a message from outside `step`."""
-        self._messenger.send(to, message)
-        self.is_active = True
+        self._schedule()
+        self._node.undispatched_writes = self._node.undispatched_writes or FEW_WRITES
 
     def cut(self, session: Session, token: bytes, on_done: Callable[[Cut | CommandError], None]) -> None:
         """Find the log index of every shard at one instant."""
@@ -130,6 +139,7 @@ class TransactionService:
         """Queue a peer's messages."""
         self._messenger.inbox.extend([(sender, message) for message in messages])
         self.is_active = True
+        self._schedule()
 
     def on_link_lost(self, peer: NodeId) -> None:
         """End the locks that depend on a peer, after the loss of a link in either direction."""
@@ -141,18 +151,22 @@ class TransactionService:
         for notifier in self._notifiers:
             notifier.on_link_lost(peer)
         self.waits.on_link_lost(peer)
+        self._schedule_if_active()
+
+    def _schedule_if_active(self) -> None:
+        if self.is_active:
+            self._schedule()
+
+    def _on_applied(self) -> None:
+        for participant in self._active:
+            if participant.must_step:
+                self._schedule()
+                return
+            self._follow_entries()
 
     def has_work(self) -> bool:
         """Whether another tick should follow at once."""
         return bool(self._messenger.inbox or self._changed) or self.coordinator.can_start()
-
-    def expects_more(self) -> bool:
-        """Whether to delay the queued operations briefly for the clients just answered."""
-        return self.coordinator.pacer.expects_more(len(self.coordinator.queue))
-
-    def end_tick(self) -> None:
-        """Called after a tick's replies are sent."""
-        self.coordinator.pacer.end_tick(len(self.coordinator.queue))
 
     def step(self) -> None:
         """Advance the protocol as far as is possible without Raft or another node."""
@@ -173,6 +187,10 @@ class TransactionService:
             if not (self._messenger.inbox or self._changed):
                 break
         self._active = {each: None for each in self._active if not each.is_idle}
+        if self._active:
+            self._follow_entries()
+        if coordinator.polling or self._availability.outages or any(map(_MUST_STEP, self._active)):
+            self._poll()
         has_operations = coordinator.prefetching or coordinator.queue or coordinator.attempts
         self.is_active = bool(self._active or has_operations or self._availability.outages)
         if self.is_active and not self._has_timer:
@@ -234,6 +252,7 @@ class TransactionService:
             participant.tick()
             self._changed[participant] = None
         self._relay.tick()
+        self._schedule()
 
     def check(self) -> None:
         """Assert the invariants."""

@@ -67,8 +67,10 @@ class Liveness:
         self._clock = clock
         self._peers = peers
         self._rafts = dict(rafts)
-        self._awake = dict(rafts)
-        """The non-quiescent groups, whose term or leader may change."""
+        self._unreported = set(rafts)
+        """The groups whose changes are not reported to `on_leader_changed`."""
+        self._changed = set(rafts)
+        """The groups whose term or leader may have changed since the last `on_progress`."""
         self._states: dict[NodeId, PeerLiveness] = {}
         self.frames_received = 0
         self._leader_views: dict[GroupId, tuple[Term, NodeId]] = {}
@@ -87,22 +89,18 @@ class Liveness:
     def shared_status(self, shared_status: SharedStatus) -> None:
         self._shared_status = shared_status
         self._leader_views.clear()
+        self._changed = set(self._rafts)
         self._apply_interval()
         self.on_progress()
 
     def add(self, group: GroupId, raft: RaftNode) -> None:
         """Register the local Raft member of a new group."""
-        self._rafts[group] = self._awake[group] = raft
+        self._rafts[group] = raft
+        self._changed.add(group)
 
-    def on_quiesce(self, group: GroupId) -> None:
-        """Publish the leader of a shard that is quiescing; it stays valid until the shard wakes."""
-        raft = self._awake.pop(group)
-        self._leader_views[group] = raft.term, raft.leader_id
-        self._shared_status.set_leader(group, raft.term, raft.leader_id)
-
-    def on_wake(self, group: GroupId) -> None:
-        """Resume tracking a shard that has woken."""
-        self._awake[group] = self._rafts[group]
+    def on_leader_changed(self, group: GroupId) -> None:
+        """Publish a group's new term or leader once the tick has completed."""
+        self._changed.add(group)
 
     def _apply_interval(self) -> None:
         self._shared_status.set_interval(self._settings.heartbeat_interval)
@@ -112,11 +110,13 @@ class Liveness:
         if not self._peers.has_links():
             return
         self._shared_status.on_progress(self._clock.monotonic_ns())
-        for group, raft in self._awake.items():
+        for group in self._changed:
+            raft = self._rafts[group]
             view = raft.term, raft.leader_id
             if self._leader_views.get(group) != view:
                 self._leader_views[group] = view
                 self._shared_status.set_leader(group, *view)
+        self._changed &= self._unreported
 
     def expect_progress(self, by_ns: int) -> None:
         """Record when the main thread is next expected to make progress: it is going to sleep, or has just woken."""

@@ -247,6 +247,8 @@ class Outbox:
         self.carriers: dict[NodeId, Callable[[bytes], None]] = {}
         """For the links of gateways, the functions that send a frame. `take_frames` omits those frames."""
         self.frames_sent = 0
+        self.has_output = False
+        """Whether `take_frames` may have anything to send."""
         self.unsent_bytes: Callable[[NodeId], int] = lambda _: 0
         """The size of a link's send buffer; set by the server."""
         self._is_busy_announced = False
@@ -333,6 +335,7 @@ class Outbox:
         frame = self._frames.get(peer)
         if frame is None and peer in self._links:
             frame = self._frames[peer] = Frame(table_version=self.table_version)
+            self.has_output = True
         return frame
 
     def _queue(self, peer: NodeId, size: int) -> Frame | None:
@@ -432,11 +435,13 @@ class Outbox:
     def send_pings(self, run_ids: dict[NodeId, str], ping: int) -> None:
         """Send every peer a ping and the run ids of live peers in the next tick, even if nothing else is queued."""
         self._run_ids, self._ping = run_ids, ping
+        self.has_output = True
 
     def pong(self, peer: NodeId, ping: int) -> None:
         """Queue the pong for a peer's ping."""
         if peer in self._links:
             self._pongs[peer] = ping
+        self.has_output = True
 
     def send_watermark(self, peer: NodeId, watermark: Watermark) -> None:
         """Queue this node's watermark for a peer."""
@@ -459,7 +464,7 @@ class Outbox:
                 self._frames[peer] = structs.replace(frame, busy=error)
         self._is_busy_announced = False
         frames = self.take_frames(report)
-        self._is_busy_announced = True
+        self._is_busy_announced = self.has_output = True
         return frames
 
     def take_frames(self, report: Callable[[], ClockReport]) -> list[tuple[NodeId, bytes]]:
@@ -468,6 +473,7 @@ class Outbox:
             self._is_busy_announced = False
             for peer in self._links:
                 self._frame(peer)
+        self.has_output = False
         if not (self._frames or self._pongs) and self._run_ids is None:
             return []
         frames = []

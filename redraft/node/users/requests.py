@@ -108,6 +108,7 @@ class UserRequests:
             session.segments.appendleft(transaction.barrier)
             self._uncommitted.append(transaction)
             self._registry.timers.at(self._node.clock.monotonic_ns(), partial(self._submit, session))
+            self._node.scheduler.request_tick()
         transaction.edits.append(edit)
         transaction.staged.update(changes)
         self._restage()
@@ -143,4 +144,5 @@ class UserRequests:
             return
         transaction.barrier.batch = None
         session.drain()
-        self._registry.outgoing[session] = self._registry.woken[session] = None
+        self._registry.outgoing[session] = None
+        self._registry.resume_later(session)

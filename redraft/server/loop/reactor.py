@@ -31,6 +31,7 @@ import trio
 
 from redraft.ids import NodeId
 from redraft.node.base.jobs import Job
+from redraft.node.base.state import MORE_WRITES_EXPECTED, NO_WRITES, URGENT_WRITES
 from redraft.node.clients.session import Session
 from redraft.node.forwarding.busy_responder import BusyResponder
 from redraft.node.node import Node
@@ -92,8 +93,6 @@ _INPUT = select.EPOLLIN | select.EPOLLRDHUP
 _READABLE = select.EPOLLIN | select.EPOLLHUP | select.EPOLLERR | select.EPOLLRDHUP
 
 _HOLDS_LEASE = attrgetter("holds_lease")
-_LEADER_STATE = attrgetter("raft.leader")
-"""Of a `Persist`; None if this node follows the group."""
 
 
 def _are_other_tasks_idle() -> bool:
@@ -117,12 +116,9 @@ class Persistence(Protocol):
     def finished(self) -> bool:
         """Whether the thread is done."""
 
-    def take(self) -> list[Persist]:
-        """The Readies that the thread has made durable."""
-
 
 class Reactor:
-    """The event loop and sockets of one node."""
+    """The event loop and sockets of one node, and the `Driver` of its ticks."""
 
     def __init__(
         self,
@@ -156,7 +152,9 @@ class Reactor:
         self._paused: set[Connection] = set()
         self._wake_fd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
         self._epoll.register(self._wake_fd, select.EPOLLIN)
-        self._persisting = False
+        self.is_stepwise, self.syncs_inline = False, not persistence.threaded
+        self.send_frames, self.send_replies = self.links.send_frames, self.writer.send_all
+        node.snapshot_needed.subscribe(self._send_snapshots)
         self._started_job = False
         """Whether the last tick started a background job, which a client may be waiting for."""
         self._reads = ReadPool(self.wake)
@@ -236,7 +234,7 @@ class Reactor:
 
     def _next_events(self) -> list[tuple[int, int]] | None:
         """Return the events for the next tick (possibly none), or None to yield to trio."""
-        if self._has_work():
+        if self._node.wants_tick():
             return self._epoll.poll(0, EVENTS_PER_TICK)
         if self._is_alone() and not self._ticker.is_asleep:
             due_ns = self._time_to_deadline_ns()
@@ -245,19 +243,15 @@ class Reactor:
         seconds = REPLICATION_WAIT_SECONDS if time.monotonic_ns() < self._replicating_until_ns else EPOLL_WAIT_SECONDS
         return self._epoll.poll(0 if self._started_job else seconds, EVENTS_PER_TICK) or None
 
-    def _has_work(self) -> bool:
-        """Whether the next tick should follow without any input."""
-        return self._node.has_deferred_work() if self._persisting else self._node.wants_tick()
-
     async def _drain(self) -> None:
         """At shutdown, apply the pending writes and flush all replies."""
-        while self._persisting or self._node.has_writes():
-            while self._persisting and not self._persistence.finished():
+        node = self._node
+        while True:
+            while node.persisting and not self.is_durable():
                 await trio.sleep(SHUTDOWN_POLL_SECONDS)
-            self._persist()
-            for shard_ctx in self._node.shards:
-                shard_ctx.shard.is_speculation_paused = False  # fairness to other clients no longer matters
-        self._send()
+            next(node.finish_tick(self, has_input=False), None)
+            if not (node.persisting or node.pending_writes()):
+                break
         with trio.move_on_after(SHUTDOWN_DRAIN_SECONDS):
             while unsent := [each for each in self._connections.values() if each.unsent]:
                 for connection in unsent:
@@ -265,7 +259,7 @@ class Reactor:
                 await trio.sleep(SHUTDOWN_POLL_SECONDS)
 
     async def _wait(self) -> None:
-        if self._has_work():
+        if self._node.wants_tick():
             await trio.lowlevel.checkpoint()
             return
         with trio.move_on_after(self._time_to_deadline_ns() / 1e9):
@@ -273,45 +267,27 @@ class Reactor:
 
     def _time_to_deadline_ns(self) -> int:
         """The time until the next timer or Raft tick."""
-        deadline_ns = self._ticker.next_ns
-        if (timer_ns := self._node.registry.timers.next_ns()) is not None:
+        deadline_ns, timers = self._ticker.next_ns, self._node.scheduler.timers
+        if timers.due_ns < deadline_ns and (timer_ns := timers.next_ns()) is not None:
             deadline_ns = min(deadline_ns, timer_ns)
         return max(0, deadline_ns - self._node.clock.monotonic_ns())
 
     def tick(self, events: list[tuple[int, int]]) -> None:
         """One tick: read, route, propose, persist, apply, reply."""
         node = self._node
-        started_ns = time.monotonic_ns()
-        self._input_deadline_ns = started_ns + INPUT_NS
+        groups, started_ns = node.scheduler.groups, time.monotonic_ns()
+        self._input_deadline_ns, self._started_job = started_ns + INPUT_NS, False
         if self._reads.finished:
             self._reads.complete()
         node.begin_tick()
         self.acceptor.handshakes.seen = 0
         self._serve(events)
-        if node.clock.monotonic_ns() >= self._ticker.next_ns:
-            self._read_links()
-            self._ticker.tick()
-            self._end_pauses(started_ns)
-        if not self._persisting and node.has_writes():
+        if (groups or node.undispatched_writes) and not node.persisting:
             self._gather_writes(started_ns)
-        self._persist()
-        self._send()
-        node.end_tick(idle=not events)
-        if node.registry.outgoing:
-            self._send()
+        next(node.finish_tick(self, has_input=bool(events)), None)
         node.network.liveness.on_progress()
-        if node.visited or self._paused:
+        if groups or node.congested_groups or self._paused:
             self._apply_back_pressure()
-        self._started_job = False
-        while (job := node.jobs.take()) is not None:
-            if job.is_read:
-                self._reads.submit(job)
-            else:
-                self.on_job(job)
-                self._started_job = True
-        for shard_ctx in node.visited:
-            while shard_ctx.snapshot_requests:
-                self.on_snapshot_needed(shard_ctx, shard_ctx.snapshot_requests.pop())
         if node.shutdown_requested is not None and node.shutdown.may_stop():
             self.stopping = True
         self._ticker.sleep()
@@ -322,22 +298,33 @@ class Reactor:
 
     def _gather_writes(self, started_ns: int) -> None:
         """Group commit: read the input that arrived meanwhile, so that it shares the log entries and the fsync."""
-        node = self._node
-        while True:
-            expects = node.transactions.is_active and node.transactions.expects_more()
-            for shard_ctx in node.visited:
-                if shard_ctx.shard.batch.is_urgent and node.routing.router is not None:
-                    return
-                expects = expects or shard_ctx.shard.expects_more()
-            expects = expects and not node.routing.pipeline_batcher.has_writes
+        while NO_WRITES < (demand := self._node.pending_writes()) < URGENT_WRITES:
+            expects = demand == MORE_WRITES_EXPECTED
             if time.monotonic_ns() - started_ns >= (COMMIT_DELAY_NS if expects else GROUP_COMMIT_NS):
                 return
-            events = self._epoll.poll(EPOLL_WAIT_SECONDS if expects else 0, EVENTS_PER_TICK)
-            if not events:
+            if not (events := self._epoll.poll(EPOLL_WAIT_SECONDS if expects else 0, EVENTS_PER_TICK)):
                 return
             self._serve(events)
-            if not node.has_writes():
-                return
+
+    def prepare_raft_tick(self) -> bool:
+        """Read the peer links, and resume the tasks that wait for a Raft tick."""
+        if not self.stopping:
+            self._read_links()
+            self._end_pauses(time.monotonic_ns())
+        return not self.stopping
+
+    def start_job(self, job: Job) -> None:
+        """Run a job in a thread."""
+        if job.is_read:
+            self._reads.submit(job)
+        else:
+            self.on_job(job)
+            self._started_job = True
+
+    def _send_snapshots(self, shard_index: int) -> None:
+        shard_ctx = self._node.shards[shard_index]
+        while shard_ctx.snapshot_requests:
+            self.on_snapshot_needed(shard_ctx, shard_ctx.snapshot_requests.pop())
 
     def _end_pauses(self, now_ns: int) -> None:
         pauses, self._pauses = self._pauses, []
@@ -346,12 +333,6 @@ class Reactor:
                 over.set()
             else:
                 self._pauses.append((until_ns, over))
-
-    def _send(self) -> None:
-        """Send pending frames, which may carry replies to forwarded commands, and then client replies."""
-        self.links.send_frames()
-        if self._node.registry.outgoing:
-            self.writer.send_all()
 
     def _serve(self, events: list[tuple[int, int]]) -> None:
         """Handle epoll events: accept, read and write."""
@@ -473,28 +454,20 @@ class Reactor:
 
     # Persisting.
 
-    def _persist(self) -> None:
-        node = self._node
-        if self._persisting:
-            if not self._persistence.finished():
-                node.send_urgent()
-                return
-            self._persisting = False
-            node.on_persisted(self._persistence.take())
-        # A threaded fsync is slow, so do not make committed entries wait for it.
-        while persists := node.drive_raft(entries_first=not self._persistence.threaded):
-            # Send entries and read replies now, so that they overlap with the local fsync.
-            self._send()
-            is_follower = not any(map(_HOLDS_LEASE, node.awake))
-            if not self._persistence.write(persists, self.wake, is_follower=is_follower):
-                self._persisting = True
-                return
-            node.on_persisted(persists)
-            if is_follower or None in map(_LEADER_STATE, persists):
-                self.links.send_frames()  # the leader waits for the acknowledgement
+    def write(self, persists: list[Persist]) -> bool:
+        """Write Readies to the log. Returns False if their fsync continues in a thread."""
+        node, persistence = self._node, self._persistence
+        is_durable = persistence.write(persists, self.wake, is_follower=not any(map(_HOLDS_LEASE, node.awake)))
+        self.syncs_inline = not persistence.threaded
+        if is_durable:
             before_ns, self._persisted_ns = self._persisted_ns, time.monotonic_ns()
             if self._persisted_ns - before_ns < SCHEDULE_NS and node.peers.has_links():
                 self._replicating_until_ns = self._persisted_ns + int(REPLICATION_WAIT_SECONDS * 1e9)
+        return is_durable
+
+    def is_durable(self) -> bool:
+        """Whether the thread has completed its fsync."""
+        return self._persistence.finished()
 
     # Peers.
 

@@ -56,8 +56,8 @@ class OutgoingLink:
         """The epoll events that the link needs now."""
         return select.EPOLLIN | (select.EPOLLOUT if self._unsent else 0)
 
-    def send(self, frame: bytes) -> None:
-        """Send a frame, buffering whatever the socket does not accept. Raises OSError."""
+    def send(self, frame: bytes) -> bool:
+        """Send a frame. Returns False if some of it had to be buffered. Raises OSError."""
         if self._unsent_bytes > MAX_UNSENT_BYTES and time.monotonic() - self._progress_at > STUCK_SECONDS:
             raise OSError("the peer has stopped reading")
         header = frame_header(len(frame))
@@ -72,6 +72,7 @@ class OutgoingLink:
             if sent < len(data):
                 self._unsent.append(memoryview(data)[sent:])
                 self._unsent_bytes += len(data) - sent
+        return not self._unsent
 
     def flush(self) -> None:
         """Send as many buffered bytes as possible. Raises OSError."""
@@ -111,6 +112,7 @@ class PeerSockets:
         self._broken: set[OutgoingLink] = set()
         """Links that failed during a script. The node is notified when the script ends."""
         node.peers.unsent_bytes = self._unsent_bytes
+        self._schedule_close = node.scheduler.dispatch.task(self._close_broken, lambda: self._broken)
 
     def _unsent_bytes(self, peer: NodeId) -> int:
         return self._by_peer[peer].unsent_bytes if peer in self._by_peer else 0
@@ -160,16 +162,19 @@ class PeerSockets:
         link.lost.set()
         self._node.on_link_lost(link.peer)
 
-    def send_frames(self) -> None:
-        """Send each peer its pending frame."""
+    def _close_broken(self) -> None:
         while self._broken:
             if not (link := self._broken.pop()).lost.is_set():
                 self._disconnect(link)
-        for peer, frame in self._node.take_frames():
-            link = self._by_peer[peer]
+
+    def send_frames(self, frames: list[tuple[NodeId, bytes]]) -> None:
+        """Send frames to their peers."""
+        for peer, frame in frames:
+            if (link := self._by_peer.get(peer)) is None:
+                continue  # an earlier frame has revealed its loss
             try:
-                link.send(frame)
-                self._watch(link)
+                if not link.send(frame):
+                    self._watch(link)
             except OSError as error:
                 log.debug("link to node %d failed: %s", peer, error)
                 self._disconnect(link)
@@ -186,6 +191,7 @@ class PeerSockets:
             except OSError as error:
                 log.debug("link to node %d failed: %s", link.peer, error)
                 self._broken.add(link)
+                self._schedule_close()
 
     def close(self) -> None:
         """Close all links, and mark them as lost."""

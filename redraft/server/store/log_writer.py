@@ -64,7 +64,6 @@ class LogWriter:
         self.last_ns = 0
         self._unsynced = False
         self._requests: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
-        self._pending: list[Persist] = []
         self._done = False
         self._error: RedraftError | None = None
         self._thread: threading.Thread | None = None
@@ -97,7 +96,6 @@ class LogWriter:
         began_ns[INLINE_WRITE] = 0
         if not (needs_fsync and self.threaded):
             return True
-        self._pending = persists
         self._done = False
         if self._thread is None:
             self._thread = threading.Thread(target=self._work, name="persister", daemon=True)
@@ -115,11 +113,6 @@ class LogWriter:
         if self._error is not None:
             raise self._error
         return self._done
-
-    def take(self) -> list[Persist]:
-        """The Readies that the thread has made durable."""
-        persists, self._pending = self._pending, []
-        return persists
 
     def sync(self) -> None:
         """Fsync in the calling thread. Raises StorageError."""

@@ -10,6 +10,7 @@ The queues hold weak references, so a page leaves them as soon as no tree has it
 from __future__ import annotations
 
 from collections import OrderedDict
+from collections.abc import Callable
 from typing import Any, Protocol, cast
 from weakref import ref
 
@@ -47,6 +48,7 @@ class PageCache:
         """Below this size, the node's budget has room."""
         self.has_grown = False
         """Whether a page became resident since the owner reset this."""
+        self.on_grown: Callable[[], None] = lambda: None
         self.reads = self.writes = 0
         """The number of pages read from, and written to, images."""
         self._live: OrderedDict[int, tuple[ref[Page], Kind[Any]]] = OrderedDict()
@@ -75,6 +77,7 @@ class PageCache:
         self.live_bytes += page.charged_bytes
         self._live[id(page)] = ref(page), kind
         self.has_grown = True
+        self.on_grown()
 
     def measure_live(self, page: Page, kind: Kind[Any]) -> None:
         """Count a live leaf again, if its memory does not follow from its size and weight."""
@@ -114,6 +117,7 @@ class PageCache:
         self.charge(page, PAGE_OVERHEAD_BYTES + size_bytes)
         self._stored[id(page)] = ref(page)
         self.has_grown = True
+        self.on_grown()
 
     def on_stored(self, page: Page) -> None:
         """Allow a page to be unloaded, since the image has it."""

@@ -113,9 +113,7 @@ def test_a_read_late_in_a_long_tick_rechecks_the_lease(fleet: Fleet) -> None:
     assert first.node.shards[0].holds_lease
     lead_without_the_first(fleet)
     first.node.receive(client.session, GET)
-    first._persist()
-    first.node.end_tick()
-    first._send()
+    next(first.node.finish_tick(first, has_input=True), None)
     assert client.replies() == []
 
 
@@ -196,7 +194,7 @@ def test_a_read_index_does_not_cover_a_read_that_arrived_after_it_was_requested(
     for client in (fleet[2].connect(), fleet[2].connect()):
         client.ask("GET k")
         fleet[2].tick()
-    (under_way,) = reads._rounds.values()
+    (under_way,) = reads.rounds.values()
     under_way.reads.append(reads.queued.pop())
     with pytest.raises(StalePermitError):
         fleet.settle()

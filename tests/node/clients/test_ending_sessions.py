@@ -111,5 +111,5 @@ def test_a_dropped_client_of_a_deposed_leader_leaves_no_write_behind() -> None:
     say(fleet, client, "SET key 1", "BLPOP jobs 0")
     fleet.pass_time(12_000)
     assert client.closed
-    assert not fleet[1].node.has_writes()
+    assert not fleet[1].node.pending_writes()
     assert not fleet[1].node.shards[0].blocking

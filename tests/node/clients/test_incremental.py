@@ -75,6 +75,6 @@ def test_a_client_that_disconnects_before_the_reply_is_cleaned_up(busy: World) -
     client = busy.connect()
     client.send(b"CLIENT LIST\r\n")
     busy.tick()
-    assert busy.node.has_deferred_work()
+    assert busy.node.wants_tick()
     busy.node.registry.close(client.session)
-    assert not busy.node.has_deferred_work()
+    assert not busy.node.wants_tick()

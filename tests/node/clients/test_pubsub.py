@@ -56,7 +56,7 @@ def test_delivery_to_thousands_of_subscribers_is_spread_over_ticks(world: World)
         served.append(sum(listener.replies() == [message("x", "1"), message("x", "2")] for listener in listeners))
     assert served == [MAX_FANOUT_PER_TICK, MAX_FANOUT_PER_TICK, 1]
     assert publisher.replies() == [len(listeners)] * 2
-    assert not world.node.has_deferred_work()
+    assert not world.node.wants_tick()
 
 
 def test_a_message_is_encoded_once_for_each_protocol(world: World, client: Client, other: Client) -> None:

@@ -144,9 +144,9 @@ def test_a_descheduled_client_that_disconnects_is_cleaned_up(busy: World) -> Non
     client = busy.connect()
     client.send(b"x\ny\n" * 200_000)
     busy.tick()
-    assert busy.node.has_deferred_work()
+    assert busy.node.wants_tick()
     client.hang_up()
-    assert not busy.node.has_deferred_work()
+    assert not busy.node.wants_tick()
     busy.settle()
 
 
@@ -176,7 +176,7 @@ def test_forwarded_commands_are_time_sliced_on_the_leader() -> None:
     flood.ask(*lines)
     fleet.tick_all()
     fleet.tick_all()
-    assert leader.node.has_deferred_work()
+    assert leader.node.wants_tick()
     other.send(PING)
     fleet.tick_all()
     assert other.replies() == [b"PONG"]

@@ -66,7 +66,7 @@ def move_with(fleet: Fleet, monkeypatch: pytest.MonkeyPatch, meanwhile: Callable
         def pause(carrier: MigrationTask) -> Steps:
             paused.setattr(
                 "redraft.node.migration.manager.MigrationManager.step",
-                lambda self: setattr(self, "has_deferred_work", False),
+                lambda self: None,
             )
             yield carrier._bring([b"0", b"{%b}absent" % MOVED[0].encode(), b""])
             yield from transfer_leadership(carrier)

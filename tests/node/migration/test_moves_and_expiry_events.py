@@ -61,7 +61,7 @@ def listen_and_write(fleet: Fleet) -> Any:
 
 
 def pause_moves(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(MigrationManager, "step", lambda self: setattr(self, "has_deferred_work", False))
+    patch.setattr(MigrationManager, "step", lambda self: None)
 
 
 def assert_reported_once(fleet: Fleet, listener: Any) -> None:

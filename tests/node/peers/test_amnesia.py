@@ -548,8 +548,8 @@ def damage_unapplied(fleet: Fleet, node: int) -> None:
     """Make a node's log store report its first unapplied entry as unreadable."""
     index = Index(fleet[node].node.shards[0].shard.applied.index + 1)
     assert index <= fleet[node].node.shards[0].shard.raft.last_index
-    fleet[node].node.guards.log_repair.on_corruption("the data is corrupt", {FIRST_SHARD_GROUP: Gap(index, index)})
-    fleet[node].node.guards.log_repair.on_replaced()
+    fleet[node].node.log_repair.on_corruption("the data is corrupt", {FIRST_SHARD_GROUP: Gap(index, index)})
+    fleet[node].node.log_repair.on_replaced()
 
 
 @pytest.mark.parametrize("restarts", [False, True])

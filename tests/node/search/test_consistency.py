@@ -94,7 +94,7 @@ def test_a_search_waits_for_the_whole_index_without_locks(call, monkeypatch):
         assert Caller(call.fleet)("HELLO 3", "FT.INFO shop")[b"indexing"] == 1
     for world in call.fleet.worlds.values():
         for shard_ctx in world.node.shards:
-            shard_ctx.visit()
+            shard_ctx.indexer.schedule()
     call.fleet.pass_time(400)
     assert call.replies() == [[5]]
 
@@ -273,7 +273,7 @@ def test_a_write_invalidates_a_tracked_document(client, other):
 def test_an_index_without_room_is_not_searched_until_it_is_built(world, client, monkeypatch):
     client.pipeline(*[f"HSET item:{n} price 1" for n in range(3000)])
     with monkeypatch.context() as patch:
-        patch.setattr(world.node.shards[0].upkeep._indexer, "_lacks_memory", lambda: True)
+        patch.setattr(world.node.shards[0].indexer, "_lacks_memory", lambda: True)
         assert [client(CATALOG[0]), str(client(COUNT))] == [b"OK", execution.NO_MEMORY]
     world.advance(100)
     client.ask(COUNT)

@@ -39,7 +39,7 @@ class Delayed:
             world.node.begin_tick()
             if self._synced_ms.get(number) == self.now_ms:
                 del self._synced_ms[number]
-                persists, world._persisting = world._persisting, []
+                persists = world.node.persisting
                 world._write(persists)
                 world.node.on_persisted(persists)
         fleet.frames = self._arrivals.pop(self.now_ms, [])
@@ -48,7 +48,7 @@ class Delayed:
             self._arrivals[self.now_ms + LINK_MS] += fleet.frames
             fleet.frames = []
         for number, world in fleet.worlds.items():
-            if world._persisting:
+            if world.node.persisting:
                 self._synced_ms.setdefault(number, self.now_ms + FSYNC_MS)
 
     def step(self) -> None:

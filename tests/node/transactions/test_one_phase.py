@@ -126,8 +126,8 @@ def test_the_parts_share_a_write_although_a_log_repair_begins_between_them():
 
     def drive_and_find_corruption(self, **options):
         if (persist := drive(self, **options)) is not None and not (writes or node.is_repairing_log):
-            node.guards.log_repair.on_corruption("a block is corrupt", {})
-            node.guards.log_repair.on_replaced()
+            node.log_repair.on_corruption("a block is corrupt", {})
+            node.log_repair.on_replaced()
         return persist
 
     with mock.patch.object(ReadyLoop, "drive_raft", drive_and_find_corruption):

@@ -50,7 +50,6 @@ class SlowDisk:
         self._world = world
         self.held = False
         self.looks = 0
-        self._pending: list[Persist] = []
         self._done = False
         self._wake: Callable[[], None] = lambda: None
 
@@ -59,20 +58,16 @@ class SlowDisk:
             self._world.log.write(persist.ready.hard_state, persist.ready.entries)
         if not self.held:
             return True
-        self._pending, self._done, self._wake = persists, False, wake
+        self._done, self._wake = False, wake
         return False
 
     def finished(self) -> bool:
         self.looks += 1
         return self._done
 
-    def take(self) -> list[Persist]:
-        persists, self._pending = self._pending, []
-        return persists
-
     def waiting(self) -> bool:
         """Whether an fsync is in progress."""
-        return bool(self._pending)
+        return bool(self._world.node.persisting)
 
     def release(self) -> None:
         """Complete the pending fsync; later ones complete immediately."""
@@ -525,7 +520,7 @@ def test_messages_that_need_no_fsync_are_sent_during_one(house: House) -> None:
     calls: list[str] = []
     node = house.world.node
     node.send_urgent = lambda: calls.append("spoken")  # type: ignore[method-assign]
-    house.reactor._persisting = True
+    node.persisting = [object()]
     house.reactor.tick([])
     assert calls == ["spoken"]
 

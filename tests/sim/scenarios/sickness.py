@@ -30,7 +30,7 @@ def _shorten_stall_timeout(driver: Driver) -> None:
 def _hang(driver: Driver, node: int, *, inline: bool) -> Machine:
     _shorten_stall_timeout(driver)
     sick = driver.machines[node]
-    sick.inline = inline
+    sick.syncs_inline = inline
     sick.hang_disk()
     return sick
 
@@ -80,7 +80,7 @@ def hung_sole_replica(driver: Driver) -> None:
     """Every request for a shard whose only disk hangs gets an error, and the other shards keep serving."""
     lost, other = driver.keys(2, 1)
     sick = _hang(driver, 2, inline=driver.random.random() < 0.5)
-    nodes = [each for each in NODES if each != 2 or not sick.inline]
+    nodes = [each for each in NODES if each != 2 or not sick.syncs_inline]
     requests = [driver.send(node, *driver.random.choice(KEYED)(*driver.keys(1, 2))) for node in nodes]
     requests += [driver.send(node, ("INCR", lost)) for node in nodes]
     for request in requests:

@@ -25,10 +25,11 @@ from functools import partial
 from itertools import chain
 
 from redraft.commands.field_expiry import cold_hashes
-from redraft.keyspace.expiry_index import START
+from redraft.keyspace.expiry_index import NEVER_MS, START
 from redraft.keyspace.key_set import whole_shard
 from redraft.levels import OWNER_EXPIRY
 from redraft.node.base.state import NodeState, ShardState
+from redraft.node.base.timers import NEVER_NS, Timer
 from redraft.node.clients.pause import Pause
 from redraft.node.replica.access.expiry_cursor import ExpiryCursor
 from redraft.node.replica.access.prefetcher import Prefetcher
@@ -38,6 +39,8 @@ from redraft.slots import key_slot
 
 INTERVAL_MS = 10
 """The interval between checks for expired keys while there is no backlog."""
+MAX_TIMER_MS = 1000
+"""The longest wait for a deadline, in case the replicated clock is stepped."""
 MIN_KEYS = 200
 """The minimum size of a cycle, since more keys will have expired by the time it is applied."""
 MAX_KEYS = 1000
@@ -84,23 +87,51 @@ class ActiveExpiry:
         """The size of the last cycle."""
         self._measured_ns = self._total_ns()
         """The total duration of all cycles when `_max_keys` was last computed."""
+        self._timer, self._due_ns = Timer(None), NEVER_NS
+        self._continue = node.scheduler.begin.task(self.step)
+
+    def watch(self) -> None:
+        """Have the deadlines checked soon: they may have changed, or expiry may have become possible."""
+        if self._behind and self.is_behind():
+            self._continue()
+        elif (due_ns := (self._checked_ms + INTERVAL_MS) * 1_000_000) < self._due_ns:
+            self._set_timer(due_ns)
+
+    def _set_timer(self, due_ns: int) -> None:
+        self._timer.cancel()
+        self._timer, self._due_ns = self._node.scheduler.deferrable_timers.at(due_ns, self.step), due_ns
+
+    def next_deadline_ms(self) -> int:
+        """The first deadline of a key or hash field that is subject to active expiry, or `NEVER_MS`."""
+        keyspace, first_ms = self._shard.keyspace, NEVER_MS
+        for each in keyspace.parts() if self._node.settings.active_expire else [keyspace.idempotency_records]:
+            if each.deadlines.size or each.field_deadlines.size:
+                first_ms = min(first_ms, each.expiry_index.first_ms(), each.field_deadlines.first_ms())
+        return first_ms
+
+    def check(self) -> None:
+        """Assert that a deadline has a timer."""
+        if self._may_expire() and self.next_deadline_ms() < NEVER_MS:
+            assert self._due_ns < NEVER_NS or self.step in self._node.scheduler.begin, "lost wake-up of expiry"
 
     def is_behind(self) -> bool:
         """Whether a database has a backlog of expired keys and no cycle in flight."""
         return bool(self._behind) and any(not self._is_in_flight(number) for number in self._behind)
 
     def step(self) -> None:
-        """Propose a cycle for each database with expired keys; called every tick."""
+        """Propose a cycle for each database with expired keys, and set the timer for the next."""
         node = self._node
-        if node.steady_ms - self._checked_ms < INTERVAL_MS and not self.is_behind():
-            return
-        self._in_flight = {number: batch for number, batch in self._in_flight.items() if not batch.applied}
-        if not self._may_expire():
+        self._timer.cancel()
+        self._checked_ms, self._due_ns = node.steady_ms, NEVER_NS
+        if self._in_flight:
+            self._in_flight = {number: batch for number, batch in self._in_flight.items() if not batch.applied}
+        if (first_ms := self.next_deadline_ms()) == NEVER_MS or not self._may_expire():
             self._behind.clear()
             self._volatile_keys.clear()
             self._cursors.clear()
             return
-        self._checked_ms = node.steady_ms
+        wait_ms = min(max(INTERVAL_MS, first_ms - self._state.state_ms), MAX_TIMER_MS)
+        self._set_timer((node.steady_ms + wait_ms) * 1_000_000)
         clock_ms = self._shard.read_clock.clock_ms
         databases = self._shard.keyspace.databases
         self._behind.intersection_update(databases)  # a reloaded keyspace omits empty databases
@@ -156,9 +187,10 @@ class ActiveExpiry:
         self._prefetched.add(number)
         self._behind.add(number)
         self._state.activate()
+        self._continue()
 
     def _may_expire(self) -> bool:
-        return self._state.is_ready_leader and not self._pause.is_active
+        return self._state.is_ready_leader and not (self._pause.is_active or self._state.is_quiesced)
 
     def _is_in_flight(self, number: int) -> bool:
         batch = self._in_flight.get(number)

@@ -18,6 +18,7 @@ from redraft.keyspace.cache.staging import Staging
 from redraft.keyspace.cache.value_cache import ValueCache
 from redraft.keyspace.cold.store import ColdDatabase, ColdKey
 from redraft.node.base.jobs import READ_THREADS, Jobs
+from redraft.node.base.scheduler import Scheduler
 
 MIN_STAGED_BYTES, MAX_STAGED_BYTES, STAGED_DIVISOR = 4 << 20, 16 << 20, 8
 """Staged records may take this fraction of the budget, within these bounds."""
@@ -56,7 +57,7 @@ class _Read:
 class Prefetcher:
     """The prefetch requests of all shards of a node."""
 
-    def __init__(self, cache: ValueCache, jobs: Jobs) -> None:
+    def __init__(self, cache: ValueCache, jobs: Jobs, scheduler: Scheduler) -> None:
         self._cache = cache
         self._jobs = jobs
         self.latency = cache.latency
@@ -71,6 +72,9 @@ class Prefetcher:
         self.is_disk_hung = False
         """Whether a synchronous read would block the event loop indefinitely."""
         self._idle_ticks = 0
+        self._schedule_start = scheduler.background.task(self.start, lambda: self.queued and not self._in_flight)
+        self._schedule_notify = scheduler.begin.task(self.notify, lambda: self.ready)
+        self._schedule_tick = scheduler.deferrable_tick.task(self.tick)
 
     @property
     def is_active(self) -> bool:
@@ -96,6 +100,7 @@ class Prefetcher:
                 size += cold.size_bytes
         if wanted:
             self.queued.append(_Request(wanted, size, on_ready, may_fail))
+            self._schedule_start()
         return bool(wanted)
 
     def start(self) -> None:
@@ -116,6 +121,7 @@ class Prefetcher:
             request.keys.clear()
             if not request.unread:
                 self.ready.append(request.on_ready)
+                self._schedule_notify()
         self.staging.shrink(limit - self._in_flight_bytes)
         for database, keys in by_database.items():
             step = max(MIN_JOB_KEYS, -(-len(keys) // READ_THREADS))
@@ -131,9 +137,13 @@ class Prefetcher:
             for request in waiting:
                 if request.may_fail:
                     self.ready.append(request.on_ready)
+                    self._schedule_notify()
                     request.on_ready, request.may_fail = lambda: None, False
 
     def _on_read(self, read: _Read) -> None:
+        self._schedule_tick()
+        if self.queued:
+            self._schedule_start()
         del self.running[read]
         self._idle_ticks = 0
         self.latency.record(read.took_ns, len(read.keys), sum(map(len, filter(None, read.records))))
@@ -144,6 +154,7 @@ class Prefetcher:
                 request.unread -= 1
                 if not request.unread:
                     self.ready.append(request.on_ready)
+                    self._schedule_notify()
 
     def notify(self) -> None:
         """Call back the completed requests."""
@@ -151,12 +162,10 @@ class Prefetcher:
         for on_ready in ready:
             on_ready()
 
-    def has_work(self) -> bool:
-        """Whether another tick should follow at once."""
-        return bool(self.ready or (self.queued and not self._in_flight))
-
     def tick(self) -> None:
-        """Free the staged records once reads have ceased. Called in each Raft tick."""
+        """Free the staged records once reads have ceased."""
         self._idle_ticks += 1
         if self._idle_ticks >= IDLE_TICKS:
             self.staging.shrink(0)
+        else:
+            self._schedule_tick()

@@ -70,7 +70,7 @@ class FlushPacer:
     def _after_entry(self, shard: Shard) -> None:
         self._unflushed[shard] = None
         # A ready leader's reads must see all that it has committed.
-        if self.is_overfull() and not shard.has_applied_earlier_terms():
+        if self._cache.recency is not None and self.is_overfull() and not shard.has_applied_earlier_terms():
             shard.raft.pause_apply(shard.applied.index)
             self.paused[shard] = None
 

@@ -102,6 +102,10 @@ class Flusher:
         self._node = node
         self._state = state
         self._shard = state.shard
+        self.schedule = node.scheduler.background.task(self._step_in_tick, self.active)
+        state.shard.keyspace.lazy_free.on_queued = self.schedule
+        for option in ("flush-log-bytes", "flush-dirty-keys"):
+            node.settings.on_change(option, self.schedule)
         self._flush_queue = flush_queue
         self._jobs = jobs
         self._prefetcher = prefetcher
@@ -126,7 +130,7 @@ class Flusher:
         self.repair = repair
         repair.abandoned.subscribe(self._on_image_abandoned)
         self._retention = retention
-        self._log = ShardLog(shard, self.snapshot_pins, storage.log_bytes, storage.compact_log, self._flush_early)
+        self._log = ShardLog(shard, self.snapshot_pins, storage.log_bytes, storage.compact_log, self.request)
         retention.add(self._log)
         self.last_flush_ms = node.now_ms
         self.last_duration_ms = 0
@@ -171,6 +175,7 @@ class Flusher:
             waiters = self._after_flush if self.phase is Phase.IDLE else self._after_next_flush
             waiters.append(_Waiter(on_done, on_failed))
         self._wanted = True
+        self.schedule()
 
     @property
     def is_blocked(self) -> bool:
@@ -189,12 +194,12 @@ class Flusher:
         delay_ms = 0 if self._node.disk.has_reclaimed_since(self._failed_round) else MAX_RECLAIM_MS
         if self._retry_ms + delay_ms <= self._node.steady_ms:
             self._retry_ms = 0
-            self._flush_early()
+            self.request()
 
     def request_rewrite(self) -> None:
         """Request a flush into a new image, which frees the space of deleted keys at once."""
         self._wants_rewrite = True
-        self._flush_early()
+        self.request()
 
     def discard_log(self, before: Index) -> None:
         """Compact the flushed entries before an index, except those that a snapshot in transit needs."""
@@ -207,12 +212,12 @@ class Flusher:
         self.reservation = FlushReservation(token)
         if self.phase is Phase.IDLE and self._is_queued:
             self._leave_queue()
-            self._flush_early()
+            self.request()
 
     def release(self) -> None:
         """End the reservation."""
         self.reservation = self._shard.breakpoint = None
-        self._state.visit()
+        self.schedule()
 
     def can_capture(self) -> bool:
         """Whether a flush could begin at any entry."""
@@ -233,8 +238,8 @@ class Flusher:
             self._reset_triggers()
             self._is_rewriting, self._wanted = False, self._wants_rewrite
             self._point, self.phase = self._shard.begin_flush(self._deferred), Phase.WRITING
-            self._flush_queue.join(self, self._state.visit)
-            self._state.visit()
+            self._flush_queue.join(self, self.schedule)
+            self.schedule()
 
     def _is_postponed(self) -> bool:
         return bool(self._retry_ms) or (
@@ -244,11 +249,7 @@ class Flusher:
     def request_unless_running(self) -> None:
         """Request a flush to free memory or disk space, unless one is under way."""
         if self.phase is Phase.IDLE:
-            self._flush_early()
-
-    def _flush_early(self) -> None:
-        self.request()
-        self._state.visit()
+            self.request()
 
     def has_stable_image(self) -> bool:
         """Whether this node has an image of the shard that is not about to be replaced."""
@@ -267,11 +268,13 @@ class Flusher:
         self._abort()
         self._shard.abort_flush()
         self._wanted = True
+        self.schedule()
 
     def cover_gap(self, end: Index) -> None:
         """Flush, then compact the log up to the applied index `end`, because a restart could not read those entries."""
         self.gap_end = end
         self._wanted = True
+        self.schedule()
 
     def drop_log(self, first: Index) -> None:
         """Truncate the unapplied entries from `first` on, which Raft has already dropped. Raises StorageError."""
@@ -285,23 +288,32 @@ class Flusher:
             yield
         finally:
             self._image_users -= 1
-            self._state.visit()
+            self.schedule()
 
     def uses_image(self) -> bool:
         """Whether a background job is using the image."""
         return self.phase is Phase.FINISHING or self._image_users > 0
 
+    def on_logged(self) -> None:
+        """Schedule a flush if the log has grown enough."""
+        if self.phase is _IDLE and self._due():
+            self.request()
+
+    def _step_in_tick(self) -> None:
+        self.step(has_input=self._node.has_input)
+
+    def _is_suspended(self) -> bool:
+        """Whether a snapshot is to replace the image. A log repair does not wait for that: the install waits for it."""
+        raft = self._shard.raft
+        return raft.is_halted or (raft.has_pending_snapshot and not self.gap_end)
+
     def step(self, *, has_input: bool = False) -> None:
         """Do one tick's flush and lazy-free work."""
-        if self._shard.raft.is_halted:
-            return
-        if self._shard.raft.has_pending_snapshot and not self.gap_end:
-            # A snapshot is about to replace the image, so start nothing. A log repair is exempt: the install waits for
-            # it.
+        if self._is_suspended():
             return
         if self.phase is _IDLE and (self._wanted or self._is_queued or self._due()) and not self._is_postponed():
             self._is_queued = True
-            self._flush_queue.join(self, self._state.visit)
+            self._flush_queue.join(self, self.schedule)
             if self._may_begin():
                 self._begin()
         if self.phase is _WRITING and self._may_write() and not (has_input and self._is_resting()):
@@ -312,7 +324,7 @@ class Flusher:
 
     def active(self) -> bool:
         """Whether there is work for the next tick even without client activity."""
-        if self._shard.raft.is_halted:
+        if self._is_suspended():
             return False
         wanted = (self._wanted or self._is_queued) and self.phase is _IDLE and self._may_begin()
         is_writing = self.phase is _WRITING and self._may_write()
@@ -333,7 +345,7 @@ class Flusher:
 
     def _on_prefetched(self) -> None:
         self._is_prefetching = False
-        self._state.visit()
+        self.schedule()
 
     def _may_begin(self) -> bool:
         """Whether a flush may start. A log repair bypasses the queue, because shards ahead of it may be waiting for
@@ -382,6 +394,7 @@ class Flusher:
         self.failures = self._retry_ms = 0
         self.repair.on_replaced()
         self._retention.set_unflushed(self._log, 0)
+        self.schedule()
 
     def _abort(self) -> None:
         self._next_source = None
@@ -543,7 +556,7 @@ class Flusher:
         self._jobs.add(finish, self._on_finished)
 
     def _on_finished(self) -> None:
-        self._state.visit()  # another flush may be pending, and the shard may have quiesced
+        self.schedule()  # another flush may be pending, and the shard may have quiesced
         self.completing.emit()
         self._leave_queue()
         point = self._point

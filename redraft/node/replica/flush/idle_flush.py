@@ -6,8 +6,6 @@ however, so idle flushes are limited to a small share of the time.
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 from redraft.common.clock import Clock
 from redraft.config.settings import Settings
 from redraft.node.base.timers import Timers
@@ -30,15 +28,12 @@ class IdleFlush:
         self,
         shard: Shard,
         flusher: Flusher,
-        visit: Callable[[], None],
         settings: Settings,
         clock: Clock,
         timers: Timers,
     ) -> None:
-        """`visit` makes the event loop run the shard's background work."""
         self._shard = shard
         self._flusher = flusher
-        self._visit = visit
         self._settings = settings
         self._clock = clock
         self._timers = timers
@@ -46,8 +41,8 @@ class IdleFlush:
         """The unflushed log when the timer was set; 0 if there is no timer."""
         self._earliest_ns = 0
 
-    def tick(self) -> None:
-        """Start waiting for a pause if enough was logged. Called in each Raft tick."""
+    def on_logged(self) -> None:
+        """Start waiting for a pause if enough was logged."""
         logged = self._unflushed_bytes()
         if logged >= MIN_BYTES and not self._seen_bytes and logged >= self._settings.flush_log_bytes // LOG_DIVISOR:
             self._seen_bytes = logged
@@ -60,9 +55,8 @@ class IdleFlush:
         added, self._seen_bytes = self._unflushed_bytes() - self._seen_bytes, 0
         if 0 <= added < PAUSE_BYTES and not self._flusher.in_progress and self._flusher.reservation is None:
             self._flusher.request(self._on_flushed)
-            self._visit()
         else:
-            self.tick()
+            self.on_logged()
 
     def _on_flushed(self) -> None:
         self._earliest_ns = self._clock.monotonic_ns() + BACKOFF_FACTOR * self._flusher.last_duration_ms * 1_000_000

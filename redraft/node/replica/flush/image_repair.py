@@ -61,7 +61,6 @@ class ImageRepair:
         """Rebuild this image because it shares files with another shard's corrupt image."""
         if self._shard.flushed:  # otherwise the replica has been dropped meanwhile
             self.on_corrupt(error)
-            self._state.visit()
 
     def abandon_image(self, error: CorruptDataError) -> None:
         """Abort any flush, and write no more to the corrupt image or to those that share its files."""

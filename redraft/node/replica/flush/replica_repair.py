@@ -130,7 +130,7 @@ class ReplicaRepair:
         if readable:
             for database in keyspace.parts():
                 changes = ChangeSet(database.dirty, database.dirty_strings, database.dirty_slots)
-                keyspace.cache.changed[database] = None
+                keyspace.remeasure(database)
                 for generation, key in readable:
                     if generation == database.generation and not changes.includes(key):
                         unload(database, key)
@@ -156,6 +156,7 @@ class ReplicaRepair:
             return False
         if not shard.raft.is_halted and meta.index > shard.raft.last_index:
             self.is_active = True
+            self.started.emit()
             shard.halt()
             flusher.repair.stop_using_image()
             self.halted.emit()

@@ -328,6 +328,7 @@ class LockTable:
             self._served_with = waiters
         if self._shard.is_locked:
             self._shard.is_locked = any(each.keys.is_whole for each in self.holders)
+            self._shard.on_work()
         if self.contended:
             self.wanted, self.contended = KeySet(), KeySet()
         if self._starved.leases or self._withheld:
@@ -446,6 +447,7 @@ class LockTable:
         if request.behind is None:
             request.behind = unproposed[-1] if unproposed else Batch()
             request.behind.is_urgent = True
+            shard.on_work()
         if unproposed and (request.behind in unproposed or unproposed[0].data):
             return False
         shard.is_locked = True

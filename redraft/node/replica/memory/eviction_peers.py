@@ -34,6 +34,11 @@ class EvictionPeers:
         """Whether all nodes understand eviction messages."""
         return self._node.table.level >= EVICTION_REQUESTS
 
+    @property
+    def is_in_use(self) -> bool:
+        """Whether `publish` has a status to withdraw or to expire."""
+        return self._own != NO_EVICTION or bool(self._received_ms)
+
     def publish(self, status: EvictionStatus) -> None:
         """Send this node's status if it has changed or is due, and drop the expired statuses of peers."""
         now_ms = self._node.steady_ms

@@ -14,6 +14,7 @@ proportion to their share of its evictable bytes.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from functools import partial
 from heapq import merge
 from itertools import islice
 
@@ -69,13 +70,17 @@ class NodeEviction:
         self._peers = peers
         self._hold = hold
         self._pause = pause
-        self.is_behind = False
-        """Whether the time budget ran out, so that the next tick should follow at once."""
+        scheduler = node.scheduler
+        self.schedule = scheduler.begin.task(partial(self.step, begins_tick=True))
+        """Has the next tick follow at once, and evict for a time slice."""
+        self._follow_writes = scheduler.applied.task(self.step, lambda: node.settings.maxmemory or self._pending)
+        self._schedule_tick = scheduler.deferrable_tick.task(self.tick, self._needs_ticks)
+        self._renew_budget = scheduler.end.task(self._reset_budget)
         self._pending: dict[int, Evictor] = {}
         """The shards with pending evictions, by index."""
         self._backlog_bytes: int | None = None
         """How many bytes the last step left to evict, not counting recent growth; None if it did not evict."""
-        self._growth_budget_ns = 0
+        self._growth_budget_ns = GROWTH_BUDGET_NS
         self._lowest_excess: tuple[int, int] | None = None
         """The lowest excess since the limit was exceeded, and when it was reached."""
         self._has_taken_over = False
@@ -86,7 +91,15 @@ class NodeEviction:
         self._exceeded_ms = 0
         for name in ("maxmemory", "maxmemory-policy"):
             node.settings.on_change(name, self._on_settings_changed)
-        node.slots_changed.subscribe(self._forget_backlog)
+        node.slots_changed.subscribe(self._forget_backlog, self._schedule_tick)
+
+    def _needs_ticks(self) -> bool:
+        settings = self._node.settings
+        is_configured = settings.maxmemory or settings.maxmemory_policy != "noeviction"
+        return bool(is_configured or self._pending or self._node.config.metadata.recount_hold or self._peers.is_in_use)
+
+    def _reset_budget(self) -> None:
+        self._growth_budget_ns = GROWTH_BUDGET_NS
 
     def _forget_backlog(self) -> None:
         """Evict the next excess in time slices: it may come from a whole new replica, not from a tick's writes."""
@@ -97,15 +110,17 @@ class NodeEviction:
         return self._node.settings.maxmemory_policy != "noeviction" and not is_suspended
 
     def _on_settings_changed(self) -> None:
+        self._follow_writes()
+        self._schedule_tick()
         self._backlog_bytes, self._lowest_excess, self._has_taken_over = None, None, False
         self._announced_at_ms = self._node.steady_ms + 2 * self._node.settings.heartbeat_interval
-        self.is_behind = True
+        self.schedule()
         self.tick()
 
     # Peers.
 
     def tick(self) -> None:
-        """Publish this node's status. Called on each Raft tick."""
+        """Publish this node's status, and evict what had to wait for time to pass."""
         node, status = self._node, NO_EVICTION
         self._hold.recount.tick()
         if self._is_enabled() and len(node.config.metadata.nodes) > 1:
@@ -124,17 +139,22 @@ class NodeEviction:
         self._peers.publish(status)
         for index in [index for index in self._unavailable_since_ms if self._peers.can_evict(node.shards[index])]:
             del self._unavailable_since_ms[index]
+        if self._pending or self._exceeded_since_ms is not None or node.settings.maxmemory:
+            self.schedule()
 
     def receive(self, sender: NodeId, messages: list[EvictionMessage]) -> None:
         """Process a peer's messages."""
+        self._follow_writes()
+        self._schedule_tick()
         for message in messages:
             if isinstance(message, EvictionStatus):
                 self._peers.on_status(sender, message)
+                self.schedule()
             elif 0 <= (index := shard_index_of(message.group)) < len(self._evictors):
                 evictor = self._pending[index] = self._evictors[index]
                 if isinstance(message, EvictionReply):
                     evictor.on_reply(message)
-                    self.is_behind = True
+                    self.schedule()
                 elif self._is_enabled():
                     evictor.on_request(sender, message)
 
@@ -142,7 +162,6 @@ class NodeEviction:
 
     def step(self, *, begins_tick: bool = False) -> None:
         """Evict for one time slice at the start of a tick and, after applying writes, as many bytes as they added."""
-        self.is_behind = False
         if self._pending:
             for evictor in self._pending.values():
                 evictor.collect()
@@ -150,8 +169,7 @@ class NodeEviction:
         limit = self._node.settings.maxmemory
         if self._node.loading or (not limit and self._exceeded_since_ms is None):
             return
-        if begins_tick:
-            self._growth_budget_ns = GROWTH_BUDGET_NS
+        self._node.cache_epoch += 1  # each shard's quota depends on the size of the others
         self._hold.recount.measure()
         self._memory_quotas[0].refresh_duplicates()
         usages = [quota.usage() for quota in self._memory_quotas]
@@ -164,7 +182,7 @@ class NodeEviction:
         if not evictors or excess <= 0:
             self._backlog_bytes = 0 if evictors else None
             return
-        excess += sum([self._evictors[each.shard_index].incoming_bytes() for each in self._node.visited])
+        excess += sum([each.incoming_bytes() for each in self._evictors if each.state.shard.has_writes()])
         excess -= sum([evictor.pending_bytes for evictor in self._pending.values()])
         self._evict(evictors, excess, begins_tick=begins_tick)
 
@@ -223,7 +241,7 @@ class NodeEviction:
             )
             in_slice = begins_tick and (not freed or now_ns - began_ns < max_ns)
             if not (freed < grown and has_time) and not in_slice:
-                self.is_behind = True
+                self.schedule()
                 break
             if not (size := self._evict_round(victims, wanted_bytes - freed)):
                 break
@@ -231,6 +249,7 @@ class NodeEviction:
             now_ns = node.clock.monotonic_ns()
         self._growth_budget_ns -= now_ns - began_ns
         self._backlog_bytes = max(0, wanted_bytes - max(freed, grown))
+        self._renew_budget()
 
     def _victims(self, evictor: Evictor) -> Iterator[Victim]:
         """Yield a shard's candidates. The tie-breakers are the arrival times of a Poisson process whose rate is the

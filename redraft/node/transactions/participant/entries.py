@@ -72,7 +72,6 @@ def admit(
 
 def propose(shard_ctx: ShardContext, batch: Batch) -> bool:
     """Propose an encoded batch ahead of the ordinary ones. Returns whether Raft has accepted it."""
-    shard_ctx.ready_loop.request_drive()
     with suppress(RaftError):
         shard_ctx.shard.propose_exclusive(batch)
     return batch.index is not None

@@ -174,5 +174,5 @@ class Outcomes:
         if shard_ctx.leadership.sole_voter_permit or shard_ctx.reads.confirmed_as_of > arrival:
             return True
         shard_ctx.reads.confirm_leadership()
-        shard_ctx.ready_loop.request_drive()
+        shard_ctx.request_drive()
         return False

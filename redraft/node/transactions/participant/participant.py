@@ -146,6 +146,7 @@ class Participant:
         if branch.lock in self._locks.holders:
             self._prefetched.append(message)
             self._messenger.inbox.append((branch.sender, message))
+            self._messenger.schedule()
 
     def _reply_limit_bytes(self) -> int:
         return min(self._node.clients.limits.replies.limit_bytes(), MAX_ANSWER_BYTES)
@@ -169,12 +170,9 @@ class Participant:
             self._find_stalled()
         if self.branches.waiting or self._pollers:
             self._check_available()
-        was_locked = self._shard.is_locked
         self.branches.step()
         is_settled = is_settled and not (self._pollers or self._locks.must_poll)
         self._stepped_at = self._shard.applied if is_settled else None
-        if was_locked and not self._shard.is_locked:
-            self._shard_ctx.ready_loop.request_drive()
 
     def tick(self) -> None:
         """Enforce timeouts. Called once per heartbeat interval."""
@@ -238,7 +236,6 @@ class Participant:
         if permit is None and not branch.arrival:
             branch.arrival = next(self._node.registry.sequence)
             shard_ctx.reads.confirm_leadership()
-            shard_ctx.ready_loop.request_drive()
         if permit is None and shard_ctx.reads.confirmed_as_of < branch.arrival:
             return
         if not self._sees_expiry(batch, submit):

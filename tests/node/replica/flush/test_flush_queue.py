@@ -51,6 +51,5 @@ def test_the_repair_of_a_log_does_not_wait_for_other_shards() -> None:
     world.settle()
     shard_ctx = next(each for each in world.node.shards if each.shard_index not in flushing(world))
     shard_ctx.flusher.cover_gap(shard_ctx.shard.applied.index)
-    shard_ctx.visit()
     world.settle()
     assert shard_ctx.shard_index in flushing(world)

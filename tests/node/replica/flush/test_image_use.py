@@ -109,7 +109,7 @@ def test_no_image_job_starts_while_a_snapshot_install_is_pending(fleet: Fleet) -
     world = fleet[2]
     world.node.peer_input.receive_frame(NodeId(1), brought(fleet, 2))
     world.node.shards[0].flusher.request()
-    world.node.end_tick(idle=True)
+    world.node.scheduler.background.run()
     assert world.node.shards[0].flusher.writer is None
     assert not world.node.shards[0].flusher.uses_image()
 
@@ -151,8 +151,8 @@ def test_a_leader_with_a_corrupt_image_steps_down_and_rebuilds_it(fleet: Fleet) 
 
 def test_a_leader_with_a_corrupt_log_steps_down(fleet: Fleet) -> None:
     fleet.pass_time(1000)
-    fleet[1].node.guards.log_repair.on_corruption("the data is corrupt", {})
-    fleet[1].node.guards.log_repair.on_replaced()
+    fleet[1].node.log_repair.on_corruption("the data is corrupt", {})
+    fleet[1].node.log_repair.on_replaced()
     fleet.pass_time(1000)
     assert fleet.leader() != 1
     assert fleet[1].node.config.raft.leader is None

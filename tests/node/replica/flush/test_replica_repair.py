@@ -273,7 +273,7 @@ def halted_follower() -> World:
 def test_a_halted_replica_stops_the_node_if_its_applied_entries_are_corrupt_too() -> None:
     world = halted_follower()
     shard = world.node.shards[0].shard
-    world.node.guards.log_repair.on_corruption("injected", {shard.group: Gap(shard.applied.index, shard.applied.index)})
+    world.node.log_repair.on_corruption("injected", {shard.group: Gap(shard.applied.index, shard.applied.index)})
     with pytest.raises(CorruptDataError, match="both the image and the log"):
         world.tick()
 
