@@ -59,6 +59,7 @@ with an error if restarted on their data directory. A new cluster starts at the 
 | 30    | Writes are the same on every machine; entry format 6       | shard.entry                        |
 | 30    | A JSON.DEL that empties the root deletes the key           | commands.json.assignments          |
 | 30    | Leaders report waits for CLIENT PAUSE; others are bounded  | node.transactions.coordinator      |
+| 31    | One heartbeat renews all idle groups of two nodes          | node.loop.coalesced_heartbeats     |
 """
 
 FIRST = 1
@@ -111,7 +112,8 @@ JSON_AND_SEARCH = 29
 PORTABLE_WRITES = 30
 EMPTIED_DOCUMENTS = 30
 PAUSE_REPORTS = 30
-NEWEST = 30
+COALESCED_HEARTBEATS = 31
+NEWEST = 31
 """The highest level this version supports."""
 
 KEEPS_REDIS_7 = 1 << 16

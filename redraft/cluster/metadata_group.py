@@ -75,6 +75,8 @@ class MetadataGroup:
         """The highest feature level this node supports."""
         self.versions = [ClusterMetadata()]
         """All metadata versions, starting with the empty one."""
+        self.metadata = self.versions[-1]
+        """The latest locally applied version."""
         self.users = UserTable()
         self.applied_term = 0
         """The term of the last applied entry."""
@@ -82,11 +84,6 @@ class MetadataGroup:
         """The index of the entry that created each shard."""
         self._applied: set[tuple[NodeId, int]] = set()
         """The origin and the number of each proposal that was applied."""
-
-    @property
-    def metadata(self) -> ClusterMetadata:
-        """The latest locally applied metadata version."""
-        return self.versions[-1]
 
     def propose(self, proposal: Proposal) -> bool:
         """Append a proposal unless it is already in the log. Return False if this node cannot propose now.
@@ -137,8 +134,13 @@ class MetadataGroup:
             )
         if table is not self.metadata:
             log.debug("cluster metadata version %d: %s", table.version, proposal.change)
-            self.versions.append(table)
+            self.add_version(table)
         return ProposalResult(proposal)
+
+    def add_version(self, table: ClusterMetadata) -> None:
+        """Make a version the latest."""
+        self.versions.append(table)
+        self.metadata = table
 
     def being_dropped(self) -> tuple[NodeId, ...]:
         """Return the nodes removed by unapplied entries. They no longer vote in any group even if those entries never

@@ -33,6 +33,8 @@ from operator import getitem
 from random import Random
 from typing import Protocol
 
+from msgspec.structs import astuple
+
 from redraft.ids import SLOT_COUNT
 from redraft.keyspace.cache.value_cache import ValueCache
 from redraft.keyspace.cold.marker import ChangeSet, Cold, Stored, ttl_summary, type_name_of
@@ -258,7 +260,13 @@ class Database:
 
     def has_unflushed_changes(self) -> bool:
         """Whether `is_flushed` may be false for any key."""
-        return bool(self.dirty or self.dirty_strings or self.dirty_slots or self.in_flight or any(self.set_aside or ()))
+        return bool(
+            self.dirty
+            or self.dirty_strings
+            or self.dirty_slots
+            or self.in_flight
+            or (self.set_aside is not None and any(astuple(self.set_aside)))
+        )
 
     def segments_of(self, keys: Iterable[bytes]) -> list[dict[bytes, Stored]]:
         """The segment of each key, so that lookups can run in a C loop where the CPU overlaps their cache misses."""

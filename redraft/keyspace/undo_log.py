@@ -83,9 +83,11 @@ class DatabaseUndoLog:
         database = self._database
         if self.saved:
             self._restore_keys()
-            database.cache.changed[database] = None
-            database.cache.request_trim()
-            self._undo_log.indexes.on_rolled_back(database, self.saved)
+            if self._originals or database.cache.recency is not None or database.footprint.cold_values:
+                database.cache.changed[database] = None
+                database.cache.request_trim()
+            if self._undo_log.indexes.contents:
+                self._undo_log.indexes.on_rolled_back(database, self.saved)
         database.changes, database.expired, database.expired_fields = self._changes, self._expired, self._expired_fields
         database.dirty, database.dirty_strings = self._dirty, self._dirty_strings
         database.flushing, database.lazy_free = self._flushing, self._lazy_free

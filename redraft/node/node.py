@@ -100,10 +100,10 @@ class Node(TickLoop):
         self.sentinel = SentinelDiscovery(
             self, self.registry, self.clients.channels, self.network.members, self.network.queries
         )
-        self.timing = TimingComponents(self, self.registry, self.network, self.raft_tick)
+        self.timing = TimingComponents(self, self.raft_tick)
         self.gateways = GatewayComponents(self)
         self.peer_input = PeerInput(
-            self, self.migration.payload_elision, self.timing.quiescence, self.transactions, self.gateways.messages
+            self, self.migration.payload_elision, self.timing, self.transactions, self.gateways.messages
         )
         self.log_repair = LogRepair(self, self.registry, self.network.state_loss, self.storage.integrity)
         self.disk_stall = DiskStall(self, self.log_repair)
@@ -180,6 +180,8 @@ class Node(TickLoop):
         """Add the next shard, at startup or at run time."""
         self.shards.append(shard_ctx)
         self.awake.append(shard_ctx)
+        self.ticking[shard_ctx] = None
+        self.placement.leader_balancer.add_shard(shard_ctx)
         self.rafts[shard_ctx.shard.group] = shard_ctx.shard.raft
         shard_ctx.leadership.won.subscribe(self.placement.reconciler.schedule)
         self.timing.timeouts.add(shard_ctx.shard.raft)
@@ -302,6 +304,7 @@ class Node(TickLoop):
     def check_wake_ups(self) -> None:
         """Assert that all pending work is scheduled."""
         self.scheduler.check()
+        self.timing.heartbeats.check()
         assert METADATA_GROUP in self.scheduler.groups or not self.config.raft.has_ready(), "lost wake-up of metadata"
         for shard_ctx in self.shards:
             shard_ctx.ready_loop.check()

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from functools import cached_property
+
 import msgspec
 
 from redraft.ids import NodeId
 
 
-class RaftConfig(msgspec.Struct, frozen=True):
+class RaftConfig(msgspec.Struct, frozen=True, dict=True):
     """Parameters of one member; times in ticks."""
 
     id: NodeId
@@ -45,7 +47,7 @@ class RaftConfig(msgspec.Struct, frozen=True):
             return 1
         return max(1, min((promise_ms - drift_ms) // 2, (promise_ms + self.tick_ms) // 3) // self.tick_ms)
 
-    @property
+    @cached_property
     def promise_ms(self) -> int:
         """How long this member refuses votes after hearing from its leader. Excludes the first tick, which may be
         immediate."""

@@ -65,7 +65,7 @@ class Follower:
                 self.apply_conf_changes(message.entries[first_new - last - 1 :])
             log.committed = max(log.committed, min(message.commit, last))
             self._on_matched(last)
-            return self._acknowledge(message, last)
+            return self._reply(message, last, message.entries[-1].term if message.entries else message.prev_term)
         if message.prev_index < log.committed:
             # These entries were compacted here, so the leader must verify the match.
             return self._acknowledge(message, log.committed)
@@ -117,7 +117,8 @@ class Follower:
     def _on_matched(self, index: Index) -> None:
         """Record that this log matches the leader's up to `index`."""
         self.matched = max(self.matched, index)
-        self.check_recovered()
+        if self._amnesia.amnesiac:
+            self.check_recovered()
 
     def _first_conflict(self, message: Append) -> Index | None:
         """Return the first locally committed index that conflicts with `message`, if any."""

@@ -18,7 +18,7 @@ Invariants (`check`): sizes are tracked for exactly the uncommitted proposals; n
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable
 
 from msgspec import structs
 
@@ -100,6 +100,8 @@ class Leader:
         self._is_commit_lazy = False
         self._commit_needs: dict[NodeId, Index] = {}
         """The commit index for which each follower is waiting."""
+        self.catch_up: Callable[[], None] | None = None
+        """While the group is parked, has the driver call `on_coalesced_round` if there was a new one."""
         self._sync_followers(confs.current)
         self._append(b"", EntryKind.NOOP)
 
@@ -119,6 +121,7 @@ class Leader:
             member: self.followers.get(member) or Progress(Index(self._log.last_index + 1)) for member in members
         }
         self._rounds.cap_lease(quorum.reached(conf, self._promised_until_ms))
+        self._to_send = self._to_send and bool(self.followers)
         if self.transferee not in self.followers or not conf.is_voter(self.transferee):
             self._abort_transfer()
 
@@ -186,7 +189,8 @@ class Leader:
     def on_persisted(self) -> None:
         """Advance the commit index and any transfer after local entries became durable."""
         self.commit()
-        self.on_applied()
+        if self.transferee != NO_NODE:
+            self.on_applied()
 
     def on_applied(self) -> None:
         """Continue a transfer that waits for entries to be applied."""
@@ -198,7 +202,7 @@ class Leader:
         commit index advanced."""
         log = self._log
         index = Index(quorum.reached(self._conf, self._match))
-        if index <= log.committed or log.term(index) != self.term:
+        if index <= log.committed or index < self.first_index:
             return False
         for each in range(log.committed + 1, index + 1):
             self._uncommitted_bytes -= self._sizes.pop(each, 0)
@@ -315,10 +319,7 @@ class Leader:
 
     def heartbeat(self, now_ms: int) -> None:
         """Start a round and send a heartbeat to every follower."""
-        self._rounds.begin(now_ms)
-        lease_ms = self._config.promise_ms - self._config.drift_ms
-        if now_ms >= 0 and lease_ms > 0:
-            self._own_until_ms = max(self._own_until_ms, now_ms + lease_ms)
+        self._begin_round(now_ms)
         for member, progress in self.followers.items():
             commit = Index(min(progress.match, self._log.applying))
             if commit > progress.commit_sent and self._can_wait(progress):
@@ -329,7 +330,31 @@ class Leader:
                     self._aborted_transfers, self._log.known_term(commit),
                 )
             )  # fmt: skip
-        self._count_rounds()
+
+    def _begin_round(self, now_ms: int) -> None:
+        self._rounds.begin(now_ms)
+        lease_ms = self._config.promise_ms - self._config.drift_ms
+        if now_ms >= 0 and lease_ms > 0:
+            self._own_until_ms = max(self._own_until_ms, now_ms + lease_ms)
+        if len(self._conf.voters) == 1:  # otherwise only a reply can complete a quorum
+            self._count_rounds()
+
+    def can_coalesce(self, absent: Collection[NodeId]) -> bool:
+        """Whether all present followers have this leader's timing and have acknowledged its latest round."""
+        current = self._rounds.newest, self._config.promise_ms, self._config.drift_ms
+        return self._rounds.began_ms(self._rounds.newest) >= 0 and all(
+            member in absent or (each.round, each.promise_ms, each.drift_ms) == current
+            for member, each in self.followers.items()
+        )
+
+    def on_coalesced_round(self, began_ms: int, members: Iterable[NodeId]) -> None:
+        """Count a round that the driver has sent since this leader's last input, and that `members` acknowledged."""
+        config, self._ticks = self._config, 0
+        self._begin_round(began_ms)
+        for member in members:
+            self._on_reply(
+                HeartbeatReply(member, config.id, self.term, self._rounds.newest, config.promise_ms, config.drift_ms)
+            )
 
     def tick(self, now_ms: int, *, may_skip_heartbeat: bool = False) -> bool:
         """Advance one tick. Return False if the leader must step down because no majority was active for an election
@@ -381,9 +406,10 @@ class Leader:
     def _idle_heartbeat_ticks(self) -> int:
         config = self._config
         # Members may have different settings, so use the strictest reported.
-        reported = [each for each in self.followers.values() if each.promise_ms != NOT_REPORTED]
-        promise_ms = min([config.promise_ms, *[each.promise_ms for each in reported]])
-        drift_ms = max([config.drift_ms, *[each.drift_ms for each in reported]])
+        promise_ms, drift_ms = config.promise_ms, config.drift_ms
+        for each in self.followers.values():
+            if each.promise_ms != NOT_REPORTED:
+                promise_ms, drift_ms = min(promise_ms, each.promise_ms), max(drift_ms, each.drift_ms)
         return config.idle_heartbeat_ticks(promise_ms, drift_ms)
 
     def can_quiesce(self, absent: Collection[NodeId] = ()) -> bool:
@@ -487,7 +513,8 @@ class Leader:
         if progress.on_accepted(message.index):
             if message.index > self._log.committed:
                 self.commit()
-            self._maybe_send_timeout_now()
+            if self.transferee != NO_NODE:
+                self._maybe_send_timeout_now()
         progress.needs_commit = message.needs_commit
         if was_paused or self._is_commit_due(progress) or progress.next <= self._log.last_index:
             self._to_send = True
@@ -563,7 +590,8 @@ class Leader:
                 began_ms = self._rounds.began_ms(message.round)
                 if began_ms >= 0 and (lease_ms := self._lease_ms(message)):
                     progress.promised_until_ms = max(progress.promised_until_ms, began_ms + lease_ms)
-                self._count_rounds()
+                if progress.round > self._rounds.answered or progress.promised_until_ms > self._rounds.lease_until_ms:
+                    self._count_rounds()
         return progress
 
     def _lease_ms(self, message: AppendReply | HeartbeatReply) -> int:
@@ -591,6 +619,8 @@ class Leader:
     @property
     def lease_until_ms(self) -> int:
         """Lease expiry in monotonic ms; -1 without a lease."""
+        if self.catch_up is not None:
+            self.catch_up()
         return -1 if self._timeout_now_sent or self._log.committed < self.first_index else self._rounds.lease_until_ms
 
     def has_lease(self, now_ms: int) -> bool:
@@ -602,6 +632,8 @@ class Leader:
 
         This works even when the settings allow no lease, but guarantees nothing, so reads must not rely on it.
         """
+        if self.catch_up is not None:
+            self.catch_up()
         began_ms = self._rounds.began_ms(quorum.reached(self._conf, self._answered_round))
         return began_ms >= 0 and now_ms < began_ms + self._config.election_ticks * self._config.tick_ms
 

@@ -99,9 +99,9 @@ class RaftNode:
         hard_state, first_conf = storage.initial_state()
         if conf is None or not conf.members():
             conf = first_conf
-        self._config = config
+        self.config = config
         self._storage = storage
-        self._only_self = (config.id,)
+        self.id = config.id
         alone = ConfState(voters=(config.id,))
         self.first_conf = first_conf if first_conf.members() or first_conf.is_unknown else alone
         """The log's initial configuration at construction: the bootstrap one, or that of an installed snapshot."""
@@ -122,8 +122,10 @@ class RaftNode:
         self.apply_gate: Callable[[list[Entry]], int] | None = None
         """Returns how many committed entries a follower may apply now. After 0, none until `resume_apply`."""
         self._log = Log(storage, hard_state.commit, applied)
-        self._confs = Configurations(applied, conf if conf.members() or conf.is_unknown else alone)
+        self._confs = Configurations(applied, conf if conf.members() or conf.is_unknown else alone, self._follow_conf)
+        self._follow_conf()
         self._amnesia = AmnesiaState()
+        self.amnesiac_peers: Collection[NodeId] = self._amnesia.amnesiac_peers
         self._follower = Follower(config, self._log, self._confs, self._amnesia)
         self._read_confs()
         self._persisted = HardState(self.term, self._vote, self._log.committed, hard_state.promise_ms)
@@ -146,11 +148,19 @@ class RaftNode:
         """Whether a leader reported this node as a non-member and none has replicated to it since."""
         self.is_quiesced = False
         """Whether this member is quiesced and needs no ticks."""
+        self.is_parked = False
+        """Whether the driver withholds ticks, since it exchanges the heartbeats itself. `on_input` must end that."""
         self.on_input: Callable[[], None] = lambda: None
         """Called before any input but a tick. The driver must check `has_ready` afterwards."""
         self.on_wake_needed: Callable[[], None] = lambda: None
         """Called when a quiesced leader gets a request, so that the driver wakes it."""
         self._reset_timeout()
+
+    def _follow_conf(self) -> None:
+        self.conf: ConfState = self._confs.current
+        """The active configuration: the latest in the log, committed or not."""
+        self.is_alone: bool = self.conf.voters == (self.id,) and not self.conf.outgoing
+        """Whether this member is the only voter."""
 
     def _read_confs(self) -> None:
         """Load the membership changes from the unapplied entries."""
@@ -161,11 +171,6 @@ class RaftNode:
             index = Index(entries[-1].index + 1)
 
     # Inspection.
-
-    @property
-    def conf(self) -> ConfState:
-        """The active configuration: the latest in the log, committed or not."""
-        return self._confs.current
 
     @property
     def applied_conf(self) -> ConfState:
@@ -230,18 +235,19 @@ class RaftNode:
     def status(self) -> Status:
         """A summary of this member's state."""
         return Status(
-            self._config.id, self.role, self.term, self.leader_id, self._log.committed, self._applied,
+            self.id, self.role, self.term, self.leader_id, self._log.committed, self._applied,
             self._log.last_index, self._log.stable,
         )  # fmt: skip
 
     # Input.
 
-    def tick(self, now_ms: int, *, may_skip_heartbeat: bool = False) -> None:
-        """Advance the logical clock by one tick at monotonic time `now_ms`. With `may_skip_heartbeat`, a leader with
-        nothing outstanding sends heartbeats only as often as an idle one."""
+    def tick(self, now_ms: int, *, may_skip_heartbeat: bool = False) -> bool:
+        """Advance the logical clock by one tick at monotonic time `now_ms`, and return whether that may have caused
+        output. With `may_skip_heartbeat`, a leader with nothing outstanding sends heartbeats only as often as an idle
+        one."""
         if self.is_quiesced:
             self.skip_ticks(1)  # no heartbeat: a late reply would wake the group
-            return
+            return False
         if self.leader is not None:
             if not self.leader.tick(now_ms, may_skip_heartbeat=may_skip_heartbeat):
                 self._become_follower(self.term, NO_NODE)
@@ -249,12 +255,14 @@ class RaftNode:
                 self.step_down()
             elif self.conf.auto_leave and self.leader.may_change():
                 self._leave_joint(self.leader)
-            return
+            return self.leader is None or self.leader.has_output() or self._log.has_unstable()
         self.skip_ticks(1)
         waits_for_disk = self.role is Role.CANDIDATE and self._must_persist_vote()
         # A vote promise made under a longer election timeout can outlast the current timeout.
-        if self._elapsed_ticks >= self._campaign_ticks() and not waits_for_disk and not self._promise.ticks:
+        if not self._promise.ticks and self._elapsed_ticks >= self._campaign_ticks() and not waits_for_disk:
             self.campaign()
+            return True
+        return False
 
     def skip_ticks(self, ticks: int) -> None:
         """Account for idle ticks for which `tick` was not called (see `ticks_to_deadline`)."""
@@ -269,7 +277,7 @@ class RaftNode:
 
         This is 1 unless the group is idle with a known leader. Only `tick` sends heartbeats; `skip_ticks` does not.
         """
-        if (self.is_quiesced or self.conf.is_unknown) and not self.has_ready():
+        if self.is_parked or ((self.is_quiesced or self.conf.is_unknown) and not self.has_ready()):
             return _NEVER
         if self.amnesiac or self.has_amnesiac_peer() or self.conf.outgoing or self.has_ready() or self.is_halted:
             return 1
@@ -280,16 +288,16 @@ class RaftNode:
     def _campaign_ticks(self) -> int:
         """Return the ticks without a leader after which this member campaigns."""
         # Without pre-vote every candidate, even one that cannot win, restarts the election timers of the others.
-        delays_campaign = (self.delays_campaign or self.is_halted) and self._config.pre_vote
+        delays_campaign = (self.delays_campaign or self.is_halted) and self.config.pre_vote
         campaign_ticks = self._timeout_ticks
         if self.successor != NO_NODE:
-            is_first = self.successor == self._config.id
+            is_first = self.successor == self.id
             campaign_ticks = (
-                self._config.election_ticks + SUCCESSOR_DELAY_TICKS
+                self.config.election_ticks + SUCCESSOR_DELAY_TICKS
                 if is_first
                 else campaign_ticks + NON_SUCCESSOR_DELAY_TICKS
             )
-        return campaign_ticks + (self._config.election_ticks if delays_campaign else 0)
+        return campaign_ticks + (self.config.election_ticks if delays_campaign else 0)
 
     def can_quiesce(self, absent: Collection[NodeId] = ()) -> bool:
         """Whether this member leads an idle group that has a majority without the `absent` members. The driver must
@@ -297,6 +305,27 @@ class RaftNode:
         log, leader = self._log, self.leader
         is_done = leader is not None and leader.can_quiesce(absent) and not (self.has_ready() or self.conf.outgoing)
         return is_done and self._applied == log.stable == log.last_index and not self.has_amnesiac_peer()
+
+    def can_park(self, absent: Collection[NodeId] = ()) -> bool:
+        """Whether ticks would cause nothing but the heartbeats of an idle leader, or nothing at all in a non-member."""
+        if self.is_quiesced or self.is_halted or self.amnesiac:
+            return False
+        if self.leader is None:
+            return self.conf.is_unknown and not (self._promise.ticks or self.has_ready())
+        return self.can_quiesce(absent) and self.leader.can_coalesce(absent)
+
+    def accept_coalesced(self, leader: NodeId, term: Term, promise_ms: int, drift_ms: int) -> bool:
+        """Renew the vote promise for a heartbeat that the driver has received and answers itself. Returns False,
+        without effect, if this member needs a heartbeat of its own."""
+        config, log = self.config, self._log
+        if (self.leader_id, self.term, config.promise_ms, config.drift_ms) != (leader, term, promise_ms, drift_ms):
+            return False
+        if self.is_quiesced or self.is_halted or self.amnesiac or self.conf.is_unknown or self.has_ready():
+            return False
+        is_durable = log.committed == log.stable == log.last_index and self._persisted.promise_ms >= promise_ms
+        if is_accepted := is_durable and self._promise.is_renewable(config):
+            self._on_leader_contact(leader, aborted_transfers=0)
+        return is_accepted
 
     def quiesce(self) -> None:
         """Quiesce the group. This member must be the leader."""
@@ -335,8 +364,8 @@ class RaftNode:
         self._elapsed_ticks = silent_ticks
         if self.leader_id != NO_NODE:
             if not silent_ticks:
-                self._promise.wake_grace_ticks, self._deferred_vote = self._config.election_ticks, None
-            self._reply(HeartbeatReply(self._config.id, self.leader_id, self.term, 0))
+                self._promise.wake_grace_ticks, self._deferred_vote = self.config.election_ticks, None
+            self._reply(HeartbeatReply(self.id, self.leader_id, self.term, 0))
 
     def on_leader_silent(self, silent_ticks: int) -> None:
         """Report that the leader's node has been silent for `silent_ticks`. A woken follower stops waiting for the
@@ -351,7 +380,7 @@ class RaftNode:
     def reconfigure(self, config: RaftConfig) -> None:
         """Switch to new timeouts. Existing vote promises still hold."""
         self.on_input()
-        before, self._config = self._config, config
+        before, self.config = self.config, config
         self._follower.config = config
         if before.tick_ms and config.tick_ms:
             self._promise.reconfigure(before, config)
@@ -365,7 +394,7 @@ class RaftNode:
         self.on_input()
         kept = self.on_input, self.on_wake_needed, self.apply_gate, self.position_at_removal, self.leader_id
         amnesia = self._amnesia
-        RaftNode.__init__(self, self._config, self._storage, Index(0), None, self._random)
+        RaftNode.__init__(self, self.config, self._storage, Index(0), None, self._random)
         self.on_input, self.on_wake_needed, self.apply_gate, self.position_at_removal, self.leader_id = kept
         self._amnesia.amnesiac_peers.update(amnesia.amnesiac_peers)
         if amnesia.amnesiac:
@@ -415,7 +444,7 @@ class RaftNode:
         if term != self.term:
             return
         if self.leader is not None:
-            if leader == self._config.id:
+            if leader == self.id:
                 self.leader.on_keepalive(member)
         elif leader == member:
             self._on_leader_contact(leader, aborted_transfers=0)
@@ -423,7 +452,7 @@ class RaftNode:
     def campaign(self) -> None:
         """Start an election (paper, section 5.2) if this member is eligible."""
         self.on_input()
-        self._campaign(pre=self._config.pre_vote and not self.is_alone)
+        self._campaign(pre=self.config.pre_vote and not self.is_alone)
 
     def propose(self, data: bytes, kind: EntryKind = EntryKind.NORMAL) -> Index:
         """Append an entry and return its index. Raises NotLeaderError, EntryTooBigError, UncommittedFullError,
@@ -477,28 +506,12 @@ class RaftNode:
     @property
     def election_ticks(self) -> int:
         """The minimum election timeout in ticks."""
-        return self._config.election_ticks
-
-    @property
-    def is_alone(self) -> bool:
-        """Whether this member is the only voter."""
-        conf = self._confs.current
-        return conf.voters == self._only_self and not conf.outgoing
+        return self.config.election_ticks
 
     @property
     def is_only_member(self) -> bool:
         """Whether this member is the only voter by a committed configuration, and there is no learner."""
         return self.is_alone and not self._confs.current.learners and self._confs.last_index <= self._log.committed
-
-    @property
-    def id(self) -> NodeId:
-        """The id of this member."""
-        return self._config.id
-
-    @property
-    def config(self) -> RaftConfig:
-        """The current Raft settings."""
-        return self._config
 
     @property
     def has_pending_snapshot(self) -> bool:
@@ -524,7 +537,7 @@ class RaftNode:
         self.on_input()
         if message.term == self.term:
             index = message.meta.index
-            self._reply(AppendReply(self._config.id, message.sender, self.term, index, round=0, rejected=True))
+            self._reply(AppendReply(self.id, message.sender, self.term, index, round=0, rejected=True))
 
     # A corrupt state machine.
 
@@ -574,11 +587,6 @@ class RaftNode:
         """Whether this member may vote: it is not amnesiac, or its recovery quorum has reported."""
         return not self.amnesiac or self._amnesia.min_log is not None
 
-    @property
-    def amnesiac_peers(self) -> Collection[NodeId]:
-        """The peers known to be amnesiac."""
-        return self._amnesia.amnesiac_peers
-
     def has_amnesiac_peer(self) -> bool:
         """Whether another member of the group is amnesiac."""
         return any(map(self.conf.has, self.amnesiac_peers))
@@ -589,7 +597,7 @@ class RaftNode:
         if self.amnesiac:
             return
         self._amnesia.amnesiac = True
-        self._promise.extend(self._config.election_ticks)
+        self._promise.extend(self.config.election_ticks)
         if self.role is not Role.FOLLOWER:
             self._become_follower(self.term, NO_NODE)
 
@@ -621,7 +629,7 @@ class RaftNode:
     def suspend_elections(self, elections: int) -> None:
         """Refuse votes for `elections` election timeouts, and campaign only on an explicit `campaign` call."""
         self.on_input()
-        self._promise.extend(elections * self._config.election_ticks)
+        self._promise.extend(elections * self.config.election_ticks)
 
     def on_recovery_quorum(
         self, min_log: Position, term: Term, *, can_campaign: bool, skips_term: bool = False
@@ -637,7 +645,7 @@ class RaftNode:
             if term > self.term:
                 self._become_follower(term, NO_NODE)
             if self._vote == NO_NODE:
-                self._vote = self._config.id  # use up this term's vote, which may have been cast before the loss
+                self._vote = self.id  # use up this term's vote, which may have been cast before the loss
             self._amnesia.skipped_term = Term(term + 1 if skips_term else 0)
         self._amnesia.set_min_log(min_log, can_campaign=can_campaign)
         self._follower.check_recovered()
@@ -794,18 +802,21 @@ class RaftNode:
         wanting: list[NodeId] = []
         leader = self.leader
         log = self._log
-        later = not may_apply or (entries_first and leader is None and log.has_unstable())
+        later = (
+            not may_apply or log.committed <= log.applying or (entries_first and leader is None and log.has_unstable())
+        )
         gate = self.apply_gate if leader is None else None
-        committed = [] if later else log.take_committed(self._config.max_committed_bytes_per_ready, gate)
+        committed = [] if later else log.take_committed(self.config.max_committed_bytes_per_ready, gate)
         if leader is not None:
-            leader.replicate(sends_commit=bool(committed))
+            if leader.followers:
+                leader.replicate(sends_commit=bool(committed))
             urgent, leader.out = leader.out, urgent
             reads, leader.reads = leader.reads, []
             wanting, leader.snapshot_requests = leader.snapshot_requests, wanting
         snapshot, self._follower.snapshot = self._follower.snapshot, None
         messages, self._messages = self._messages, []
         forces_sync = self._must_persist() or log.replaces_entries
-        entries = log.take_unstable()
+        entries = log.take_unstable() if log.stable < log.last_index or forces_sync else []
         must_sync = bool(entries) or forces_sync or snapshot is not None
         hard_state = HardState(self.term, self._vote, log.committed, self._promise.ms)
         return Ready(
@@ -833,7 +844,7 @@ class RaftNode:
             self._log.on_storage_restored(ready.snapshot)
         if ready.entries:
             self._log.stable_to(ready.entries[-1].index, ready.log_epoch)
-        if ready.must_sync:
+        if ready.must_sync and self._amnesia.amnesiac:
             self._follower.check_recovered()
         if self.leader is None and self.role is Role.CANDIDATE:
             self._count_votes()
@@ -862,13 +873,13 @@ class RaftNode:
         """The state machine has applied everything up to `index`."""
         assert self._applied <= index <= self._log.applying
         self._applied = index
-        if self.leader is not None:
+        if self.leader is not None and self.leader.transferee != NO_NODE:
             self.leader.on_applied()
 
     def apply_change(self, entry: Entry) -> ConfState:
         """Apply a CHANGE entry and return the configuration at its index. A leader that it removes steps down."""
         conf = self._confs.applied_to(entry.index)
-        if self.leader is not None and not self.conf.is_voter(self._config.id):
+        if self.leader is not None and not self.conf.is_voter(self.id):
             self.leader.replicate()
             self._messages += self.leader.out
             self._become_follower(self.term, NO_NODE)
@@ -882,9 +893,9 @@ class RaftNode:
 
     def _reset_timeout(self) -> None:
         self._elapsed_ticks = 0
-        self._timeout_ticks = self._config.election_ticks + self._random.randrange(self._config.election_ticks)
+        self._timeout_ticks = self.config.election_ticks + self._random.randrange(self.config.election_ticks)
         if self.is_alone:
-            self._timeout_ticks = self._config.election_ticks
+            self._timeout_ticks = self.config.election_ticks
 
     def _become_follower(self, term: Term, leader: NodeId) -> None:
         if self.leader is not None:
@@ -908,29 +919,25 @@ class RaftNode:
             return
         self._reset_timeout()
         end = Position(self._log.last_term, self._log.last_index)
-        if (
-            end < self.position_at_removal
-            or not self._confs.may_lead(self._config.id)
-            or not self._amnesia.may_campaign(end)
-        ):
+        if end < self.position_at_removal or not self._confs.may_lead(self.id) or not self._amnesia.may_campaign(end):
             return
         self.leader_id = self.successor = NO_NODE
         self._votes = {}
         if pre:
             self.role = Role.PRE_CANDIDATE
-            self._votes[self._config.id] = True
+            self._votes[self.id] = True
         else:
             self.role = Role.CANDIDATE
             self.term = Term(self.term + 1)
             self._follower.matched = Index(0)
-            self._vote = self._config.id
+            self._vote = self.id
             self._promise.begin_term()
         if transfer_id != NO_TRANSFER:
             self.transfer_term = self.term
         term = Term(self.term + 1) if pre else self.term
-        for member in sorted({*self.conf.voters, *self.conf.outgoing} - {self._config.id}):
+        for member in sorted({*self.conf.voters, *self.conf.outgoing} - {self.id}):
             self._messages.append(
-                Vote(self._config.id, member, term, self._log.last_index, self._log.last_term, pre, transfer_id)
+                Vote(self.id, member, term, self._log.last_index, self._log.last_term, pre, transfer_id)
             )
         self._count_votes()
 
@@ -949,7 +956,7 @@ class RaftNode:
             self._elapsed_ticks = 0
         # A rejected pre-vote reports the local term; a granted one echoes the requested term.
         term = message.term if granted else self.term
-        self._reply(VoteReply(self._config.id, message.sender, term, granted, message.pre))
+        self._reply(VoteReply(self.id, message.sender, term, granted, message.pre))
 
     def _is_log_up_to_date(self, message: Vote) -> bool:
         """Whether a candidate's log is at least as up to date as this member's (paper, section 5.4.1), including any
@@ -981,7 +988,7 @@ class RaftNode:
         if self.role is Role.CANDIDATE:
             if self._must_persist_vote():
                 return
-            self._votes[self._config.id] = True
+            self._votes[self.id] = True
         result = quorum.vote_result(self.conf, self._votes)
         if result is VoteResult.LOST:
             self._become_follower(self.term, NO_NODE)
@@ -991,8 +998,8 @@ class RaftNode:
             if self.is_alone:
                 self._promise.tick(_NEVER)  # clear any `suspend_elections` delay, which a leader does not count down
             self.role = Role.LEADER
-            self.leader_id = self._config.id
-            self.leader = Leader(self._config, self._log, self.term, self._confs, self.amnesiac_peers)
+            self.leader_id = self.id
+            self.leader = Leader(self.config, self._log, self.term, self._confs, self.amnesiac_peers)
 
     def _must_persist(self) -> bool:
         """Whether the hard state needs an fsync: a new term or vote, or a longer vote promise, must survive a restart.
@@ -1016,22 +1023,22 @@ class RaftNode:
         """
         if isinstance(message, Append | Heartbeat | InstallSnapshot):
             self._send_term(message.sender)
-        elif isinstance(message, Vote) and (message.pre or not self._config.pre_vote):
-            self._reply(VoteReply(self._config.id, message.sender, self.term, granted=False, pre=message.pre))
+        elif isinstance(message, Vote) and (message.pre or not self.config.pre_vote):
+            self._reply(VoteReply(self.id, message.sender, self.term, granted=False, pre=message.pre))
 
     def _send_term(self, leader: NodeId) -> None:
-        self._reply(AppendReply(self._config.id, leader, self.term, Index(0), 0, rejected=True))
+        self._reply(AppendReply(self.id, leader, self.term, Index(0), 0, rejected=True))
 
     def _on_leader_contact(self, leader: NodeId, aborted_transfers: int) -> None:
         if self.leader is not None:
             raise DivergedError(
-                f"two leaders: node {leader} leads term {self.term}, and so does this node, {self._config.id}; a "
+                f"two leaders: node {leader} leads term {self.term}, and so does this node, {self.id}; a "
                 "member lost its vote, or one node's disk predates their common configuration; stopping"
             )
         if self.role is not Role.FOLLOWER or self.leader_id != leader:
             self._become_follower(self.term, leader)
         self._elapsed_ticks = 0
-        self._promise.renew(self._config, aborted_transfers)
+        self._promise.renew(self.config, aborted_transfers)
 
     def _on_heartbeat(self, message: Heartbeat) -> None:
         if not self._follower.try_commit(message):
@@ -1039,7 +1046,7 @@ class RaftNode:
             self.mark_amnesiac()
         if message.is_quiesced and self._try_quiesce(message):
             return
-        config = self._config
+        config = self.config
         repair_index = self._log.applying if self.is_halted else Index(0)
         self._reply(
             HeartbeatReply(

@@ -13,6 +13,7 @@ log. `joint_if_needed` therefore makes such a change joint as well.
 from __future__ import annotations
 
 import enum
+from collections.abc import Callable
 
 import msgspec
 
@@ -121,10 +122,11 @@ class Configurations:
     Invariant: indexes increase, and `current` is the last configuration.
     """
 
-    def __init__(self, index: Index, conf: ConfState) -> None:
+    def __init__(self, index: Index, conf: ConfState, on_change: Callable[[], None] = lambda: None) -> None:
         self._states = [(index, conf)]
         self.current = conf
         """The active (latest) configuration. Stored as an attribute because every tick reads it."""
+        self._on_change = on_change
 
     @property
     def last_index(self) -> Index:
@@ -140,13 +142,15 @@ class Configurations:
         """Activate the change appended at `index` and return the new configuration. Raises InvalidChangeError."""
         self.current = changed(self.current, change)
         self._states.append((index, self.current))
+        self._on_change()
         return self.current
 
     def truncate(self, index: Index) -> None:
         """Revert the configurations created at or after `index`."""
         while len(self._states) > 1 and self._states[-1][0] >= index:
             self._states.pop()
-        self.current = self._states[-1][1]
+            self.current = self._states[-1][1]
+            self._on_change()
 
     def applied_to(self, index: Index) -> ConfState:
         """Return the configuration at the applied `index` and discard older ones."""
@@ -158,3 +162,4 @@ class Configurations:
         """Reset to the configuration of a snapshot."""
         self._states = [(index, conf)]
         self.current = conf
+        self._on_change()

@@ -60,6 +60,10 @@ class VotePromise:
         """Extend the promise to at least `ticks`: the member may have answered a leader that it no longer remembers."""
         self.ticks = self._no_transfer_ticks = max(self.ticks, ticks)
 
+    def is_renewable(self, config: RaftConfig) -> bool:
+        """Whether `renew` would restart all running timers."""
+        return self.ticks <= config.election_ticks and not self._no_transfer_ticks
+
     def reconfigure(self, before: RaftConfig, config: RaftConfig) -> None:
         """Rescale the timers to a new tick duration."""
         self.ticks = config.ticks_of(self.ticks * before.tick_ms)

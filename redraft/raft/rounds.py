@@ -27,12 +27,12 @@ _NO_ROUNDS = array("q", [-1]) * MAX_ROUNDS
 class Rounds:
     """The heartbeat rounds of one leader term."""
 
-    __slots__ = ("_answered", "_began_ms", "_reads", "lease_until_ms", "newest")
+    __slots__ = ("_began_ms", "_reads", "answered", "lease_until_ms", "newest")
 
     def __init__(self) -> None:
         self.newest = 0
         """The latest round number; 0 before the first."""
-        self._answered = 0
+        self.answered = 0
         """The latest round acknowledged by a majority."""
         self._began_ms = _NO_ROUNDS[:]
         """Ring buffer of round start times; -1 for a round that grants no lease."""
@@ -56,7 +56,7 @@ class Rounds:
 
     def on_answered(self, number: int) -> list[ReadState]:
         """Record that a majority acknowledged rounds up to `number`, and return the reads this confirms."""
-        self._answered = max(self._answered, number)
+        self.answered = max(self.answered, number)
         ready = []
         while self._reads and self._reads[0][0] <= number:
             ready.append(self._reads.popleft()[1])
@@ -83,7 +83,7 @@ class Rounds:
 
     def check(self) -> None:
         """Assert the invariants."""
-        assert self._answered <= self.newest
+        assert self.answered <= self.newest
         waited_for = [number for number, _ in self._reads]
         assert waited_for == sorted(waited_for)
-        assert all(self._answered < number <= self.newest for number in waited_for)
+        assert all(self.answered < number <= self.newest for number in waited_for)

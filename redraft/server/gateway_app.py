@@ -116,7 +116,7 @@ class GatewayApp(BaseApp):
         they belong to another cluster now, or DivergedError."""
         while True:
             await reactor.pause(ISOLATION_POLL_SECONDS)
-            if node.peers.has_links():
+            if node.peers.links:
                 continue
             try:
                 seed = await find_seed(self._settings, parse_seeds(self._settings), reactor.peer_context())
@@ -127,7 +127,7 @@ class GatewayApp(BaseApp):
                 node.gateways.metadata.learn(seed.description.member, Position(), seed.description.entries)
                 _keep_seed_address(node, seed)
                 reactor.wake()
-            elif not node.peers.has_links():
+            elif not node.peers.links:
                 raise UserError(f"{seed.address} belongs to another cluster now; restart the gateway to use it")
 
     async def _housekeep(self, node: Node, reactor: Reactor, history: History) -> None:

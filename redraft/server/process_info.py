@@ -155,6 +155,7 @@ class SystemProcess(ProcessUsage):
         self._shrink_cursor = 0
         """Start index of the last batch of shrunk shards."""
         self._round_robin = RoundRobin()
+        self._sampled_at: dict[int, object] = {}
         self._shard_bytes: dict[int, int] = {}
         """Last sampled key memory without cold values, by shard index."""
         self._disk = DiskSpaceMonitor(settings.dir)
@@ -234,8 +235,12 @@ class SystemProcess(ProcessUsage):
         for shard_ctx in node.shards[self._shrink_cursor : self._shrink_cursor + SHRINK_BATCH_SHARDS]:
             shard_ctx.shard.keyspace.shrink()
         shards = self._round_robin.take(node.shards, node.awake) if self._shard_bytes else node.shards
+        cache = node.memory.value_cache
         for shard_ctx in shards:
-            keyspace = shard_ctx.shard.keyspace
+            keyspace, state = shard_ctx.shard.keyspace, (shard_ctx.shard.applied, cache.unloads, cache.misses)
+            if self._sampled_at.get(shard_ctx.shard_index) == state:
+                continue
+            self._sampled_at[shard_ctx.shard_index] = state
             size_bytes = keyspace.memory_bytes()
             self._shard_bytes[shard_ctx.shard_index] = size_bytes - keyspace.cold_bytes()
             if len(node.shards) > 1:

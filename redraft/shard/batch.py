@@ -99,7 +99,7 @@ class Transaction(NamedTuple):
                 yield answer.script
 
 
-class EffectReplay(NamedTuple):
+class EffectReplay(msgspec.Struct, frozen=True):
     """Replaces a speculatively executed `Command` in a batch item, and applies its effects after commit."""
 
     repeat: Callable[[], list[Reply]]
@@ -457,7 +457,7 @@ class Batch:
         """Add a run of speculative commands totaling `size` bytes. `may_overtake` requires that the owner has no
         pending call."""
         items = len(self.items)
-        if not (may_overtake and self._join_scripts(owner, command, argvs, database)):
+        if not (may_overtake and self.speculative and self._join_scripts(owner, command, argvs, database)):
             self._add(owner, command, argvs, database)
         if len(self.items) > items:
             self.redirects = True
@@ -547,7 +547,8 @@ class Batch:
         self.fragments.append(b"")
 
     def _begin_joined(self, joined: Joined, count: int) -> None:
-        self._end_joined()
+        if self.joined is not None:
+            self._end_joined()
         self.joined, self.joined_calls = joined, count
         self.joined_start = len(self.fragments)
         self.joined_items.add(len(self.items))

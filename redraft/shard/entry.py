@@ -25,6 +25,7 @@ from itertools import chain
 from typing import NamedTuple, cast
 
 import hiredis
+import msgspec
 
 from redraft.errors import CorruptDataError
 from redraft.levels import FIRST, JSON_AND_SEARCH, KEEPS_REDIS_7, NEWEST, OWNER_EXPIRY, PORTABLE_WRITES, REDIS_8
@@ -52,7 +53,7 @@ MULTI = pack((b"MULTI",))
 EXEC = pack((b"EXEC",))
 
 
-class EntryHeader(NamedTuple):
+class EntryHeader(msgspec.Struct, frozen=True, gc=False):
     """The timestamp and random seed that the leader assigned to an entry."""
 
     time_ms: int

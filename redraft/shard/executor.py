@@ -432,7 +432,7 @@ class Executor:
             replies = self.execute_items(batch.items[:count])
         finally:
             self.read_clock.set_clock(clock_ms)
-        return replies + self.execute_items(batch.items[count:])
+        return replies + self.execute_items(batch.items[count:]) if count < len(batch.items) else replies
 
     def execute_items(self, items: list[Run]) -> list[list[Reply]]:
         """Execute the items of a batch at the current time, and return the replies of each."""

@@ -23,7 +23,7 @@ from collections.abc import Callable
 from collections.abc import Set as AbstractSet
 from itertools import chain
 from random import Random
-from typing import Any, NamedTuple, Protocol
+from typing import Any, Protocol
 
 import msgspec
 from msgspec import structs
@@ -46,7 +46,7 @@ from redraft.raft.membership import decode_change
 from redraft.raft.messages import NON_MEMBER, ConfState, Entry, EntryKind
 from redraft.raft.ready import Ready
 from redraft.shard import entry
-from redraft.shard.batch import Batch, Recipients, Transaction
+from redraft.shard.batch import Batch, Transaction
 from redraft.shard.executor import Executor
 from redraft.shard.mixed import Mixed
 from redraft.shard.reply_plans import READS, decode_plan
@@ -69,6 +69,9 @@ moment, so that the clients that were just answered can join the next entry."""
 MAX_SPECULATION_NS = 50_000_000
 """A batch is closed when its scripts are expected to take this long; reads are answered between two such batches."""
 
+NO_WRITES, SOME_WRITES, MORE_WRITES_EXPECTED, PIPELINED_WRITES, URGENT_WRITES = range(5)
+"""What pending writes demand of the tick before they are proposed: to read the input that has arrived meanwhile, to
+wait briefly for more, to read without waiting, or neither. The highest demand counts."""
 TOO_LARGE = "ERR the write is too large to be replicated"
 
 
@@ -95,7 +98,7 @@ class _EntryAbortedError(StorageError):
     """The replica halted while it was applying an entry."""
 
 
-class Outcome(NamedTuple):
+class Outcome(msgspec.Struct, frozen=True):
     """The result of a batch: executed, rejected or unknown."""
 
     batch: Batch
@@ -139,8 +142,10 @@ class Shard:
         reads = Random(seeds.getrandbits(64))
         self._table = table
         self.executor = Executor(keyspace, table, monotonic_ns, reads)
+        self.keyspace = keyspace
         self.speculator = Speculator(self.executor, table, monotonic_ns, reads)
         self.read_clock = self.executor.read_clock
+        self.read = self.executor.read
         self.read_clock.set_state(applied.time_ms)
         self._monotonic_ns = monotonic_ns
         self.is_speculation_paused = False
@@ -171,20 +176,15 @@ class Shard:
         """The log index of the image on disk."""
         self.breakpoint: tuple[Index, Callable[[], None]] | None = None
         """An entry, and a function to call between applying it and the next."""
-        self.after_entry: Callable[[Shard], None] = lambda _: None
-        """Called after each applied entry. It may call `RaftNode.pause_apply`."""
+        self.after_entry: Callable[[Shard], bool] = lambda _: False
+        """Called after each applied entry. Returns whether it has called `RaftNode.pause_apply`."""
         self.admit_entry: Callable[[int], bool] = lambda _: True
         """Whether the disk has room for a new entry of this size."""
-        self.plan_replies: Callable[[Batch], bytes] = lambda _: b""
+        self.plan_replies: Callable[[Batch], bytes] | None = None
         """Returns the encoded reply plan of a batch, if it needs one."""
         self.log_observers: tuple[LogObserver, ...] = ()
         self.flushing_bytes = 0
         """The log bytes that the running flush covers."""
-
-    @property
-    def keyspace(self) -> Keyspace:
-        """The replicated state."""
-        return self.executor.keyspace
 
     def accepts_slots(self, slots: AbstractSet[int]) -> bool:
         """Whether the shard accepts commands for `slots`: it owns all of them and none is being sealed."""
@@ -297,10 +297,6 @@ class Shard:
                 return batch
         return self.batch
 
-    def read(self, recipients: Recipients, command: Command, argvs: list[list[bytes]], database: int) -> list[Reply]:
-        """Execute a run of reads now, for one or more owners."""
-        return self.executor.read(recipients, command, argvs, database)
-
     def needs_no_entry(self, command: Command, argvs: list[list[bytes]], database: int) -> bool:
         """Whether these calls of a `may_be_noop` write can run as reads: they are no-ops on the current state
         and no write is pending."""
@@ -374,7 +370,7 @@ class Shard:
     def holds_back(self) -> bool:
         """Whether batches must wait for a cross-shard transaction, which a new leader may yet find in its log."""
         return self.raft.leader is not None and (
-            self.is_locked or self.executor.keyspace.ledger.prepared is not None or not self.has_applied_earlier_terms()
+            self.is_locked or self.keyspace.ledger.prepared is not None or not self.has_applied_earlier_terms()
         )
 
     def unproposed(self) -> list[Batch]:
@@ -415,17 +411,21 @@ class Shard:
         clock.set_state(self.applied.time_ms)
         clock.set_clock(clock_ms)
 
-    def expects_more(self) -> bool:
-        """Whether to delay the open batch briefly for the clients just answered. Never true for a single voter."""
-        return (
-            self._writes_answered > max(FEW_WRITES, self.batch.writes)
-            and not self._in_flight
-            and not self.raft.is_alone
-        )
-
     def has_writes(self) -> bool:
         """Whether writes are queued or in flight, which suggests that more will follow."""
         return bool(self._in_flight or self.batch.items)
+
+    def pending_writes(self) -> int:
+        """What the unproposed writes demand of the tick. A single voter never waits for the clients just answered."""
+        batch = self.batch
+        if not (self.may_propose() if self._in_flight or self.queued or self.is_locked else batch.items):
+            return NO_WRITES
+        if batch.is_urgent:
+            return URGENT_WRITES
+        expects_more = self._writes_answered > max(FEW_WRITES, batch.writes) and not (
+            self._in_flight or self.raft.is_alone
+        )
+        return MORE_WRITES_EXPECTED if expects_more else SOME_WRITES
 
     def propose(self, now_ms: int, *, everything: bool = False) -> list[Outcome]:
         """Propose the closed batches, and the open one if `may_propose` or `everything` is true.
@@ -456,7 +456,8 @@ class Shard:
             except SpeculationAbortedError:
                 outcomes.append(_refused(batch, RETRY if self.raft.is_halted else NOT_PROPOSED))
                 continue
-            if plan := self.plan_replies(batch):  # a script that only publishes must not be repeated either
+            # A script that only publishes must not be repeated either.
+            if self.plan_replies is not None and (plan := self.plan_replies(batch)):
                 data = entry.with_plan(data or batch.encode(self._time_ms, 0, self._table.entry_level), plan)
             if not data:
                 outcomes.append(self._execute(batch, entry.EntryHeader(self.applied.time_ms, 0)))
@@ -485,7 +486,8 @@ class Shard:
         """Encode a batch's entry, or return b"" if its scripts wrote nothing and it needs none. Raises
         SpeculationAbortedError."""
         seed = self._seeds.getrandbits(64)
-        batch.expire(self._time_ms)
+        if batch.expiring:
+            batch.expire(self._time_ms)
         if not batch.speculative:
             return batch.encode(self._time_ms, seed, self._table.entry_level)
         level = self._table.entry_level  # the batch may change it with CONFIG SET
@@ -526,13 +528,18 @@ class Shard:
 
     def _apply(self, ready: Ready, outcomes: list[Outcome]) -> None:
         conf, time_ms, table_version = self.applied.conf, self.applied.time_ms, self.applied.table_version
+        in_flight = self._in_flight
         for committed in ready.committed:
-            if self._in_flight:
+            if in_flight and (
+                (oldest := in_flight[0]).index != committed.index
+                or oldest.term != committed.term
+                or oldest.is_abandoned
+            ):
                 outcomes += self._superseded_by(committed)
             if committed.kind is EntryKind.NORMAL and committed.data:
                 header = entry.header(committed.data)
                 if header.time_ms < time_ms:
-                    header = header._replace(time_ms=time_ms)
+                    header = structs.replace(header, time_ms=time_ms)
                 time_ms = header.time_ms
                 if committed.data.startswith(TIMED_COMMIT, entry.HEADER_BYTES):
                     header = execution_header(committed.data, header)
@@ -540,7 +547,7 @@ class Shard:
                 if header.time_ms < time_ms:
                     self.read_clock.set_state(time_ms)
                 self._time_ms = max(self._time_ms, time_ms)
-                keyspace = self.executor.keyspace
+                keyspace = self.keyspace
                 has_grown, self.executor.has_grown = self.executor.has_grown, False
                 keyspace.cache.on_applied(keyspace, len(committed.data), has_grown)
             elif committed.kind is EntryKind.CHANGE:
@@ -551,8 +558,7 @@ class Shard:
                 observer.on_applied(self)
             if self.breakpoint is not None and self.breakpoint[0] == committed.index:
                 self.breakpoint[1]()
-            self.after_entry(self)
-            if self.raft.is_apply_paused:
+            if self.after_entry(self):
                 break
         if ready.committed:
             self.raft.applied_to(self.applied.index)
@@ -719,6 +725,7 @@ class Shard:
             old.end_flush()
             self.flush = None
         self.executor.install_keyspace(keyspace)
+        self.keyspace = keyspace
         keyspace.inherit(old)
         self.applied = applied
         self._time_ms = max(self._time_ms, applied.time_ms)
@@ -730,6 +737,11 @@ class Shard:
             self.speculator.is_halted = False
         for observer in self.log_observers:
             observer.on_discontinuity(self)
+
+    def reload(self, keyspace: Keyspace) -> None:
+        """Switch to the same state as loaded from the image."""
+        self.executor.replace_keyspace(keyspace)
+        self.keyspace = keyspace
 
     def clear(self) -> None:
         """Discard all state after this replica was removed from the group."""

@@ -124,6 +124,7 @@ class Speculator:
         """The node services: `NodeServices` plus whatever the speculative commands need."""
         self.quota: Quota | None = None
         """The node's memory limits."""
+        self.on_indexes_changed: Callable[[], None] = lambda: None
         self._meter: SpeculationMeter
         self._header: entry.EntryHeader
         self._parts: dict[int, list[Part]] = {}
@@ -213,7 +214,8 @@ class Speculator:
                 batch.logged += count
             for _, action in self._reports:
                 action()
-            self._undo.unexecuted = ((each.database, each.argv[each.command.first_key]) for each in self._blind)
+            if self._blind:
+                self._undo.unexecuted = ((each.database, each.argv[each.command.first_key]) for each in self._blind)
             batch.touched = self._undo
         finally:
             self.roll_back()
@@ -232,7 +234,7 @@ class Speculator:
         executor.read_context.has_redis_8_formats = self._apply_executor.read_context.has_redis_8_formats
         executor.read_context.key_cursors = self._apply_executor.read_context.key_cursors
         executor.limit_replies(self._apply_executor.read_context.replies)
-        self._meter = SpeculationMeter(self.quota, batch, self.keyspace.cache.pages)
+        self._meter = SpeculationMeter(self.quota, batch, executor.keyspace.cache.pages)
         self._undo = KeyspaceUndoLog(self._apply_executor.keyspace)
         self._seed = seed & 0xFFFFFFFF
         self._header = entry.EntryHeader(time_ms, seed, level=level)
@@ -256,6 +258,8 @@ class Speculator:
         del self._undo  # it holds the values that the writes replace
         self._reading.tally, self._context.served = self._executor.tally, []
         self._context.in_transaction = self._reading.in_transaction = False
+        if self._apply_executor.keyspace.library.indexes:
+            self.on_indexes_changed()
 
     def next_transaction(self) -> list[Effect]:
         """Serve the commands that the writes so far unblock, and start a transaction. Returns the list that collects
@@ -350,7 +354,7 @@ class Speculator:
         """Execute a run of scripts and return the effects to log."""
         _, argvs, database, recipients = batch.items[item]
         first_ns = self._monotonic_ns()
-        run = self._run = ScriptRun(database, self.keyspace.waiters.by_key, first_ns, first_ns, recipients)
+        run = self._run = ScriptRun(database, self._executor.keyspace.waiters.by_key, first_ns, first_ns, recipients)
         replies, budget = run.replies, self._context.replies
         self.current_owner = lambda: recipient_at(recipients, run.position)
         is_in_bulk = len(argvs) > 1 and command.run is not None and self._apply_executor.slow_ns >= RUN_NS

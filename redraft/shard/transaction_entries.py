@@ -6,6 +6,8 @@ that those versions can apply.
 
 from __future__ import annotations
 
+from msgspec import structs
+
 from redraft.keyspace.transactions import Ledger, Prepared, TransactionHeader, decode_header, encode_header
 from redraft.levels import TRANSACTIONS
 from redraft.shard import entry
@@ -57,7 +59,7 @@ def execution_header(data: bytes, header: entry.EntryHeader) -> entry.EntryHeade
     """An entry's header with the time at which its commands execute, which for a commit may precede the log's."""
     if not data.startswith(TIMED_COMMIT, entry.HEADER_BYTES):
         return header
-    return header._replace(time_ms=int.from_bytes(data[_TIME_OFFSET : _TIME_OFFSET + _TIME_BYTES]))
+    return structs.replace(header, time_ms=int.from_bytes(data[_TIME_OFFSET : _TIME_OFFSET + _TIME_BYTES]))
 
 
 def ledger_after(ledger: Ledger, data: bytes) -> Ledger:

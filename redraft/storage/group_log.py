@@ -167,7 +167,8 @@ class GroupLog:
             if size > LARGE_BYTES:
                 self._large.append(entry.index)
         self._last = entries[-1].index
-        self._trim()
+        if self._tail_bytes * self._groups > TAIL_BYTES:
+            self._trim()
 
     def share_with(self, groups: int) -> None:
         """Limit the cache to an equal share among `groups` groups."""

@@ -338,7 +338,7 @@ class LogStore:
     def write(self, updates: Sequence[GroupUpdate], *, may_wait: bool = False) -> None:
         """Write all groups' updates as one batch; durable after the next `sync`. `may_wait`: the caller can afford an
         fsync, so large entries are sideloaded. Raises StorageError, also for entries that would leave a gap."""
-        self._write(lambda: self._batch_of(updates, self._sideload(updates) if may_wait else {}), "writing the log")
+        self._write(partial(self._batch_of, updates, may_wait=may_wait), "writing the log")
         for group, hard_state, entries in updates:
             own = self._groups[group]
             if hard_state is not None:
@@ -362,10 +362,11 @@ class LogStore:
         except OSError as error:
             self._fail("writing the log", error)
 
-    def _batch_of(self, updates: Sequence[GroupUpdate], pointers: Pointers) -> WriteBatch:
+    def _batch_of(self, updates: Sequence[GroupUpdate], *, may_wait: bool) -> WriteBatch:
+        pointers = self._sideload(updates) if may_wait else {}
         batch = WriteBatch(raw_mode=True)
         for group, hard_state, entries in updates:
-            own = self.group(group)
+            own = self._groups.get(group) or self.group(group)
             if hard_state is not None:
                 batch.put(*state_record(group, hard_state))
             if entries:

@@ -21,7 +21,15 @@ from redraft.raft.ready import Ready
 from redraft.resp.reply import OK
 from redraft.shard import entry, shard
 from redraft.shard.batch import Batch
-from redraft.shard.shard import FEW_WRITES, FULL_BYTES, MAX_IN_FLIGHT, AppliedPoint, Outcome, Shard
+from redraft.shard.shard import (
+    FEW_WRITES,
+    FULL_BYTES,
+    MAX_IN_FLIGHT,
+    MORE_WRITES_EXPECTED,
+    AppliedPoint,
+    Outcome,
+    Shard,
+)
 from support.member import NOW_MS, Member, state
 from support.memory_log import MemoryStorage
 from support.scripts import script, table_with_try
@@ -448,16 +456,18 @@ def test_a_batch_waits_for_clients_that_just_got_their_replies(follower: Followe
             follower.add("SET", "a", number)
 
     write(FEW_WRITES + 2)
-    assert not follower.shard.expects_more(), "nobody was answered yet"
+    assert follower.shard.pending_writes() != MORE_WRITES_EXPECTED, "nobody was answered yet"
     follower.propose()
     write(1)
-    assert not follower.shard.expects_more(), "an entry is under way: when it is committed, more will come"
+    assert follower.shard.pending_writes() != MORE_WRITES_EXPECTED, (
+        "an entry is under way: when it is committed, more will come"
+    )
     follower.commit("SET a 1", index=11)
-    assert follower.shard.expects_more()
+    assert follower.shard.pending_writes() == MORE_WRITES_EXPECTED
     write(FEW_WRITES)
-    assert follower.shard.expects_more()
+    assert follower.shard.pending_writes() == MORE_WRITES_EXPECTED
     write(1)
-    assert not follower.shard.expects_more(), "all are there"
+    assert follower.shard.pending_writes() != MORE_WRITES_EXPECTED, "all are there"
 
 
 def test_a_single_node_does_not_delay_its_batches() -> None:
@@ -465,7 +475,7 @@ def test_a_single_node_does_not_delay_its_batches() -> None:
     for _ in range(2):
         for number in range(FEW_WRITES + 2):
             member.add("SET", "a", number)
-            assert not member.shard.expects_more()
+            assert member.shard.pending_writes() != MORE_WRITES_EXPECTED
         member.propose()
         member.settle()
 

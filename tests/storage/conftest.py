@@ -170,6 +170,7 @@ class ShardNode:
         self._persist()
         replies = self._take_replies()
         self.answered += len(replies)
+        self.node.scheduler.collect.run()
         self.node.scheduler.background.run()
         self.node.scheduler.end.run()
         if self.node.shards[0].flusher.phase is Phase.WRITING:

@@ -234,7 +234,7 @@ def _print_json(state: GroupState, record: DecodedEntry) -> None:
     if record.term is not None:
         fields["term"] = record.term
     if record.header is not None:
-        fields["time_ms"], fields["seed"] = record.header[:2]
+        fields["time_ms"], fields["seed"] = record.header.time_ms, record.header.seed
         fields["commands"] = [*map(_json_command, record.commands)]
     if record.change is not None:
         fields["changes"] = [

@@ -68,6 +68,7 @@ class ValueCache:
         self.limit_bytes = NO_LIMIT
         self.request_trim: Callable[[], None] = lambda: None
         """Schedules `trim`; set by the node. Must follow whatever makes `needs_trim` true."""
+        self.request_tick: Callable[[], None] = lambda: None
         self.recency: Recency | None = None
         """Where lookups and writes record their keys; None while accesses are not tracked."""
         self.changed: dict[CachedDatabase, None] = {}
@@ -130,6 +131,7 @@ class ValueCache:
     def set_limit(self, limit_bytes: int) -> None:
         """Change the budget. A surplus is unloaded over the following ticks."""
         self.request_trim()
+        self.changed.update(self._estimated)
         self.limit_bytes = limit_bytes
         self._decoded_limit_bytes = min(MAX_DECODED_BYTES, limit_bytes // DECODED_DIVISOR)
         self.pages.max_live_bytes = min(MAX_LIVE_BYTES, limit_bytes // DECODED_DIVISOR)
@@ -228,19 +230,30 @@ class ValueCache:
 
     def on_applied(self, keyspace: CachedKeyspace, entry_bytes: int, has_grown: bool = False) -> None:
         """Note that a log entry has changed a keyspace. With `has_grown`, it may have added far more than its size."""
-        self.request_trim()
+        self._logged_bytes += entry_bytes
+        is_due = has_grown or self._logged_bytes > self.limit_bytes // REMEASURE_DIVISOR
         for database in keyspace.databases.values():
-            self.changed[database] = None
+            if (
+                is_due
+                or self.recency is not None
+                or self._paged
+                or database.footprint.packable
+                or database.footprint.resized
+            ):
+                self.changed[database] = None
+            else:  # with half of the budget to spare, the next Raft tick is soon enough
+                self._estimated[database] = None
         if keyspace.idempotency_records.changes or keyspace.idempotency_records.dirty:  # expiry counts as no change
             self.changed[keyspace.idempotency_records] = None
-        self._logged_bytes += entry_bytes
+        (self.request_trim if self.changed else self.request_tick)()
         self._unmeasured_bytes += entry_bytes
         if self._unmeasured_bytes >= LOGGED_BYTES_PER_VALUE * MEASURED_PER_STEP:
             count, self._unmeasured_bytes = divmod(self._unmeasured_bytes, LOGGED_BYTES_PER_VALUE)
             for database in keyspace.databases.values():
                 database.footprint.count(count, database.stored)
-        if has_grown or self._logged_bytes > self.limit_bytes // REMEASURE_DIVISOR:
+        if is_due:
             self._logged_bytes = 0
+            self.changed.update(self._estimated)
             for database in [*self._sizes, *self.changed]:
                 if database.footprint.uncounted:
                     database.footprint.count_large(database.stored)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Container
 from functools import lru_cache
-from typing import NamedTuple, TypeAlias
+from typing import TypeAlias
 
 import msgspec
 
@@ -73,7 +73,7 @@ def marker_of(stored: Stored, counted_bytes: int) -> Cold:
     return cold_marker(type_name_of(stored), counted_bytes, ttl_summary(stored))
 
 
-class ChangeSet(NamedTuple):
+class ChangeSet(msgspec.Struct, frozen=True):
     """Keys whose changes are not in the image yet, so that their values must stay in memory."""
 
     keys: Container[bytes]

@@ -26,13 +26,9 @@ from redraft.node.base.running_clock import RunningClock
 from redraft.node.base.scheduler import Scheduler
 from redraft.node.base.user_directory import UserDirectory
 from redraft.redis_version import AUTO, RedisVersion, reported_version
-from redraft.shard.shard import Shard
+from redraft.shard.shard import NO_WRITES, Shard
 
 S_co = TypeVar("S_co", bound="ShardState", covariant=True)
-
-NO_WRITES, FEW_WRITES, MORE_WRITES_EXPECTED, PIPELINED_WRITES, URGENT_WRITES = range(5)
-"""What pending writes demand of the tick before they are proposed: to read the input that has arrived meanwhile, to
-wait briefly for more, to read without waiting, or neither. The highest demand counts."""
 
 
 class ShutdownRequest(NamedTuple):
@@ -110,9 +106,15 @@ class NodeState(Generic[S_co]):
         self.congested_groups: set[GroupId] = set()
         """The shards that were left congested, and may still be."""
         self.awake: list[S_co] = []
-        """The shards that get Raft ticks: those not quiesced, and the first, whose clock every frame carries."""
-        self.ticked: Sequence[S_co] = self.awake
-        """The awake shards whose periodic work ran in the last Raft tick."""
+        """The shards that are not quiesced, after the first, whose clock every frame carries."""
+        self.ticking: dict[S_co, None] = {}
+        """Those among them that have periodic work: all but the parked ones (`node.loop.coalesced_heartbeats`)."""
+        self.ticked: Sequence[S_co] = ()
+        """Those whose periodic work ran in the last Raft tick."""
+        self.raft_ticks = 0
+        """The number of Raft ticks, including those that the node has slept through."""
+        self.coalesced_heard_ns: dict[NodeId, int] = {}
+        """When each peer last sent a heartbeat for parked groups."""
         self.client_idle_ticks = 0
         """Raft ticks since the last input from a client."""
 
@@ -202,8 +204,8 @@ class ShardState:
         shard.on_work = shard.raft.on_input = self.request_drive
         self.is_quiesced = False
         """Whether the group is quiesced: it has no heartbeats and no elections."""
-        self.idle_ticks = 0
-        """Raft ticks since the shard last had work."""
+        self.active_at = node.raft_ticks
+        """The Raft tick in which the shard last had work."""
 
         self.prepared_snapshot: Index | None = None
         """Index of a received snapshot that is ready to install."""
@@ -234,7 +236,7 @@ class ShardState:
 
     def activate(self) -> None:
         """Prepare the shard for use: wake it if quiesced, and restart its idle time."""
-        self.idle_ticks = 0
+        self.active_at = self._node.raft_ticks
         if self.is_quiesced:
             self.unquiesce()
         if self.cache_epoch != self._node.cache_epoch:
@@ -246,12 +248,33 @@ class ShardState:
         if self.shard_index:
             self._node.awake.append(self)
         self.woken.emit(silent_ticks)
+        self.resume_ticking()
+
+    @property
+    def idle_ticks(self) -> int:
+        """Raft ticks since the shard last had work."""
+        return self._node.raft_ticks - self.active_at
+
+    def resume_ticking(self) -> None:
+        """Have the periodic work of a parked shard run again."""
+        if not self.is_quiesced:
+            self._node.ticking[self] = None
+
+    def on_unparking(self) -> None:
+        """Return to the group's own heartbeats."""
+        self.leader_heard_ns = self._last_heard_ns()
+        self.resume_ticking()
+
+    def _last_heard_ns(self) -> int:
+        raft = self.shard.raft
+        is_coalesced = raft.is_parked and raft.leader is None and not raft.conf.is_unknown
+        return self._node.coalesced_heard_ns[raft.leader_id] if is_coalesced else self.leader_heard_ns
 
     def leader_silent_ms(self) -> int:
         """Return the time since the leader was last heard from, or -1 if it never was."""
         if not self.leader_heard_ns:
             return -1
-        return (self._node.clock.monotonic_ns() - self.leader_heard_ns) // 1_000_000
+        return (self._node.clock.monotonic_ns() - self._last_heard_ns()) // 1_000_000
 
     def is_effective_leader(self) -> bool:
         """Whether this node is the shard's effective leader: it holds the lease, lacks it only because of quiescence,

@@ -67,7 +67,7 @@ class Channels(LocalChannels):
         self._remote[PATTERN].removed.subscribe(self._remote_matchers.pop)
 
     def _report(self, kind: ChannelKind, names: Iterable[bytes]) -> None:
-        if self._peers.has_links():
+        if self._peers.links:
             self._remote[kind].report(self._counts(kind, names))
 
     def _counts(self, kind: ChannelKind, names: Iterable[bytes]) -> dict[bytes, int]:

@@ -19,6 +19,8 @@ import enum
 from collections import deque
 from typing import TYPE_CHECKING, Any
 
+import msgspec
+
 from redraft.acl.permissions import Permissions
 from redraft.acl.user import DEFAULT_USER
 from redraft.commands.command import Command
@@ -58,16 +60,13 @@ _REPLIES_ON = ReplyMode.ON  # an enum member lookup costs as much as a call
 _REFUSES_TRANSACTION = WriteRefusal.TRANSACTION
 
 
-class Segment:
+class Segment(msgspec.Struct, eq=False):
     """Replies of one session that become ready together."""
 
-    __slots__ = ("batch", "parts", "session")
-
-    def __init__(self, session: Session, batch: Batch | None) -> None:
-        self.session = session
-        self.batch = batch
-        """The batch that the replies wait for; None once they are ready."""
-        self.parts: list[bytes] = []
+    session: Session
+    batch: Batch | None
+    """The batch that the replies wait for; None once they are ready."""
+    parts: list[bytes] = []
 
 
 class Session:

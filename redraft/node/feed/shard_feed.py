@@ -117,7 +117,7 @@ class ShardFeed:
 
     def tick(self) -> None:
         """Follow leader changes, which wake their shard."""
-        for state in self._node.awake:
+        for state in self._node.ticking:
             self._review(state)
 
     def _refresh(self, kinds: str) -> None:

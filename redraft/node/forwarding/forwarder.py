@@ -128,6 +128,7 @@ class Forwarder:
         self._schedule_tick = node.scheduler.deferrable_tick.task(
             self.tick, lambda: self.requests or state.is_leaderless
         )
+        self._await_leader = leadership.refreshed.task(self.step, lambda: self.held)
 
     @property
     def is_idle(self) -> bool:
@@ -198,6 +199,7 @@ class Forwarder:
         request.to = NO_NODE
         request.round = request.reply_deadline_ns = 0
         self.held[request.session.id] = request
+        self._await_leader()
         self._schedule()
         if self._state.is_quiesced:  # the shard may have quiesced while the request was in flight
             self._state.activate()
@@ -212,7 +214,7 @@ class Forwarder:
                     self.answer_if_blocked(request)
         is_led = self._shard.raft.leader is not None or self.is_reachable(self._shard.raft.leader_id)
         self._state.is_leaderless = self._state.is_leaderless and not is_led
-        if self._shard.raft.leader is None and not self._liveness.is_in_grace(self._shard.raft.leader_id):
+        if self.held and self._shard.raft.leader is None and not self._liveness.is_in_grace(self._shard.raft.leader_id):
             for request in [
                 each for each in self.held.values() if self._state.is_leaderless or each.deadline_ns <= now_ns
             ]:

@@ -76,7 +76,7 @@ class DiskQuota:
         self._unflushed: dict[ShardContext, int] = {}
         """The shards with entries beyond their image, and the size of those."""
         self._quiesced: dict[ShardContext, int] = {}
-        """Those of them that cost nothing to count, because they have quiesced."""
+        """Those of them that cost nothing to count, because they are quiesced or parked."""
         self._quiesced_bytes = 0
         self._was_tight = self._is_exhausted = self._is_needed_for_deletions = False
         self._measured_ms = self._tight_since_ms = self._flush_all_ms = self._behind_until_ms = 0
@@ -147,7 +147,7 @@ class DiskQuota:
 
     def _count_unflushed(self) -> int:
         """Return the size of all unflushed entries. Quiesced shards are visited only if they may need a flush."""
-        disk, shards = self._disk, dict.fromkeys((*self._unflushed, *self._node.awake))
+        disk, shards = self._disk, dict.fromkeys((*self._unflushed, *self._node.ticking, *self._node.ticked))
         if needs_all := disk.is_short or self._quiesced_bytes > disk.free_bytes // FLUSH_DIVISOR:
             shards |= dict.fromkeys(self._quiesced)
         self._unflushed = {}
@@ -157,7 +157,9 @@ class DiskQuota:
             if shard.raft.is_halted or (shard.applied.index == shard.flushed and not flusher.failures):
                 continue
             size = shard.logged_bytes_since_flush + (shard.flushing_bytes if shard.flush is not None else 0)
-            if each.is_quiesced and not (needs_all or flusher.in_progress or flusher.failures):
+            if (each.is_quiesced or each not in self._node.ticking) and not (
+                needs_all or flusher.in_progress or flusher.failures
+            ):
                 self._quiesced[each] = size
                 self._quiesced_bytes += size
             else:

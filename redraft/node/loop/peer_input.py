@@ -15,7 +15,7 @@ from itertools import repeat
 from redraft.ids import FIRST_SHARD_GROUP, METADATA_GROUP, NodeId, Term, group_name, is_gateway
 from redraft.node.gateway.message_relay import MessageRelay
 from redraft.node.loop.commit_demand import CommitDemand
-from redraft.node.loop.quiescence import Quiescence
+from redraft.node.loop.timing import TimingComponents
 from redraft.node.migration.payload_elision import PayloadElision
 from redraft.node.shards.context import ShardContext
 from redraft.node.shards.services import NodeServices
@@ -38,7 +38,7 @@ class PeerInput:
         self,
         node: NodeServices[ShardContext],
         payload_elision: PayloadElision,
-        quiescence: Quiescence,
+        timing: TimingComponents,
         transactions: TransactionService,
         relay: MessageRelay,
     ) -> None:
@@ -58,7 +58,8 @@ class PeerInput:
         self._state_loss = node.network.state_loss
         self._recorder = node.stats.recorder
         self._peers = node.peers
-        self._quiescence = quiescence
+        self._quiescence = timing.quiescence
+        self._heartbeats = timing.heartbeats
         self._wall_clocks = node.network.clock_offsets
         self._early_watermarks: dict[NodeId, Watermark] = {}
         """Durability watermarks received before this node finished bootstrapping."""
@@ -101,7 +102,7 @@ class PeerInput:
             self._wall_clocks.on_report(sender, frame.clocks)
             link = self._inbound.link_of(sender)
             is_late = link is not None and bool(link.run_id) and not link.is_fresh(node.clock.monotonic_ns())
-            for shard_ctx in node.awake:
+            for shard_ctx in node.ticking:
                 shard_ctx.clocks.on_report(reports[shard_ctx.shard.group], is_late=is_late)
         if not frame.busy:  # BUSY replies must not prevent replacing a blocked leader
             self._liveness.on_frame(sender)
@@ -121,13 +122,16 @@ class PeerInput:
                 raise FrameError("Raft message has the wrong sender or recipient")
             if not is_bootstrapping:
                 self._step_group(group, message, frame.table_version)
+        for heartbeat in frame.heartbeats:
+            self._heartbeats.receive(sender, heartbeat)
         if reports is not None:
-            for shard_ctx in node.awake:
+            for shard_ctx in node.ticking:
                 if sender == shard_ctx.shard.raft.leader_id:
                     shard_ctx.clocks.on_leader_report(reports[shard_ctx.shard.group], is_late=is_late)
         for group_led, term in frame.leads:
             self._on_leader_announced(sender, group_led, term)
-        self._fencing.on_frame(sender, frame)
+        if frame.ping or frame.pong or frame.run_ids is not None:
+            self._fencing.on_frame(sender, frame)
         for proposal in frame.proposals:
             self._proposals.on_proposal(sender, proposal)
         if frame.raft or frame.leads:
@@ -231,7 +235,8 @@ class PeerInput:
                     return
                 raft.set_commit_demand(is_prompt=self.commit_demand.is_prompt(shard_ctx))
             _step(raft, group, message)
-            shard_ctx.reads.on_raft_message(message)
+            if message.sender == raft.leader_id:
+                shard_ctx.reads.on_raft_message(message)
         elif group != node.config.group:
             # A shard from newer metadata is created when that metadata arrives; Raft then retransmits.
             table = node.config.metadata

@@ -30,13 +30,11 @@ from redraft.ids import NO_NODE, NodeId
 from redraft.keyspace.expiry_index import NEVER_MS
 from redraft.levels import FULL_QUIESCENCE
 from redraft.node.base.state import NodeState
-from redraft.node.base.timers import Timer
-from redraft.node.clients.registry import SessionRegistry
-from redraft.node.peers.bootstrap import Bootstrap
-from redraft.node.peers.clock_offsets import ClockOffsets
+from redraft.node.base.timers import Timer, Timers
+from redraft.node.loop.coalesced_heartbeats import CoalescedHeartbeats
 from redraft.node.peers.fencing import PING_INTERVAL_MS, Fencing
 from redraft.node.shards.context import ShardContext
-from redraft.node.transport.liveness import Liveness
+from redraft.node.shards.services import NodeServices
 from redraft.raft.member import RaftNode
 
 IDLE_TICKS = 40
@@ -95,25 +93,17 @@ class MetadataQuiescence:
 class Quiescence:
     """Decides when a node's Raft groups quiesce and wake."""
 
-    def __init__(
-        self,
-        node: NodeState[ShardContext],
-        registry: SessionRegistry,
-        fencing: Fencing,
-        bootstrap: Bootstrap,
-        liveness: Liveness,
-        clock_offsets: ClockOffsets,
-    ) -> None:
+    def __init__(self, node: NodeServices[ShardContext]) -> None:
         self._node = node
-        self._registry = registry
-        self._fencing = fencing
-        self._bootstrap = bootstrap
-        self._liveness = liveness
-        self._wall_clocks = clock_offsets
+        self._fencing = fencing = node.network.fencing
+        self._liveness = node.network.liveness
+        self.heartbeats = CoalescedHeartbeats(node, node.peers, self._absent_from)
+        self._reviews = Timers()
+        """When to try to quiesce the parked shards, in Raft ticks."""
+        self._review_of: dict[ShardContext, Timer] = {}
         self.idle_threshold_ticks, self.first_idle_threshold_ticks = IDLE_TICKS, FIRST_IDLE_TICKS
         self.many_awake = MANY_AWAKE
         self.config = MetadataQuiescence(node, fencing)
-        self._ticks = 0
         self._quiesced_at: dict[int, int] = {}
         """The tick in which each shard, other than the first, quiesced."""
         self._expiry_timers: dict[int, Timer] = {}
@@ -125,18 +115,42 @@ class Quiescence:
         """Peers that have sent a frame since they last fell silent or lost a link."""
         node.gateway_left.subscribe(self._forget)
 
-    def tick(self) -> bool:
-        """Quiesce idle groups on a Raft tick. Returns whether a shard must be removed from `awake`."""
+    def tick(self) -> None:
+        """Quiesce idle groups on a Raft tick, and wake those that must not stay quiesced."""
+        node = self._node
         self.skip_ticks(1)
-        node, begun = self._node, 0
-        idle_threshold_ticks = self.idle_threshold_ticks
-        if len(node.awake) > self.many_awake:
-            idle_threshold_ticks = max(MIN_IDLE_TICKS, idle_threshold_ticks * self.many_awake // len(node.awake))
-        for shard_ctx in node.awake[1:]:
-            begun += self._try_quiesce(shard_ctx, idle_threshold_ticks)
+        if node.raft_ticks >= self._reviews.due_ns:
+            self._reviews.fire(node.raft_ticks)
+        threshold_ticks, count = self._threshold_ticks(), len(node.ticking)
+        for shard_ctx in [*node.ticking][1:]:
+            if self._try_quiesce(shard_ctx, threshold_ticks):
+                del node.ticking[shard_ctx]
+        if len(node.ticking) < count:
+            node.awake = [each for each in node.awake if not (each.shard_index and each.is_quiesced)]
         self._try_quiesce_first()
         self._try_quiesce_metadata()
-        return begun > 0
+        for shard_ctx in node.shards[1:] if node.network.clock_offsets.is_skewed else ():
+            if shard_ctx.shard.raft.leader is not None and not shard_ctx.shard.raft.is_alone:
+                shard_ctx.activate()  # only a ticking shard notices the skew and transfers leadership (`shard_clock`)
+                node.ticking[shard_ctx] = None
+        if self._heard_at:
+            self._detect_silent_peers()
+
+    def _threshold_ticks(self) -> int:
+        if (count := len(self._node.awake)) > self.many_awake:
+            return max(MIN_IDLE_TICKS, self.idle_threshold_ticks * self.many_awake // count)
+        return self.idle_threshold_ticks
+
+    def stop_ticking(self, shard_ctx: ShardContext) -> None:
+        """Ignore a parked shard until it may be able to quiesce. A follower leaves that to its leader, and blocked
+        clients leave only through the log."""
+        node, raft, threshold_ticks = self._node, shard_ctx.shard.raft, self._threshold_ticks()
+        del node.ticking[shard_ctx]
+        if (review := self._review_of.pop(shard_ctx, None)) is not None:
+            review.cancel()
+        if raft.conf.is_unknown or (raft.leader is not None and not shard_ctx.shard.keyspace.waiters.by_token):
+            since = shard_ctx.active_at if shard_ctx.idle_ticks <= threshold_ticks else node.raft_ticks
+            self._review_of[shard_ctx] = self._reviews.at(since + threshold_ticks + 1, shard_ctx.resume_ticking)
 
     def select_for_maintenance(self, awake: Sequence[ShardContext]) -> Sequence[ShardContext]:
         """Select the shards whose clocks, watermarks and timeouts this Raft tick processes: all awake ones, or a
@@ -147,12 +161,14 @@ class Quiescence:
         return [
             shard_ctx
             for shard_ctx in awake
-            if not shard_ctx.shard_index or (shard_ctx.shard_index + self._ticks) % MAINTENANCE_TICKS == 0
+            if not shard_ctx.shard_index or (shard_ctx.shard_index + self._node.raft_ticks) % MAINTENANCE_TICKS == 0
         ]
 
     def _try_quiesce(self, shard_ctx: ShardContext, idle_threshold_ticks: int) -> bool:
         """Take the next step toward quiescing an awake shard. Returns whether it is now quiesced."""
         raft = shard_ctx.shard.raft
+        if not raft.is_quiesced and self._node.raft_ticks - shard_ctx.active_at <= idle_threshold_ticks:
+            return False
         # A follower quiesces with its leader regardless of feature level, since its metadata may be stale.
         may_begin = self._node.config.metadata.level >= FULL_QUIESCENCE
         if raft.is_quiesced and (shard_ctx.idle_ticks == 1 or _needs_ticks(shard_ctx)):
@@ -181,7 +197,7 @@ class Quiescence:
         if shard_ctx.is_quiesced and raft.must_wake():
             shard_ctx.activate()
         if shard_ctx.is_quiesced:
-            silent_ticks = self._ticks - self._heard_at.get(raft.leader_id, self._ticks)
+            silent_ticks = self._node.raft_ticks - self._heard_at.get(raft.leader_id, self._node.raft_ticks)
             shard_ctx.reads.on_alive(silent_ticks * self._node.settings.heartbeat_interval)
         elif raft.is_quiesced or not raft.is_alone:  # it may have become the only member after announcing quiescence
             self._try_quiesce(shard_ctx, self.first_idle_threshold_ticks)
@@ -191,7 +207,7 @@ class Quiescence:
         raft = node.config.raft
         awake_ticks = self._fencing.now - self.config.woke_at
         is_overdue = node.config.metadata.copies > 0 and awake_ticks > self.first_idle_threshold_ticks
-        if raft.must_wake():
+        if raft.is_quiesced and raft.must_wake():
             self.config.activate()
         elif (
             (node.shards[0].is_quiesced or is_overdue)
@@ -207,14 +223,6 @@ class Quiescence:
         for shard_ctx in self._node.shards:
             yield shard_ctx.shard.raft, shard_ctx
 
-    def wake_needed(self) -> None:
-        """Wake the shards that must not stay quiesced. Call after `tick`, once `awake` has been pruned."""
-        node = self._node
-        for shard_ctx in node.shards[1:] if self._wall_clocks.is_skewed else ():
-            if shard_ctx.shard.raft.leader is not None and not shard_ctx.shard.raft.is_alone:
-                shard_ctx.activate()  # only an awake shard notices the skew and transfers leadership (`shard_clock`)
-        self._detect_silent_peers()
-
     def check(self) -> None:
         """Assert the invariants."""
         awake = [shard_ctx.shard.group for shard_ctx in self._node.awake]
@@ -229,6 +237,7 @@ class Quiescence:
             assert not (
                 shard_ctx.is_quiesced and (_needs_ticks(shard_ctx) or shard_ctx.leadership.is_transferring())
             ), "quiesced but needs ticks"
+            assert shard_ctx in self._node.ticking or shard_ctx.is_quiesced or shard_ctx.shard.raft.is_parked
 
     def _is_idle_non_member(self, shard_ctx: ShardContext, idle_threshold_ticks: int) -> bool:
         """Whether a shard is idle, with no local replica, a known leader and no outstanding requests."""
@@ -242,18 +251,16 @@ class Quiescence:
         """Count Raft ticks that were skipped because nothing was due."""
         node, first = self._node, self._node.shards[0]
         if not node.config.metadata.copies:
-            first.idle_ticks = min(first.idle_ticks, node.client_idle_ticks)
-        self._ticks += ticks
+            first.active_at = max(first.active_at, node.raft_ticks - node.client_idle_ticks)
+        self._node.raft_ticks += ticks
         node.client_idle_ticks += ticks
-        for shard_ctx in node.awake:
-            shard_ctx.idle_ticks += ticks
 
     def ticks_to_deadline(self) -> int:
         """Return the number of Raft ticks until the next required one: 1 unless the node is idle. A standalone node is
         idle after one tick without work."""
         node = self._node
         shard_ctx = node.shards[0]
-        if not shard_ctx.idle_ticks or not node.client_idle_ticks or len(node.awake) > 1 or node.scheduler.raft_tick:
+        if not node.client_idle_ticks or len(node.awake) > 1 or node.scheduler.raft_tick or not shard_ctx.idle_ticks:
             return 1
         idle_ticks = min(shard_ctx.idle_ticks, node.client_idle_ticks)
         raft, table = shard_ctx.shard.raft, node.config.metadata
@@ -261,19 +268,19 @@ class Quiescence:
             raft.is_quiesced and not shard_ctx.is_quiesced
         ):
             return 1
-        if self._bootstrap.in_progress or node.shutdown_requested is not None:
+        if node.network.bootstrap.in_progress or node.shutdown_requested is not None:
             return 1
         if raft.leader is not None and self._has_work(shard_ctx, PING_INTERVAL_MS):
             return 1
         if any(self._liveness.is_in_grace(each.leader_id) for each in (raft, node.config.raft)):
             return 1  # a stalled leader's grace period is counted in ticks (`liveness`)
-        ticks = min(part.ticks_to_deadline() for part in (raft, node.config.raft, self._fencing))
+        ticks = min([part.ticks_to_deadline() for part in (raft, node.config.raft, self._fencing, self.heartbeats)])
         is_standalone = raft.is_alone and len(table.nodes) == 1 and idle_ticks > self.idle_threshold_ticks
         if is_standalone and ticks > 1 and not self._has_work(shard_ctx, STANDALONE_SLEEP_MS):
             return max(ticks, STANDALONE_SLEEP_MS // node.settings.heartbeat_interval)
         if heard := [heard for peer, heard in self._heard_at.items() if peer not in self._silent]:
             # Detect silent peers on time.
-            ticks = min(ticks, min(heard) + self._silence_timeout_ticks() + 1 - self._ticks)
+            ticks = min(ticks, min(heard) + self._silence_timeout_ticks() + 1 - self._node.raft_ticks)
         return max(1, ticks)
 
     def has_heartbeats(self) -> bool:
@@ -283,19 +290,19 @@ class Quiescence:
     def _quiesce(self, shard_ctx: ShardContext) -> None:
         shard_ctx.is_quiesced = True
         if shard_ctx.shard_index:  # the first shard keeps receiving ticks
-            self._quiesced_at[shard_ctx.shard.group] = self._ticks
+            self._quiesced_at[shard_ctx.shard.group] = self._node.raft_ticks
         due_ms = shard_ctx.active_expiry.next_deadline_ms()
         if due_ms < NEVER_MS and shard_ctx.shard.raft.leader is not None:
             left_ms = max(0, due_ms - shard_ctx.clocks.now_ms())
             deadline_ns = self._node.clock.monotonic_ns() + left_ms * 1_000_000
-            self._expiry_timers[shard_ctx.shard.group] = self._registry.timers.at(deadline_ns, shard_ctx.activate)
+            self._expiry_timers[shard_ctx.shard.group] = self._node.scheduler.timers.at(deadline_ns, shard_ctx.activate)
 
     def wake(self, shard_ctx: ShardContext, silent_ticks: int = 0) -> None:
         """Wake a quiesced shard."""
-        shard_ctx.is_quiesced, shard_ctx.idle_ticks = False, 0
+        shard_ctx.is_quiesced, shard_ctx.active_at = False, self._node.raft_ticks
         if (timer := self._expiry_timers.pop(shard_ctx.shard.group, None)) is not None:
             timer.cancel()
-        ticks = self._ticks - self._quiesced_at.pop(shard_ctx.shard.group, self._ticks)
+        ticks = self._node.raft_ticks - self._quiesced_at.pop(shard_ctx.shard.group, self._node.raft_ticks)
         raft = shard_ctx.shard.raft
         if raft.is_quiesced and raft.leader_id in self._heard_at:
             self._shorten_timeout(raft.leader_id)  # a waking follower notifies its leader, which replies
@@ -316,7 +323,7 @@ class Quiescence:
 
     def on_frame(self, peer: NodeId) -> None:
         """Record a frame from a peer. If it was absent, wake the locally led groups that include it."""
-        self._heard_at[peer] = self._ticks
+        self._heard_at[peer] = self._node.raft_ticks
         if peer not in self._present:
             self._present.add(peer)
             self._silent.discard(peer)
@@ -324,11 +331,11 @@ class Quiescence:
 
     def on_bytes(self, peer: NodeId) -> None:
         """Count a partial frame as contact, since the peer's pings are queued behind it."""
-        self._heard_at[peer] = self._ticks
+        self._heard_at[peer] = self._node.raft_ticks
 
     def on_link_opened(self, peer: NodeId) -> None:
         """Wake the groups shared with a peer after a link opens in either direction; it may have restarted."""
-        self._heard_at[peer] = self._ticks
+        self._heard_at[peer] = self._node.raft_ticks
         self._wake_followers_of(peer, 1)
         self._wake_leaders_of(peer)
 
@@ -344,14 +351,15 @@ class Quiescence:
 
     def _shorten_timeout(self, peer: NodeId) -> None:
         """Shorten a peer's silence timeout from two ping intervals to one election timeout."""
-        as_if_heard_at = self._ticks + self._election_ticks() - self._silence_timeout_ticks() - 1
+        as_if_heard_at = self._node.raft_ticks + self._election_ticks() - self._silence_timeout_ticks() - 1
         self._heard_at[peer] = min(as_if_heard_at, self._heard_at.get(peer, as_if_heard_at))
 
     def _detect_silent_peers(self) -> None:
         """Wake the followers of peers that are silent and not known to be stalled. Each then waits a random time, as if
         its election timeout had just elapsed."""
+        timeout_ticks = self._silence_timeout_ticks()
         for peer, heard in self._heard_at.items():
-            if self._ticks - heard <= self._silence_timeout_ticks() or peer in self._silent:
+            if self._node.raft_ticks - heard <= timeout_ticks or peer in self._silent:
                 continue
             if not self._liveness.is_in_grace(peer):
                 self._silent.add(peer)
@@ -397,8 +405,10 @@ class Quiescence:
     def _wake_leaders_of(self, peer: NodeId) -> None:
         """Wake the locally led groups that include a peer, which may lack entries or not know the leader."""
         for raft, quiescible in self._quiescibles():
-            if raft.is_quiesced and raft.leader is not None and peer in raft.leader.followers:
-                quiescible.activate()
+            if raft.leader is not None and peer in raft.leader.followers:
+                raft.on_input()
+                if raft.is_quiesced:
+                    quiescible.activate()
 
     def _has_work(self, shard_ctx: ShardContext, soon_ms: int) -> bool:
         """Whether a locally led shard has pending work, or a key that expires within `soon_ms`."""

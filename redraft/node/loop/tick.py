@@ -16,13 +16,13 @@ from typing import Protocol
 
 from redraft.ids import FIRST_SHARD_GROUP, METADATA_GROUP, NodeId
 from redraft.node.base.jobs import Job
-from redraft.node.base.state import NO_WRITES
 from redraft.node.loop.log_repair import LogRepair
 from redraft.node.loop.timing import TimingComponents
 from redraft.node.shards.context import ShardContext
 from redraft.node.shards.ready_loop import Persist
 from redraft.node.shards.services import NodeServices
 from redraft.node.transport.clock_messages import ClockReport
+from redraft.shard.shard import NO_WRITES
 
 
 class Driver(Protocol):
@@ -101,7 +101,8 @@ class TickLoop(NodeServices[ShardContext]):
                 yield
             if not persists:
                 break
-            self._send(io)  # entries and read replies overlap with the local fsync
+            if self.peers.has_output or self.registry.outgoing or scheduler.dispatch or scheduler.send:
+                self._send(io)  # entries and read replies overlap with the local fsync
             is_durable = io.write(persists)
             if io.is_stepwise:
                 yield
@@ -129,8 +130,7 @@ class TickLoop(NodeServices[ShardContext]):
         """Advance the Raft clocks and run periodic work."""
         if not self.loading:
             self.cache_epoch += 1
-            self.timing.tick_groups()
-            self.scheduler.run_raft_tick(is_minor=self.timing.ticker.is_minor)
+            self.scheduler.run_raft_tick(is_minor=self.timing.tick_groups())
             self.cache_epoch += 1
 
     # Raft groups.
@@ -142,7 +142,7 @@ class TickLoop(NodeServices[ShardContext]):
         demand = self.undispatched_writes
         for group in self.scheduler.groups:
             if group != METADATA_GROUP:
-                demand = max(demand, self.shards[group - FIRST_SHARD_GROUP].ready_loop.pending_writes())
+                demand = max(demand, self.shards[group - FIRST_SHARD_GROUP].shard.pending_writes())
         return demand
 
     def congested(self) -> bool:
@@ -227,6 +227,8 @@ class TickLoop(NodeServices[ShardContext]):
         return self.peers.take_frames(self.clock_report) if self.peers.has_output else []
 
     def clock_report(self) -> ClockReport:
-        """Return this node's clock readings for a frame, with the replicated time of each awake shard."""
+        """Return this node's clock readings for a frame, with the replicated time of each ticking shard."""
         now_ns = self.clock.monotonic_ns()
-        return self.shards[0].clocks.report([shard_ctx.clocks.shard_report(now_ns) for shard_ctx in self.awake[1:]])
+        return self.shards[0].clocks.report(
+            [shard_ctx.clocks.shard_report(now_ns) for shard_ctx in [*self.ticking][1:]]
+        )

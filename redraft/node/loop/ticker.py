@@ -51,6 +51,9 @@ class RaftTicker:
         self.is_asleep = False
         self.is_minor = False
         """Whether the tick that is being executed is a minor one."""
+        self.has_woken = False
+        """Whether `sleep` must be called even though clients are active, to bring the next tick forward."""
+        node.settings.on_change("heartbeat-interval", lambda: setattr(self, "has_woken", True))
         self._minor_until_ns = 0
 
     @property
@@ -77,6 +80,7 @@ class RaftTicker:
 
     def sleep(self) -> None:
         """Schedule the next required tick before the node goes idle."""
+        self.has_woken = False
         node = self._node
         tick_ns = node.settings.heartbeat_interval * 1_000_000
         self._ahead = ahead = self._quiescence.ticks_to_deadline()
@@ -94,7 +98,7 @@ class RaftTicker:
         """Count the ticks skipped while sleeping. Must be called before any other work."""
         if not self.is_asleep:
             return
-        self.is_asleep = False
+        self.is_asleep, self.has_woken = False, True
         now_ns, tick_ns = self._node.clock.monotonic_ns(), self._tick_ns
         self._liveness.expect_progress(now_ns)
         passed = min((now_ns - self._ticked_ns) // tick_ns, self._ahead - 1)

@@ -105,7 +105,9 @@ class ClockOffsets:
 
     def on_report(self, sender: NodeId, report: ClockReport) -> None:
         """Record a peer's clock report."""
-        self._peers.setdefault(sender, PeerClock()).on_report(report, self._node.clock.monotonic_ns())
+        if sender not in self._peers:
+            self._peers[sender] = PeerClock()
+        self._peers[sender].on_report(report, self._node.clock.monotonic_ns())
 
     def forget(self, peer: NodeId) -> None:
         """Discard the estimates for a peer that has reconnected, because it may have restarted."""
@@ -144,7 +146,7 @@ class ClockOffsets:
         return abs(self.span.distance_ns(known.wall_ns(self.ticked_ns))) <= SYNCHRONIZED_MS * MS
 
     def tick(self) -> None:
-        """Compare this node's wall clock with the majority time; called every Raft tick."""
+        """Compare this node's wall clock with the majority time; called once per heartbeat."""
         clock = self._node.clock
         now_ns = self.ticked_ns = clock.monotonic_ns()
         span = self.span = self.maybe_span(now_ns)

@@ -87,7 +87,7 @@ class Members:
         metadata group: a departing node first leaves all shards, which wakes them."""
         node = self._node
         return {*node.config.raft.conf.members()}.union(
-            *[shard_ctx.shard.raft.conf.members() for shard_ctx in node.awake]
+            *[shard_ctx.shard.raft.conf.members() for shard_ctx in node.ticking]
         )
 
     def status_group(self) -> tuple[GroupId, RaftNode]:

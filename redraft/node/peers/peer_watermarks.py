@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import logging
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable
 from operator import attrgetter
 
 import msgspec
@@ -33,6 +33,7 @@ Group = tuple[GroupId, RaftNode]
 """A group id and its local Raft member."""
 
 _LIMITS = attrgetter("disk_is_full", "memory_is_full", "flush_lags")
+_GROUP = attrgetter("shard.group", "shard.raft")
 _Records = dict[NodeId, dict[int, RecordedWatermark]]
 
 
@@ -210,7 +211,7 @@ class PeerWatermarks:
 
 def active_groups(node: NodeState[ShardState]) -> list[Group]:
     """The metadata group and the non-quiescent shards, whose state may have changed."""
-    return _groups_of(node, node.awake)
+    return _groups_of(node, node.ticking)
 
 
 def polled_groups(node: NodeState[ShardState]) -> list[Group]:
@@ -223,11 +224,8 @@ def all_groups(node: NodeState[ShardState]) -> list[Group]:
     return _groups_of(node, node.shards)
 
 
-def _groups_of(node: NodeState[ShardState], shards: Sequence[ShardState]) -> list[Group]:
-    return [
-        (METADATA_GROUP, node.config.raft),
-        *[(shard_ctx.shard.group, shard_ctx.shard.raft) for shard_ctx in shards],
-    ]
+def _groups_of(node: NodeState[ShardState], shards: Iterable[ShardState]) -> list[Group]:
+    return [(METADATA_GROUP, node.config.raft), *map(_GROUP, shards)]
 
 
 def voters_of(raft: RaftNode) -> set[NodeId]:

@@ -70,6 +70,7 @@ class WatermarkSender:
         self._last_sent: dict[NodeId, _SentWatermark] = {}
         self._polled: dict[GroupId, tuple[object, object]] = {}
         """Each group's log indexes at the last poll, and the other inputs of its watermarks."""
+        self._pruned_version = -1
 
     def send_all(self, peer: NodeId, history: BootHistoryView) -> None:
         """Send a peer this node's watermarks for all groups."""
@@ -80,7 +81,9 @@ class WatermarkSender:
 
     def tick(self, history: BootHistoryView) -> None:
         """Send each peer the watermarks that are due; called every Raft tick."""
-        peers, head = self._peers.linked_to(), self._head(history)
+        if not (peers := self._peers.linked_to()) and self._pruned_version == self._node.config.metadata.version:
+            return
+        head, self._pruned_version = self._head(history), self._node.config.metadata.version
         due: defaultdict[NodeId, list[GroupWatermark]] = defaultdict(list)
         for (group, raft), receivers in self._poll(peers).items():
             report = self._of_group(group, raft, history)

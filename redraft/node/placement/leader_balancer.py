@@ -22,7 +22,6 @@ from contextlib import suppress
 
 from redraft.cluster.replica_placement import preferred_leaders
 from redraft.ids import NO_NODE, GroupId, NodeId
-from redraft.node.base.round_robin import RoundRobin
 from redraft.node.base.state import NodeState
 from redraft.node.peers.clock_offsets import ClockOffsets
 from redraft.node.shards.context import ShardContext
@@ -34,7 +33,7 @@ MIN_TENURE_NS = 10_000_000_000
 """Minimum time as leader before a transfer, and the interval between attempts."""
 
 CHECK_INTERVAL_TICKS = 5
-"""Raft ticks between checks; quiesced shards are checked round-robin."""
+"""Raft ticks between checks."""
 
 
 class LeaderBalancer:
@@ -44,11 +43,17 @@ class LeaderBalancer:
         self._node = node
         self._wall_clocks = clock_offsets
         node.scheduler.every(CHECK_INTERVAL_TICKS, self.tick)
-        self._round_robin = RoundRobin()
+        self._unsettled: dict[ShardContext, None] = {}
+        """The shards that have a new leader or new metadata, or that this node leads in place of another."""
+        node.slots_changed.subscribe(lambda: self._unsettled.update(dict.fromkeys(node.shards)))
         self._since_ns: dict[GroupId, int] = {}
         """When this node became each shard's leader or last attempted a transfer."""
         self._preferred_leaders: tuple[int, dict[NodeId, dict[GroupId, NodeId]]] = (0, {})
         """Cache: the metadata version, and the preferred leaders for each excluded node."""
+
+    def add_shard(self, shard_ctx: ShardContext) -> None:
+        """Follow a shard's leader."""
+        shard_ctx.leadership.changed.subscribe(lambda: self._unsettled.setdefault(shard_ctx))
 
     def preferred_leaders(self, without: NodeId = NO_NODE) -> dict[GroupId, NodeId]:
         """Return each shard's preferred leader, excluding the node `without`."""
@@ -62,11 +67,11 @@ class LeaderBalancer:
 
     def tick(self) -> None:
         """Transfer the shards whose preferred leader is another node."""
-        if not self._node.is_sharded():
+        if not (self._unsettled and self._node.is_sharded()):
             return
         now_ns = self._node.clock.monotonic_ns()
         moving = {group for move in self._node.config.metadata.moves.values() for group in (move.source, move.to)}
-        for shard_ctx in self._round_robin.take(self._node.shards, self._node.awake):
+        for shard_ctx in [*self._unsettled]:
             group, raft = shard_ctx.shard.group, shard_ctx.shard.raft
             if raft.leader is None and raft.leader_id != NO_NODE:
                 raft.successor = self.preferred_leaders(raft.leader_id).get(group, NO_NODE)
@@ -75,6 +80,10 @@ class LeaderBalancer:
             elif now_ns - self._since_ns.setdefault(group, now_ns) >= MIN_TENURE_NS and group not in moving:
                 self._since_ns[group] = now_ns
                 self.transfer_leadership(shard_ctx)
+            if raft.leader is None or (
+                group in self._since_ns and self.preferred_leaders().get(group, raft.id) == raft.id
+            ):
+                del self._unsettled[shard_ctx]
 
     def transfer_leadership(self, shard_ctx: ShardContext) -> None:
         """Transfer a shard to its preferred leader, if that node has caught up, has disk space and a correct clock."""

@@ -104,7 +104,7 @@ class Reconciler:
         """For each node, the shards that it is being removed from or has not dropped yet."""
         self._leavers_version = 0
         """The metadata version from which `_leavers` was computed."""
-        self._announce_round_robin, self._drop_round_robin = RoundRobin(), RoundRobin()
+        self._announce_round_robin = RoundRobin()
         self._drop_checked_version = 0
         """The metadata version at which all shards were last checked for replicas to drop."""
         self._plan: tuple[object, Place | None] = None, None
@@ -112,7 +112,7 @@ class Reconciler:
         self._silent_since_ns: dict[NodeId, int] = {}
         """On the metadata leader: since when each node has been unreachable."""
         node.gateway_left.subscribe(lambda gateway: self._announced_terms.pop(gateway, None))
-        self.schedule = node.scheduler.periodic(self.tick)
+        self.schedule = node.scheduler.periodic(lambda: self.tick())
 
     def reconcile_soon(self) -> None:
         """Schedule a reconciliation pass for the next Raft tick."""
@@ -309,7 +309,7 @@ class Reconciler:
                         self._leavers.setdefault(peer, []).append(shard_ctx)
         for peer in peers:
             again, announced = [*ticked, *self._leavers.get(peer, ())], self._announced_terms.get(peer)
-            shards = node.shards if announced is None else [*node.awake, *again] if again else node.awake
+            shards = node.shards if announced is None else [*node.ticking, *again]
             announced = self._announced_terms.setdefault(peer, {})
             for shard_ctx in again:
                 announced.pop(shard_ctx.shard.group, None)
@@ -331,22 +331,19 @@ class Reconciler:
     def _drop_replicas(self) -> None:
         """Drop the replicas that this node was removed from, and report them as dropped."""
         node, version = self._node, self._node.config.metadata.version
-        shards = (
-            self._drop_round_robin.take(node.shards, node.awake)
-            if self._drop_checked_version == version
-            else node.shards
-        )
+        shards = [*node.ticking] if self._drop_checked_version == version else node.shards
         self._drop_checked_version = version
         for shard_ctx in shards:
             group = shard_ctx.shard.group
             record = node.config.metadata.shards.get(group)
-            if record is None or group in self._dropping:
+            if record is None or not (node.id in record.left or self._has_unassigned_replica(shard_ctx, record)):
                 continue
-            if shard_ctx.lifecycle.drop_pending:
-                shard_ctx.activate()  # the flush or snapshot that delayed the drop may be done
-            elif self._has_unassigned_replica(shard_ctx, record):
+            self._drop_checked_version = 0  # the shard may stop ticking before the next step
+            if group in self._dropping or shard_ctx.lifecycle.drop_pending:
+                continue
+            if self._has_unassigned_replica(shard_ctx, record):
                 self._refresh_metadata(shard_ctx)
-            elif node.id in record.left:
+            else:
                 self._dropping.add(group)
                 self._proposals.propose(ReplicaDeleted(group, node.id, record.placed), partial(self._on_cleared, group))
 
@@ -385,7 +382,7 @@ class Reconciler:
         """Take the next membership step in each group that this node leads."""
         node = self._node
         table = node.config.metadata
-        shards = node.awake if self._reconciled_version == table.version else node.shards
+        shards = [*node.ticking] if self._reconciled_version == table.version else node.shards
         self._reconciled_version = table.version
         self._leaving_since = {each: self._leaving_since.get(each, table.version) for each in table.leaving()}
         for shard_ctx in shards:

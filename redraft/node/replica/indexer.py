@@ -25,7 +25,7 @@ class Indexer:
     def __init__(self, node: NodeState[ShardState], shard: Shard, lacks_memory: Callable[[], bool]) -> None:
         self._node, self._shard, self._lacks_memory = node, shard, lacks_memory
         self.schedule = node.scheduler.background.task(self.step, self.has_work)
-        self._retry = node.scheduler.deferrable_tick.task(self.schedule)
+        node.limits_changed.subscribe(lambda: shard.keyspace.library.indexes and self.schedule())
 
     def _behind(self) -> list[Index]:
         """The indexes that can make progress, with the smallest backlog first."""
@@ -38,8 +38,6 @@ class Indexer:
             if (index := index_of(keyspace, definition)).is_behind:
                 index.lacks_memory = not index.is_built and bool(index.numbers) and self._lacks_memory()
                 behind += [] if index.lacks_memory else [index]
-                if index.lacks_memory:
-                    self._retry()
         return sorted(behind, key=lambda each: (not each.is_built, not each.is_awaited, len(each.stale)))
 
     def has_work(self) -> bool:

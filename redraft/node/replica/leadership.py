@@ -34,6 +34,7 @@ from redraft.ids import NO_NODE, NodeId, Term
 from redraft.keyspace.key_set import whole_shard
 from redraft.node.base.events import Event
 from redraft.node.base.read_permit import ALWAYS, PermitKind, ReadPermit
+from redraft.node.base.scheduler import RunQueue
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.base.timers import Timer
 from redraft.node.clients.registry import SessionRegistry
@@ -113,8 +114,8 @@ class Leadership:
         self.became_ready: Event[[]] = Event()
         """Called when this node becomes the ready leader or gains a lease, including after quiescence, before held
         commands execute."""
-        self.refreshed: Event[[]] = Event()
-        """Called after every leadership check, whether or not the leader has changed."""
+        self.refreshed = RunQueue()
+        """The tasks that wait for the next leadership check, whether or not the leader changes."""
         self.changes = LeaderHistory()
         self.taking_over: Event[[]] = Event()
         """Called when this node campaigns because leadership is being transferred to it."""
@@ -143,15 +144,18 @@ class Leadership:
             self._on_leader_changed(*before)
         if raft.leader is not None or self._state.is_ready_leader:
             self._refresh_lease()
-        self.refreshed.emit()
+        if self.refreshed:
+            self.refreshed.run()
 
     def _refresh_lease(self) -> None:
         node, raft = self._node, self._shard.raft
         leader, alone = raft.leader, raft.is_alone
         holds_lease = is_ready_leader = (
-            leader is not None and not self.is_transferring() and self._shard.applied.index >= leader.first_index
+            leader is not None
+            and leader.transferee == self._transferee == NO_NODE
+            and self._shard.applied.index >= leader.first_index
         )
-        self.lease_until_ns = FOREVER_NS if alone else raft.lease_until_ms * 1_000_000
+        self.lease_until_ns = FOREVER_NS if alone else (-1 if leader is None else leader.lease_until_ms) * 1_000_000
         if holds_lease and not alone:
             holds_lease = node.clock.monotonic_ns() < self.lease_until_ns
         self.sole_voter_permit = _ALONE if holds_lease and alone else None

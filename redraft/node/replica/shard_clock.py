@@ -148,10 +148,9 @@ class ShardClock:
     # Clock adjustment.
 
     def tick(self) -> None:
-        """React to the latest clock offsets and schedule a clock report; called every Raft tick."""
+        """React to the latest clock offsets and schedule a clock report; called once per heartbeat."""
         offsets = self._wall_clocks
         span, now_ns = offsets.span, offsets.ticked_ns
-        self._shard.raft.delays_campaign = offsets.is_skewed
         if span is not None:
             self._adjust(span, now_ns)
         self._peers.schedule_clock_report()

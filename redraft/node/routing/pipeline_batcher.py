@@ -31,7 +31,7 @@ from typing import NamedTuple
 from redraft.commands.command import Command, Kind
 from redraft.error_codes import TOO_LARGE_TO_FORWARD
 from redraft.node.base.slot_map import SlotMap
-from redraft.node.base.state import PIPELINED_WRITES, NodeState
+from redraft.node.base.state import NodeState
 from redraft.node.clients.batching import BatchKey, check_batched
 from redraft.node.clients.memory_limits import MemoryLimits
 from redraft.node.clients.no_touch import NO_TOUCH_FLAG
@@ -48,6 +48,7 @@ from redraft.resp.elements import split_replies, split_string_replies
 from redraft.resp.encoder import encode, encode_each
 from redraft.shard.entry import pack_all
 from redraft.shard.executor import RUN_NS, too_large
+from redraft.shard.shard import PIPELINED_WRITES
 
 MAX_CALLS = 2000
 """A batch accepts no more clients at this many calls, about one time slice of work (`time_slices`)."""

@@ -297,7 +297,7 @@ class ShardContext(ShardState):
 
         self.repair = ReplicaRepair(node, self, self.flusher, self.leadership, storage, node.storage.integrity)
         self.delivery = ReplyDelivery(node, self, self.blocking, self.proxies, self.memory_quota, self.handover)
-        self.timeouts = BatchTimeouts(
+        self._timeouts = BatchTimeouts(
             node, self, self.delivery, lambda proxy, text: node.shards[proxy.shard_index].proxies.fail(proxy, text)
         )
         self.lifecycle = ReplicaLifecycle(
@@ -319,9 +319,8 @@ class ShardContext(ShardState):
         )
         self.indexer = Indexer(node, shard, lambda: node.memory.guard.is_full)
         self._key_sorter = node.storage.key_sorter
-        self._report_accesses = node.scheduler.raft_tick.task(self.key_accesses.report)
-        idle_flush = IdleFlush(shard, self.flusher, node.settings, node.clock, node.registry.timers)
-        self._consider_idle_flush = node.scheduler.raft_tick.task(idle_flush.on_logged)
+        self._schedule_tick = node.scheduler.raft_tick.task(self._tick)
+        self._idle_flush = IdleFlush(shard, self.flusher, node.settings, node.clock, node.registry.timers)
         self._subscribe()
         self._register(node)
         shard.admit_entry = node.disk.admit_proposal
@@ -348,10 +347,10 @@ class ShardContext(ShardState):
         leadership.peer_deposed.subscribe(self.answer_handler.on_leader_lost, self.reads.on_lost)
         leadership.won.subscribe(self.clocks.lead, self.blocking.clear)
         leadership.became_ready.subscribe(self.memory_quota.refresh, self.active_expiry.watch)
-        leadership.refreshed.subscribe(self.forwarder.step)
         leadership.transferring.subscribe(partial(self.ready_loop.propose, everything=True))
         self.shard.raft.on_wake_needed = self.activate
         self.shard.speculator.quota = self.quota
+        self.shard.speculator.on_indexes_changed = self.indexer.schedule
         self.scripts.follow(self.shard)
 
     def _on_logged(self, batch: Batch, argv: list[bytes], database: int) -> None:
@@ -405,8 +404,9 @@ class ShardContext(ShardState):
         self.evictor.candidates.apply_policy()
 
     def _on_data_changed(self) -> None:
-        self.flusher.on_logged()
-        self._consider_idle_flush()
+        if self.shard.logged_bytes_since_flush >= self.flusher.recount_at_bytes:
+            self.flusher.on_logged()
+        self._schedule_tick()
         if self.is_ready_leader:
             self.active_expiry.watch()
         if self.shard not in self._key_sorter.changed:
@@ -426,7 +426,16 @@ class ShardContext(ShardState):
         if node.settings.maxmemory:
             self.memory_quota.refresh()
         self.key_accesses.refresh()
-        self._report_accesses()
+        self._schedule_tick()
+
+    def _tick(self) -> None:
+        """Runs in the Raft tick after each use, and for as long as batches are pending."""
+        self.key_accesses.report()
+        self._idle_flush.on_logged()
+        if self._timeouts.tick():
+            self._schedule_tick()
+        if self.shard.queued:  # Raft may accept them again
+            self.request_drive()
 
     def check_components(self) -> None:
         """Assert the invariants of this shard's components."""

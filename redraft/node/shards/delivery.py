@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from operator import attrgetter
+
 from redraft.commands.command import Command, Reply
 from redraft.errors import CommandError
 from redraft.node.base.state import ShardState
@@ -22,6 +24,8 @@ from redraft.resp.reply import OK
 from redraft.shard.batch import Batch, EffectReplay, Transaction
 from redraft.shard.mixed import Mixed
 from redraft.shard.shard import Outcome
+
+_BATCH, _IS_RETRYABLE = attrgetter("batch"), attrgetter("is_retryable")
 
 
 def _writers(batch: Batch) -> set[Session]:
@@ -69,18 +73,19 @@ class ReplyDelivery:
 
     def deliver(self, outcomes: list[Outcome]) -> None:
         """Deliver the replies of executed batches to their sessions."""
-        if free := [outcome.batch for outcome in outcomes if outcome.is_retryable]:
+        if free := [*map(_BATCH, filter(_IS_RETRYABLE, outcomes))]:
             overdue = reroute(self._registry, self._proxies, self._retries, free)
             self._resubmission.take(free, overdue)
         if outcomes and self._node.settings.maxmemory:
             self._memory_quota.refresh()
         if self._registry.exec_undo.pending:
-            for batch, replies, _ in outcomes:
-                if not batch.is_exclusive:
-                    self._registry.exec_undo.on_batch(batch, replies)
+            for outcome in outcomes:
+                if not outcome.batch.is_exclusive:
+                    self._registry.exec_undo.on_batch(outcome.batch, outcome.replies)
         outgoing, group = self._registry.outgoing, self._shard.group
         resumed: list[Session] = []
-        for batch, replies, _ in outcomes:
+        for outcome in outcomes:
+            batch, replies = outcome.batch, outcome.replies
             if batch.is_exclusive:
                 continue
             if replies and type(replies[0][-1]) is CommandError:
@@ -121,7 +126,7 @@ class ReplyDelivery:
         if self._handover.postponed:
             self._handover.step()
         if resumed:  # reply to the clients that these batches unblocked before resuming others
-            self._blocking.on_served(self._shard.executor.take_served())
+            self._blocking.on_applied()
             for session in resumed:
                 self._registry.resume(session)
 

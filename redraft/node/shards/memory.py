@@ -39,7 +39,7 @@ class MemoryComponents:
         self._scheduler = scheduler = node.scheduler
         cache = self.value_cache
         cache.request_trim = cache.pages.on_grown = scheduler.background.task(self._trim, cache.needs_trim)
-        self._schedule_packing = scheduler.deferrable_tick.task(self._pack)
+        self._schedule_packing = cache.request_tick = scheduler.deferrable_tick.task(self._pack)
         self.filling: Event[[]] = Event()
         """The cache was trimmed while at least half of its budget is in use."""
         self.value_cache.latency.monotonic_ns = node.clock.monotonic_ns
@@ -59,6 +59,7 @@ class MemoryComponents:
         self.eviction = NodeEviction(
             node, self.evictors, self.quotas, self.eviction_peers, self.eviction_hold, clients.pause
         )
+        clients.unpaused.subscribe(self.eviction.schedule)
 
     def _trim(self) -> None:
         self.value_cache.trim()

@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from redraft.ids import METADATA_GROUP, GroupId
-from redraft.node.base.state import FEW_WRITES, MORE_WRITES_EXPECTED, NO_WRITES, URGENT_WRITES, ShardState
+from redraft.node.base.state import ShardState
 from redraft.node.forwarding.forwarder import Forwarder
 from redraft.node.forwarding.read_index import ReadIndexReads
 from redraft.node.replica.access.blocking import Blocking
@@ -106,15 +106,6 @@ class ReadyLoop:
         self.has_one_phase_entry = False
         """Whether the next Ready has a part of a one-phase commit, which must share a write with the other parts."""
 
-    def pending_writes(self) -> int:
-        """What the open batch demands of the tick (`base.state.NO_WRITES`)."""
-        shard = self._shard
-        if not shard.may_propose():
-            return NO_WRITES
-        if shard.batch.is_urgent and len(self._node.shards) > 1:
-            return URGENT_WRITES
-        return MORE_WRITES_EXPECTED if shard.expects_more() else FEW_WRITES
-
     def drive_raft(self, *, entries_first: bool) -> Persist | None:
         """Propose, send, apply and reply until something must be persisted. Returns that Ready, or None. The group
         stays scheduled while it has work. For `entries_first` see `TickLoop.drive_raft`."""
@@ -174,9 +165,11 @@ class ReadyLoop:
             lifecycle.install(ready.snapshot)
         if state.cache_epoch != node.cache_epoch:
             state.refresh()
-        self._applied_ms, applied = node.steady_ms, shard.applied
+        self._applied_ms, applied, ledger = node.steady_ms, shard.applied, shard.keyspace.ledger
         outcomes = shard.apply_committed(ready)
-        self._locks.refresh()
+        keyspace = shard.keyspace
+        if self._locks.is_active or keyspace.ledger is not ledger or keyspace.waiters.placeholders or ready.snapshot:
+            self._locks.refresh()
         if self._repair.is_active:
             self._repair.step()  # before anything can see a partly applied entry
         while node.loading and shard.keyspace.lazy_free:  # no tick frees deleted data during a replay
@@ -189,7 +182,7 @@ class ReadyLoop:
         node.scheduler.on_written()
         if node.scheduler.applied:
             node.scheduler.applied.run()
-        self._blocking.on_served(shard.executor.take_served())
+        self._blocking.on_applied()
 
     def _is_over_apply_budget(self) -> bool:
         """Whether the tick's budget for applying other leaders' entries is used up. A node that was down may be a
@@ -200,20 +193,19 @@ class ReadyLoop:
         return node.clock.monotonic_ns() // 1_000_000 - node.steady_ms >= APPLY_MS
 
     def propose(self, *, everything: bool = False) -> None:
-        """Propose the batched commands. `everything` overrides the limit on in-flight entries."""
+        """Propose the batched commands that are due. `everything` overrides the limit on in-flight entries."""
         shard = self._shard
-        if everything or shard.may_propose() or shard.congested:
-            if self._leadership.is_lost():
-                self._has_advanced = True  # recheck leadership, so that the batched writes are forwarded
-                return
-            if self._state.cache_epoch != self._node.cache_epoch:
-                self._state.refresh()
-            outcomes = shard.propose(self._clocks.now_ms(), everything=everything)
-            if outcomes:
-                self._deliver(outcomes)
-                self._state.data_changed.emit()
-            if shard.is_speculation_paused:
-                self._resume_speculation()
+        if shard.raft.leader is None and self._leadership.is_lost():
+            self._has_advanced = True  # recheck leadership, so that the batched writes are forwarded
+            return
+        if self._state.cache_epoch != self._node.cache_epoch:
+            self._state.refresh()
+        now_ms = self._clocks.now_ns(self._node.clock.monotonic_ns()) // 1_000_000
+        if outcomes := shard.propose(now_ms, everything=everything):
+            self._deliver(outcomes)
+            self._state.data_changed.emit()
+        if shard.is_speculation_paused:
+            self._resume_speculation()
 
     def _end_speculation_pause(self) -> None:
         self._shard.is_speculation_paused = False

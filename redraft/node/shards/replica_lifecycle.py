@@ -52,12 +52,16 @@ class ReplicaLifecycle:
         """Whether the replica is to be dropped as soon as possible. Cannot be cancelled."""
         self.ignores_raft = False
         """Whether incoming Raft messages are ignored because the replica may be about to be dropped."""
-        self.watch = node.scheduler.end.task(self._continue, lambda: self.drop_pending or repair.is_active)
+        self.watch = node.scheduler.end.task(
+            self._continue, lambda: self.drop_pending or repair.is_active or flusher.repair.needs_rebuild
+        )
         """Waits for the threads and transfers on which a drop or a repair depends."""
         self._announce = node.scheduler.background.task(lambda: node.snapshot_needed.emit(state.shard_index))
+        flusher.repair.abandoned.subscribe(self.watch)
 
     def _continue(self) -> None:
         self._repair.step()  # a log repair suspends the Ready loop
+        self._repair.unload_readable()
         if self._repair.can_install() or (self.drop_pending and self._can_drop()):
             self._state.request_drive()
 
@@ -153,7 +157,7 @@ class ReplicaLifecycle:
         except CorruptDataError as error:
             self._flusher.repair.on_corrupt(error)
             return False
-        self._shard.executor.replace_keyspace(keyspace)
+        self._shard.reload(keyspace)
         self._watches.attach(keyspace)
         self._state.data_changed.emit()
         return True

@@ -47,12 +47,12 @@ class BatchTimeouts:
         self._waits_at: AppliedPoint | None = None
         self._since_ms = 0
 
-    def tick(self) -> None:
-        """Enforce the bound. Called in each Raft tick."""
+    def tick(self) -> bool:
+        """Enforce the bound. Returns whether it must be called in the next Raft tick too."""
         node, shard, leader = self._node, self._shard, self._shard.raft.leader
-        if leader is None or not (shard.has_in_flight() or shard.unproposed()):
+        if leader is None or not (shard.has_writes() or shard.queued):
             self._waits_at = None
-            return
+            return False
         now_ms = node.running.now_ms()
         if self._waits_at is not shard.applied or any(map(node.network.liveness.is_receiving, leader.followers)):
             self._waits_at, self._since_ms = shard.applied, now_ms
@@ -62,6 +62,7 @@ class BatchTimeouts:
             for segment in [each for batch in in_flight for each in batch.owners]:
                 self._give_up(segment.session, is_muted=segment.session in muted)
             self._delivery.deliver(shard.reject_held_back(NO_LEADER))
+        return True
 
     def _give_up(self, session: Session, *, is_muted: bool = False) -> None:
         registry = self._node.registry

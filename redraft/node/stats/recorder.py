@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from itertools import compress, repeat
-from operator import itemgetter
+from operator import attrgetter, itemgetter
 
 from redraft.commands.command import LATENCY_BUCKETS, Command, Kind, Reply
 from redraft.commands.traits import EXECUTES_QUEUE
@@ -71,6 +71,8 @@ class StatsRecorder:
         """The sessions that called MONITOR, and the proxy sessions of `sibling_monitors`, by id."""
         self.slow_ns = NEVER_NS
         """Commands that take at least this long are reported to SLOWLOG and LATENCY."""
+        self._public: tuple[int, list[Command]] = -1, []
+        """A feature level, and its commands."""
         self.was_reset: Event[[]] = Event()
         """CONFIG RESETSTAT was called."""
 
@@ -277,9 +279,14 @@ class StatsRecorder:
                     duplicates.failed_calls[command] += 1
                     duplicates.errors.count(text)
 
+    def _public_commands(self) -> list[Command]:
+        if self._public[0] != self._node.table.level:
+            self._public = self._node.table.level, [*public(self._node.table)]
+        return self._public[1]
+
     def commands_processed(self) -> int:
         """Commands executed since the start or the last CONFIG RESETSTAT."""
-        return sum(each.calls + each.forwarded_calls for each in public(self._node.table))
+        return sum(map(sum, map(attrgetter("calls", "forwarded_calls"), self._public_commands())))
 
     def record_proxied(self, origin: Origin, command: Command, *, in_transaction: bool) -> None:
         """Note a session command of an internal session. Those of a forwarded transaction also ran at its origin."""
@@ -293,11 +300,9 @@ class StatsRecorder:
 
     def distinct_commands(self) -> int:
         """This node's share of the cluster's non-administrative commands: the sum over all nodes counts each once."""
-        return sum(
-            each.calls + each.forwarded_calls - self.duplicates.calls[each] - self.remote_duplicates.calls[each]
-            for each in public(self._node.table)
-            if "admin" not in each.flags
-        )
+        near, far = self.duplicates.calls.get, self.remote_duplicates.calls.get
+        commands = [each for each in self._public_commands() if "admin" not in each.flags]
+        return sum([each.calls + each.forwarded_calls - near(each, 0) - far(each, 0) for each in commands])
 
     def errors(self) -> dict[str, int]:
         """Error reply counts by error prefix."""

@@ -10,7 +10,6 @@ from redraft.errors import CommandError
 from redraft.ids import GroupId, NodeId
 from redraft.levels import TRANSACTIONS
 from redraft.node.base.slot_map import shard_index_of
-from redraft.node.base.state import FEW_WRITES
 from redraft.node.clients.session import Session
 from redraft.node.shards.context import ShardContext
 from redraft.node.shards.services import NodeServices
@@ -43,6 +42,7 @@ from redraft.node.transport.transaction_messages import (
     Wake,
     Withdraw,
 )
+from redraft.shard.shard import SOME_WRITES
 
 _MUST_STEP = attrgetter("must_step")
 
@@ -129,7 +129,7 @@ class TransactionService:
             del self.coordinator.prefetching[operation]
             self.coordinator.queue.append(operation)
         self._schedule()
-        self._node.undispatched_writes = self._node.undispatched_writes or FEW_WRITES
+        self._node.undispatched_writes = self._node.undispatched_writes or SOME_WRITES
 
     def cut(self, session: Session, token: bytes, on_done: Callable[[Cut | CommandError], None]) -> None:
         """Find the log index of every shard at one instant."""

@@ -107,7 +107,7 @@ class Liveness:
 
     def on_progress(self) -> None:
         """Publish that a tick has completed and its messages were sent. Skipped while no peer is connected."""
-        if not self._peers.has_links():
+        if not self._peers.links:
             return
         self._shared_status.on_progress(self._clock.monotonic_ns())
         for group in self._changed:
@@ -120,7 +120,7 @@ class Liveness:
 
     def expect_progress(self, by_ns: int) -> None:
         """Record when the main thread is next expected to make progress: it is going to sleep, or has just woken."""
-        if self._peers.has_links():
+        if self._peers.links:
             self._shared_status.on_progress(by_ns)
 
     # Incoming keepalives.

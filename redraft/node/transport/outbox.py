@@ -167,6 +167,16 @@ class Published(msgspec.Struct, frozen=True, array_like=True):
     """The gateway that published it, if the sender only relays it (`node.gateway.message_relay`)."""
 
 
+class CoalescedHeartbeat(msgspec.Struct, frozen=True, array_like=True):
+    """The heartbeat of many groups, or its reply (`node.loop.coalesced_heartbeats`)."""
+
+    round: int
+    terms: dict[GroupId, Term]
+    promise_ms: int = 0
+    drift_ms: int = 0
+    is_reply: bool = False
+
+
 class Frame(msgspec.Struct, frozen=True, array_like=True):
     """All messages from one node to another in one tick."""
 
@@ -208,6 +218,7 @@ class Frame(msgspec.Struct, frozen=True, array_like=True):
     transactions: list[TransactionMessage] = []
     evictions: list[EvictionMessage] = []
     queries: list[QueryMessage] = []
+    heartbeats: list[CoalescedHeartbeat] = []
 
 
 FULL_BYTES = 64 << 20
@@ -238,7 +249,7 @@ class Outbox:
         self.table_version = 0
         """This node's metadata version, included in every frame."""
         self._elide: Callable[[NodeId, Frame], Frame] | None = None
-        self._links: dict[NodeId, int] = {}
+        self.links: dict[NodeId, int] = {}
         """When the link to each node was opened, by the wall clock."""
         self.inbound_lost: set[NodeId] = set()
         """Peers whose inbound link was lost and that have sent no frame since."""
@@ -266,22 +277,18 @@ class Outbox:
         self._ping = 0
         self._pongs: dict[NodeId, int] = {}
 
-    def has_links(self) -> bool:
-        """Whether there is a link to any node."""
-        return bool(self._links)
-
     def linked(self, peer: NodeId) -> bool:
         """Whether there is a link to a node."""
-        return peer in self._links
+        return peer in self.links
 
     def can_answer(self, peer: NodeId) -> bool:
         """Whether a request can reach a peer and a lost response would be detected. A peer may write to a broken link
         for a while, and this node detects the loss only when an inbound link closes."""
-        return peer in self._links and peer not in self.inbound_lost
+        return peer in self.links and peer not in self.inbound_lost
 
     def linked_to(self) -> list[NodeId]:
         """The peers to which this node has an outbound link, except gateways."""
-        return [*filterfalse(is_gateway, self._links)] if self.carriers else list(self._links)
+        return [*filterfalse(is_gateway, self.links)] if self.carriers else list(self.links)
 
     def gateways(self) -> list[NodeId]:
         """The connected gateways."""
@@ -289,18 +296,18 @@ class Outbox:
 
     def linked_since_ms(self, peer: NodeId) -> int:
         """When the link to a node was opened, by the wall clock."""
-        return self._links[peer]
+        return self.links[peer]
 
     def open(self, peer: NodeId, now_ms: int = 0) -> None:
         """Register a new outbound link, and discard anything queued for the previous one."""
-        self._links[peer] = now_ms
+        self.links[peer] = now_ms
         self._frames.pop(peer, None)
         self._needs_clock_report.add(peer)
         self._drop_full_frames(peer)
 
     def close(self, peer: NodeId) -> None:
         """Remove an outbound link and its queued messages."""
-        self._links.pop(peer, None)
+        self.links.pop(peer, None)
         self._frames.pop(peer, None)
         self._needs_clock_report.discard(peer)
         self._pongs.pop(peer, None)
@@ -321,7 +328,7 @@ class Outbox:
 
     def schedule_clock_report(self) -> None:
         """Include a clock report in the next frame to each peer."""
-        self._needs_clock_report.update(self._links)
+        self._needs_clock_report.update(self.links)
 
     def send_raft(self, group: GroupId, messages: Iterable[AnyMessage]) -> None:
         """Queue a group's Raft messages. Messages to disconnected peers are dropped."""
@@ -333,7 +340,7 @@ class Outbox:
     def _frame(self, peer: NodeId) -> Frame | None:
         """The frame being built for a peer; None without a link."""
         frame = self._frames.get(peer)
-        if frame is None and peer in self._links:
+        if frame is None and peer in self.links:
             frame = self._frames[peer] = Frame(table_version=self.table_version)
             self.has_output = True
         return frame
@@ -389,7 +396,7 @@ class Outbox:
     def publish(self, published: Published, peers: Iterable[NodeId] | None = None) -> None:
         """Queue a Pub/Sub message for some connected peers, by default all."""
         size = len(published.channel) + len(published.message)
-        for peer in self._links if peers is None else peers:
+        for peer in self.links if peers is None else peers:
             queue = self._queue(peer, size)
             assert queue is not None
             queue.published.append(published)
@@ -432,6 +439,11 @@ class Outbox:
         if queue is not None:
             queue.proposals.append(proposal)
 
+    def send_heartbeat(self, peer: NodeId, heartbeat: CoalescedHeartbeat) -> None:
+        """Queue a coalesced heartbeat or its reply. It is dropped without a link."""
+        if (queue := self._frame(peer)) is not None:
+            queue.heartbeats.append(heartbeat)
+
     def send_pings(self, run_ids: dict[NodeId, str], ping: int) -> None:
         """Send every peer a ping and the run ids of live peers in the next tick, even if nothing else is queued."""
         self._run_ids, self._ping = run_ids, ping
@@ -439,7 +451,7 @@ class Outbox:
 
     def pong(self, peer: NodeId, ping: int) -> None:
         """Queue the pong for a peer's ping."""
-        if peer in self._links:
+        if peer in self.links:
             self._pongs[peer] = ping
         self.has_output = True
 
@@ -459,7 +471,7 @@ class Outbox:
 
     def take_busy_frames(self, report: Callable[[], ClockReport], error: str) -> list[tuple[NodeId, bytes]]:
         """As `take_frames`, from within a long script. Every node is told of the script, and again when it ends."""
-        for peer in self._links:
+        for peer in self.links:
             if (peer in self._frames or not self._is_busy_announced) and (frame := self._frame(peer)) is not None:
                 self._frames[peer] = structs.replace(frame, busy=error)
         self._is_busy_announced = False
@@ -471,7 +483,7 @@ class Outbox:
         """Drain and encode this tick's frames. `report` produces the clock report."""
         if self._is_busy_announced:
             self._is_busy_announced = False
-            for peer in self._links:
+            for peer in self.links:
                 self._frame(peer)
         self.has_output = False
         if not (self._frames or self._pongs) and self._run_ids is None:
@@ -481,8 +493,8 @@ class Outbox:
             frames = [(peer, _encode(frame)) for peer, frame in self._full]
             self._full.clear()
             self._sizes.clear()
-        needs_clock_report = self._needs_clock_report
-        for peer in self._links:
+        needs_clock_report, clocks = self._needs_clock_report, None
+        for peer in self.links:
             frame, pong = self._frames.pop(peer, None), self._pongs.pop(peer, 0)
             if frame is None:
                 if self._run_ids is None and not pong:
@@ -495,7 +507,7 @@ class Outbox:
                 frame.watermarks.append(piggybacked)
             if peer in needs_clock_report:
                 needs_clock_report.discard(peer)
-                frame = structs.replace(frame, clocks=report())
+                frame = structs.replace(frame, clocks=(clocks := clocks or report()))
             frames.append((peer, _encode(frame if self._elide is None else self._elide(peer, frame))))
         self._run_ids, self._ping = None, 0
         self.frames_sent += len(frames)

@@ -40,6 +40,8 @@ HANDSHAKE_TIMEOUT_SECONDS = 5.0
 UNREACHABLE_GRACE_SECONDS = 2.0
 """Grace period before an unreachable peer is logged; it may still be starting."""
 POLL_SECONDS = 0.1
+LINKED_POLL_SECONDS = 0.4
+"""While all links are up, they need only be checked once per ping interval."""
 """Poll interval for membership changes and silent links."""
 
 
@@ -53,6 +55,13 @@ async def maintain_links(node: Node, reactor: Reactor) -> None:
     dialers: dict[NodeId, PeerDialer] = {}
     rejections: list[FencedError] = []
     """Rejections by peers. The first is raised outside the nursery, to avoid an ExceptionGroup."""
+    over = trio.Event()
+
+    def look_again(*_: object) -> None:
+        over.set()
+
+    for event in (node.network.inbound.opened, node.link_lost, node.slots_changed):
+        event.subscribe(look_again)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(serve_relay_requests, node, reactor)
         while not rejections:
@@ -63,7 +72,8 @@ async def maintain_links(node: Node, reactor: Reactor) -> None:
                 if peer not in dialers:
                     dialers[peer] = PeerDialer(node, reactor, nursery, peer, address, rejections.append)
                 dialers[peer].step()
-            await reactor.pause(POLL_SECONDS)
+            over = trio.Event()
+            await reactor.pause(LINKED_POLL_SECONDS if wanted.keys() <= node.peers.links.keys() else POLL_SECONDS, over)
         nursery.cancel_scope.cancel()
     raise rejections[0]
 

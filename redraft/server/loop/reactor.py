@@ -31,7 +31,6 @@ import trio
 
 from redraft.ids import NodeId
 from redraft.node.base.jobs import Job
-from redraft.node.base.state import MORE_WRITES_EXPECTED, NO_WRITES, URGENT_WRITES
 from redraft.node.clients.session import Session
 from redraft.node.forwarding.busy_responder import BusyResponder
 from redraft.node.node import Node
@@ -48,6 +47,7 @@ from redraft.server.net.peer_sockets import PeerSockets
 from redraft.server.net.relay_sockets import RelaySockets
 from redraft.server.net.writer import Writer
 from redraft.server.system.gc_control import collect_burst
+from redraft.shard.shard import MORE_WRITES_EXPECTED, NO_WRITES, URGENT_WRITES
 
 log = logging.getLogger("redraft.server")
 
@@ -162,7 +162,8 @@ class Reactor:
         self._busy_tasks = 0
         """Number of busy background tasks; see `track_busy_task`."""
         self._idle_yields = 0
-        """The number of consecutive yields after which the other tasks were idle."""
+        """The number of consecutive yields after which the other tasks were idle. Two are needed, since one look can
+        miss a task that trio has scheduled right after this one."""
         self._persisted_ns = 0
         """When entries were last made durable."""
         self._replicating_until_ns = 0
@@ -182,16 +183,17 @@ class Reactor:
         """Schedule a tick. Thread-safe."""
         os.eventfd_write(self._wake_fd, 1)
 
-    async def pause(self, seconds: float) -> None:
-        """Sleep until the first Raft clock tick after `seconds`. Polling tasks use this to avoid waking an idle
-        node."""
-        over = trio.Event()
+    async def pause(self, seconds: float, over: trio.Event | None = None) -> None:
+        """Sleep until the first Raft clock tick after `seconds`, or until `over` is set. Polling tasks use this to
+        avoid waking an idle node."""
+        over = trio.Event() if over is None else over
         self._pauses.append((time.monotonic_ns() + int(seconds * 1e9), over))
         await over.wait()
 
     def track_busy_task(self, task: Callable[[], Awaitable[None]]) -> Callable[[], Awaitable[None]]:
         """Yield to trio more often from now until `task` ends. The caller must start the returned wrapper."""
         self._busy_tasks += 1
+        self._idle_yields = 0
 
         async def run() -> None:
             try:
@@ -204,39 +206,39 @@ class Reactor:
     async def run(self) -> None:
         """Run ticks until `stopping` is set. Raises StorageError on a disk failure."""
         try:
+            is_busy = False
             while not self.stopping:
-                is_replicating = not self._started_job and time.monotonic_ns() < self._replicating_until_ns
-                await (trio.lowlevel.checkpoint() if is_replicating else self._wait())
+                is_busy = not self._started_job and (is_busy or time.monotonic_ns() < self._replicating_until_ns)
+                await (trio.lowlevel.checkpoint() if is_busy else self._wait())
                 self._idle_yields = self._idle_yields + 1 if not self._busy_tasks and _are_other_tasks_idle() else 0
-                self._run_slice(self._next_events() if is_replicating else self._epoll.poll(0, EVENTS_PER_TICK))
+                is_busy = self._run_slice(self._next_events() if is_busy else self._epoll.poll(0, EVENTS_PER_TICK))
                 collect_burst()
             await self._drain()
         finally:
             self._close_all()
             self._reads.close()
 
-    def _run_slice(self, events: list[tuple[int, int]] | None) -> None:
-        """Run ticks until it is time to yield to trio."""
+    def _run_slice(self, events: list[tuple[int, int]] | None) -> bool:
+        """Run ticks until it is time to yield to trio. Returns whether they have used up the time slice."""
         began_ns, worked_ns = time.monotonic_ns(), 0
         while events is not None:
             woke_ns = time.monotonic_ns()
             self.tick(events)
             now_ns = time.monotonic_ns()
             worked_ns += now_ns - woke_ns
-            slice_ns = IDLE_SCHEDULE_NS if self._is_alone() else BUSY_SCHEDULE_NS if self._busy_tasks else SCHEDULE_NS
+            slice_ns = (
+                IDLE_SCHEDULE_NS if self._idle_yields > 1 else BUSY_SCHEDULE_NS if self._busy_tasks else SCHEDULE_NS
+            )
             if self.stopping or worked_ns >= SCHEDULE_NS or now_ns - began_ns >= slice_ns:
-                return
+                return worked_ns >= SCHEDULE_NS
             events = self._next_events()
-
-    def _is_alone(self) -> bool:
-        """Whether the other tasks are idle. One look can miss a task that trio has scheduled right after this one."""
-        return self._idle_yields > 1 and not self._busy_tasks
+        return False
 
     def _next_events(self) -> list[tuple[int, int]] | None:
         """Return the events for the next tick (possibly none), or None to yield to trio."""
         if self._node.wants_tick():
             return self._epoll.poll(0, EVENTS_PER_TICK)
-        if self._is_alone() and not self._ticker.is_asleep:
+        if self._idle_yields > 1 and not self._ticker.is_asleep:
             due_ns = self._time_to_deadline_ns()
             events = self._epoll.poll(min(due_ns, IDLE_WAIT_NS) / 1e9, EVENTS_PER_TICK)
             return events if events or due_ns <= IDLE_WAIT_NS else None
@@ -250,7 +252,7 @@ class Reactor:
             while node.persisting and not self.is_durable():
                 await trio.sleep(SHUTDOWN_POLL_SECONDS)
             next(node.finish_tick(self, has_input=False), None)
-            if not (node.persisting or node.pending_writes()):
+            if not (node.persisting or (node.pending_writes() and node.wants_tick())):
                 break
         with trio.move_on_after(SHUTDOWN_DRAIN_SECONDS):
             while unsent := [each for each in self._connections.values() if each.unsent]:
@@ -285,15 +287,17 @@ class Reactor:
         if (groups or node.undispatched_writes) and not node.persisting:
             self._gather_writes(started_ns)
         next(node.finish_tick(self, has_input=bool(events)), None)
-        node.network.liveness.on_progress()
+        if node.peers.links:
+            node.network.liveness.on_progress()
         if groups or node.congested_groups or self._paused:
             self._apply_back_pressure()
         if node.shutdown_requested is not None and node.shutdown.may_stop():
             self.stopping = True
-        self._ticker.sleep()
+        if node.client_idle_ticks or self._ticker.has_woken:
+            self._ticker.sleep()
         took_ns = time.monotonic_ns() - started_ns
         self._counters.record_tick(took_ns // 1000)
-        if took_ns > LONG_TICK_NS:
+        if took_ns > LONG_TICK_NS and node.settings.latency_monitor_threshold:
             node.stats.recorder.took("tick", took_ns)
 
     def _gather_writes(self, started_ns: int) -> None:
@@ -461,7 +465,7 @@ class Reactor:
         self.syncs_inline = not persistence.threaded
         if is_durable:
             before_ns, self._persisted_ns = self._persisted_ns, time.monotonic_ns()
-            if self._persisted_ns - before_ns < SCHEDULE_NS and node.peers.has_links():
+            if self._persisted_ns - before_ns < SCHEDULE_NS and node.peers.links:
                 self._replicating_until_ns = self._persisted_ns + int(REPLICATION_WAIT_SECONDS * 1e9)
         return is_durable
 

@@ -77,4 +77,5 @@ def test_a_client_that_disconnects_before_the_reply_is_cleaned_up(busy: World) -
     busy.tick()
     assert busy.node.wants_tick()
     busy.node.registry.close(client.session)
+    busy.tick()
     assert not busy.node.wants_tick()

@@ -146,6 +146,7 @@ def test_a_descheduled_client_that_disconnects_is_cleaned_up(busy: World) -> Non
     busy.tick()
     assert busy.node.wants_tick()
     client.hang_up()
+    busy.tick()
     assert not busy.node.wants_tick()
     busy.settle()
 

@@ -124,7 +124,7 @@ def test_a_task_covers_only_slots_that_are_not_already_migrating(fleet: Fleet) -
 
 def test_a_task_is_reported_before_its_new_shard_exists_locally(fleet: Fleet) -> None:
     config = fleet[3].node.config
-    config.versions.append(config.metadata.after(SplitShard(GroupId(1), (((0, 99),),), 0)))
+    config.add_version(config.metadata.after(SplitShard(GroupId(1), (((0, 99),),), 0)))
     client = fleet[3].connect()
     client.ask("CLUSTER MIGRATION STATUS ALL")
     with mock.patch.object(fleet[3], "_check"):

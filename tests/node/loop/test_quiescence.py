@@ -66,7 +66,7 @@ def leaders(fleet: Fleet) -> list[int]:
             (
                 node
                 for node, world in fleet.worlds.items()
-                if node not in fleet.down and world.node.shards[place].holds_lease
+                if node not in fleet.down and world.node.shards[place].is_effective_leader()
             ),
             0,
         )
@@ -113,6 +113,8 @@ def test_quiesced_shards_send_no_messages(fleet: Fleet) -> None:
         for _ in range(5):
             fleet.tick_all()
             active_groups |= {group for _, _, data in fleet.frames for group, _ in decode_frame(data).raft}
+            heartbeats = [each for _, _, data in fleet.frames for each in decode_frame(data).heartbeats]
+            active_groups.update(*[each.terms for each in heartbeats])
     assert active_groups == {0, 1}
 
 
@@ -499,7 +501,7 @@ def test_a_shard_woken_in_the_tick_in_which_it_quiesces_is_not_ticked_twice(flee
     while not shard_ctx.shard.raft.is_quiesced:
         fleet.pass_time(RAFT_TICK_MS)
     assert not shard_ctx.is_quiesced
-    node.timing.quiescence.wake_needed = shard_ctx.activate
+    node.timing.quiescence._detect_silent_peers = shard_ctx.activate
     node.raft_tick()
     assert node.awake.count(shard_ctx) == 1
 

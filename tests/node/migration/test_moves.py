@@ -349,6 +349,7 @@ def test_a_node_without_metadata_serves_no_commands_for_the_initial_slots(fleet:
     finish_moves(fleet)
     node = fleet[2].node
     node.config.versions[1:] = []
+    node.config.metadata = node.config.versions[0]
     slot_map = SlotMap(node, 4)
     assert slot_map.refresh()
     assert slot_map.shard_indexes == [FROZEN] * SLOT_COUNT
@@ -360,6 +361,7 @@ def test_a_leader_without_metadata_lets_scripts_use_the_initial_slots_of_its_sha
     finish_moves(fleet)
     node, key, other = fleet[2].node, keys_at(fleet, 3)[0], keys_at(fleet, 0)[0]
     node.config.versions[1:] = []
+    node.config.metadata = node.config.versions[0]
     node.slot_map.refresh()
     client, call = fleet[1].connect(), "EVAL return(redis.call(unpack(ARGV)))"
     assert say(fleet, client, "MULTI", f"{call} 1 {key} INCR {key}", f"INCR {key}", "EXEC")[-1] == [1, 2]

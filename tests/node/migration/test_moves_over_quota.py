@@ -63,9 +63,8 @@ def test_a_migration_proceeds_if_the_destination_can_evict(fleet: Fleet) -> None
     client, leader = fleet[3].connect(), fleet[1].node
     assert say(fleet, client, *[f"SET {key} {'v' * 500}" for key in KEYS]) == [b"OK"] * len(KEYS)
     assert say(fleet, client, "SET a v") == [b"OK"]
-    leader.settings.maxmemory = 100_000  # the keys take 65,000 bytes, twice that during the migration
-    leader.settings.maxmemory_policy = "allkeys-lru"
-    leader.shards[0].evictor.candidates.apply_policy()
+    # The keys take 65,000 bytes, twice that during the migration.
+    say(fleet, fleet[1].connect(), "CONFIG SET maxmemory 100000 maxmemory-policy allkeys-lru")
     begin_move(fleet)
     assert not leader.config.metadata.moves
 

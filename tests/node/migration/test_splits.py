@@ -239,7 +239,7 @@ def test_the_last_node_of_a_cluster_bootstraps_a_new_shard_alone(fleet: Fleet) -
     fleet.kill(3)
     node = fleet[1].node
     table = node.config.metadata.after(SplitShard(GroupId(1), (((0, 99),),), 0)).after(ForceNewCluster(node.id))
-    node.config.versions.append(table)
+    node.config.add_version(table)
     node.routing.refresh()
     fleet.pass_time(2 * RAFT_TICK_MS)
     assert node.shards[1].shard.raft.leader is not None

@@ -467,6 +467,7 @@ def test_an_older_version_is_admitted_until_the_feature_level_rises(fleet: Fleet
 def test_a_dialer_falls_back_to_the_old_handshake() -> None:
     fleet, caller = Fleet(), node(2, "first")
     caller.node.config.versions[:] = caller.node.config.versions[:1]
+    caller.node.config.metadata = caller.node.config.versions[0]
     call = OutboundHandshake(caller.node.network.dialer, NodeId(1), b"FRAMES", b"n" * NONCE_BYTES)
     assert len(call.hello_command()) == 8
     words = call.on_refused("ERR wrong number of arguments for 'redraft|peer' command")

@@ -10,10 +10,10 @@ from support.shards import OneShardWorld, finish_moves, know_each_other
 
 
 def test_a_split_by_size_ends_the_load_sample(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(auto_split, "CHECK_INTERVAL_TICKS", 1)
     fleet = Fleet(world=OneShardWorld, auto_split_load=1)
     fleet.elect()
     know_each_other(fleet)
-    monkeypatch.setattr(auto_split, "CHECK_INTERVAL_TICKS", 1)
     fleet.pass_time(RAFT_TICK_MS)
     client, node = fleet[1].connect(), fleet[1].node
     for _ in range(auto_split.OVERLOADED_CHECKS):

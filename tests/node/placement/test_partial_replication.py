@@ -536,7 +536,7 @@ def test_acknowledgements_for_a_new_replica_belong_to_the_current_boot_epoch(
     """Otherwise the node would be considered amnesiac."""
     node = fleet[1].node
     assert node.network.state_loss.peer_watermarks.known(NodeId(3), FIRST_SHARD_GROUP) == RecordedWatermark()
-    node.config.versions.append(node.config.metadata.after(Place(FIRST_SHARD_GROUP, (NodeId(1), NodeId(3)))))
+    node.config.add_version(node.config.metadata.after(Place(FIRST_SHARD_GROUP, (NodeId(1), NodeId(3)))))
     assert node.network.state_loss.peer_watermarks.known(NodeId(3), FIRST_SHARD_GROUP).token == fleet[3].node.run_id
 
 
@@ -620,7 +620,7 @@ def test_leadership_is_not_transferred_to_a_departing_member(fleet: Fleet) -> No
     assert [
         transferee for _, transferee in node.shards[0].leadership.transfer_candidates(node.shards[0].shard.raft)
     ] == [2]
-    node.config.versions.append(node.config.metadata.after(Place(FIRST_SHARD_GROUP, (NodeId(1), NodeId(3)))))
+    node.config.add_version(node.config.metadata.after(Place(FIRST_SHARD_GROUP, (NodeId(1), NodeId(3)))))
     assert node.shards[0].leadership.transfer_candidates(node.shards[0].shard.raft) == []
 
 

@@ -433,7 +433,7 @@ def test_keys_of_an_idle_shard_expire_on_time() -> None:
     assert client.pipeline(f"SET {key} v PX 10", f"GET {key}") == [b"OK", b"v"]
     for _ in range(4):
         world.advance(1)
-    assert not world.node.shards[1].is_visited
+    assert not world.node.scheduler.groups
     world.clock.ns += 6_000_000
     assert client(f"GET {key}") is None
 
@@ -443,7 +443,7 @@ def test_a_tick_visits_no_shard_for_a_read_that_is_answered_at_once() -> None:
     client = world.connect()
     assert client("SET k v PX 100") == b"OK"
     assert [client("GET k") for _ in range(3)] == [b"v"] * 3
-    assert not world.node.visited
+    assert not world.node.scheduler.groups
     assert client.pipeline("APPEND k w", "GET k") == [2, b"vw"]
     world.clock.ns += 100_000_000
     assert client("GET k") is None

@@ -275,6 +275,7 @@ def test_an_index_without_room_is_not_searched_until_it_is_built(world, client, 
     with monkeypatch.context() as patch:
         patch.setattr(world.node.shards[0].indexer, "_lacks_memory", lambda: True)
         assert [client(CATALOG[0]), str(client(COUNT))] == [b"OK", execution.NO_MEMORY]
+    world.node.limits_changed.emit()
     world.advance(100)
     client.ask(COUNT)
     for _ in range(10):

@@ -120,7 +120,7 @@ def test_tls_clients_get_tls_ports_when_peers_use_plaintext() -> None:
     fleet = started()
     for node, world in fleet.worlds.items():
         world.node.settings.tls_port = 8000 + node
-    fleet.pass_time(100)
+    fleet.pass_time(600)
     plain, secure, asker = subscriber(fleet, 3), subscriber(fleet, 3), fleet[3].connect()
     secure.session.details.local_address = asker.session.details.local_address = "10.0.0.3:8003"
     assert master_of(asker) == address(1, 8001)

@@ -158,7 +158,7 @@ def test_a_stale_epoch_request_for_migrated_slots_is_rejected_and_keeps_the_link
     leader.shards[0].shard.keyspace.ownership = Ownership(((0, key_slot(b"k") - 1),), epoch=3)
     table = leader.config.metadata
     shards = {group: structs.replace(record, epoch=3) for group, record in table.shards.items()}
-    leader.config.versions.append(structs.replace(table, version=table.version + 1, shards=shards))
+    leader.config.add_version(structs.replace(table, version=table.version + 1, shards=shards))
     leader.slot_map.refresh()
     link = frame_link(leader, NodeId(2))
     commands = pack((b"SET", b"k", b"v"))

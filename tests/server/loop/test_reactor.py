@@ -551,7 +551,7 @@ class Exchange:
         """Run the reactor until it leaves the waiting to trio."""
         reactor, epoll = self._house.reactor, self._house.reactor._epoll
         reactor._epoll = SimpleNamespace(poll=self.poll, fileno=epoll.fileno, close=epoll.close)  # type: ignore[assignment]
-        reactor._has_work = lambda: False  # type: ignore[method-assign]
+        self._house.world.node.wants_tick = lambda: False  # type: ignore[method-assign]
         self._house.world.node.timing.ticker.next_ns += REPLY_SECONDS * 10**9
         async with trio.open_nursery() as nursery:
             nursery.start_soon(reactor.run)
@@ -572,7 +572,7 @@ async def test_a_node_polls_its_own_epoll_only_while_replicating_with_no_job_sta
     house: House, monkeypatch: pytest.MonkeyPatch, *, has_links: bool, gap_ns: int, has_job: bool, polls: list[float]
 ) -> None:
     exchange, node = Exchange(house, monkeypatch), house.world.node
-    monkeypatch.setattr(type(node.peers), "has_links", lambda _: has_links)
+    monkeypatch.setattr(node.peers, "links", {2: 0} if has_links else {})
     exchange.write(0)
     if has_job:
         node.jobs.add(lambda: None, lambda: None)
@@ -601,7 +601,7 @@ async def test_the_loop_awaits_sparse_requests_itself_unless_another_task_has_a_
 
     monkeypatch.setattr("redraft.server.loop.reactor.time", SimpleNamespace(monotonic_ns=lambda: now_ns[0]))
     monkeypatch.setattr(reactor, "_epoll", SimpleNamespace(poll=poll, close=epoll.close))
-    monkeypatch.setattr(reactor, "_has_work", lambda: False)
+    monkeypatch.setattr(house.world.node, "wants_tick", lambda: False)
     monkeypatch.setattr(reactor, "_wait", wait)
     monkeypatch.setattr(reactor, "tick", lambda events: None)
     with trio.move_on_after(timeout):
@@ -612,7 +612,7 @@ async def test_the_loop_awaits_sparse_requests_itself_unless_another_task_has_a_
 async def test_time_slices_are_short_while_another_task_is_busy(house: House, monkeypatch: pytest.MonkeyPatch) -> None:
     reactor, now_ns, turns_ns = house.reactor, [0], list[int]()
     monkeypatch.setattr("redraft.server.loop.reactor.time", SimpleNamespace(monotonic_ns=lambda: now_ns[0]))
-    monkeypatch.setattr(reactor, "_has_work", lambda: True)
+    monkeypatch.setattr(house.world.node, "wants_tick", lambda: True)
     monkeypatch.setattr(reactor, "tick", lambda events: now_ns.__setitem__(0, now_ns[0] + 1_000_000))
 
     async def watch() -> None:

@@ -203,7 +203,7 @@ class Blocking:
                 deadline_ns = self._node.clock.monotonic_ns() + reply.timeout_ms * 1_000_000
                 self._timers[token] = self._registry.timers.at(deadline_ns, lambda: self._end(token, b"TIMEOUT"))
 
-    def on_served(self, ended: list[tuple[int, Any]]) -> None:
+    def _on_served(self, ended: list[tuple[int, Any]]) -> None:
         """Handle completed waits, given as (token, reply). A Waiter as the reply means that a new leader ended it."""
         for token, reply in ended:
             self.last_served_index = self._shard.applied.index
@@ -222,6 +222,11 @@ class Blocking:
             else:
                 self._record_pop(token, reply)
                 self._finish(token, reply)
+
+    def on_applied(self) -> None:
+        """Follow the entries that were just applied."""
+        if self._shard.executor.write_context.served:
+            self._on_served(self._shard.executor.take_served())
         if self._shard.keyspace.waiters.claim_changes:
             self._claim_timers.update()
         if self._deferred_reads:
@@ -323,7 +328,7 @@ class Blocking:
         self._sessions[token] = session
         self._calls[token] = call
         if ended is not NO_REPLY:
-            self.on_served([(token, ended)])
+            self._on_served([(token, ended)])
             return
         self._following[token] = term
         self._registry.block(

@@ -23,6 +23,7 @@ from __future__ import annotations
 
 from functools import partial
 from itertools import chain
+from operator import attrgetter
 
 from redraft.commands.field_expiry import cold_hashes
 from redraft.keyspace.expiry_index import NEVER_MS, START
@@ -50,6 +51,9 @@ MAX_FIELDS = 5000
 """The largest cycle that new field TTLs can cause."""
 SLICE_NS = 4_000_000
 """The target duration of a cycle, during which no client is served."""
+
+
+_DEADLINE_COUNTS = attrgetter("deadlines.size", "field_deadlines.size")
 
 
 class ActiveExpiry:
@@ -95,7 +99,9 @@ class ActiveExpiry:
         if self._behind and self.is_behind():
             self._continue()
         elif (due_ns := (self._checked_ms + INTERVAL_MS) * 1_000_000) < self._due_ns:
-            self._set_timer(due_ns)
+            keyspace = self._shard.keyspace
+            if keyspace.idempotency_records.size or any(map(any, map(_DEADLINE_COUNTS, keyspace.databases.values()))):
+                self._set_timer(due_ns)
 
     def _set_timer(self, due_ns: int) -> None:
         self._timer.cancel()

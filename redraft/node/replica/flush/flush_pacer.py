@@ -67,12 +67,14 @@ class FlushPacer:
         """Flush a shard when the rate limit allows, because the cache wants to unload its values."""
         self._wanted[shard] = None
 
-    def _after_entry(self, shard: Shard) -> None:
+    def _after_entry(self, shard: Shard) -> bool:
         self._unflushed[shard] = None
         # A ready leader's reads must see all that it has committed.
         if self._cache.recency is not None and self.is_overfull() and not shard.has_applied_earlier_terms():
             shard.raft.pause_apply(shard.applied.index)
             self.paused[shard] = None
+            return True
+        return False
 
     def is_overfull(self) -> bool:
         """Whether values have kept growing well beyond the point at which writes stall."""

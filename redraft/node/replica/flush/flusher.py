@@ -136,14 +136,15 @@ class Flusher:
         self.last_duration_ms = 0
         self._started_ns = self._rests_until_ms = 0
         self.flushes: int = 0
-        self._seen_logged_bytes = 0
+        self.recount_at_bytes = 0
+        """The size of the unflushed log from which `on_logged` must be called."""
         self._image_users = 0
         """The number of background jobs that use the image, apart from the flush."""
         self._error: CorruptDataError | DiskFullError | None = None
         """The error that finishing the flush has met, if any."""
         self.gap_end = Index(0)
         """The index up to which the log must be compacted to remove a corrupt gap (`log_repair`); otherwise 0."""
-        self._is_rebuilding = False
+        self.is_rebuilding = False
         """Whether the current flush is rebuilding a corrupt image."""
         self._wants_rewrite = self._is_rewriting = False
         """Whether the next flush, and the current one, replace an intact image."""
@@ -153,8 +154,6 @@ class Flusher:
         """The shard whose checkpoint the current flush started from, if any."""
         self.completing: Event[[]] = Event()
         """A flush is about to be completed or forced, so any pending corruption must be reported now."""
-        self.rebuilding: Event[[]] = Event()
-        """Emitted in each step of the flush that rebuilds a corrupt image."""
         self.rebuilt: Event[[]] = Event()
         """A corrupt image was rebuilt from local data."""
         self.reservation: FlushReservation | None = None
@@ -175,7 +174,8 @@ class Flusher:
             waiters = self._after_flush if self.phase is Phase.IDLE else self._after_next_flush
             waiters.append(_Waiter(on_done, on_failed))
         self._wanted = True
-        self.schedule()
+        if not self._is_postponed():
+            self.schedule()
 
     @property
     def is_blocked(self) -> bool:
@@ -318,8 +318,6 @@ class Flusher:
                 self._begin()
         if self.phase is _WRITING and self._may_write() and not (has_input and self._is_resting()):
             self._write_slice()
-        if self._is_rebuilding and self._shard.flush is not None:
-            self.rebuilding.emit()
         self._shard.keyspace.free_some(500)
 
     def active(self) -> bool:
@@ -391,6 +389,7 @@ class Flusher:
         self._shard.clear()
 
     def _on_image_replaced(self) -> None:
+        self.recount_at_bytes = 0
         self.failures = self._retry_ms = 0
         self.repair.on_replaced()
         self._retention.set_unflushed(self._log, 0)
@@ -424,23 +423,23 @@ class Flusher:
         settings = self._node.settings
         if logged >= settings.flush_log_bytes:
             return True
-        if 0 <= logged - self._seen_logged_bytes < min(RECOUNT_BYTES, settings.flush_dirty_keys):
-            return False
-        self._seen_logged_bytes = logged
+        allowance = min(RECOUNT_BYTES, settings.flush_dirty_keys, settings.flush_log_bytes - logged)
+        self.recount_at_bytes = 0 if self._shard.keyspace.imported_bytes else logged + allowance
         self._retention.set_unflushed(self._log, max(0, logged))
         return self._shard.keyspace.dirty_keys() >= settings.flush_dirty_keys
 
     def _reset_triggers(self) -> None:
+        self.recount_at_bytes = 0
         self._wanted = False
         self._started_ns = self._node.clock.monotonic_ns()
         self._retention.set_unflushed(self._log, 0)
-        self._is_rebuilding = self.repair.needs_rebuild
+        self.is_rebuilding = self.repair.needs_rebuild
 
     def _begin(self) -> None:
         self._reset_triggers()
         self._is_rewriting, self._wants_rewrite = self._wants_rewrite, False
         try:
-            if self._is_rebuilding or self._is_rewriting:
+            if self.is_rebuilding or self._is_rewriting:
                 self._source, self.writer = None, self._storage.new_image()
             else:
                 self.writer = self._maybe_checkpoint() or self._storage.writer()
@@ -448,14 +447,14 @@ class Flusher:
             self._on_disk_full()
             return
         except CorruptDataError as error:
-            if self._is_rebuilding:
+            if self.is_rebuilding:
                 raise
             # The image was closed while idle, and cannot be opened again.
             self.repair.on_corrupt(error)
             return
         if self._is_rewriting:
             self._shard.keyspace.rewrite_all()
-        is_new_image = self._is_rebuilding or self._is_rewriting or self._source is not None
+        is_new_image = self.is_rebuilding or self._is_rewriting or self._source is not None
         self._point = self._shard.begin_flush(self.writer, is_new_image=is_new_image)
         self.phase = Phase.WRITING
 
@@ -539,7 +538,7 @@ class Flusher:
         self.completing.emit()
         if self.phase is not Phase.WRITING:
             return
-        if (self._is_rebuilding or self._is_rewriting or self._source) and self._image_users and waits_for_users:
+        if (self.is_rebuilding or self._is_rewriting or self._source) and self._image_users and waits_for_users:
             # Do not replace files while a background job is using them.
             return
         self.phase = Phase.FINISHING
@@ -565,19 +564,19 @@ class Flusher:
         if isinstance(corruption, DiskFullError):
             self._on_disk_full()
             return
-        if corruption is not None and self._is_rebuilding:
+        if corruption is not None and self.is_rebuilding:
             raise corruption
         if corruption is not None:
             self.phase = Phase.IDLE
             self.repair.on_corrupt(corruption)
             if self._source is not None:
                 self._source.repair.on_shared_files_corrupt(corruption)
-        if (self.repair.needs_rebuild and not self._is_rebuilding) or self._shard.raft.is_halted:
+        if (self.repair.needs_rebuild and not self.is_rebuilding) or self._shard.raft.is_halted:
             # This flush went to the corrupt image, so disregard it.
             self.phase = Phase.IDLE
             self.writer = self._point = None
             return
-        if self._is_rebuilding:
+        if self.is_rebuilding:
             log.warning("this node's image was rebuilt at entry %d", point.applied.index)
             self._on_image_replaced()
         if self._shard.flush is not None:
@@ -596,7 +595,7 @@ class Flusher:
         self._after_next_flush = []
         if self._after_flush:
             self._wanted = True
-        if self._is_rebuilding:
+        if self.is_rebuilding:
             self.rebuilt.emit()
         for waiter in done:
             waiter.on_done()

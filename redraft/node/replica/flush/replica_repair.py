@@ -68,7 +68,6 @@ class ReplicaRepair:
         self.halted: Event[[]] = Event()
         """The replica has halted, so waiting reads must go elsewhere."""
         flusher.completing.subscribe(self.step)
-        flusher.rebuilding.subscribe(self._unload_readable)
         flusher.rebuilt.subscribe(self._on_rebuilt)
         if storage.load_error:
             if self._shard.raft.is_alone:
@@ -122,9 +121,11 @@ class ReplicaRepair:
         else:
             self.is_active = False
 
-    def _unload_readable(self) -> None:
+    def unload_readable(self) -> None:
         """Keep cold reads within the budget during a rebuild. The cache unloads nothing to a corrupt image, but these
         records are known to be intact."""
+        if not (self._flusher.is_rebuilding and self._shard.flush is not None):
+            return
         keyspace = self._shard.keyspace
         readable, self._failures.readable = self._failures.readable, []
         if readable:

@@ -326,9 +326,8 @@ class LockTable:
             if self._served_with == waiters and not self.must_poll:
                 return []
             self._served_with = waiters
-        if self._shard.is_locked:
+        if was_locked := self._shard.is_locked:
             self._shard.is_locked = any(each.keys.is_whole for each in self.holders)
-            self._shard.on_work()
         if self.contended:
             self.wanted, self.contended = KeySet(), KeySet()
         if self._starved.leases or self._withheld:
@@ -337,6 +336,8 @@ class LockTable:
             self._log_deferred()
         self.must_poll = False
         granted = self._serve_queue() if self._queue else []
+        if was_locked and not self._shard.is_locked:
+            self._shard.on_work()
         self.refresh()
         return granted
 

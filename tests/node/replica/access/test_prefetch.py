@@ -31,6 +31,7 @@ def unload_all(world: World) -> None:
                 assert database.is_flushed(key)
                 unload(database, key)
             database.cache.changed[database] = None
+            database.cache.request_trim()
     world.node.memory.value_cache.trim()
 
 

@@ -30,6 +30,7 @@ def corrupt(world: World, key: bytes = b"bad") -> dict[bytes, bytes]:
             assert database.is_flushed(each)
             unload(database, each)
         database.cache.changed[database] = None
+        database.cache.request_trim()
         records = world.storages[shard_ctx.shard.group].records
         removed |= {name: records.pop(name) for name in list(records) if name.endswith(key)}
     assert removed
