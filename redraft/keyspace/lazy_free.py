@@ -12,6 +12,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
+import msgspec
+
 from redraft.values.paged.string import PagedString
 from redraft.values.pages.paged import Paged
 from redraft.values.pages.release import DiscardedPages
@@ -23,20 +25,17 @@ LAZY_FREE_ALLOCATIONS = 64
 """Redis frees a value in the background if it has more allocations than this (lazyfree.c)."""
 
 
-class LazyFreeQueue:
+class LazyFreeQueue(msgspec.Struct, eq=False):
     """Objects waiting to be freed, newest first."""
 
-    __slots__ = ("_pending", "freed_objects", "on_queued", "pending_objects")
-
-    def __init__(self) -> None:
-        self._pending: list[tuple[Any, int]] = []
-        """Each pending object, with its weight in the statistics (per element for a dict)."""
-        self.pending_objects = 0
-        """Values, and keys of emptied databases, that are still to be freed."""
-        self.freed_objects = 0
-        """Objects freed since the last CONFIG RESETSTAT."""
-        self.on_queued: Callable[[], None] = lambda: None
-        """Schedules `free_some`; set by the node."""
+    _pending: list[tuple[Any, int]] = []
+    """Each pending object, with its weight in the statistics (per element for a dict)."""
+    pending_objects: int = 0
+    """Values, and keys of emptied databases, that are still to be freed."""
+    freed_objects: int = 0
+    """Objects freed since the last CONFIG RESETSTAT."""
+    on_queued: Callable[[], None] = lambda: None
+    """Schedules `free_some`; set by the node."""
 
     def __len__(self) -> int:
         return len(self._pending)

@@ -53,22 +53,19 @@ class Waiter(msgspec.Struct, array_like=True):
     """For a placeholder, the client's node; otherwise 0."""
 
 
-class Waiters:
+class Waiters(msgspec.Struct, eq=False):
     """The waiters of one shard."""
 
-    __slots__ = ("_claim_keys", "_touched", "by_key", "by_token", "claim_changes", "placeholders", "version")
-
-    def __init__(self) -> None:
-        self.by_token: dict[int, Waiter] = {}
-        self.by_key: dict[DbKey, dict[int, Waiter]] = {}
-        self.placeholders: dict[int, Waiter] = {}
-        """The placeholders by token, in no particular order."""
-        self.version = object()
-        """Replaced whenever a waiter is added or removed."""
-        self._touched: dict[DbKey, bool] = {}
-        self._claim_keys: set[DbKey] = set()
-        self.claim_changes: dict[DbKey, None] = {}
-        """The keys given to `watch_claims` whose value or waiters have changed. This is not replicated state."""
+    by_token: dict[int, Waiter] = {}
+    by_key: dict[DbKey, dict[int, Waiter]] = {}
+    placeholders: dict[int, Waiter] = {}
+    """The placeholders by token, in no particular order."""
+    version: object = msgspec.field(default_factory=object)
+    """Replaced whenever a waiter is added or removed."""
+    _touched: dict[DbKey, bool] = {}
+    _claim_keys: set[DbKey] = set()
+    claim_changes: dict[DbKey, None] = {}
+    """The keys given to `watch_claims` whose value or waiters have changed. This is not replicated state."""
 
     def __len__(self) -> int:
         return len(self.by_token)

@@ -381,6 +381,8 @@ class Leader:
     def _is_settled(self, now_ms: int) -> bool:
         """Whether a heartbeat can wait as in an idle group: all followers have acknowledged the whole log and the
         latest round, and the lease outlasts the next tick's round."""
+        if not self.followers:
+            return True
         last, newest = self._log.last_index, self._rounds.newest
         for each in self.followers.values():
             if each.match != last or each.round != newest or each.state is not REPLICATE or each.repair_index:

@@ -88,6 +88,8 @@ class Log:
         """Index of the last persisted entry."""
         self.last_index = self.stable
         """Index of the last entry, persisted or not."""
+        self._last_term = Term(0)
+        """Its term, which nearly every message asks for; 0 if it is not cached."""
         self.committed = Index(max(committed, applied, storage.first_index() - 1))
         self.applying = Index(max(applied, storage.first_index() - 1))
         """Index of the last entry released for applying."""
@@ -132,6 +134,8 @@ class Log:
 
     def matches(self, index: Index, term: Term) -> bool:
         """Whether the entry at `index` exists and has `term`."""
+        if index == self.last_index and self._last_term:
+            return self._last_term == term
         try:
             return self.term(index) == term
         except (CompactedError, UnavailableError):
@@ -143,6 +147,8 @@ class Log:
 
     def known_term(self, index: Index) -> Term:
         """Return an entry's term, or 0 if it is compacted or missing."""
+        if index == self.last_index and self._last_term:
+            return self._last_term
         try:
             return self.term(index)
         except (CompactedError, UnavailableError):
@@ -179,7 +185,7 @@ class Log:
         """Append an entry proposed by this member as leader."""
         assert entry.index == self.last_index + 1
         self._unstable.append(entry)
-        self.last_index = entry.index
+        self.last_index, self._last_term = entry.index, entry.term
 
     def try_append(self, prev_index: Index, prev_term: Term, entries: list[Entry]) -> Index | None:
         """Append a leader's entries, truncating conflicting ones (paper, section 5.3), and return the first new index.
@@ -187,7 +193,7 @@ class Log:
         Return None if the preceding entry does not match, or is compacted and no other entry can be compared. Raises
         DivergedError if a committed entry conflicts.
         """
-        compacted = self.first_index - 1 - prev_index
+        compacted = self.first_index - 1 - prev_index if prev_index < self.last_index else 0
         if 0 < compacted <= len(entries):
             # Only the last compacted entry can be compared, but a match there implies that the prefix matches.
             prev_index, prev_term = entries[compacted - 1].index, entries[compacted - 1].term
@@ -203,7 +209,7 @@ class Log:
                 self._truncate(entry.index)
                 self.replaces_entries = True
             self._unstable += entries[offset:]
-            self.last_index = entries[-1].index
+            self.last_index, self._last_term = entries[-1].index, entries[-1].term
             return entry.index
         return Index(prev_index + len(entries) + 1)
 
@@ -211,7 +217,7 @@ class Log:
         """Discard the entries from `index` on."""
         self._unstable = [entry for entry in self._unstable if entry.index < index]
         self.stable = Index(min(self.stable, index - 1))
-        self.last_index = Index(min(self.last_index, index - 1))
+        self.last_index, self._last_term = Index(min(self.last_index, index - 1)), Term(0)
         self._persisting = Index(min(self._persisting, index - 1))
         self.epoch += 1
 
@@ -243,6 +249,7 @@ class Log:
         self._restored = meta
         self.epoch += 1
         self.last_index = self.stable = self._persisting = self.committed = self.applying = meta.index
+        self._last_term = meta.term
 
     # Output.
 

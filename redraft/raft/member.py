@@ -671,7 +671,9 @@ class RaftNode:
 
     def peer_watermark(self, member: NodeId) -> tuple[Position, Term]:
         """Return a peer's highest position, and the latest term in which it acknowledged an entry of that term."""
-        position = self.peer_watermarks().get(member, Position())
+        if self.leader is not None:
+            self._save_watermarks(self.leader)
+        position = self._amnesia.peer_watermarks.get(member, Position())
         return position, self._amnesia.peer_entry_terms.get(member, Term(0))
 
     def mark_peer_amnesiac(self, member: NodeId, *, is_aware: bool) -> None:
@@ -705,8 +707,9 @@ class RaftNode:
 
     def _save_watermarks(self, leader: Leader) -> None:
         for member, progress in leader.followers.items():
-            if progress.match:
-                self._amnesia.raise_watermark(member, Position(leader.term, progress.match))
+            position = Position(leader.term, progress.match)
+            if progress.match and position != self._amnesia.peer_watermarks.get(member):
+                self._amnesia.raise_watermark(member, position)
             if progress.match >= leader.first_index and member not in self.amnesiac_peers:
                 self._amnesia.peer_entry_terms[member] = leader.term
 
@@ -830,7 +833,7 @@ class RaftNode:
         urgent: list[AnyMessage] = []
         if self.leader is not None:
             urgent, self.leader.out = self.leader.out, urgent
-        elif not self._must_persist():
+        elif self._messages and not self._must_persist():
             urgent = [each for each in self._messages if isinstance(each, HeartbeatReply)]
             if urgent:
                 self._messages = [each for each in self._messages if not isinstance(each, HeartbeatReply)]

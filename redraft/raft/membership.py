@@ -126,12 +126,9 @@ class Configurations:
         self._states = [(index, conf)]
         self.current = conf
         """The active (latest) configuration. Stored as an attribute because every tick reads it."""
+        self.last_index = index
+        """Index of the entry that created it."""
         self._on_change = on_change
-
-    @property
-    def last_index(self) -> Index:
-        """Index of the entry that created the current configuration."""
-        return self._states[-1][0]
 
     def may_lead(self, node: NodeId) -> bool:
         """Whether `node` is a voter in any tracked configuration. A voter may be needed to commit its own removal
@@ -140,7 +137,7 @@ class Configurations:
 
     def append(self, index: Index, change: ConfChange) -> ConfState:
         """Activate the change appended at `index` and return the new configuration. Raises InvalidChangeError."""
-        self.current = changed(self.current, change)
+        self.last_index, self.current = index, changed(self.current, change)
         self._states.append((index, self.current))
         self._on_change()
         return self.current
@@ -149,7 +146,7 @@ class Configurations:
         """Revert the configurations created at or after `index`."""
         while len(self._states) > 1 and self._states[-1][0] >= index:
             self._states.pop()
-            self.current = self._states[-1][1]
+            self.last_index, self.current = self._states[-1]
             self._on_change()
 
     def applied_to(self, index: Index) -> ConfState:
@@ -161,5 +158,5 @@ class Configurations:
     def restore(self, index: Index, conf: ConfState) -> None:
         """Reset to the configuration of a snapshot."""
         self._states = [(index, conf)]
-        self.current = conf
+        self.last_index, self.current = index, conf
         self._on_change()

@@ -65,7 +65,7 @@ def pack_large(command: Sequence[bytes]) -> bytes:
 def _parse_one(lines: list[bytes]) -> list[list[bytes]] | None:
     """Like `_parse_lines`, for a chunk that has as many lines as its first command."""
     command = lines[2::2]
-    return [command] if not lines[-1] and lines[1:-1:2] == [_SIZES[len(each)] for each in command] else None
+    return [command] if not lines[-1] and lines[1:-1:2] == [*map(_SIZES.__getitem__, map(len, command))] else None
 
 
 def _parse_lines(lines: Iterator[bytes]) -> list[list[bytes]] | None:

@@ -126,7 +126,7 @@ class Expiring(NamedTuple):
     """The database selected in the log after the transaction."""
 
 
-class SpeculativeItem(NamedTuple):
+class SpeculativeItem(msgspec.Struct, gc=False):
     """Locates a batch item whose log fragment comes from speculative execution (`shard.speculation`)."""
 
     item: int
@@ -174,107 +174,70 @@ class WithdrawnCall(NamedTuple):
     database: int
 
 
-class Batch:
+class Batch(msgspec.Struct, eq=False):
     """The commands executed with one log entry."""
 
-    __slots__ = (
-        "applied",
-        "data",
-        "database",
-        "effect_calls",
-        "expected_bytes",
-        "expiring",
-        "fragments",
-        "index",
-        "inflow_bytes",
-        "is_abandoned",
-        "is_early",
-        "is_exclusive",
-        "is_urgent",
-        "items",
-        "joined",
-        "joined_calls",
-        "joined_items",
-        "joined_start",
-        "joins",
-        "keeps_order",
-        "keys",
-        "logged",
-        "logged_bytes",
-        "on_executed",
-        "owners",
-        "paged_bytes",
-        "plan",
-        "redirects",
-        "relocates",
-        "replies",
-        "reserved_bytes",
-        "scanned",
-        "speculation_ns",
-        "speculative",
-        "term",
-        "touched",
-        "writes",
-    )
-
-    def __init__(self) -> None:
-        self.items: list[Run] = []
-        self.fragments: list[bytes] = []
-        self.logged_bytes = 0
-        self.logged = 0
-        """How many commands the fragments hold, MULTI, EXEC and SELECT included."""
-        self.writes = 0
-        """Write commands among the items, each command of a transaction counted."""
-        self.database = 0
-        """The database that the fragments so far have selected."""
-        self.joined: Joined | None = None
-        self.joined_calls = self.joined_start = 0
-        """The call count and first fragment of the latest coalesced command."""
-        self.joined_items: set[int] = set()
-        """The items that are logged as one such command."""
-        self.effect_calls: dict[int, int] = {}
-        """For each speculated item with effects, the number of its logged calls without MULTI, EXEC and SELECT."""
-        self.plan: Plan | None = None
-        """The leader's version of the entry's reply plan."""
-        self.joins: Command | None = None
-        """The command being coalesced; None once another item is added."""
-        self.index: Index | None = None
-        self.term: Term | None = None
-        self.applied = False
-        self.is_urgent = False
-        """Whether to propose without waiting for more writes or for the in-flight entry."""
-        self.is_exclusive = False
-        """Whether the batch is a step of a cross-shard transaction, which collects its `replies`."""
-        self.on_executed: Callable[[list[Run], list[list[Reply]]], None] | None = None
-        """Called with the items and their replies."""
-        self.replies: list[list[Reply]] | None = None
-        self.is_abandoned = False
-        """Whether this only stands for an entry in flight, which is applied from the log (`abandon_in_flight`)."""
-        self.is_early = False
-        """Whether the batch was closed before it was full and awaits its first proposal. This is not congestion."""
-        self.keeps_order = False
-        """Whether no call may overtake. It is set once an owner has left, since later calls may rely on that."""
-        self.speculative: list[SpeculativeItem] = []
-        """The items that need speculative execution before the batch can be logged."""
-        self.expiring: list[Expiring] = []
-        self.reserved_bytes = self.expected_bytes = self.inflow_bytes = 0
-        """Memory estimates (`memory.write_quota`): growth from admitted writes, growth from writes awaiting
-        speculation, and the most that both can add to one key."""
-        self.relocates = False
-        """Whether its writes may move data of any size from one key to another."""
-        self.paged_bytes, self.redirects = 0, False
-        """The most that its small writes hold of paged values, and whether it has a script or `Growth.redirects`."""
-        self.speculation_ns = 0
-        """Expected duration of speculative execution, based on the commands' mean latency."""
-        self.touched: KeyspaceUndoLog | None = None
-        """The undo log of the speculative execution, which lists the keys it touched."""
-        self.data = b""
-        """The encoded entry, kept so that speculation is not repeated if Raft defers the proposal."""
-        self.owners: list[Any] = []
-        """For the node: the distinct owners of the items, in order of arrival."""
-        self.keys: KeySet | None = None
-        self.scanned = 0, 0
-        """For the lock table: the keys found so far, and the item and call at which to continue."""
+    items: list[Run] = []
+    fragments: list[bytes] = []
+    logged_bytes: int = 0
+    logged: int = 0
+    """How many commands the fragments hold, MULTI, EXEC and SELECT included."""
+    writes: int = 0
+    """Write commands among the items, each command of a transaction counted."""
+    database: int = 0
+    """The database that the fragments so far have selected."""
+    joined: Joined | None = None
+    joined_calls: int = 0
+    joined_start: int = 0
+    """The call count and first fragment of the latest coalesced command."""
+    joined_items: set[int] = set()
+    """The items that are logged as one such command."""
+    effect_calls: dict[int, int] = {}
+    """For each speculated item with effects, the number of its logged calls without MULTI, EXEC and SELECT."""
+    plan: Plan | None = None
+    """The leader's version of the entry's reply plan."""
+    joins: Command | None = None
+    """The command being coalesced; None once another item is added."""
+    index: Index | None = None
+    term: Term | None = None
+    applied: bool = False
+    is_urgent: bool = False
+    """Whether to propose without waiting for more writes or for the in-flight entry."""
+    is_exclusive: bool = False
+    """Whether the batch is a step of a cross-shard transaction, which collects its `replies`."""
+    on_executed: Callable[[list[Run], list[list[Reply]]], None] | None = None
+    """Called with the items and their replies."""
+    replies: list[list[Reply]] | None = None
+    is_abandoned: bool = False
+    """Whether this only stands for an entry in flight, which is applied from the log (`abandon_in_flight`)."""
+    is_early: bool = False
+    """Whether the batch was closed before it was full and awaits its first proposal. This is not congestion."""
+    keeps_order: bool = False
+    """Whether no call may overtake. It is set once an owner has left, since later calls may rely on that."""
+    speculative: list[SpeculativeItem] = []
+    """The items that need speculative execution before the batch can be logged."""
+    expiring: list[Expiring] = []
+    reserved_bytes: int = 0
+    expected_bytes: int = 0
+    inflow_bytes: int = 0
+    """Memory estimates (`memory.write_quota`): growth from admitted writes, growth from writes awaiting
+    speculation, and the most that both can add to one key."""
+    relocates: bool = False
+    """Whether its writes may move data of any size from one key to another."""
+    paged_bytes: int = 0
+    redirects: bool = False
+    """The most that its small writes hold of paged values, and whether it has a script or `Growth.redirects`."""
+    speculation_ns: int = 0
+    """Expected duration of speculative execution, based on the commands' mean latency."""
+    touched: KeyspaceUndoLog | None = None
+    """The undo log of the speculative execution, which lists the keys it touched."""
+    data: bytes = b""
+    """The encoded entry, kept so that speculation is not repeated if Raft defers the proposal."""
+    owners: list[Any] = []
+    """For the node: the distinct owners of the items, in order of arrival."""
+    keys: KeySet | None = None
+    scanned: tuple[int, int] = 0, 0
+    """For the lock table: the keys found so far, and the item and call at which to continue."""
 
     def add_keys(self, keys: KeySet) -> None:
         """Record keys that a command uses without naming them."""

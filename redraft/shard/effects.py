@@ -24,6 +24,9 @@ _COMMAND, _ARGV = attrgetter("command"), attrgetter("argv")
 _ROLE_AND_DATABASE = attrgetter("command.role", "database")
 
 
+_ARGV = attrgetter("argv")
+
+
 class Effect(msgspec.Struct, gc=False):
     """A write called by a script, or a node command deferred until commit (PUBLISH)."""
 
@@ -122,7 +125,7 @@ def logged(parts: list[Part], selected: int) -> tuple[bytes, int, int]:
 def _run(effects: list[Effect]) -> tuple[bytes, int]:
     if len(effects) == 1:
         return entry.pack(tuple(effects[0].argv)), 1
-    argvs, joined = [effect.argv for effect in effects], effects[0].command.joined
+    argvs, joined = [*map(_ARGV, effects)], effects[0].command.joined
     if joined is not None and (call := joined.maybe_call(argvs)) is not None:
         return entry.pack(call), 1
     return b"".join(map(entry.pack, map(tuple, argvs))), len(argvs)
@@ -147,7 +150,7 @@ class EffectApplier(msgspec.Struct):
         for part in parts:
             effects = part.effects
             if part.is_run:
-                argvs = [effect.argv for effect in effects]
+                argvs = [*map(_ARGV, effects)]
                 self._compare(effects, executor.write(None, effects[0].command, argvs, effects[0].database))
             else:
                 executor.enter_transaction(inside=True)

@@ -21,7 +21,8 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Iterator
-from itertools import chain
+from itertools import chain, groupby
+from operator import itemgetter
 from typing import NamedTuple, cast
 
 import hiredis
@@ -155,27 +156,15 @@ def commands(data: bytes) -> Iterator[LoggedCommand]:
             yield LoggedCommand(database, argv)
 
 
-def runs(data: bytes) -> Iterator[LoggedRun]:
+def runs(data: bytes) -> list[LoggedRun]:
     """As `commands`, in runs. Raises CorruptDataError."""
-    argvs = unpack(data, header(data).commands, HEADER_BYTES, _commands_end(data))
-    if not argvs:
-        return
-    names = [argv[0] for argv in argvs]
-    if names[0] != b"SELECT" and names.count(names[0]) == len(names):
-        yield LoggedRun(0, argvs)
-        return
-    database = 0
-    start, end = 0, len(argvs)
-    while start < end:
-        name = names[start]
-        stop = start + 1
+    found, database = [], 0
+    for name, argvs in groupby(unpack(data, header(data).commands, HEADER_BYTES, _commands_end(data)), itemgetter(0)):
         if name == b"SELECT":
-            database = _database(argvs[start])
+            *_, database = map(_database, argvs)
         else:
-            while stop < end and names[stop] == name:
-                stop += 1
-            yield LoggedRun(database, argvs[start:stop])
-        start = stop
+            found.append(LoggedRun(database, [*argvs]))
+    return found
 
 
 def unpack(data: bytes, count: int, start: int = 0, end: int = 0) -> list[list[bytes]]:
@@ -184,7 +173,7 @@ def unpack(data: bytes, count: int, start: int = 0, end: int = 0) -> list[list[b
     try:
         reader.feed(b"*%d\r\n" % count)
         reader.feed(data, start, (end or len(data)) - start)
-        argvs = reader.gets()
+        argvs: list[list[bytes]] | None = reader.gets()
     except hiredis.ProtocolError as error:
         raise CorruptDataError(f"a log entry contains invalid RESP: {error}") from error
     if argvs is None:
@@ -196,7 +185,7 @@ def unpack(data: bytes, count: int, start: int = 0, end: int = 0) -> list[list[b
         or not set(map(type, chain.from_iterable(argvs))) <= {bytes}
     ):
         raise CorruptDataError("a log entry contains a value that is not a command")
-    return cast(list[list[bytes]], argvs)
+    return argvs
 
 
 def _database(argv: list[bytes]) -> int:

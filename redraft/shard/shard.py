@@ -585,12 +585,12 @@ class Shard:
         elif has_plan:  # also for a COMMIT that an earlier leader has prepared
             executor.begin(header)
             plan = decode_plan(entry.plan_of(data))
-            sources = apply_with_reads(executor, list(entry.runs(data)), plan.reads)
+            sources = apply_with_reads(executor, entry.runs(data), plan.reads)
             record_plan(cache, plan, sources, position, time_ms, size - budget.unmetered_bytes)
         elif batch is not None:
             outcomes.append(self._execute(batch, header))
         else:
-            executor.apply_logged(header, list(entry.runs(data)))
+            executor.apply_logged(header, entry.runs(data))
         if batch is not None:
             self._pop_in_flight().applied = True
         if cache.waits:

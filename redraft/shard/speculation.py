@@ -31,6 +31,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from copy import copy
 from functools import partial
+from operator import attrgetter
 from random import Random
 from typing import Any, Protocol
 
@@ -104,6 +105,9 @@ class SpeculationContext(Context):
 
 def _no_owner() -> None:
     return None
+
+
+_ITEM = attrgetter("item")
 
 
 class Speculator:
@@ -180,7 +184,7 @@ class Speculator:
     def speculate(self, batch: Batch, time_ms: int, seed: int, *, is_preemptible: bool) -> None:
         """Execute a batch speculatively and fill in its log fragments. `is_preemptible` allows deferring calls to a
         later batch. Raises SpeculationAbortedError."""
-        speculative = {each.item for each in batch.speculative}
+        speculative = {*map(_ITEM, batch.speculative)}
         self.begin(batch, time_ms, seed, self.table.entry_level)
         self._applier = EffectApplier(self._apply_executor, self.services.answer, self.verifies_replies)
         try:
@@ -207,10 +211,10 @@ class Speculator:
                     self._execute_ordinary(run)
                 if self.services.is_aborting:
                     raise SpeculationAbortedError
-            for item, fragment, selected in batch.speculative:
-                batch.fragments[fragment], count, calls = logged(self._parts[item], selected)
-                if self._parts[item]:
-                    batch.effect_calls[item] = calls
+            for each in batch.speculative:
+                batch.fragments[each.fragment], count, calls = logged(self._parts[each.item], each.database)
+                if self._parts[each.item]:
+                    batch.effect_calls[each.item] = calls
                 batch.logged += count
             for _, action in self._reports:
                 action()
@@ -233,13 +237,15 @@ class Speculator:
         executor.read_context.extends_replies = self._apply_executor.read_context.extends_replies
         executor.read_context.has_redis_8_formats = self._apply_executor.read_context.has_redis_8_formats
         executor.read_context.key_cursors = self._apply_executor.read_context.key_cursors
-        executor.limit_replies(self._apply_executor.read_context.replies)
+        if self._context.replies is not self._apply_executor.read_context.replies:
+            executor.limit_replies(self._apply_executor.read_context.replies)
         self._meter = SpeculationMeter(self.quota, batch, executor.keyspace.cache.pages)
         self._undo = KeyspaceUndoLog(self._apply_executor.keyspace)
         self._seed = seed & 0xFFFFFFFF
         self._header = entry.EntryHeader(time_ms, seed, level=level)
         executor.begin(self._header)
-        executor.read_clock.set_clock(time_ms)  # an earlier trial may have run at another leader's later time
+        if self._reading.clock_ms > time_ms:  # an earlier trial has run at another leader's later time
+            executor.read_clock.set_clock(time_ms)
         return self._undo
 
     def execute_items(self, items: list[Run]) -> list[list[Reply]]:

@@ -98,6 +98,10 @@ class GroupUpdate(NamedTuple):
     entries: Sequence[Entry]
 
 
+Updates = Sequence[tuple[GroupId, HardState | None, Sequence[Entry]]]
+"""`GroupUpdate`s, or plain tuples like them, which are cheaper to build."""
+
+
 class LogStore:
     """All Raft logs of one node. Single-threaded, except that `sync` may run in another thread."""
 
@@ -335,7 +339,7 @@ class LogStore:
 
     # Writing.
 
-    def write(self, updates: Sequence[GroupUpdate], *, may_wait: bool = False) -> None:
+    def write(self, updates: Updates, *, may_wait: bool = False) -> None:
         """Write all groups' updates as one batch; durable after the next `sync`. `may_wait`: the caller can afford an
         fsync, so large entries are sideloaded. Raises StorageError, also for entries that would leave a gap."""
         self._write(partial(self._batch_of, updates, may_wait=may_wait), "writing the log")
@@ -346,7 +350,7 @@ class LogStore:
             if entries:
                 own.on_added(entries)
 
-    def _sideload(self, updates: Sequence[GroupUpdate]) -> Pointers:
+    def _sideload(self, updates: Updates) -> Pointers:
         """Durably sideload the large entries of at most one group, since each group costs an fsync. Raises
         StorageError, which disables the store."""
         for group, _, entries in updates:
@@ -362,7 +366,7 @@ class LogStore:
         except OSError as error:
             self._fail("writing the log", error)
 
-    def _batch_of(self, updates: Sequence[GroupUpdate], *, may_wait: bool) -> WriteBatch:
+    def _batch_of(self, updates: Updates, *, may_wait: bool) -> WriteBatch:
         pointers = self._sideload(updates) if may_wait else {}
         batch = WriteBatch(raw_mode=True)
         for group, hard_state, entries in updates:

@@ -69,7 +69,7 @@ LOCK_MUTATIONS = (
              (RESTORE, "missing[each] or ", "")),
     # Forgetting outcomes.
     directed("mark-omits-holders", "a mark does not list the shard's other locks", "late-participant",
-             (BRANCHES, "(*{each.index for each in marks},)", "()")),
+             (BRANCHES, "(*indexes,)", "()")),
     directed("mark-omits-undecided", "a mark does not list the coordinator's undecided transactions",
              "late-coordinator",
              (ATTEMPT, "marks[group] = Mark(mark.index, (*mark.open, undecided.index))", "pass")),

@@ -72,7 +72,7 @@ MUTATIONS = (
         ("raft/member.py", "if ready.hard_state is not None and ready.must_sync:", "if ready.hard_state is not None:"),
     )),
     Mutation("founders-do-not-wait", "an initial member participates before all the others have accepted it", (
-        ("node/peers/bootstrap.py", "return bool(self.awaited)", "return False"),
+        ("node/peers/bootstrap.py", "self.in_progress = bool(self.awaited)", "pass"),
     ), only="wipe"),
     Mutation("votes-twice", "a member votes for every candidate in a term", (
         ("raft/member.py", "free = self._vote == message.sender or (self._vote == NO_NODE and not has_leader)",
@@ -82,7 +82,7 @@ MUTATIONS = (
         ("raft/member.py", " and self._is_log_up_to_date(message)", ""),
     )),
     Mutation("old-terms-by-count", "entries of old terms are committed by counting replicas (section 5.4.2)", (
-        ("raft/leader.py", "if index <= log.committed or log.term(index) != self.term:", "if index <= log.committed:"),
+        ("raft/leader.py", "if index <= log.committed or index < self.first_index:", "if index <= log.committed:"),
     )),
     Mutation("no-noop", "a new leader serves immediately, without appending a no-op", (
         ("raft/leader.py", "self.first_index = Index(log.last_index + 1)", "self.first_index = Index(0)"),
@@ -163,7 +163,7 @@ MUTATIONS = (
          "            urgent, self._messages = self._messages, urgent\n"),
     )),
     Mutation("read-without-quorum", "a leader, possibly deposed, serves reads without a lease", (
-        ("node/replica/leadership.py", "FOREVER_NS if alone else raft.lease_until_ms * 1_000_000", "FOREVER_NS"),
+        ("node/replica/leadership.py", "FOREVER_NS if alone else", "FOREVER_NS if True else"),
     ), only="late_read doze"),
     Mutation("lease-of-the-latest-round", "a reply to an old heartbeat renews the lease from the newest round", (
         ("raft/rounds.py", "_began_ms[number % MAX_ROUNDS] if", "_began_ms[self.newest % MAX_ROUNDS] if"),
@@ -233,10 +233,10 @@ MUTATIONS = (
          "        context.clock_ms = context.now_ms = max(now_ms, context.now_ms)\n"),
     ), only="expire", profiles="light wall-time"),
     Mutation("time-goes-back", "entry timestamps may decrease", (
-        ("shard/shard.py", "header = header._replace(time_ms=time_ms)", "pass"),
+        ("shard/shard.py", "header = structs.replace(header, time_ms=time_ms)", "pass"),
     ), scenario="locked-expiry"),
     Mutation("stamps-its-own-wall-clock", "a leader timestamps entries with its own wall clock", (
-        ("node/shards/ready_loop.py", "shard.propose(self._clocks.now_ms(), everything=everything)",
+        ("node/shards/ready_loop.py", "shard.propose(now_ms, everything=everything)",
          "shard.propose(self._node.clock.now_ms(), everything=everything)"),
     )),
     Mutation("leads-by-its-own-wall-clock", "a new leader steps the replicated clock to its wall clock", (
@@ -367,7 +367,7 @@ MUTATIONS = (
         ("node/loop/log_repair.py", "        self._state_loss.on_entries_dropped(group, had)\n", ""),
     ), only="lose_entries"),
     Mutation("copy-counts-at-once", "a node acknowledges entries that only its unfinished log rebuild has", (
-        ("node/node.py", "self.log_repair.hold(persists)\n            return\n", "pass\n"),
+        ("node/loop/tick.py", "self.log_repair.hold(persists)\n            return False\n", "pass\n"),
     ), only="damage_log"),
     Mutation("proof-without-secret", "the peer handshake does not use the cluster secret", (
         ("node/transport/handshake.py", "key = cluster.key(introduced=introduction_bytes is not None)", 'key = b""'),

@@ -17,7 +17,7 @@ QUIESCENCE_MUTATIONS = (
     Mutation("promise-ends-with-rest", "a waking follower forgets its promise not to vote", (
         ("raft/member.py", "        self._promise.tick(ticks)\n        if self.leader",
          "        self._promise.ticks = 0\n        if self.leader"),
-        ("raft/member.py", "self._deferred_vote = self._config.election_ticks, None", "self._deferred_vote = 0, None"),
+        ("raft/member.py", "self._deferred_vote = self.config.election_ticks, None", "self._deferred_vote = 0, None"),
     ), shards=4, only="rest"),
     Mutation("rests-without-all", "a member quiesces although it lacks entries", (
         ("raft/leader.py", "each.state is REPLICATE and each.match == each.commit_sent == last", "True"),

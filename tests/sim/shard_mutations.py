@@ -36,7 +36,7 @@ SHARD_MUTATIONS = (
         ("node/placement/reconciler.py", "if self._has_unassigned_replica(shard_ctx, record):", "if False:"),
     ), shards=2, copies=3),
     Mutation("hears-before-it-lets-go", "a replica accepts entries again while its drop is pending", (
-        ("node/placement/reconciler.py", "if shard_ctx.lifecycle.drop_pending:", "if False:"),
+        ("node/placement/reconciler.py", " or shard_ctx.lifecycle.drop_pending:", ":"),
     ), shards=2, copies=1, only="former_holder long_jobs"),
     Mutation("only-voter-goes-on", "a node rolled back to when it was the sole voter leads immediately", (
         ("node/peers/amnesia.py", "return raft.is_alone and self._node.config.raft.is_alone", "return raft.is_alone"),

@@ -12,7 +12,7 @@ SICK_MUTATIONS = (
         ("node/loop/disk_stall.py", "if oldest_ms >= node.settings.node_stall_timeout:", "if False:"),
     ), scenario="hung-leader"),
     Mutation("hung-disk-never-answers", "a sole voter whose disk hangs lets its clients wait", (
-        ("node/shards/context.py", "        self._timeouts.tick()\n", ""),
+        ("node/shards/context.py", "if self._timeouts.tick():", "if False:"),
     ), scenario="hung-sole-replica"),
     Mutation("endless-retries", "a request that stalls each leader is retried without end", (
         ("node/base/wait_limit.py", "self._count < MIN_ATTEMPTS or", "True or"),

@@ -37,7 +37,7 @@ def directed(name: str, description: str, scenario: str, *changes: tuple[str, st
 TRANSACTION_MUTATIONS = (
     # Locks.
     directed("writes-ignore-lock", "a locked shard keeps proposing ordinary writes", "locked-writes",
-             ("shard/shard.py", "self.is_locked or self.executor", "self.executor")),
+             ("shard/shard.py", "self.is_locked or self.keyspace", "self.keyspace")),
     directed("grant-with-write-in-flight", "a lock is granted before the earlier writes are applied", "pending-writes",
              (TABLE, "return not shard.has_in_flight()", "return True")),
     directed("writers-share-lock", "a batch with writes requests shared locks", "hot-keys",
@@ -66,7 +66,7 @@ TRANSACTION_MUTATIONS = (
          (PARTICIPANT, "    ToParticipant,\n", "    ToParticipant, Vote,\n")),
     directed("writes-ignore-prepared", "a new leader proposes writes while a transaction is prepared",
              "prepared-failover",
-             ("shard/shard.py", " or self.executor.keyspace.ledger.prepared is not None", "")),
+             ("shard/shard.py", " or self.keyspace.ledger.prepared is not None", "")),
     directed("propose-before-earlier-terms", "a new leader proposes before it knows whether a transaction is prepared",
              "prepared-failover",
              ("shard/shard.py", "is not None or not self.has_applied_earlier_terms()", "is not None")),
@@ -148,7 +148,7 @@ TRANSACTION_MUTATIONS = (
          aim="key-locks"),
     # One-phase commit.
     _bug("one-phase-with-replicas", "a transaction of replicated shards skips the prepare step",
-         (ATTEMPT, " and node.shards[shard].shard.raft.is_alone\n", "\n"),
+         (ATTEMPT, " or not node.shards[shard].shard.raft.is_alone:", ":"),
          (ONE_PHASE, " or not shard.raft.is_only_member", "")),
     _bug("one-phase-times-differ", "the parts of a one-phase commit get different log timestamps",
          (ONE_PHASE, "batch.data = with_time(batch.data, time_ms)", "pass"), aim="appends tight-races one-node"),

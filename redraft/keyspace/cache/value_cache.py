@@ -277,7 +277,8 @@ class ValueCache:
         self.pages.pack_oldest(PACKED_PAGES_PER_TICK)
         while self._estimated:
             database, _ = self._estimated.popitem()
-            database.footprint.count(MEASURED_PER_TICK, database.stored)
+            if database.footprint.uncounted:
+                database.footprint.count(MEASURED_PER_TICK, database.stored)
             self.changed[database] = None
         if self.needs_trim():
             self.request_trim()

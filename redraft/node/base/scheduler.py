@@ -94,6 +94,7 @@ class Scheduler:
         """Report that entries were persisted or applied."""
         self._intervals: list[tuple[int, Task]] = []
         self._raft_ticks = 0
+        self.is_minor_tick = False
 
     def periodic(self, run: Task, has_work: Predicate | None = None, *, after_writes: bool = False) -> Task:
         """Declare a task of `raft_tick` that measures what no event reports. It also runs in each tick that is not
@@ -109,7 +110,7 @@ class Scheduler:
 
     def run_raft_tick(self, *, is_minor: bool) -> None:
         """Run the tasks of a Raft tick, the periodic ones first."""
-        queue = self.raft_tick
+        queue, self.is_minor_tick = self.raft_tick, is_minor
         if not is_minor:
             ordered = self._each_heartbeat | queue
             queue.clear()

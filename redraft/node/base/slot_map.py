@@ -15,7 +15,7 @@ See `held_sessions` for the waiting commands, and `node.migration` for how slots
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from collections.abc import Set as AbstractSet
 
 from redraft.cluster.records import first_slots, slot_ranges
@@ -30,9 +30,8 @@ FROZEN = -2
 """The shard index of a frozen slot."""
 
 
-def shard_index_of(group: GroupId) -> int:
-    """The index of a shard in the node's list of shards."""
-    return group - FIRST_SHARD_GROUP
+shard_index_of: Callable[[GroupId], int] = FIRST_SHARD_GROUP.__rsub__
+"""The index of a shard in the node's list of shards."""
 
 
 class SlotMap:

@@ -234,12 +234,12 @@ class ShardState:
             self.refresh()
         return self._state_ms
 
-    def activate(self) -> None:
+    def activate(self, *, reads_time: bool = True) -> None:
         """Prepare the shard for use: wake it if quiesced, and restart its idle time."""
         self.active_at = self._node.raft_ticks
         if self.is_quiesced:
             self.unquiesce()
-        if self.cache_epoch != self._node.cache_epoch:
+        if reads_time and self.cache_epoch != self._node.cache_epoch:
             self.refresh()
 
     def unquiesce(self, silent_ticks: int = 0) -> None:

@@ -9,6 +9,8 @@ from __future__ import annotations
 import heapq
 from collections.abc import Callable
 
+import msgspec
+
 from redraft.node.base.running_clock import RunningClock
 
 NEVER_NS = 1 << 63
@@ -16,14 +18,11 @@ MIN_COMPACTION_SIZE = 64
 """Heaps up to this size are never compacted."""
 
 
-class Timer:
+class Timer(msgspec.Struct, eq=False):
     """A cancellable one-shot timer."""
 
-    __slots__ = ("_timers", "callback")
-
-    def __init__(self, callback: Callable[[], None] | None, timers: Timers | None = None) -> None:
-        self.callback = callback
-        self._timers = timers
+    callback: Callable[[], None] | None
+    _timers: Timers | None = None
 
     def cancel(self) -> None:
         """Prevent the timer from firing."""

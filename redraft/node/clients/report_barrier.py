@@ -69,7 +69,8 @@ class ReportBarrier:
     def on_ended(self, part: object) -> None:
         """Stop waiting for a part of a transaction."""
         self.previewed.discard(part)
-        self._resume()
+        if self.waiting:
+            self._resume()
 
     def _resume(self) -> None:
         for session, parts in list(self.waiting.items()) if self.waiting else ():

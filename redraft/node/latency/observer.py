@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from redraft.common.request_latency import FSYNC, OTHER
+from itertools import chain
+from operator import attrgetter
+
+from redraft.common.request_latency import CROSS_SHARD, FSYNC, OTHER
 from redraft.node.clients.session import Session
 from redraft.node.latency.remote_parts import PartRequester, PartResponder
 from redraft.node.latency.waits import Waits
@@ -14,6 +17,7 @@ QUIET_INTERVAL_NS = 1_000_000
 """The minimum time between updates while nothing is logged or sent, as when ticks only serve other clients' reads."""
 FRESH_NS = 1_000_000_000
 """An older request is updated only on Raft ticks, so that an outage of one shard does not slow down the others."""
+_TIMER = attrgetter("timer")
 
 
 class StageObserver:
@@ -35,21 +39,18 @@ class StageObserver:
     def _is_timing(self) -> bool:
         return bool(self._tracer.fresh or self._responder.timed)
 
-    def _is_persisting(self) -> bool:
-        return bool(self._node.persisting) or self._node.is_repairing_log
-
     def before_sending(self) -> None:
         """Update the stages, when the tick's frames are complete."""
-        tracer, frames = self._tracer, self._node.peers.unsent_frames()
+        tracer, frames = self._tracer, self._node.peers.unsent_frames
         if not (tracer.fresh or self._responder.timed):
             return
-        if is_persisting := self._is_persisting():
+        if is_persisting := bool(self._node.persisting) or self._node.is_repairing_log:
             self._await_fsync()
         now_ns = self._node.clock.monotonic_ns()
         if not (frames or tracer.has_changed or is_persisting != self._was_persisting or now_ns >= self._due_ns):
             return
         tracer.has_changed, self._was_persisting, self._due_ns = False, is_persisting, now_ns + QUIET_INTERVAL_NS
-        waits = Waits(self._node, self._coordinator, is_persisting=is_persisting)
+        waits = Waits(self._node, self._coordinator)
         for session in [*tracer.fresh]:
             self._update(session, waits, now_ns)
         if frames and tracer.fresh:
@@ -60,8 +61,7 @@ class StageObserver:
     def on_persisted(self) -> None:
         """End the waits for an fsync."""
         tracer, now_ns = self._tracer, self._node.clock.monotonic_ns()
-        timers = [trace.timer for session in tracer.fresh for trace in tracer.traces[session]]
-        for timer in timers + [each.timer for each in self._responder.timed]:
+        for timer in map(_TIMER, chain(*map(tracer.traces.__getitem__, tracer.fresh), self._responder.timed)):
             if timer.stage == FSYNC:
                 timer.enter(OTHER, now_ns)
         tracer.has_changed = True
@@ -74,7 +74,7 @@ class StageObserver:
         if tracer.traces or tracer.sampler.weight > 1:
             self._schedule_tick()
         if tracer.traces:
-            waits, now_ns = Waits(self._node, self._coordinator, is_persisting=self._is_persisting()), tracer.input_ns()
+            waits, now_ns = Waits(self._node, self._coordinator), tracer.input_ns()
             for session, traces in [*tracer.traces.items()]:
                 if session not in tracer.fresh:
                     self._update(session, waits, now_ns)
@@ -82,9 +82,10 @@ class StageObserver:
                     del tracer.fresh[session]
 
     def _update(self, session: Session, waits: Waits, now_ns: int) -> None:
-        if (traces := self._tracer.follow(session)) and self._tracer.is_unanswered(session):
+        if traces := self._tracer.follow(session):
             stage = waits.stage_of(session)
-            if waits.is_coordinated(session):
-                self._tracer.mark_cross_shard(session)
             for trace in traces:
-                trace.timer.enter(stage, now_ns)
+                if trace.kind != CROSS_SHARD and session.blocked is not None and waits.work_of(session):
+                    self._tracer.mark_cross_shard(session)
+                if stage != trace.timer.stage:
+                    trace.timer.enter(stage, now_ns)

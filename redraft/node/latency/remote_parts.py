@@ -76,7 +76,7 @@ class PartRequester:
         if node.config.metadata.level < REQUEST_STAGES:
             return
         for peer, frame in frames.items():
-            for part, sessions in self._parts(frame, waits):
+            for part, sessions in self._parts(frame, waits) if frame.requests or frame.transactions else ():
                 traces = [trace for each in tracer.traces.keys() & sessions for trace in tracer.traces[each]]
                 for trace in traces:
                     if trace not in seen:
@@ -165,7 +165,7 @@ class PartResponder:
         proxy = proxies.sessions.get((timed.sender, timed.part.session))
         if proxy is None or proxy not in proxies.unanswered:
             return None
-        timed.is_cross_shard |= waits.is_coordinated(proxy)
+        timed.is_cross_shard |= waits.work_of(proxy) is not None
         return waits.stage_of(proxy)
 
     def _follow_commit(self, timed: _Timed, frame: Frame | None, waits: Waits) -> str | None:

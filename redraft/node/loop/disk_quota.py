@@ -21,6 +21,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from operator import attrgetter
 
 from redraft.config.settings import Settings
 from redraft.ids import NodeId, group_name
@@ -33,6 +34,7 @@ from redraft.node.shards.context import ShardContext
 from redraft.raft.quorum import VoteResult, vote_result
 
 log = logging.getLogger("redraft.node")
+_IS_BLOCKED = attrgetter("flusher.is_blocked")
 
 MAX_RESERVE_DIVISOR = 10
 """The reserve is at most this fraction of the disk."""
@@ -169,7 +171,7 @@ class DiskQuota:
     def _judge_shortage(self, spare_bytes: int, needs: StoreNeeds) -> bool:
         """Set `is_short` and `is_full`, and flush everything in a shortage. Returns whether writes must wait."""
         disk, now_ms = self._disk, self._node.steady_ms
-        is_lacking = spare_bytes < needs.headroom_bytes or any(each.flusher.is_blocked for each in self._unflushed)
+        is_lacking = spare_bytes < needs.headroom_bytes or any(map(_IS_BLOCKED, self._unflushed))
         is_tight = is_lacking or (needs.can_reclaim and spare_bytes < needs.compaction_bytes)
         if not self._was_tight:
             self._tight_since_ms = now_ms
@@ -178,7 +180,7 @@ class DiskQuota:
             disk.has_refused, self._refused_until_ms = False, now_ms + REFUSED_MS
         failures = max([each.flusher.failures for each in self._unflushed], default=0)
         disk.is_short = is_tight or failures > 0 or now_ms < self._refused_until_ms
-        can_free = needs.can_reclaim or not all(each.flusher.is_blocked for each in self._unflushed)
+        can_free = needs.can_reclaim or not all(map(_IS_BLOCKED, self._unflushed))
         disk.is_full = is_lacking and (
             disk.is_full or self._is_exhausted or is_overdue or not (can_free or self._quiesced)
         )
@@ -190,11 +192,13 @@ class DiskQuota:
 
     def _limit_unflushed(self, free_bytes: int) -> bool:
         """Flush the shard with the most unflushed entries if there are many. Returns whether writes must wait."""
+        free_bytes = max(free_bytes, FLUSH_DIVISOR * MIN_FLUSH_BYTES)
+        if sum(self._unflushed.values()) <= free_bytes // FLUSH_DIVISOR:
+            return False
         sizes = {each: size for each, size in self._unflushed.items() if not each.flusher.is_blocked}
         waiting = {
             each: size for each, size in sizes.items() if not (each.flusher.in_progress or each.flusher.failures)
         }
-        free_bytes = max(free_bytes, FLUSH_DIVISOR * MIN_FLUSH_BYTES)
         if sum(waiting.values()) > free_bytes // FLUSH_DIVISOR:
             max(waiting, key=waiting.__getitem__).flusher.request_unless_running()
         return sum(sizes.values()) > free_bytes // STALL_DIVISOR

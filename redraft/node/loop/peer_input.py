@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import logging
 from itertools import repeat
+from operator import attrgetter
 
 from redraft.ids import FIRST_SHARD_GROUP, METADATA_GROUP, NodeId, Term, group_name, is_gateway
 from redraft.node.gateway.message_relay import MessageRelay
@@ -25,10 +26,10 @@ from redraft.node.transport.framing import FrameError
 from redraft.node.transport.outbox import Frame, ReadIndex, refusal
 from redraft.node.transport.watermarks import Watermark
 from redraft.raft.errors import DivergedError
-from redraft.raft.member import RaftNode
 from redraft.raft.messages import AnyMessage, Append, Heartbeat, HeartbeatReply, InstallSnapshot, is_wake_notice
 
 log = logging.getLogger("redraft.node")
+_FOR_SHARDS = attrgetter("requests", "interrupts", "answers", "read_index_requests", "read_indexes", "uses")
 
 
 class PeerInput:
@@ -120,8 +121,11 @@ class PeerInput:
         for group, message in frame.raft:
             if message.sender != sender or message.to != node.id:
                 raise FrameError("Raft message has the wrong sender or recipient")
-            if not is_bootstrapping:
-                self._step_group(group, message, frame.table_version)
+            try:
+                if not is_bootstrapping:
+                    self._step_group(group, message, frame.table_version)
+            except DivergedError as error:
+                raise DivergedError(f"{group_name(group)}: {error}") from error
         for heartbeat in frame.heartbeats:
             self._heartbeats.receive(sender, heartbeat)
         if reports is not None:
@@ -145,7 +149,8 @@ class PeerInput:
             self._recorder.remote_slowlog.on_report(sender, slow)
         for query in frame.queries:
             self._queries.receive(sender, query)
-        self._dispatch_to_shards(sender, frame)
+        if any(_FOR_SHARDS(frame)):
+            self._dispatch_to_shards(sender, frame)
         if frame.evictions:
             self._eviction.receive(sender, frame.evictions)
         if frame.transactions:
@@ -225,7 +230,7 @@ class PeerInput:
                 not shard_ctx.is_quiesced or raft.is_late_heartbeat_reply(message)
             )
             if not is_heartbeat or (raft.is_quiesced and is_wake_notice(message)):  # Raft quiesces one tick earlier
-                shard_ctx.activate()
+                shard_ctx.activate(reads_time=False)
             if shard_ctx.lifecycle.ignores_raft or (
                 isinstance(message, InstallSnapshot) and not _can_install(shard_ctx, message)
             ):
@@ -234,7 +239,7 @@ class PeerInput:
                 if not node.disk.admit_append(message.entries):
                     return
                 raft.set_commit_demand(is_prompt=self.commit_demand.is_prompt(shard_ctx))
-            _step(raft, group, message)
+            raft.step(message)
             if message.sender == raft.leader_id:
                 shard_ctx.reads.on_raft_message(message)
         elif group != node.config.group:
@@ -248,7 +253,7 @@ class PeerInput:
         else:
             if node.config.raft.is_quiesced and not node.config.raft.is_late_heartbeat_reply(message):
                 self._quiescence.config.activate()
-            _step(node.config.raft, group, message)
+            node.config.raft.step(message)
 
 
 def _can_install(shard_ctx: ShardContext, message: InstallSnapshot) -> bool:
@@ -261,11 +266,3 @@ def _can_install(shard_ctx: ShardContext, message: InstallSnapshot) -> bool:
         raft.reject_snapshot(message)
         return False
     return not shard_ctx.flusher.uses_image()
-
-
-def _step(raft: RaftNode, group: int, message: AnyMessage) -> None:
-    """Pass a message to Raft. Raises DivergedError, prefixed with the group's name."""
-    try:
-        raft.step(message)
-    except DivergedError as error:
-        raise DivergedError(f"{group_name(group)}: {error}") from error

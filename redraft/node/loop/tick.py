@@ -202,7 +202,8 @@ class TickLoop(NodeServices[ShardContext]):
     def send_urgent(self) -> None:
         """Send the Raft messages that need not wait for the current persist."""
         for group in self.scheduler.groups:
-            self.peers.send_raft(group, self.rafts[group].take_urgent())
+            if messages := self.rafts[group].take_urgent():
+                self.peers.send_raft(group, messages)
 
     # Output.
 

@@ -32,16 +32,13 @@ class Bootstrap:
     def __init__(self) -> None:
         self.awaited: set[NodeId] = set()
         """The initial members with which no handshake has completed yet."""
+        self.in_progress = False
         self._on_complete: Callable[[], None] = lambda: None
-
-    @property
-    def in_progress(self) -> bool:
-        """Whether the bootstrap is still in progress."""
-        return bool(self.awaited)
 
     def begin(self, others: Iterable[NodeId], on_complete: Callable[[], None]) -> None:
         """Start waiting for `others`. `on_complete` persists the completion. Raises StorageError."""
         self.awaited, self._on_complete = set(others), on_complete
+        self.in_progress = bool(self.awaited)
         if self.awaited:
             log.info("bootstrap requires all initial members; waiting for nodes: %s", self._format_awaited())
         else:
@@ -62,6 +59,7 @@ class Bootstrap:
         if self.awaited == {peer}:
             self._on_complete()
         self.awaited.discard(peer)
+        self.in_progress &= bool(self.awaited)
         if self.awaited:
             log.info("bootstrap: node %d %s; waiting for nodes: %s", peer, why, self._format_awaited())
         else:

@@ -64,6 +64,7 @@ class IncomingLink:
         self._is_corrupt = False
         self._error: FrameError | None = None
         """Why the link must be cut once the script has ended."""
+        self._is_drained = False
 
     def is_fresh(self, now_ns: int) -> bool:
         """Whether the peer recently proved to be alive, which bounds the age of the data arriving now."""
@@ -78,10 +79,12 @@ class IncomingLink:
             data = b""
         for frame in self._frames.feed(data):
             self._inbound.frame_received.emit(self.peer, frame)
-        if self._frames.has_partial_frame:
+        if self._frames.partial_frame:
             self._liveness.on_bytes(self.peer)
             self._inbound.bytes_received.emit(self.peer)
-        else:
+            self._is_drained = False
+        elif not self._is_drained:
+            self._is_drained = True
             self._liveness.on_drained(self.peer)
 
     def intercept(self, data: bytes, handle: Callable[[Frame], Frame]) -> None:

@@ -34,6 +34,7 @@ Group = tuple[GroupId, RaftNode]
 
 _LIMITS = attrgetter("disk_is_full", "memory_is_full", "flush_lags")
 _GROUP = attrgetter("shard.group", "shard.raft")
+_BOOTS = attrgetter("token", "number", "later_token", "later_number")
 _Records = dict[NodeId, dict[int, RecordedWatermark]]
 
 
@@ -131,17 +132,10 @@ class PeerWatermarks:
     def on_group_watermark(self, sender: NodeId, watermark: Watermark, report: GroupWatermark) -> RaftNode | None:
         """Record a peer's watermark for one group. Returns the group's local Raft member, if any."""
         self.group_watermarks[sender][report.group] = report
-        raft = self._raft(report.group)
+        raft = self._node.rafts.get(GroupId(report.group))
         if raft is not None:
             self._update_trust(sender, watermark, report, raft)
         return raft
-
-    def _raft(self, group: int) -> RaftNode | None:
-        """A group's local Raft member, if any."""
-        node, shard_index = self._node, group - FIRST_SHARD_GROUP
-        if group == METADATA_GROUP:
-            return node.config.raft
-        return node.shards[shard_index].shard.raft if 0 <= shard_index < len(node.shards) else None
 
     def _update_trust(self, sender: NodeId, watermark: Watermark, report: GroupWatermark, raft: RaftNode) -> None:
         """Distrust a peer that has lost state, or trust it again once it has recovered, and record its watermark."""
@@ -183,7 +177,7 @@ class PeerWatermarks:
             return
         of_node[group] = known
         self._unsaved = True
-        if before is None or before.newest() != known.newest():
+        if before is None or (_BOOTS(before) != _BOOTS(known) and before.newest() != known.newest()):
             self._has_new_boot = True
             self.boots_recorded[group] += 1
 
@@ -198,7 +192,7 @@ class PeerWatermarks:
 
     def known(self, node: NodeId, group: GroupId) -> RecordedWatermark:
         """A peer's recorded watermark in a group."""
-        raft = self._raft(group)
+        raft = self._node.rafts.get(GroupId(group))
         assert raft is not None
         return self._known(node, group, raft)
 
@@ -230,4 +224,5 @@ def _groups_of(node: NodeState[ShardState], shards: Iterable[ShardState]) -> lis
 
 def voters_of(raft: RaftNode) -> set[NodeId]:
     """A group's voters, including those whose removal is not known to be committed."""
-    return {*raft.conf.voters, *raft.conf.outgoing, *raft.applied_conf.voters, *raft.applied_conf.outgoing}
+    latest, applied = raft.conf, raft.applied_conf
+    return {*latest.voters, *latest.outgoing, *applied.voters, *applied.outgoing}

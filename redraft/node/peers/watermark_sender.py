@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Collection
+from operator import attrgetter
 from typing import Protocol
 
 from msgspec import structs
@@ -36,6 +37,7 @@ RESEND_TICKS = 10
 """The interval in Raft ticks at which unchanged watermarks are piggybacked on other messages."""
 MAX_REMOVED_NODES = 64
 """The maximum number of removed nodes listed in a watermark."""
+_GROUP = attrgetter("group")
 
 
 class BootHistoryView(Protocol):
@@ -80,7 +82,7 @@ class WatermarkSender:
         self._peers.send_watermark(peer, structs.replace(head, groups=tuple(groups)))
 
     def tick(self, history: BootHistoryView) -> None:
-        """Send each peer the watermarks that are due; called every Raft tick."""
+        """Send each peer the watermarks that are due."""
         if not (peers := self._peers.linked_to()) and self._pruned_version == self._node.config.metadata.version:
             return
         head, self._pruned_version = self._head(history), self._node.config.metadata.version
@@ -97,7 +99,7 @@ class WatermarkSender:
             sent.ticks += 1
             if peer in due and (updates := [each for each in due[peer] if sent.groups.get(each.group) != each]):
                 sent.ticks = 0
-                sent.groups.update((each.group, each) for each in updates)
+                sent.groups.update(zip(map(_GROUP, updates), updates, strict=True))
                 if self._node.config.metadata.level < QUIESCENCE:
                     updates = self._of_groups(peer, active_groups(self._node), history)
                 self._peers.send_watermark(peer, structs.replace(sent.head, groups=tuple(updates)))
@@ -112,6 +114,8 @@ class WatermarkSender:
         due: dict[Group, Collection[NodeId]] = {}
         version, has_new_state = self._node.config.metadata.version, False
         for group, raft in polled_groups(self._node):
+            if raft.is_parked and self._node.scheduler.is_minor_tick:
+                continue
             last, promised, log_end = self._polled.get(group, (None, None)), raft.watermark(), raft.log_end()
             progress = promised.index, log_end.index
             state = (

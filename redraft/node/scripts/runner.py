@@ -260,7 +260,8 @@ class Scripts:
         self.handover.withdraw(batch, item, position)
 
     def on_speculated(self, batch: Batch) -> None:
-        self._watches.on_speculated(batch)
+        if self._watches.watchers:
+            self._watches.on_speculated(batch)
 
     def charge_time_slice(self, owner: object, spent_ns: int, take_out: Callable[[], list[list[bytes]]]) -> bool:
         """Return whether a client's scripts have used up their time slice. If so, its remaining calls are deferred,

@@ -20,10 +20,11 @@ FIRST_BITS = 10
 
 def public(commands: Iterable[Command]) -> Iterator[Command]:
     """All commands and sub-commands that are visible to clients."""
+    found = []
     for declared in commands:
         if not declared.internal:
-            yield declared
-            yield from declared.public_subcommands()
+            found += [declared, *declared.public_subcommands()] if declared.subcommands else [declared]
+    return iter(found)
 
 
 def called(commands: Iterable[Command]) -> Iterator[Command]:

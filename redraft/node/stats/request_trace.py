@@ -32,9 +32,11 @@ class StageTimer(msgspec.Struct, eq=False):
 
     def join(self, now_ns: int) -> StageTimes:
         """End the parallel parts, and return the times so far."""
-        self.enter(self.stage, now_ns)
-        if self.parts:
-            for stage, took_ns in max(self.parts.values(), key=lambda part: sum(part.values())).items():
+        if self.stage != OTHER:
+            self.enter(self.stage, now_ns)
+        if parts := [*self.parts.values()]:
+            slowest = parts[0] if len(parts) == 1 else max(parts, key=lambda part: sum(part.values()))
+            for stage, took_ns in slowest.items():
                 self.joined[stage] = self.joined.get(stage, 0) + took_ns
             self.parts.clear()
         self.awaited.clear()

@@ -132,17 +132,20 @@ class RequestTracer:
 
     # Replies. A client may send more before it is answered, so its session need never be idle.
 
-    def is_unanswered(self, session: Session) -> bool:
+    def _is_unanswered(self, session: Session) -> bool:
         """Whether a client's commands are still executing, or their replies are withheld."""
         return not session.is_done() or session in self._registry.withheld
 
     def follow(self, session: Session) -> list[Trace]:
-        """Note how far a client's requests have got, and return those that are still timed."""
-        if not session.out:
-            if session.is_done():  # CLIENT REPLY is off
-                self._keep(session, [])
-            else:
-                self._note_progress(session, self.traces[session])
+        """Note how far a client's requests have got, and return those that are still timed and unanswered."""
+        if not session.is_done():
+            traces = self.traces[session]
+            if not session.out and (session.backlog or session.blocked or traces[-1].segment is None):
+                self._note_progress(session, traces)
+        elif not session.out:  # CLIENT REPLY is off
+            self._keep(session, [])
+        elif session not in self._registry.withheld:
+            return []
         return self.traces.get(session, [])
 
     def _note_progress(self, session: Session, traces: list[Trace]) -> None:
@@ -154,7 +157,10 @@ class RequestTracer:
                 trace.is_started, trace.segment = True, None
             elif trace.segment is None and session.blocked is None:
                 trace.is_started, trace.segment = True, session.segments[-1]
-        self._keep(session, [each for each in traces if each.segment] if _waits_by_choice(session) else traces)
+        if session.blocked is not None and _waits_by_choice(session):
+            traces = [each for each in traces if each.segment]
+        if traces is not self.traces[session]:
+            self._keep(session, traces)
 
     def _on_output(self, sessions: dict[Session, None]) -> None:
         for session in sessions.keys() & self.traces.keys():
@@ -212,7 +218,7 @@ class RequestTracer:
     # Slow requests.
 
     def tick(self) -> None:
-        """Adapt the sampler, and find the slow requests that it has skipped. Called on each Raft tick."""
+        """Adapt the sampler, and find the slow requests that it has skipped."""
         sampler, after_ms, until_ms = self.sampler, self._searched_ms, self._node.steady_ms - SLOW_MS
         sampler.tick(self.input_ns())
         if until_ms - after_ms < SLOW_MS:
@@ -220,7 +226,7 @@ class RequestTracer:
         self._searched_ms = until_ms
         if sampler.weight > 1 or sampler.skipped_until_ns >= after_ms * 1_000_000:
             for session in self._registry.clients.values():
-                if after_ms < session.last_active_ms <= until_ms and self.is_unanswered(session):
+                if after_ms < session.last_active_ms <= until_ms and self._is_unanswered(session):
                     self._on_slow(session)
 
     def _on_slow(self, session: Session) -> None:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Hashable, Iterator, Mapping
 from functools import partial
+from itertools import chain
+from operator import attrgetter
 from typing import NoReturn
 
 from msgspec import structs
@@ -51,6 +53,7 @@ MAX_EXPIRED_ATTEMPTS = 3
 COSTLY_NS, COSTLY_WEIGHT = 10_000_000, 1000
 """An attempt below both has not caused the stall in which its locks expired, so that is an ordinary failure."""
 TOO_SLOW = "TRYAGAIN the node was busy for longer than election-timeout while other clients waited for these keys"
+_REFUSALS, _WEIGHT = attrgetter("refusal", "lacks_replicas"), attrgetter("weight")
 
 
 class _AbortedError(Exception):
@@ -66,7 +69,7 @@ class Attempt:
         self._env = env
         self.id = next(env.tickets.numbers)
         self.operations = operations
-        self.weight = sum([each.weight for each in operations])
+        self.weight = sum(map(_WEIGHT, operations))
         self.busy_ns = 0
         """The time that its steps have taken, without their waits."""
         self._others = others
@@ -280,6 +283,8 @@ class Attempt:
         grants = self.locks.grants
         for operation in self.operations:
             operation.on_locked(grants)
+        if not any(chain.from_iterable(map(_REFUSALS, grants.values()))):
+            return
         if full := {shard: grant.refusal for shard, grant in grants.items() if grant.refusal}:
             self._refuse(full, lambda command: command.denies_oom)
         if lacking := {shard: TOO_FEW_REPLICAS for shard, grant in grants.items() if grant.lacks_replicas}:
@@ -333,20 +338,19 @@ class Attempt:
             operation.reserved_ticks = operation.waited_ticks = 0
         terms = {grant.group: grant.term for grant in locks.grants.values()}
         header = TransactionHeader(self.id, env.node.id, terms, speculation.time_ms)
+        is_local = self._has_sole_replicas()
         mode, self._publishes = Mode.READ, execution.publishes and self.locks_keys
         if execution.effects or any(each.commands and not each.is_read_only for each in self.operations):
             mode = Mode.PREPARE if len(terms) > 1 else Mode.COMMIT
             if self.locks_keys:
                 header = structs.replace(header, marks=self._marks())
             self.ballot = Ballot(header, env.messenger)
-            if env.node.table.level >= EXACTLY_ONCE and not all(
-                env.node.shards[each].shard.raft.is_alone for each in locks.claims
-            ):
+            if env.node.table.level >= EXACTLY_ONCE and not is_local:
                 self._request = env.tickets.open_request()
         wants_preview = (
             mode is Mode.PREPARE
-            and not execution.publishes
-            and may_reply_early(env, self.operations, locks, sum([each.weight for each in self._others.values()]))
+            and not (execution.publishes or is_local)
+            and may_reply_early(env, self.operations, locks, sum(map(_WEIGHT, self._others.values())))
         )
         submits = []
         for shard, claim in locks.claims.items():
@@ -365,18 +369,18 @@ class Attempt:
                 self._request,
             )
             submits.append(submit)
-        if mode is Mode.PREPARE and self._may_commit_in_one_phase():
+        if mode is Mode.PREPARE and is_local and env.node.table.level >= ONE_PHASE_COMMIT:
             env.messenger.inbox.append((env.node.id, LocalSubmits(submits)))
         else:
             for claim, submit in zip(locks.claims.values(), submits, strict=True):
                 env.messenger.send(claim.leader, submit)
 
-    def _may_commit_in_one_phase(self) -> bool:
+    def _has_sole_replicas(self) -> bool:
         node = self._env.node
-        return node.table.level >= ONE_PHASE_COMMIT and all(
-            claim.leader == node.id and node.shards[shard].shard.raft.is_alone
-            for shard, claim in self.locks.claims.items()
-        )
+        for shard, claim in self.locks.claims.items():
+            if claim.leader != node.id or not node.shards[shard].shard.raft.is_alone:
+                return False
+        return True
 
     def _marks(self) -> dict[GroupId, Mark]:
         """The marks of the grants, with this node's undecided transactions added."""
@@ -454,6 +458,7 @@ class Attempt:
             else:
                 statistics.commits += len(self.operations)
             self._env.node.shards[0].shard.executor.publish(execution.tally)
+        if is_committed and execution.deferred:
             with self._env.message_order.following([each for done in self._done.values() for each in done.messages]):
                 for action in execution.deferred:
                     action()
@@ -470,4 +475,4 @@ class Attempt:
                 again.append(operation)
             else:
                 operation.fail(UNKNOWN_OUTCOME)
-        return postponed + self._retried(again)
+        return postponed + self._retried(again) if again else postponed

@@ -130,8 +130,12 @@ class Pipeline(Operation):
 
     def check_script_flags(self, declares_no_writes: Callable[[Command, list[bytes]], bool]) -> None:
         """Set `declares_no_writes`, given that test for one call."""
-        writes = (step for unit in self._units for step in unit.steps if changes_data(step.command))
-        self.declares_no_writes = all(declares_no_writes(step.command, step.argv) for step in writes)
+        for unit in self._units:
+            for step in unit.steps:
+                if changes_data(step.command) and not declares_no_writes(step.command, step.argv):
+                    self.declares_no_writes = False
+                    return
+        self.declares_no_writes = True
 
     def plan(self, slot_map: SlotMap) -> None:
         self.shards, self.commands, self.targets, self.weight = set(), [], [], 0

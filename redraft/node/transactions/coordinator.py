@@ -20,7 +20,7 @@ from redraft.node.transactions.local_reads import read_merged
 from redraft.node.transactions.operation import Operation
 from redraft.node.transactions.pacer import Pacer
 from redraft.node.transactions.prefetch import operation_keys
-from redraft.node.transport.transaction_messages import LockReply, Vote
+from redraft.node.transport.transaction_messages import Done, Granted, LockReply, Vote
 
 MAX_BATCH_WEIGHT = 4000
 """No more operations start together at this weight: a few time slices of work, or 4 MB."""
@@ -59,7 +59,7 @@ class Coordinator:
                 attempt.on_vote(message)
             else:
                 attempt.receive(message)
-                if attempt.is_stuck:
+                if not isinstance(message, Granted | Done) and attempt.is_stuck:
                     self.reconsider()
 
     def on_link_lost(self, peer: NodeId) -> None:
@@ -71,9 +71,11 @@ class Coordinator:
     def reconsider(self) -> None:
         """Have `start` look at the whole queue again."""
         self._examined = 0
-        running = [each for each in self.attempts.values() if not each.is_stuck]
-        self.pacer.running = sum([len(each.operations) for each in running])
-        self.pacer.running_weight = sum([each.weight for each in running])
+        self.pacer.running = self.pacer.running_weight = 0
+        for attempt in self.attempts.values():
+            if not attempt.is_stuck:
+                self.pacer.running += len(attempt.operations)
+                self.pacer.running_weight += attempt.weight
 
     def advance(self) -> None:
         """Continue the attempts for which something has happened."""
@@ -95,8 +97,9 @@ class Coordinator:
                     del self._steps[number]
                     if not (attempt := self.attempts.pop(number)).has_replied:
                         self.pacer.on_answered(len(attempt.operations) - len(end.value))
-                    self.queue[:0] = end.value
-                    self._delay([each for each in end.value if each.is_delayed])
+                    if end.value:
+                        self.queue[:0] = end.value
+                        self._delay([each for each in end.value if each.is_delayed])
                     self.reconsider()
 
     def _delay(self, operations: list[Operation]) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from operator import attrgetter
 
 from redraft.commands.command import Command
 from redraft.errors import CommandError
@@ -25,17 +26,18 @@ def shards_of(slot_map: SlotMap, command: Command, argv: list[bytes]) -> Sequenc
         return ()  # the handler reports the error
 
 
+_MODES = attrgetter("reads"), attrgetter("writes")
+
+
 def keys_by_shard(slot_map: SlotMap, keys: KeySet, shards: Iterable[int]) -> dict[int, KeySet]:
     """The part of a set for each of these shards. A name that belongs to no slot is in all parts."""
     parts = {shard: KeySet() for shard in shards}
-    for names, own in (
-        (keys.reads, {shard: part.reads for shard, part in parts.items()}),
-        (keys.writes, {shard: part.writes for shard, part in parts.items()}),
-    ):
+    for names_of in _MODES:
+        names = names_of(keys)
         for name, slot in zip(names, slots_of([key for _, key in names]), strict=True) if names else ():
             if name[0] < 0:
-                for each in own.values():
-                    each.add(name)
-            elif (shard := slot_map.owners[slot]) in own:
-                own[shard].add(name)
+                for part in parts.values():
+                    names_of(part).add(name)
+            elif (shard := slot_map.owners[slot]) in parts:
+                names_of(parts[shard]).add(name)
     return parts

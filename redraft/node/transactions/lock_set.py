@@ -10,8 +10,8 @@ in its way give up theirs. Both exceptions end after a time, so progress depends
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass
 
+import msgspec
 from msgspec import structs
 
 from redraft.ids import FIRST_SHARD_GROUP, NO_NODE, GroupId, NodeId
@@ -34,8 +34,7 @@ from redraft.node.transport.transaction_messages import (
 )
 
 
-@dataclass(slots=True)
-class Claim:
+class Claim(msgspec.Struct):
     """A lock request that a leader has been sent."""
 
     leader: NodeId
@@ -58,8 +57,6 @@ class LockSet:
         self._availability = env.availability
         self._transaction_id = transaction_id
         self._locks_keys = locks_keys
-        self._is_speculative = any(each.is_speculative for each in operations)
-        self._is_read_only = all(each.is_read_only or each.declares_no_writes for each in operations)
         self._serves_waiter = operations[0].serves_waiter or operations[0].has_priority or not locks_keys
         self._has_priority = operations[0].has_priority and locks_keys
         self._keeps_order = not self._has_priority
@@ -67,13 +64,16 @@ class LockSet:
         self._operations = operations
         self.ticks = self._reserved_ticks()
         self._has_met_reservation = self._is_starved = False
-        self._feeds_waiter = any(each.feeds_waiter for each in operations)
-        self.is_shared = self._is_read_only and not self._is_speculative
+        self._is_read_only, self._is_speculative, self._feeds_waiter = True, False, False
         self._watched = [each.watched for each in operations if each.watched]
         self.keys = KeySet()
         """The keys that it has or waits for. Names that belong to no slot are locked in each of its shards."""
         for operation in operations:
             self.keys.update(operation.keys)
+            self._is_read_only &= operation.is_read_only or operation.declares_no_writes
+            self._is_speculative |= operation.is_speculative
+            self._feeds_waiter |= operation.feeds_waiter
+        self.is_shared = self._is_read_only and not self._is_speculative
         if self.keys.is_whole or not locks_keys:
             self.keys = whole_shard(is_shared=self.is_shared)
         self._wanted: dict[int, KeySet] = {}
@@ -109,12 +109,9 @@ class LockSet:
             ticket = self._env.tickets.issue(self._transaction_id)
             self.claims[shard] = Claim(leader, GroupId(FIRST_SHARD_GROUP + shard), ticket)
         claim = self.claims[shard]
-        watchers = {
-            watcher.id: records
-            for each in self._watched
-            if not extends
-            for watcher, records in each.get(shard, {}).items()
-        }
+        watchers = {}
+        for each in () if extends else self._watched:
+            watchers.update({watcher.id: records for watcher, records in each.get(shard, {}).items()})
         lock = Lock(
             claim.group, claim.ticket, self.is_shared, self._is_speculative, [*watchers], self._is_read_only,
             keys if self._locks_keys else None, self._transaction_id, self._serves_waiter,
@@ -130,6 +127,8 @@ class LockSet:
             if self._is_starved:
                 self._announce_starved(is_starved=False)
             return True
+        if not self.grants and missing[0] in self.claims:
+            return False  # there is nothing to give up
         if blocked := [each for each in self.claims.values() if self._is_blocked(each)]:
             is_long = any(each.blocked_ticks > 1 for each in blocked)
             self.release([shard for shard in self.grants if is_long or self.claims[shard].is_contended])

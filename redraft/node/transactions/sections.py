@@ -42,7 +42,7 @@ def build_batch(table: CommandTable, sections: list[Section], coordinator: NodeI
         owners = zip(zip(repeat(coordinator), section.clients) if section.clients else repeat(None), repeat(1))
         if section.is_no_touch:
             owners = zip(map(NoTouchOwner, repeat(coordinator), section.clients), repeat(1))
-        start = _add_mixed(batch, table, section, owners) if steps is None else 0
+        start = _add_mixed(batch, table, section, owners) if steps is None and len(section.commands) > 1 else 0
         for _, calls in groupby(section.commands[start:], _NAME):
             argvs = list(calls)
             recipients: Recipients = list(islice(owners, len(argvs)))
@@ -71,7 +71,7 @@ def _add_mixed(batch: Batch, table: CommandTable, section: Section, owners: Iter
 
 
 def _add_run(batch: Batch, table: CommandTable, argvs: list[list[bytes]], database: int, owners: Recipients) -> None:
-    common = table.lookup_run(argvs)
+    common = table.lookup_run(argvs) if len(argvs) > 1 else table.lookup_logged(argvs[0])
     runs = [(common, argvs)] if common else [(table.lookup_logged(argv), [argv]) for argv in argvs]
     for position, (command, run) in enumerate(runs):
         if command.kind is Kind.DATA_WRITE:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from itertools import filterfalse
 from operator import attrgetter
 
 from redraft.errors import CommandError
@@ -44,7 +45,7 @@ from redraft.node.transport.transaction_messages import (
 )
 from redraft.shard.shard import SOME_WRITES
 
-_MUST_STEP = attrgetter("must_step")
+_MUST_STEP, _IS_IDLE = attrgetter("must_step"), attrgetter("is_idle")
 
 
 class TransactionService:
@@ -166,27 +167,30 @@ class TransactionService:
 
     def has_work(self) -> bool:
         """Whether another tick should follow at once."""
-        return bool(self._messenger.inbox or self._changed) or self.coordinator.can_start()
+        return bool(self._messenger.inbox or self._changed or (self.coordinator.queue and self.coordinator.can_start()))
 
     def step(self) -> None:
         """Advance the protocol as far as is possible without Raft or another node."""
         coordinator = self.coordinator
-        if coordinator.can_start():
+        if coordinator.queue and coordinator.can_start():
             coordinator.start()
         for participant in list(self._active):
             if participant.must_step:
                 self._changed.pop(participant, None)
                 participant.step()
         while True:
-            self._deliver()
+            if self._messenger.inbox:
+                self._deliver()
             changed, self._changed = self._changed, {}
             for participant in changed:
                 participant.step()
-            coordinator.advance()
-            self._availability.step()
+            if coordinator.attempts or coordinator.queue:
+                coordinator.advance()
+            if self._availability.outages:
+                self._availability.step()
             if not (self._messenger.inbox or self._changed):
                 break
-        self._active = {each: None for each in self._active if not each.is_idle}
+        self._active = dict.fromkeys(filterfalse(_IS_IDLE, self._active))
         if self._active:
             self._follow_entries()
         if coordinator.polling or self._availability.outages or any(map(_MUST_STEP, self._active)):
@@ -227,10 +231,10 @@ class TransactionService:
                 addressed.receive(sender, message)
 
     def _submit_locally(self, submits: list[Submit]) -> None:
-        parts = [(participant, each) for each in submits if (participant := self._addressed(each.group))]
-        assert len(parts) == len(submits)
-        if not commit_in_one_phase(self._node, parts):
+        parts = [(self.participants[shard_index_of(each.group)], each) for each in submits]
+        if not commit_in_one_phase(self._node, parts):  # otherwise the participants wait for their entries
             for participant, submit in parts:
+                self._addressed(submit.group)
                 participant.receive(self._node.id, submit)
 
     def _addressed(self, group: GroupId) -> Participant | None:

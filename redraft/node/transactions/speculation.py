@@ -74,6 +74,8 @@ class Speculation:
             execution = Execution(
                 env.node, env.run_script, coverage, self._open, self.time_ms, self.seed, env.new_reply_limit()
             )
+            if not speculative:
+                return execution
             try:
                 with closing(execution):
                     for operation in speculative:
@@ -93,7 +95,7 @@ class Speculation:
                     return execution
             elif execution.is_predicting:
                 yield from self._probe(execution)
-            elif not (speculative and self._postpone()):
+            elif not self._postpone():
                 return execution
 
     def _follow_grants(self, changed: set[int]) -> None:

@@ -34,11 +34,11 @@ class FrameDecoder(Generic[T]):
         """`decode` must not retain its argument, and raises FrameError for invalid input."""
         self._max_bytes = max_bytes
         self._decode = decode
-        self._buffer = bytearray()
+        self.partial_frame = bytearray()
 
     def feed(self, data: bytes) -> list[T]:
         """Take received bytes, and return the frames that are now complete. Raises FrameError."""
-        buffer = self._buffer
+        buffer = self.partial_frame
         size = len(data) - _LENGTH.size
         if not buffer and 0 <= size <= self._max_bytes and data.startswith(_LENGTH.pack(size)):
             return [self._decode(memoryview(data)[_LENGTH.size :])]  # common case: exactly one frame
@@ -58,8 +58,3 @@ class FrameDecoder(Generic[T]):
         if start:
             del buffer[:start]
         return frames
-
-    @property
-    def has_partial_frame(self) -> bool:
-        """Whether an incomplete frame is buffered."""
-        return bool(self._buffer)

@@ -263,7 +263,7 @@ class Outbox:
         self.unsent_bytes: Callable[[NodeId], int] = lambda _: 0
         """The size of a link's send buffer; set by the server."""
         self._is_busy_announced = False
-        self._frames: dict[NodeId, Frame] = {}
+        self.unsent_frames: dict[NodeId, Frame] = {}
         """The frame being built for each peer in this tick."""
         self._piggybacked: dict[NodeId, Watermark] = {}
         """The watermark to piggyback on each peer's next frame."""
@@ -301,14 +301,14 @@ class Outbox:
     def open(self, peer: NodeId, now_ms: int = 0) -> None:
         """Register a new outbound link, and discard anything queued for the previous one."""
         self.links[peer] = now_ms
-        self._frames.pop(peer, None)
+        self.unsent_frames.pop(peer, None)
         self._needs_clock_report.add(peer)
         self._drop_full_frames(peer)
 
     def close(self, peer: NodeId) -> None:
         """Remove an outbound link and its queued messages."""
         self.links.pop(peer, None)
-        self._frames.pop(peer, None)
+        self.unsent_frames.pop(peer, None)
         self._needs_clock_report.discard(peer)
         self._pongs.pop(peer, None)
         self._drop_full_frames(peer)
@@ -339,9 +339,9 @@ class Outbox:
 
     def _frame(self, peer: NodeId) -> Frame | None:
         """The frame being built for a peer; None without a link."""
-        frame = self._frames.get(peer)
+        frame = self.unsent_frames.get(peer)
         if frame is None and peer in self.links:
-            frame = self._frames[peer] = Frame(table_version=self.table_version)
+            frame = self.unsent_frames[peer] = Frame(table_version=self.table_version)
             self.has_output = True
         return frame
 
@@ -352,7 +352,7 @@ class Outbox:
             held = self._sizes.get(peer, 0)
             if held + size > FULL_BYTES and held:
                 self._full.append((peer, queue))
-                queue = self._frames[peer] = Frame(table_version=self.table_version)
+                queue = self.unsent_frames[peer] = Frame(table_version=self.table_version)
                 held = 0
             self._sizes[peer] = held + size
         return queue
@@ -465,15 +465,11 @@ class Outbox:
         """Piggyback this node's watermark on the next frame to a peer, without causing one."""
         self._piggybacked[peer] = watermark
 
-    def unsent_frames(self) -> dict[NodeId, Frame]:
-        """The frames that are being built, for inspection."""
-        return self._frames
-
     def take_busy_frames(self, report: Callable[[], ClockReport], error: str) -> list[tuple[NodeId, bytes]]:
         """As `take_frames`, from within a long script. Every node is told of the script, and again when it ends."""
         for peer in self.links:
-            if (peer in self._frames or not self._is_busy_announced) and (frame := self._frame(peer)) is not None:
-                self._frames[peer] = structs.replace(frame, busy=error)
+            if (peer in self.unsent_frames or not self._is_busy_announced) and (frame := self._frame(peer)) is not None:
+                self.unsent_frames[peer] = structs.replace(frame, busy=error)
         self._is_busy_announced = False
         frames = self.take_frames(report)
         self._is_busy_announced = self.has_output = True
@@ -486,7 +482,7 @@ class Outbox:
             for peer in self.links:
                 self._frame(peer)
         self.has_output = False
-        if not (self._frames or self._pongs) and self._run_ids is None:
+        if not (self.unsent_frames or self._pongs) and self._run_ids is None:
             return []
         frames = []
         if self._sizes:
@@ -495,7 +491,7 @@ class Outbox:
             self._sizes.clear()
         needs_clock_report, clocks = self._needs_clock_report, None
         for peer in self.links:
-            frame, pong = self._frames.pop(peer, None), self._pongs.pop(peer, 0)
+            frame, pong = self.unsent_frames.pop(peer, None), self._pongs.pop(peer, 0)
             if frame is None:
                 if self._run_ids is None and not pong:
                     continue

@@ -60,8 +60,6 @@ BUSY_SCHEDULE_NS = 5_000_000
 """Replaces `SCHEDULE_NS` while another task is busy, such as a snapshot that sends one chunk per yield."""
 IDLE_SCHEDULE_NS = 50_000_000
 """While the other tasks are idle, only ticks count toward `SCHEDULE_NS`. This limit includes the waits between them."""
-IDLE_WAIT_NS = 20_000_000
-"""While the other tasks are idle, how long to block in epoll before yielding to trio."""
 LINK_READS = 16
 """Maximum reads of `RECEIVE_LARGE_BYTES` per peer link before a Raft clock tick."""
 MAX_BACKLOG = 1000
@@ -164,6 +162,7 @@ class Reactor:
         self._idle_yields = 0
         """The number of consecutive yields after which the other tasks were idle. Two are needed, since one look can
         miss a task that trio has scheduled right after this one."""
+        self._task_fds: set[int] = set()
         self._persisted_ns = 0
         """When entries were last made durable."""
         self._replicating_until_ns = 0
@@ -182,6 +181,11 @@ class Reactor:
     def wake(self) -> None:
         """Schedule a tick. Thread-safe."""
         os.eventfd_write(self._wake_fd, 1)
+
+    def yield_on_input(self, fd: int) -> None:
+        """Yield to trio soon after input for a descriptor on which an idle task waits. It must stay open."""
+        self._task_fds.add(fd)
+        self._epoll.register(fd, select.EPOLLIN | select.EPOLLET)
 
     async def pause(self, seconds: float, over: trio.Event | None = None) -> None:
         """Sleep until the first Raft clock tick after `seconds`, or until `over` is set. Polling tasks use this to
@@ -219,7 +223,7 @@ class Reactor:
             self._reads.close()
 
     def _run_slice(self, events: list[tuple[int, int]] | None) -> bool:
-        """Run ticks until it is time to yield to trio. Returns whether they have used up the time slice."""
+        """Run ticks until it is time to yield to trio. Returns whether to continue after that without waiting there."""
         began_ns, worked_ns = time.monotonic_ns(), 0
         while events is not None:
             woke_ns = time.monotonic_ns()
@@ -230,7 +234,7 @@ class Reactor:
                 IDLE_SCHEDULE_NS if self._idle_yields > 1 else BUSY_SCHEDULE_NS if self._busy_tasks else SCHEDULE_NS
             )
             if self.stopping or worked_ns >= SCHEDULE_NS or now_ns - began_ns >= slice_ns:
-                return worked_ns >= SCHEDULE_NS
+                return worked_ns >= SCHEDULE_NS or (self._idle_yields > 1 and not self._ticker.is_asleep)
             events = self._next_events()
         return False
 
@@ -240,8 +244,8 @@ class Reactor:
             return self._epoll.poll(0, EVENTS_PER_TICK)
         if self._idle_yields > 1 and not self._ticker.is_asleep:
             due_ns = self._time_to_deadline_ns()
-            events = self._epoll.poll(min(due_ns, IDLE_WAIT_NS) / 1e9, EVENTS_PER_TICK)
-            return events if events or due_ns <= IDLE_WAIT_NS else None
+            events = self._epoll.poll(min(due_ns, IDLE_SCHEDULE_NS) / 1e9, EVENTS_PER_TICK)
+            return events if events or due_ns <= IDLE_SCHEDULE_NS else None
         seconds = REPLICATION_WAIT_SECONDS if time.monotonic_ns() < self._replicating_until_ns else EPOLL_WAIT_SECONDS
         return self._epoll.poll(0 if self._started_job else seconds, EVENTS_PER_TICK) or None
 
@@ -293,7 +297,7 @@ class Reactor:
             self._apply_back_pressure()
         if node.shutdown_requested is not None and node.shutdown.may_stop():
             self.stopping = True
-        if node.client_idle_ticks or self._ticker.has_woken:
+        if self._ticker.has_woken or (node.client_idle_ticks and not node.scheduler.raft_tick):
             self._ticker.sleep()
         took_ns = time.monotonic_ns() - started_ns
         self._counters.record_tick(took_ns // 1000)
@@ -429,6 +433,8 @@ class Reactor:
             self.links.handle_event(fd, event)
         elif fd in self.relays:
             self.relays.handle_event(fd, event)
+        elif fd in self._task_fds:
+            self._idle_yields = 0
         elif (connection := self.acceptor.handle_event(fd)) is not None:
             self._serve([(connection.fd, select.EPOLLIN)])
 

@@ -81,7 +81,7 @@ class LogWriter:
         needs_fsync, updates = False, []
         for persist in persists:
             needs_fsync = needs_fsync or persist.needs_fsync(self._settings.appendfsync)
-            updates.append(GroupUpdate(persist.group, persist.ready.hard_state, persist.ready.entries))
+            updates.append((persist.group, persist.ready.hard_state, persist.ready.entries))
         if needs_fsync:
             limit_ns = (FAST_NS if self.threaded else SLOW_NS) * (FOLLOWER_FACTOR if is_follower else 1)
             self.threaded = self.mean_ns > limit_ns

@@ -86,6 +86,8 @@ class HttpPort:
         kind = "HTTPS" if self._listeners[0].tls else "HTTP"
         self._stop_fallback()
         node.scripting.busy.poll_sockets = partial(self._while_busy, node.scripting.busy.poll_sockets)
+        for listener in self._listeners:
+            reactor.yield_on_input(listener.socket.fileno())
         log.info("Ready to accept %s on %s", kind, ", ".join(map(address_of, self._listeners)))
         while True:
             try:

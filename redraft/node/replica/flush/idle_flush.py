@@ -43,8 +43,10 @@ class IdleFlush:
 
     def on_logged(self) -> None:
         """Start waiting for a pause if enough was logged."""
+        if self._seen_bytes or self._shard.logged_bytes_since_flush < MIN_BYTES:
+            return
         logged = self._unflushed_bytes()
-        if logged >= MIN_BYTES and not self._seen_bytes and logged >= self._settings.flush_log_bytes // LOG_DIVISOR:
+        if logged >= MIN_BYTES and logged >= self._settings.flush_log_bytes // LOG_DIVISOR:
             self._seen_bytes = logged
             self._timers.at(max(self._earliest_ns, self._clock.monotonic_ns() + PAUSE_NS), self._on_timer)
 

@@ -15,6 +15,8 @@ from dataclasses import dataclass, field
 from itertools import combinations
 from operator import attrgetter
 
+import msgspec
+
 from redraft.commands.table import CommandTable
 from redraft.keyspace.key_set import DOCUMENTS, INDEXES, PREFIXES, WHOLE_SHARD, KeySet, meet
 from redraft.keyspace.transactions import Ledger
@@ -50,8 +52,7 @@ class Turn:
     has_timed_out: bool = False
 
 
-@dataclass(slots=True, eq=False)
-class KeyLock:
+class KeyLock(msgspec.Struct, eq=False):
     """A transaction's lock, or its request for one."""
 
     keys: KeySet
@@ -66,7 +67,7 @@ class KeyLock:
     """Whether its commands change no data."""
     extends: KeyLock | None = None
     """The lock to which the keys are added."""
-    denied: set[DbKey] = field(default_factory=set)
+    denied: set[DbKey] = set()
     is_paused: bool = False
     is_blocked: bool = False
     behind: Batch | None = None
@@ -128,15 +129,16 @@ class LockTable:
     def refresh(self) -> None:
         """Follow the replicated state."""
         keyspace = self._shard.executor.keyspace
-        self.has_locks = not self.is_idle or bool(keyspace.ledger.keyed or keyspace.ledger.prepared)
+        self.has_locks = bool(self.holders or keyspace.ledger.keyed or keyspace.ledger.prepared) or not self.is_idle
         self.is_active = self.has_locks or bool(keyspace.waiters.placeholders)
 
     # Queries.
 
     def held(self) -> KeySet:
         """All locked keys."""
-        if self._ledger is not self._shard.keyspace.ledger:
-            self._ledger, granted = self._shard.keyspace.ledger, {each.transaction_id for each in self.holders}
+        ledger = self._shard.keyspace.ledger
+        if self._ledger is not ledger and (self._prepared or ledger.keyed or ledger.prepared):
+            self._ledger, granted = ledger, {each.transaction_id for each in self.holders}
             prepared = {each.header.id: each for each in self._ledger.all_prepared() if each.header.id not in granted}
             for number in self._prepared.keys() - prepared.keys():
                 self._unlock(self._prepared.pop(number))

@@ -53,6 +53,8 @@ class WaiterKeys:
 
     def add_linked(self, keys: KeySet) -> None:
         """Add the keys that are linked to these. A pop does not change its other sources, which are empty."""
+        if not self._shard.keyspace.waiters.by_token:
+            return
         keys.reads = self.linked(keys.reads)
         if (linked := self.linked(keys.writes)) is not keys.writes:
             keys.writes |= linked & self._targets

@@ -71,7 +71,7 @@ class KeyAccesses:
             if idle_times.has_skipped_reads:
                 idle_times.has_skipped_reads = False
                 self._send(KeyUses(0, [], UNKNOWN_KEYS, self._shard.group))
-            for number, database in self._shard.keyspace.databases.items():
+            for number, database in self._shard.keyspace.databases.items() if idle_times.reports_reads else ():
                 if keys := idle_times.take_reads(database):
                     self._send(KeyUses(number, keys, [1] * len(keys), self._shard.group))
         elif self.uses is not None:

@@ -6,8 +6,9 @@ Invariant: a branch that has submitted its commands keeps its lock until their o
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass
 from itertools import product
+
+import msgspec
 
 from redraft.error_codes import NO_LEADER
 from redraft.ids import NodeId
@@ -25,8 +26,7 @@ from redraft.shard.batch import Batch
 from redraft.shard.watch_record import WatchRecord
 
 
-@dataclass(slots=True, eq=False)
-class Branch:
+class Branch(msgspec.Struct, eq=False):
     """A coordinator's request, from its arrival until the lock is released."""
 
     sender: NodeId
@@ -166,7 +166,7 @@ class Branches:
         if branch.waits_since_ns:
             self._statistics.lock_wait_ns += self._node.clock.monotonic_ns() - branch.waits_since_ns
         branch.queued, branch.waits_since_ns, branch.unused_ticks = None, 0, 0
-        if not branch.lock.keys:  # an extension has met a lock on the whole shard
+        if granted.denied and not branch.lock.keys:  # an extension has met a lock on the whole shard
             self.remove(branch)
         if request.wants_commit_index and branch.sender != self._node.id:
             shard.raft.send_commit(branch.sender)
@@ -175,7 +175,7 @@ class Branches:
         branch.lock.time_ms = min(branch.lock.time_ms, time_ms)
         branch.mark = branch.mark or self._new_mark(branch)
         awaited = self._locks.waiter_keys.awaited()
-        if not granted.keys.is_whole:
+        if not (awaited and granted.keys.is_whole):
             awaited = awaited & granted.keys.writes
         grant = Granted(
             shard.group,
@@ -213,9 +213,10 @@ class Branches:
     def _new_mark(self, branch: Branch) -> Mark:
         if branch.lock.is_shared:
             return Mark()
-        marks = [each.mark for each in self.by_ticket.values() if each.mark and not each.lock.is_shared]
-        marks += [each.header.marks[self._shard.group] for each in self._shard.keyspace.ledger.keyed.values()]
-        return Mark(self._shard.applied.index, (*{each.index for each in marks},))
+        indexes = {each.mark.index for each in self.by_ticket.values() if each.mark and not each.lock.is_shared}
+        for prepared in self._shard.keyspace.ledger.keyed.values():
+            indexes.add(prepared.header.marks[self._shard.group].index)
+        return Mark(self._shard.applied.index, (*indexes,))
 
     def _watcher(self, node: NodeId, request: Lock, number: int) -> tuple[Session | None, list[WatchRecord]]:
         """The session that observes keys here for a coordinator's session, if any, and the records to check."""

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
 from functools import partial
+from operator import attrgetter
 
 from redraft.error_codes import NO_DISK
 from redraft.ids import NodeId
@@ -24,7 +24,7 @@ from redraft.shard.transaction_entries import commit_call, prepare_call
 
 def client_batch(node: NodeServices[ShardContext], sections: list[Section], coordinator: NodeId) -> Batch:
     """The batch that executes a coordinator's sections and accounts for them."""
-    if any(section.is_no_touch for section in sections):
+    if any(map(attrgetter("is_no_touch"), sections)):
         enable_exemptions(node.touch_exemptions)
     batch = build_batch(node.table, sections, coordinator)
     batch.on_executed = partial(node.stats.recorder.record_part, coordinator)
@@ -72,6 +72,8 @@ def admit(
 
 def propose(shard_ctx: ShardContext, batch: Batch) -> bool:
     """Propose an encoded batch ahead of the ordinary ones. Returns whether Raft has accepted it."""
-    with suppress(RaftError):
+    try:
         shard_ctx.shard.propose_exclusive(batch)
+    except RaftError:
+        return False
     return batch.index is not None

@@ -9,7 +9,8 @@ Invariants: all entries are proposed or none. They have one log timestamp, so a 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import NamedTuple
+
+import msgspec
 
 from redraft.node.base.slot_map import shard_index_of
 from redraft.node.shards.context import ShardContext
@@ -23,7 +24,7 @@ from redraft.shard.batch import Batch
 from redraft.shard.entry import with_time
 
 
-class _Part(NamedTuple):
+class _Part(msgspec.Struct):
     """One shard's COMMIT entry, before it is proposed."""
 
     shard_ctx: ShardContext
@@ -39,11 +40,12 @@ def commit_in_one_phase(node: NodeServices[ShardContext], submits: Sequence[tupl
     parts = [part for participant, each in submits if (part := _maybe_stage(node, participant, each, time_ms))]
     if len(parts) < len(submits):
         return False
-    if any(admit(node, shard_ctx, branch, submit, len(batch.data)) for shard_ctx, branch, submit, batch in parts):
-        for part in parts:
-            part.shard_ctx.quota.release_commit(part.branch)
-        return False
-    for shard_ctx, branch, submit, batch in parts:
+    for part in parts:
+        if admit(node, part.shard_ctx, part.branch, part.submit, len(part.batch.data)):
+            for each in parts:
+                each.shard_ctx.quota.release_commit(each.branch)
+            return False
+    for shard_ctx, branch, submit, batch in map(msgspec.structs.astuple, parts):
         branch.submit, branch.lock.transaction_id = submit, submit.header.id
         branch.entry = branch.batch = batch
         is_proposed = propose(shard_ctx, batch)
@@ -61,6 +63,7 @@ def _maybe_stage(
 ) -> _Part | None:
     """Build a shard's entry, if Raft would accept it and log it here alone."""
     shard_ctx = _shard_of(node, submit)
+    shard_ctx.activate()
     shard, branch = shard_ctx.shard, participant.branches.by_ticket.get((node.id, submit.ticket))
     if branch is None or not shard.raft.is_only_member or shard_ctx.leadership.is_lost():
         return None

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-
+import msgspec
 from msgspec import structs
 
 from redraft.keyspace.transactions import Prepared
@@ -24,8 +23,7 @@ COORDINATOR_TICKS = 2
 """Recovery starts once the coordinator has not renewed its lock for more ticks than this."""
 
 
-@dataclass(slots=True)
-class Doubt:
+class Doubt(msgspec.Struct):
     """A prepared transaction, until its outcome is applied."""
 
     prepared: Prepared
@@ -66,6 +64,8 @@ class Outcomes:
     def step(self) -> bool:
         """Follow the ledger, and propose the outcomes that are known. Returns whether Raft has accepted them all."""
         ledger = self._shard.keyspace.ledger
+        if not (self.doubts or ledger.keyed or ledger.prepared):
+            return True
         for transaction_id in [each for each in self.doubts if not ledger.is_prepared(each)]:
             self._remove(transaction_id)
         for prepared in ledger.all_prepared() if self._shard.has_applied_earlier_terms() else ():

@@ -199,7 +199,7 @@ class Participant:
     def _check_available(self) -> None:
         """Answer the polls if the shard can grant locks, and otherwise refuse the requests."""
         shard = self._shard
-        is_stopped = self._locks.stalled.is_whole and shard.keyspace.ledger.prepared is not None
+        is_stopped = shard.keyspace.ledger.prepared is not None and self._locks.stalled.is_whole
         if not self._shard_ctx.is_ready_leader or shard.closed or is_stopped:
             self.branches.revoke(self.branches.waiting.values())
             return
