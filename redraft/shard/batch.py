@@ -19,6 +19,7 @@ batch with an `index` was proposed in `term` and accepts only unlogged items, un
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from itertools import repeat
 from typing import Any, NamedTuple
 
 import msgspec
@@ -159,6 +160,12 @@ class Run(NamedTuple):
         if isinstance(command, Transaction):
             return [(step.command, step.argv, step.database) for step in command.steps if step.command is not None]
         return []
+
+    def as_withdrawn(self) -> list[WithdrawnCall]:
+        """Each call with its owner. Mixed calls include MULTI and EXEC."""
+        owners = [owner for owner, count in self.recipients for _ in range(count)]
+        commands = self.command.commands if isinstance(self.command, Mixed) else repeat(self.command)
+        return [*map(WithdrawnCall, owners, commands, self.argvs, repeat(self.database))]
 
     def refusals(self, error: CommandError) -> list[Reply]:
         """The replies if the batch fails."""
@@ -472,7 +479,7 @@ class Batch(msgspec.Struct, eq=False):
             taken = {each for each in range(position if at == item else 0, len(owners)) if is_selected(owners[each])}
             if taken:
                 assert not isinstance(run.command, Mixed), "calls behind a script are batched one by one"
-                calls += [WithdrawnCall(owners[i], run.command, run.argvs[i], run.database) for i in sorted(taken)]
+                calls += map(run.as_withdrawn().__getitem__, sorted(taken))
                 run.argvs[:] = [argv for each, argv in enumerate(run.argvs) if each not in taken]
                 run.recipients[:] = [(owner, 1) for each, owner in enumerate(owners) if each not in taken]
                 if not run.argvs:

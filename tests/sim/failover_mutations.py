@@ -26,11 +26,11 @@ FAILOVER_MUTATIONS = (
     directed("commit-replies-not-recovered", "a coordinator gives up the replies of a lost leader", "killed-leader",
              (ATTEMPT, "self._request is not None and self.locks.lost:", "False:")),
     directed("no-resubmission", "a deposed leader fails its clients' pipelines", "absent-leader",
-             ("node/shards/delivery.py", "self._resubmission.take(free, overdue)", "pass")),
+             ("node/forwarding/retry.py", "if self.is_stopped or", "if True or")),
     directed("script-overtakes-write", "a script leaves its shard before its session's earlier write is applied",
              "absent-leader", ("node/scripts/handover.py", "follows_writes=follows_writes", "follows_writes=False")),
     directed("own-pause-counts", "a node's own pause counts against its wait for a leader", "long-pause",
              ("node/loop/ticker.py", "self._node.running.run_until(next_ns + self._tick_ns)", "pass")),
     directed("returned-calls-dropped", "the calls that a leader returns are not routed again", "moving-keys",
-             ("node/forwarding/answer_handler.py", "reversed(request.commands[count:])", "()")),
+             ("node/forwarding/answer_handler.py", "put_back(request.commands[count:])", "put_back([])")),
 )  # fmt: skip

@@ -20,6 +20,7 @@ from redraft.errors import CommandError
 from redraft.node.admission.denials import Denials
 from redraft.node.base.events import Event
 from redraft.node.base.state import NodeState, ShardState
+from redraft.node.clients.blocked import WaitKind
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import Session
 from redraft.node.clients.subscriptions import PATTERN
@@ -166,7 +167,7 @@ class AccessControl:
         if blocked is None or call is None or call[0] is not session.last_command:
             return
         if violation := self._violation(session, *call):
-            if blocked.kind == "copy":
+            if blocked.kind is WaitKind.COPY:
                 self._registry.disconnect(session)
             elif not self._registry.end_wait(session):
                 return  # it has not begun, and will be admitted again

@@ -19,7 +19,7 @@ from typing import Any, Generic, NamedTuple, TypeVar
 from redraft.errors import CommandError
 from redraft.ids import NodeId
 from redraft.node.base.state import NodeState, ShardState
-from redraft.node.clients.blocked import Blocked
+from redraft.node.clients.blocked import Blocked, WaitKind
 from redraft.node.clients.pending_reply import PendingReply
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import NO_REPLY, Session
@@ -182,7 +182,7 @@ class Gatherer:
             return gathering.reply()
         if may_block and policy is DISK_WORK:  # a placeholder would hold back the earlier replies for too long
             gathering.on_complete = lambda: registry.unblock(session, gathering.reply())
-            registry.block(session, Blocked("flush"))
+            registry.block(session, Blocked(WaitKind.WORK))
             return NO_REPLY
         token = f"{self._node.process.secret_bytes(16).hex()}-{next(self._serials)}"
         pending = PendingReply(registry, session, token.encode())
@@ -194,5 +194,5 @@ class Gatherer:
 
         gathering.on_complete = finish
         if may_block:
-            registry.block(session, Blocked("leader"))
+            registry.block(session, Blocked(WaitKind.GATHER))
         return pending.placeholder

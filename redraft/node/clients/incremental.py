@@ -20,7 +20,7 @@ from typing import Any
 
 from redraft.common.clock import Clock
 from redraft.errors import CommandError
-from redraft.node.clients.blocked import Blocked
+from redraft.node.clients.blocked import Blocked, WaitKind
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import NO_REPLY, Session
 from redraft.shard.invocation import INTERNAL_ERROR, depends_on_machine
@@ -66,7 +66,7 @@ class IncrementalRunner:
             work = _Work(session, steps, partial(self._registry.unblock, session))
             self.unfinished.append(work)
             self._schedule()
-            self._registry.block(session, Blocked("work", on_cancel=lambda: self.unfinished.remove(work)))
+            self._registry.block(session, Blocked(WaitKind.WORK, on_cancel=lambda: self.unfinished.remove(work)))
         return reply
 
     def start(self, steps: Steps, respond: Callable[[Any], None]) -> None:

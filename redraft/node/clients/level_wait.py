@@ -11,7 +11,6 @@ calls and leaves rejection to the handler, so a value that is spelled like an op
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from functools import partial
 
 from redraft.commands import errors
 from redraft.commands.command import Command
@@ -20,9 +19,9 @@ from redraft.error_codes import NO_LEADER
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE, NodeId
 from redraft.node.base.state import NodeState, ShardState
-from redraft.node.clients.blocked import Blocked
-from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.session import NO_REPLY, Session
+from redraft.node.clients.blocked import WaitKind
+from redraft.node.clients.registry import SessionRegistry, WaitQueue
+from redraft.node.clients.session import Session
 
 TIMEOUT_MS = 5000
 """How long commands wait without a metadata change."""
@@ -51,7 +50,7 @@ class LevelWait:
         self._handshake_levels = handshake_levels
         self._checks = checks
         self._stale_until_ns = 0
-        self._sessions: dict[Session, None] = {}
+        self._sessions = WaitQueue[None](registry, WaitKind.METADATA)
         self._timed_out_at: tuple[int, int] | None = None
         """The `_progress` at the last timeout. Commands fail immediately until it changes."""
         self._data_levels = [each for each in DATA_LEVELS if each <= self._config.supported_level]
@@ -102,23 +101,17 @@ class LevelWait:
 
     def defer(self, session: Session) -> None:
         """Block a session until the metadata changes or the wait times out; its command stays in its backlog."""
-        if not self._sessions:
-            self._sessions = {}
-            self._registry.timers.after(self._running, TIMEOUT_MS, partial(self._time_out, self._sessions))
-        self._sessions[session] = None
-        self._registry.block(session, Blocked("leader", on_cancel=lambda: self._sessions.pop(session, None)))
+        self._sessions.add(session, None, self._registry.timers.after(self._running, TIMEOUT_MS, self._time_out))
 
     def resume(self) -> None:
         """Retry the waiting commands."""
         self._note_missing_leader()
         if self._config.metadata.level >= self._data_level and self._check_options in self._checks:
             self._checks.remove(self._check_options)
-        sessions, self._sessions = self._sessions, {}
-        for session in sessions:
-            self._registry.unblock(session, NO_REPLY)
+        self._sessions.wake_all()
 
-    def _time_out(self, sessions: dict[Session, None]) -> None:
-        if sessions is self._sessions:  # otherwise the timer belongs to an earlier wait
+    def _time_out(self) -> None:
+        if self._sessions:
             self._timed_out_at = self._progress()
             self.resume()
 

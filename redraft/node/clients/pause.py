@@ -18,9 +18,9 @@ from redraft.commands.traits import DURING_PAUSE, EXECUTES_QUEUE, PAUSES_WITH_WR
 from redraft.common.clock import Clock
 from redraft.node.base.shared_config import PauseChange
 from redraft.node.base.timers import Timer
-from redraft.node.clients.blocked import Blocked
-from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.session import NO_REPLY, Session
+from redraft.node.clients.blocked import WaitKind
+from redraft.node.clients.registry import SessionRegistry, WaitQueue
+from redraft.node.clients.session import Session
 
 
 def changes_data(command: Command) -> bool:
@@ -42,7 +42,7 @@ class Pause:
         """When the last PAUSE or UNPAUSE was issued."""
         self._is_stalled = False
         self._is_overdue = False
-        self._sessions: dict[Session, None] = {}
+        self._sessions = WaitQueue[None](registry, WaitKind.PAUSE)
         self._timer = Timer(None)
 
     @property
@@ -65,7 +65,7 @@ class Pause:
         self._is_stalled, self._is_overdue = is_stalled, is_overdue
         self._on_change()
         if not self.defers_writes or self.refuses_writes:
-            self._resume()
+            self._sessions.wake_all()
 
     def begin(self, milliseconds: int, *, writes_only: bool) -> None:
         """Pause all commands, or only writes. An active pause is never shortened."""
@@ -99,13 +99,7 @@ class Pause:
         self._timer.cancel()
         self._until_ns = 0
         self._on_change()
-        self._resume()
-
-    def _resume(self) -> None:
-        sessions, self._sessions = self._sessions, {}
-        for session in sessions:
-            if session.blocked is not None and session.blocked.kind == "pause":
-                self._registry.unblock(session, NO_REPLY)
+        self._sessions.wake_all()
 
     def defers(
         self,
@@ -124,8 +118,7 @@ class Pause:
 
     def defer(self, session: Session) -> None:
         """Block a session until the pause ends; its command stays in its backlog."""
-        self._sessions[session] = None
-        self._registry.block(session, Blocked("pause", on_cancel=lambda: self._sessions.pop(session, None)))
+        self._sessions.add(session, None)
 
     def _is_write(self, command: Command) -> bool:
         return changes_data(command) or (self.is_active and PAUSES_WITH_WRITES in command.traits)

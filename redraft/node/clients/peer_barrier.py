@@ -17,10 +17,9 @@ from typing import Any
 from redraft.common.clock import Clock
 from redraft.ids import NodeId
 from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.session import NO_REPLY, Segment, Session
+from redraft.node.clients.session import HOLDS_LATER, NO_REPLY, Segment, Session
 from redraft.node.transport.outbox import Outbox
 from redraft.node.transport.queries import PeerQueries, Q, QueryKind
-from redraft.shard.batch import Batch
 
 BARRIER = QueryKind("barrier", NoneType, NoneType)
 POLL_NS = 20_000_000
@@ -45,9 +44,7 @@ class PeerBarrier:
         awaited = self._responsive(self._peers.linked_to() + self._peers.gateways())
         if not (awaited or is_pending()) or session.is_internal:
             return reply
-        # The reply, and any messages that arrive meanwhile, queue behind a segment that is not ready.
-        gate = Segment(session, Batch())
-        session.segments.append(gate)
+        gate = session.hold_replies(HOLDS_LATER)  # and any messages that arrive meanwhile
         session.reply(reply)
         session.add_unconfirmed(1)
         self.ask(BARRIER, None, awaited, partial(self._release, gate, is_pending))
@@ -69,12 +66,8 @@ class PeerBarrier:
         if is_pending():
             self._registry.timers.at(self._clock.monotonic_ns() + POLL_NS, partial(self._release, gate, is_pending))
             return
-        session, gate.batch = gate.session, None
-        session.drain()
-        session.add_unconfirmed(-1)
-        if not session.closed:
-            self._registry.outgoing[session] = None
-            self._registry.resume_later(session)
+        gate.session.add_unconfirmed(-1)
+        self._registry.release_replies(gate)
 
     def _on_answers(self, on_done: Callable[[], None], awaited: list[NodeId], answers: dict[NodeId, None]) -> None:
         on_done()

@@ -4,7 +4,7 @@ The dispatcher processes a session's commands; other components access sessions 
 session processes no further input until it is unblocked with a reply. It then resumes in `wake` rather than
 immediately, because the dispatcher may be on the call stack.
 
-Only the registry modifies `Session.blocked` (`tests/test_owners.py`).
+Only the registry modifies `Session.blocked`, and only this package the backlog and segments (`tests/test_owners.py`).
 
 Invariants (`check`): a session with ready replies is in `outgoing` or `fanout`, unless they are withheld; a blocked
 session's timer stays set while it is blocked.
@@ -12,31 +12,34 @@ session's timer stays set while it is blocked.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
+from functools import partial
 from itertools import count, islice
-from typing import Any
+from typing import Any, TypeVar
 
 from redraft.common.clock import Clock
 from redraft.config.settings import Settings
 from redraft.ids import GroupId, Index, NodeId
 from redraft.node.base.events import Event
 from redraft.node.base.scheduler import Scheduler
-from redraft.node.clients.blocked import Blocked
+from redraft.node.base.timers import Timer
+from redraft.node.clients.blocked import Blocked, WaitKind
 from redraft.node.clients.client_ids import ID_LIMIT, client_ids
 from redraft.node.clients.exec_undo import ExecUndo
 from redraft.node.clients.origin import SessionKind
-from redraft.node.clients.session import NO_REPLY, ReplyMode, Session
+from redraft.node.clients.session import NO_REPLY, ReplyMode, Segment, Session
 from redraft.node.clients.unknown_outcome import before_lost_leader, is_lost_leader_error
 from redraft.node.clients.write_refusal import is_cluster_down
 from redraft.resp.encoder import encode
 from redraft.resp.parser import Limits, RequestParser
 from redraft.resp.reply import NIL_ARRAY
 
+T = TypeVar("T")
 _NIL_REPLIES = (encode(NIL_ARRAY, 2), encode(NIL_ARRAY, 3))
 _NS_PER_CLIENT_ID = 100_000
 """A lower bound on the mean time between a process's new connections."""
-_AWAITS_COMMITS = Blocked("lock")
-HELD = Blocked("leader")
+_AWAITS_COMMITS = Blocked(WaitKind.LOCK)
+HELD = Blocked(WaitKind.BATCH)
 """The value of `Session.blocked` after `SessionRegistry.hold`."""
 MAX_FANOUT_PER_TICK = 512
 """The maximum number of sessions moved from `fanout` to `outgoing` per tick: a few milliseconds of sending."""
@@ -59,8 +62,8 @@ class SessionRegistry:
         """An ordered set of the sessions that have output to send or must be closed."""
         self.fanout: dict[Session, None] = {}
         """An ordered set of the sessions with Pub/Sub messages, moved to `outgoing` over the next ticks."""
-        self.withheld: dict[Session, int] = {}
-        """The sessions whose output must not be sent yet, with the number of reasons (`withhold_output`)."""
+        self.withheld: Collection[Session] = ()
+        """The sessions that `output_filter` omits for now."""
         self.output_filter: Callable[[dict[Session, None]], dict[Session, None]] | None = None
         """While there are tracking clients: selects and orders the sessions to send to (`tracking.reply_barrier`)."""
         self.on_output: Callable[[dict[Session, None]], None] | None = None
@@ -185,7 +188,7 @@ class SessionRegistry:
 
     def kill(self, session: Session) -> None:
         """Stop a session's commands. It closes only after this tick, whose later pushes must not serve its wait."""
-        if session.blocked is not None and session.blocked.kind == "keys":
+        if session.blocked is not None and session.blocked.kind is WaitKind.KEYS:
             self.end_wait(session)
         session.kill()
         self.outgoing[session] = None
@@ -224,22 +227,16 @@ class SessionRegistry:
             taken.pop(sub_session, None)
         if self.output_filter is not None:
             taken = self.output_filter(taken)
-        elif self.withheld:
-            taken = {session: None for session in taken if session not in self.withheld}
         if self.on_output is not None:
             self.on_output(taken)
         return taken
 
-    def withhold_output(self, session: Session) -> None:
-        """Send nothing to a client until the matching call of `release_output`."""
-        self.withheld[session] = self.withheld.get(session, 0) + 1
-
-    def release_output(self, session: Session) -> None:
-        """Undo one call of `withhold_output`."""
-        if remaining := self.withheld.pop(session) - 1:
-            self.withheld[session] = remaining
-        elif not session.closed:
-            self.outgoing[session] = None
+    def release_replies(self, hold: Segment) -> None:
+        """End a hold (`Session.hold_replies`), send the replies behind it and resume the session."""
+        hold.release()
+        if not hold.session.closed:
+            self.outgoing[hold.session] = None
+            self.resume_later(hold.session)
 
     def send_within_tick(self, send: Callable[[], None]) -> None:
         """Use `send` to write ready client replies during a long script. All sessions stay in `outgoing`: they may
@@ -290,13 +287,11 @@ class SessionRegistry:
         caller restores afterwards with `resume_with`."""
         self.release(session)
         self.outgoing[session] = None
-        later = list(session.backlog)
-        session.backlog.clear()
-        return later
+        return [*session.take_backlog()] if session.backlog else []
 
     def resume_with(self, session: Session, later: list[list[bytes]]) -> None:
         """Restore the backlog removed by `detach_backlog`, and resume the session immediately."""
-        session.backlog.extend(later)
+        session.defer(later)
         self.resume(session)
 
     def unblock(self, session: Session, reply: Any) -> None:
@@ -327,14 +322,14 @@ class SessionRegistry:
         """Record the log indexes of an operation that was acknowledged earlier."""
         session.unapplied_commits -= 1
         for group, index in written.items():
-            session.written[group] = max(index, session.written.get(group, 0))
+            session.note_written(group, index)
         if session.blocked is _AWAITS_COMMITS and not session.unapplied_commits:
             self.unblock(session, NO_REPLY)
 
-    def reroute(self, session: Session, commands: list[list[bytes]]) -> None:
+    def return_calls(self, session: Session, commands: list[list[bytes]]) -> None:
         """End a session's wait, and have these commands admitted and routed next. None may have had an effect."""
         if not session.closed:
-            session.backlog.extendleft(reversed(commands))
+            session.put_back(commands)
             self.unblock(session, NO_REPLY)
 
     def finish_pipeline(self, session: Session, replies: list[bytes]) -> None:
@@ -372,7 +367,7 @@ class SessionRegistry:
         just served, the client gets that reply; otherwise the session closes without executing later commands, as in
         Redis."""
         blocked = session.blocked
-        if blocked is None or blocked.on_timeout is None or blocked.kind == "sleep" or blocked.is_abandoned:
+        if blocked is None or blocked.on_timeout is None or not blocked.kind.is_interruptible or blocked.is_abandoned:
             return False
         blocked.is_abandoned = True
         blocked.on_timeout()
@@ -401,3 +396,30 @@ class SessionRegistry:
             session.check()
             assert not session.out or session in self.outgoing or session in self.fanout or session in self.withheld
         assert all(session.segments or session.killed for session in self.exec_undo.pending)
+
+
+class WaitQueue(dict[Session, T]):
+    """The sessions that wait for one condition, oldest first, each with a value. A closed session leaves by itself."""
+
+    def __init__(self, registry: SessionRegistry, kind: WaitKind) -> None:
+        self._registry = registry
+        self._kind = kind
+
+    def add(self, session: Session, value: T, deadline: Timer | None = None) -> Blocked:
+        """Block a session. `deadline` is cancelled when the wait ends."""
+        self[session] = value
+        blocked = Blocked(self._kind, on_cancel=partial(self.pop, session, None), timer=deadline)
+        self._registry.block(session, blocked)
+        return blocked
+
+    def wake(self, session: Session, reply: Any = NO_REPLY) -> T:
+        """End a session's wait, and return its value. It continues with its backlog."""
+        value = self.pop(session)
+        if session.blocked is not None and session.blocked.kind is self._kind:  # its request may have been refused
+            self._registry.unblock(session, reply)
+        return value
+
+    def wake_all(self) -> None:
+        """End all waits."""
+        for session in [*self]:
+            self.wake(session)

@@ -12,9 +12,9 @@ from redraft.ids import GroupId
 from redraft.node.base.events import Event
 from redraft.node.base.slot_map import shard_index_of
 from redraft.node.base.state import NodeState, ShardState
-from redraft.node.clients.blocked import Blocked
-from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.session import NO_REPLY, Session
+from redraft.node.clients.blocked import WaitKind
+from redraft.node.clients.registry import SessionRegistry, WaitQueue
+from redraft.node.clients.session import Session
 
 
 class ReportBarrier:
@@ -25,7 +25,7 @@ class ReportBarrier:
         self._registry = registry
         self.previewed: set[object] = set()
         """The parts of transactions whose replies have left, until they are applied or stalled."""
-        self.waiting: dict[Session, set[object]] = {}
+        self.waiting = WaitQueue[set[object]](registry, WaitKind.APPLY)
         self._passed: set[Session] = set()
         self.lacks_entries: Event[[GroupId]] = Event()
         """A report has begun to wait for committed entries of a shard."""
@@ -58,11 +58,9 @@ class ReportBarrier:
     def wait(self, session: Session) -> None:
         """Block a session for which `delays` holds. The wait covers its writes to all shards."""
         self._follow_entries()
-        self.waiting[session] = {*self.previewed}
-        blocked = Blocked("lock", on_cancel=partial(self.waiting.__delitem__, session))
-        self._registry.block(session, blocked)
         timeout_ms = self._node.settings.election_timeout
-        blocked.timer = self._registry.timers.after(self._node.running, timeout_ms, partial(self._release, session))
+        deadline = self._registry.timers.after(self._node.running, timeout_ms, partial(self._release, session))
+        self.waiting.add(session, {*self.previewed}, deadline)
         for group in self._lagging_shards(session):
             self.lacks_entries.emit(group)
 
@@ -73,11 +71,10 @@ class ReportBarrier:
             self._resume()
 
     def _resume(self) -> None:
-        for session, parts in list(self.waiting.items()) if self.waiting else ():
+        for session, parts in list(self.waiting.items()):
             if parts.isdisjoint(self.previewed) and not self._lagging_shards(session):
                 self._release(session)
 
     def _release(self, session: Session) -> None:
-        del self.waiting[session]
         self._passed.add(session)
-        self._registry.unblock(session, NO_REPLY)
+        self.waiting.wake(session)

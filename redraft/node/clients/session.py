@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import enum
 from collections import deque
+from collections.abc import Iterable, Mapping, Reversible
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -28,7 +29,7 @@ from redraft.commands.table import CommandTable
 from redraft.config.settings import Settings
 from redraft.errors import CommandError
 from redraft.ids import NodeId
-from redraft.node.clients.blocked import UNBOUNDED_WAITS, Blocked
+from redraft.node.clients.blocked import Blocked
 from redraft.node.clients.origin import Origin, SessionKind
 from redraft.node.clients.session_state import ConnectionDetails, ForwardingState, WatchState
 from redraft.node.clients.write_refusal import END_OF_REFUSAL, WriteRefusal
@@ -60,6 +61,11 @@ _REPLIES_ON = ReplyMode.ON  # an enum member lookup costs as much as a call
 _REFUSES_TRANSACTION = WriteRefusal.TRANSACTION
 
 
+HOLDS_LATER, HOLDS_PENDING, HOLDS_OUTPUT = Batch(), Batch(), Batch()
+"""The scopes of `Session.hold_replies`, as batches that are never applied. The first holds the replies that are added
+later, the second also the pending ones and new commands, and the third also the unsent output and invalidations."""
+
+
 class Segment(msgspec.Struct, eq=False):
     """Replies of one session that become ready together."""
 
@@ -67,6 +73,11 @@ class Segment(msgspec.Struct, eq=False):
     batch: Batch | None
     """The batch that the replies wait for; None once they are ready."""
     parts: list[bytes] = []
+
+    def release(self) -> None:
+        """End a hold. See also `SessionRegistry.release_replies`."""
+        self.batch = None
+        self.session.drain()
 
 
 class Session:
@@ -357,6 +368,32 @@ class Session:
         self.multi.append((command, argv))
         self.multi_bytes += sum(map(len, argv))
 
+    def defer(self, commands: Iterable[list[bytes]]) -> None:
+        """Append commands to the backlog."""
+        self.backlog.extend(commands)
+
+    def put_back(self, commands: Reversible[list[bytes]]) -> None:
+        """Return unexecuted commands to the front of the backlog."""
+        self.backlog.extendleft(reversed(commands))
+
+    def take_next(self) -> list[bytes]:
+        """Remove and return the first command of the backlog."""
+        return self.backlog.popleft()
+
+    def take_backlog(self) -> deque[list[bytes]]:
+        """Remove and return the backlog, in O(1)."""
+        taken, self.backlog = self.backlog, deque()
+        return taken
+
+    def restore_backlog(self, taken: deque[list[bytes]]) -> None:
+        """Undo `take_backlog`. The commands that were deferred meanwhile go first."""
+        taken.extendleft(reversed(self.backlog))
+        self.backlog = taken
+
+    def note_written(self, group: GroupId, index: int) -> None:
+        """Record the log index of an acknowledged write."""
+        self.written[group] = max(index, self.written.get(group, 0))
+
     def input_bytes(self) -> int:
         """The size of the buffered input: backlog, unparsed bytes and incomplete commands."""
         size = self.parser.pending_bytes
@@ -370,7 +407,7 @@ class Session:
 
     def has_pending_replies(self) -> bool:
         """Whether replies are pending, not counting a wait that may never end."""
-        comes = self.blocked is not None and self.blocked.kind not in UNBOUNDED_WAITS
+        comes = self.blocked is not None and not self.blocked.kind.is_unbounded
         return bool(self.segments or self.backlog or self.unread or comes)
 
     @property
@@ -398,9 +435,7 @@ class Session:
     def is_waiting(self) -> bool:
         """Whether the session is blocked on something other than a peer's response, a disk read or a key lock."""
         blocked = self.blocked
-        return blocked is not None and (
-            blocked.kind not in ("leader", "disk", "lock") or blocked.on_timeout is not None
-        )
+        return blocked is not None and (not blocked.kind.is_transparent or blocked.on_timeout is not None)
 
     def segment_for(self, batch: Batch) -> Segment:
         """The segment at the end of the queue for replies that wait for `batch`, created if necessary."""
@@ -411,6 +446,18 @@ class Session:
         segments.append(segment)
         batch.owners.append(segment)
         return segment
+
+    def hold_replies(self, scope: Batch) -> Segment:
+        """Send no reply within a scope until the returned segment is released."""
+        hold = Segment(self, scope)
+        if scope is HOLDS_OUTPUT:
+            hold.parts, self.out = self.out, []
+        (self.segments.append if scope is HOLDS_LATER else self.segments.appendleft)(hold)
+        return hold
+
+    def replace_segments(self, replacements: Mapping[Segment, Iterable[Segment]]) -> None:
+        """Replace the segments of withdrawn calls, each by any number of others."""
+        self.segments = deque([new for each in self.segments for new in replacements.get(each, (each,))])
 
     def reply(self, reply: Any) -> None:
         """Reply to the current command, subject to CLIENT REPLY. NO_REPLY is ignored."""
@@ -423,9 +470,9 @@ class Session:
         if self.held_messages is not None:
             self.release_messages()
 
-    def hold_messages(self) -> None:
-        """Delay Pub/Sub messages until after the current reply, unless its position is reserved already."""
-        if self.subscriptions is not None and self.held_messages is None and not self.segments:
+    def hold_messages(self, *, always: bool = False) -> None:
+        """Delay Pub/Sub messages until after the current reply; by default only if its position is not reserved yet."""
+        if self.subscriptions is not None and self.held_messages is None and (always or not self.segments):
             self.held_messages = []
 
     def release_messages(self) -> None:

@@ -140,7 +140,7 @@ class TimeSlices:
 
     def preempt(self, session: Session, remaining: Iterable[list[bytes]] = ()) -> None:
         """Preempt a session until the next tick, when it continues with the `remaining` commands."""
-        session.backlog.extend(remaining)
+        session.defer(remaining)
         self.preempted[session] = None
         self._schedule()
 
@@ -150,7 +150,7 @@ class TimeSlices:
         session = segment.session
         is_last = bool(session.segments) and session.segments[-1] is segment and session.blocked is None
         if is_last and session.fast_path and session.parent is None and (commands := take_out()):
-            session.backlog.extendleft(reversed(commands))
+            session.put_back(commands)
             self.preempt(session)
 
     def is_preempted(self, session: Session) -> bool:

@@ -18,7 +18,7 @@ from redraft.commands.table import command
 from redraft.errors import CommandError
 from redraft.ids import METADATA_GROUP, GroupId, Index
 from redraft.levels import TRANSACTIONS
-from redraft.node.clients.blocked import Blocked
+from redraft.node.clients.blocked import Blocked, WaitKind
 from redraft.node.clients.session import NO_REPLY, Session
 from redraft.node.clients.sync_request import CutPosition
 from redraft.node.node import Node, SessionContext
@@ -98,7 +98,7 @@ def changes(context: SessionContext, argv: list[bytes]) -> Any:
         return _format_changes(found, count)
     now_ns = node.clock.monotonic_ns()
     deadline_ns = now_ns + options[b"BLOCK"] * 1_000_000 if options[b"BLOCK"] else None
-    blocked = Blocked("changes", deadline_ns, lambda: node.registry.unblock(session, []))
+    blocked = Blocked(WaitKind.LOG, deadline_ns, lambda: node.registry.unblock(session, []))
     node.registry.block(session, blocked)
     _schedule_poll(node, session, blocked, argv[2], max(1, first), count)
     return NO_REPLY
@@ -154,7 +154,7 @@ def reserve(context: SessionContext, argv: list[bytes]) -> Any:
     for word in argv[3:]:
         _group(node, word, 1)
     node.server.rdb_sender.reserve(context.session, argv[2], sorted({GroupId(int(word)) for word in argv[3:]}))
-    node.registry.block(context.session, Blocked("copy"))
+    node.registry.block(context.session, Blocked(WaitKind.COPY))
     return NO_REPLY
 
 
@@ -172,7 +172,7 @@ def cut(context: SessionContext, argv: list[bytes]) -> Any:
         reply = [result.time_ms, [[*pair] for pair in result.indexes.items()]] if isinstance(result, Cut) else result
         node.registry.unblock(session, reply)
 
-    node.registry.block(session, Blocked("copy"))
+    node.registry.block(session, Blocked(WaitKind.COPY))
     node.transactions.cut(session, b"".join(argv[2:]), on_done)
     return NO_REPLY
 
@@ -197,7 +197,7 @@ def image(context: SessionContext, argv: list[bytes]) -> Any:
     _group(node, argv[2], 1)
     group = node.shards[int(argv[2]) - 1].shard.group
     node.server.rdb_sender.keep(context.session, group, parse_cut(argv[3:]))
-    node.registry.block(context.session, Blocked("copy"))
+    node.registry.block(context.session, Blocked(WaitKind.COPY))
     return NO_REPLY
 
 
@@ -209,5 +209,5 @@ def image(context: SessionContext, argv: list[bytes]) -> Any:
 def image_read(context: SessionContext, argv: list[bytes]) -> Any:
     node, size = context.node, min(MAX_CHUNK_BYTES, parse.positive(argv[4]))
     node.server.rdb_sender.read(context.session, argv[2].decode("latin-1"), parse.positive(argv[3]), size)
-    node.registry.block(context.session, Blocked("copy"))
+    node.registry.block(context.session, Blocked(WaitKind.COPY))
     return NO_REPLY

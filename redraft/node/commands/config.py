@@ -15,7 +15,7 @@ from redraft.config.options import FOR_CONFIG
 from redraft.config.scalar_types import Secret
 from redraft.errors import CommandError
 from redraft.node.base.shared_config import ConfigRequest, RewriteConfig, SetConfig
-from redraft.node.clients.blocked import Blocked
+from redraft.node.clients.blocked import Blocked, WaitKind
 from redraft.node.clients.gather import CHANGE, acknowledge, node_operation
 from redraft.node.clients.session import NO_REPLY, Session
 from redraft.node.node import Node, SessionContext
@@ -93,7 +93,7 @@ def _execute(context: SessionContext, request: ConfigRequest) -> Any:
     settings, shared = node.settings, node.server.shared_config
     if shared is not None and not context.in_transaction:
         shared.submit(request, partial(_on_shared_result, node, session, request))
-        node.registry.block(session, Blocked("config"))
+        node.registry.block(session, Blocked(WaitKind.WORK))
         return NO_REPLY
     if shared is not None:
         shared.execute(request)

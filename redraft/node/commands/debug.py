@@ -25,7 +25,7 @@ from redraft.config import scalar_types
 from redraft.errors import CommandError
 from redraft.keyspace.database import Database
 from redraft.node.base.slot_map import FROZEN
-from redraft.node.clients.blocked import Blocked
+from redraft.node.clients.blocked import Blocked, WaitKind
 from redraft.node.clients.gather import (
     CHANGE,
     DISK_WORK,
@@ -128,7 +128,9 @@ def _start_sleep(node: Node, session: Session, took_ns: int, on_wake: Callable[[
     node.network.queries.tell(
         pause_clients.kind, (took_ns // 1_000_000, False), [node.id, *node.clients.siblings.of(session)]
     )
-    node.registry.block(session, Blocked("sleep", deadline_ns=node.clock.monotonic_ns() + took_ns, on_timeout=on_wake))
+    node.registry.block(
+        session, Blocked(WaitKind.SLEEP, deadline_ns=node.clock.monotonic_ns() + took_ns, on_timeout=on_wake)
+    )
 
 
 def _record_sleep(node: Node, session: Session, argv: list[bytes], took_ns: int) -> None:

@@ -18,7 +18,7 @@ from redraft.common.addresses import split_address
 from redraft.errors import CommandError
 from redraft.ids import NodeId
 from redraft.levels import FIRST, PEER_QUERIES
-from redraft.node.clients.blocked import Blocked
+from redraft.node.clients.blocked import Blocked, WaitKind
 from redraft.node.clients.session import NO_REPLY
 from redraft.node.node import SessionContext
 from redraft.node.replica.flush.storage import ImageDigest
@@ -232,7 +232,7 @@ def reply_later(
     context: SessionContext, start: Callable[[Callable[[T], None]], None], reply: Callable[[T], Any]
 ) -> Any:
     """Call `start` with a callback for its result, and block the session unless the result is there at once."""
-    session, registry, blocked = context.session, context.node.registry, Blocked("members")
+    session, registry, blocked = context.session, context.node.registry, Blocked(WaitKind.MEMBERS)
     results: list[T] = []
 
     def on_result(result: T) -> None:
@@ -313,7 +313,7 @@ def digest(context: SessionContext, argv: list[bytes]) -> Any:
         pairs += [(b"keys", found.keys), (b"digest", found.sha256.encode())]
         node.registry.unblock(session, Map(pairs))
 
-    node.registry.block(session, Blocked("digest"))
+    node.registry.block(session, Blocked(WaitKind.WORK))
     shard_ctx.activate()
     shard_ctx.digests.request(on_computed, lambda why: node.registry.unblock(session, CommandError(f"MISCONF {why}")))
     return NO_REPLY

@@ -9,7 +9,7 @@ from redraft.commands.key_finders import MigrateFinder
 from redraft.commands.options import MIGRATE_OPTIONS, options
 from redraft.commands.table import command
 from redraft.errors import CommandError
-from redraft.node.clients.blocked import Blocked
+from redraft.node.clients.blocked import Blocked, WaitKind
 from redraft.node.clients.migrate_request import parse_migrate
 from redraft.node.clients.session import NO_REPLY
 from redraft.node.node import SessionContext
@@ -46,6 +46,6 @@ def migrate(context: SessionContext, argv: list[bytes]) -> Any:
             node.stats.recorder.on_slow(session, declared, argv, took_ns)
         node.registry.unblock(session, reply)
 
-    node.registry.block(session, Blocked("migrate"))
+    node.registry.block(session, Blocked(WaitKind.WORK))
     node.server.migrate_sender.begin(migration, end)
     return NO_REPLY

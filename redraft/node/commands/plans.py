@@ -35,7 +35,7 @@ def submit_plan(
     def once_caught_up() -> Any:
         if isinstance(answer := outcome(), list | int | CommandError):
             return answer
-        session.backlog.appendleft(argv)  # a change is needed after all: rerun the command
+        session.put_back([argv])  # a change is needed after all: rerun the command
         return NO_REPLY
 
     if isinstance(change := outcome(), list | int | CommandError):

@@ -16,7 +16,7 @@ from redraft.commands.table import command, container
 from redraft.errors import CommandError
 from redraft.node.admission.redirect import host_and_port
 from redraft.node.base.state import ShutdownRequest
-from redraft.node.clients.blocked import Blocked
+from redraft.node.clients.blocked import Blocked, WaitKind
 from redraft.node.clients.gather import (
     CHANGE,
     DISK_WORK,
@@ -140,7 +140,7 @@ def shutdown(context: SessionContext, argv: list[bytes]) -> Any:
         node.scripting.busy.stop()
     else:
         node.shutdown_requested = ShutdownRequest(flush)
-    node.registry.block(context.session, Blocked("peer"))  # a later reply would be mistaken for this command's
+    node.registry.block(context.session, Blocked(WaitKind.PEER))  # a later reply would be mistaken for this command's
     return NO_REPLY
 
 

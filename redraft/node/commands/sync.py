@@ -15,7 +15,7 @@ from redraft.commands.errors import SYNTAX
 from redraft.commands.table import command
 from redraft.error_codes import NO_REPLICAS
 from redraft.errors import CommandError
-from redraft.node.clients.blocked import Blocked
+from redraft.node.clients.blocked import Blocked, WaitKind
 from redraft.node.clients.session import NO_REPLY, Session
 from redraft.node.clients.sync_request import RdbContents
 from redraft.node.commands.changes import parse_cut
@@ -47,7 +47,7 @@ def sync(context: SessionContext, argv: list[bytes]) -> Any:
     node.server.rdb_sender.begin(
         session, [shard_ctx.shard.group for shard_ctx in node.listed_shards()], parts, is_file=True
     )
-    node.registry.block(session, Blocked("copy"))
+    node.registry.block(session, Blocked(WaitKind.COPY))
     return NO_REPLY
 
 
@@ -102,7 +102,7 @@ def export(context: SessionContext, argv: list[bytes]) -> Any:
     words, parts = _parse_format(argv[3:])
     if cut := parse_cut(words):
         node.server.rdb_sender.send_cut(session, shard_ctx.shard.group, cut, parts)
-    node.registry.block(session, Blocked("copy"))
+    node.registry.block(session, Blocked(WaitKind.COPY))
     if cut is None:
         _begin(node, session, shard_ctx, parts, next(node.registry.sequence), MAX_POLLS)
     return NO_REPLY

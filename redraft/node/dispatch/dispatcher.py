@@ -151,7 +151,7 @@ class Dispatcher:
         path. Raises StalePermitError.
         """
         if session.backlog or session.blocked is not None:
-            session.backlog.extend(commands)
+            session.defer(commands)
             return
         if self._state.cache_epoch != self._node.cache_epoch:
             self._state.refresh()
@@ -221,7 +221,7 @@ class Dispatcher:
         elif count:
             self._route_prefix(session, commands[:count], commands[count:], permit)
         else:
-            session.backlog.extend(commands)
+            session.defer(commands)
         return True
 
     def _awaits_values(self, session: Session, commands: list[list[bytes]], permit: ReadPermit) -> bool:
@@ -233,7 +233,7 @@ class Dispatcher:
         if count >= len(commands):
             return False
         if not count:
-            session.backlog.extend(commands)
+            session.defer(commands)
             return True
         session.prefetched = commands[0], count
         self._route_prefix(session, commands[:count], commands[count:], permit)
@@ -243,7 +243,7 @@ class Dispatcher:
         """Fail the first command without executing it, and leave the rest for later."""
         error = CommandError(NO_LEADER)
         self._statistics.errors.count(error.text)
-        session.backlog.extend(commands[1:])
+        session.defer(commands[1:])
         self.refuse(session, commands[0], error)
         session.last_command = self._node.table.maybe_called(commands[0])
         self._registry.unblock(session, error)
@@ -256,7 +256,7 @@ class Dispatcher:
         self.route(session, prefix, None, permit)
         self._unlocked = None
         if session.is_blocked():
-            session.backlog.extend(rest)
+            session.defer(rest)
         elif not (session.closed or session.close_after_reply):
             self._slices.preempt(session, rest)
 
@@ -297,7 +297,7 @@ class Dispatcher:
                         access.write(session, command, [argv])
                         slices.charge(command)
                     elif not self._write(session, command, argv):
-                        session.backlog.extend(commands[position:])
+                        session.defer(commands[position:])
                         return
                     continue
             elif (
@@ -312,10 +312,10 @@ class Dispatcher:
             if session.multi is None or not self.transaction_step(session, None, argv, permit):
                 found = self._resolver.resolve(session, argv, may_serve=True)
                 if not self.dispatch_resolved(session, found, argv, permit):
-                    session.backlog.extend(commands[position:])
+                    session.defer(commands[position:])
                     return
             if session.is_blocked():
-                session.backlog.extend(commands[position + 1 :])
+                session.defer(commands[position + 1 :])
                 return
             if command is not None and STATELESS in command.traits and position + 1 < len(commands):
                 skip(rest, self.answer_repeats(session, command, commands, position + 1))
@@ -363,7 +363,7 @@ class Dispatcher:
     def _route_scripts(self, session: Session, command: Command, commands: list[list[bytes]]) -> None:
         """Add a run of scripts to the open batch."""
         if not self._may_batch_script(session):
-            session.backlog.extend(commands)
+            session.defer(commands)
             return
         if len(commands) > 1 and len(commands) > (limit := self._slices.max_calls(command)):
             self._slices.preempt(session, commands[limit:])

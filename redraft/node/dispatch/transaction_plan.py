@@ -21,6 +21,7 @@ from redraft.commands.table import CanonicalName
 from redraft.commands.traits import PUBLISHES, SELECTS, SETS_PROTOCOL
 from redraft.errors import CommandError
 from redraft.node.clients.hello import protocol_after
+from redraft.node.clients.session import Session
 from redraft.resp.elements import array, elements, is_array
 
 if TYPE_CHECKING:
@@ -34,6 +35,12 @@ REQUEUED_EXEC: list[bytes] = [CanonicalName(b"EXEC")]
 
 Queued = list[tuple[Command, list[bytes]]]
 """The commands queued by MULTI."""
+
+
+def requeued(session: Session, queued: list[tuple[Command, list[bytes]]]) -> list[list[bytes]]:
+    """Reopen a transaction that was not executed, and return the calls that execute it."""
+    session.begin_multi(queued)
+    return [REQUEUED_EXEC]
 
 
 class TransactionPlan:

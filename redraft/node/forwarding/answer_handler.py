@@ -119,11 +119,10 @@ class AnswerHandler:
         if answer.spanning_scripts:
             for name, shards in answer.spanning_scripts.items():
                 self.script_spans.emit(name, shards)
-        written = request.session.written
-        written[answer.group] = max(written.get(answer.group, 0), answer.write_index)
+        request.session.note_written(answer.group, answer.write_index)
         for group, index in answer.other_write_indexes:
             for session in [share[0] for share in request.client_writes] or [request.session]:
-                session.written[group] = max(session.written.get(group, 0), index)
+                session.note_written(group, index)
         self._forwarder.answered_index = max(self._forwarder.answered_index, answer.write_index)
         try:
             if not answer.kind:
@@ -171,7 +170,7 @@ class AnswerHandler:
         if request.client_writes:
             data += UNSHARE * (len(request.called) - count)
         elif request.split is None:
-            request.session.backlog.extendleft(reversed(request.commands[count:]))
+            request.session.put_back(request.commands[count:])
             request.commands, request.called = request.commands[:count], request.called[:count]
         self._on_executed(request, data)
 
@@ -186,7 +185,7 @@ class AnswerHandler:
             return
         called = [(self._node.table.lookup_forwarded(argv), argv) for argv in request.commands]
         calls = [*takewhile(lambda call: call[0].kind is not Kind.SESSION, called)]
-        request.session.backlog.extendleft(reversed(request.commands[len(calls) :]))
+        request.session.put_back(request.commands[len(calls) :])
         self._handover.coordinate(request.session, calls)
 
     def _on_refused(self, request: ForwardedRequest) -> None:
@@ -290,7 +289,7 @@ class AnswerHandler:
         if request.may_be_endless and not record.count:
             self._forwarder.fail(request, NOT_PROPOSED)
         elif record.count:
-            session.written[self._shard.group] = max(session.written.get(self._shard.group, 0), index)
+            session.note_written(self._shard.group, index)
             self.replies_recovered.emit(session)
             refused = len(request.commands) - record.count if request.may_be_endless and request.split is None else 0
             data = record.replies + encode(CommandError(NOT_PROPOSED), 2) * refused

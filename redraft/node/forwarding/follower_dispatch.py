@@ -83,7 +83,7 @@ class FollowerDispatch:
         """Dispatch a session's commands in order; those that must wait go to its backlog. See `Dispatcher.route` for
         `packed`."""
         if session.segments and self._awaits_own_writes(session):
-            session.backlog.extend(commands)
+            session.defer(commands)
             return
         if not self._route_chunk(session, commands, packed):
             self._route_each(session, commands)
@@ -149,7 +149,7 @@ class FollowerDispatch:
                 return
             if not gathered.commands and self._transaction_step(session, argv):
                 if session.is_blocked():
-                    session.backlog.extend(commands[position + 1 :])
+                    session.defer(commands[position + 1 :])
                     return
                 continue
             found = self._resolver.resolve(session, argv, may_serve=False)
@@ -162,13 +162,13 @@ class FollowerDispatch:
                 self._send(where, gathered)
                 gathered = ForwardedRequest(session, [])
                 if session.is_blocked():
-                    session.backlog.extend(commands[position:])
+                    session.defer(commands[position:])
                     return
                 if session.close_after_reply:
                     return
             if command is None or found.where not in GROUPABLE_WITH:
                 if not self._dispatcher.dispatch_resolved(session, found, argv, None):
-                    session.backlog.extend(commands[position:])
+                    session.defer(commands[position:])
                     return
                 if command is not None and STATELESS in command.traits and position + 1 < len(commands):
                     skip(rest, self._dispatcher.answer_repeats(session, command, commands, position + 1))
@@ -184,7 +184,7 @@ class FollowerDispatch:
                     self._send(where, gathered)
                     gathered = ForwardedRequest(session, [])
             if session.is_blocked():
-                session.backlog.extend(commands[position + 1 :])
+                session.defer(commands[position + 1 :])
                 return
         self._send(where, gathered)
 

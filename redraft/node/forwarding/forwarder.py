@@ -38,7 +38,7 @@ from redraft.node.base.read_permit import ReadPermit
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.base.wait_limit import wait_limit_ms
-from redraft.node.clients.blocked import Blocked
+from redraft.node.clients.blocked import Blocked, WaitKind
 from redraft.node.clients.no_touch import NO_TOUCH_FLAG
 from redraft.node.clients.origin import SessionKind
 from redraft.node.clients.registry import SessionRegistry
@@ -47,7 +47,7 @@ from redraft.node.clients.time_slices import TimeSlices
 from redraft.node.dispatch.dispatcher import Dispatcher
 from redraft.node.dispatch.forward_request import NO_TARGET, ForwardedRequest
 from redraft.node.dispatch.resolver import Resolver
-from redraft.node.dispatch.transaction_plan import REQUEUED_EXEC
+from redraft.node.dispatch.transaction_plan import requeued
 from redraft.node.forwarding.forwarded_rights import with_rights
 from redraft.node.forwarding.outcome_inquiries import Inquiry, OutcomeInquiries
 from redraft.node.forwarding.read_index import ReadIndexReads
@@ -149,7 +149,7 @@ class Forwarder:
             self.assign_token(request)
             request.began_ms, session.forwarding.wait_began_ms = session.forwarding.wait_began_ms, 0
         self.requests[session.id] = request
-        blocked = Blocked("leader", on_cancel=lambda: self._forget(session))
+        blocked = Blocked(WaitKind.LEADER, on_cancel=lambda: self._forget(session))
         if request.may_wait:
             request.asked_ns = self._node.clock.monotonic_ns()
             blocked.on_timeout = lambda: self._interrupt(request, by_error=False)
@@ -168,7 +168,7 @@ class Forwarder:
         if request.client_writes:
             self._write_batcher.unbatch(request)
         else:
-            self._registry.reroute(request.session, request.commands)
+            self._registry.return_calls(request.session, request.commands)
 
     def may_send_multi(self) -> bool:
         """Whether the leader is likely to accept a request that `has_multi`."""
@@ -277,7 +277,7 @@ class Forwarder:
             self.fail(request, NO_LEADER)
             return
         self.end(request)
-        self._registry.reroute(session, commands)
+        self._registry.return_calls(session, commands)
 
     def step(self) -> None:
         """Send held requests to the current leader, or execute them locally."""
@@ -336,13 +336,12 @@ class Forwarder:
                 self.abort(request)
                 continue
             if request.split is not None:
-                session.begin_multi(request.split.queued)
-                commands = [REQUEUED_EXEC]
+                commands = requeued(session, request.split.queued)
             elif request.may_wait:
                 commands = [with_remaining_timeout(commands[0], passed_ms)]
             self.end(request)
             session.forwarding.wait_began_ms = request.began_ms
-            self._registry.reroute(session, commands)
+            self._registry.return_calls(session, commands)
 
     def is_reachable(self, leader: NodeId) -> bool:
         """Whether a request can be sent to a node."""
@@ -455,10 +454,7 @@ class Forwarder:
             self.add_internal(session, request.commands, request.packed)
             self._registry.unblock(session, NO_REPLY)
             return
-        commands = request.commands
-        if request.split is not None:
-            session.begin_multi(request.split.queued)
-            commands = [REQUEUED_EXEC]
+        commands = request.commands if request.split is None else requeued(session, request.split.queued)
         later = self._registry.detach_backlog(session)
         self._slices.begin()
         self._dispatcher.route(session, commands, None, permit)

@@ -30,7 +30,7 @@ from redraft.node.base.events import Event
 from redraft.node.base.read_permit import ALWAYS, PermitKind, ReadPermit
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.base.state import NodeState, ShardState
-from redraft.node.clients.blocked import Blocked
+from redraft.node.clients.blocked import Blocked, WaitKind
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import Session
 from redraft.node.clients.time_slices import TimeSlices
@@ -125,7 +125,7 @@ class ReadIndexReads:
         """Queue reads for the next round and block the session. `command` is their common command, if known."""
         if command is None and self._may_wait(commands):
             blocked = Blocked(
-                "leader",
+                WaitKind.LEADER,
                 on_timeout=lambda: self._end(session, NIL_ARRAY),
                 on_error=lambda: self._end(session, CommandError(errors.UNBLOCKED)),
             )
@@ -254,7 +254,7 @@ class ReadIndexReads:
                     self._dispatcher.route(session, commands, None, permit)
             else:
                 self._dispatcher.route(session, commands, None, permit)
-            session.backlog.extend(later)  # now: a later session's script may check for pending replies
+            session.defer(later)  # now: a later session's script may check for pending replies
             if waited:  # else the caller is still dispatching this session
                 resumed.append(session)
         for session in resumed:
@@ -275,7 +275,7 @@ class ReadIndexReads:
         self.rounds.clear()
         self.queued, self._pending_request = [], 0
         for session, commands, _ in waiting:
-            self._registry.reroute(session, commands)
+            self._registry.return_calls(session, commands)
 
     def _forward_all(self, reads: list[PendingReads], refused_by: tuple[NodeId, Term, int] = NO_TARGET) -> None:
         for session, commands, _ in reads:

@@ -63,7 +63,7 @@ def _commands_of(request: Request, parser: RequestParser) -> tuple[list[list[byt
 
 
 def _is_paused(proxy: Session) -> bool:
-    return proxy.blocked is not None and proxy.blocked.kind in ("pause", "disk", "lock")
+    return proxy.blocked is not None and proxy.blocked.kind.is_unstarted
 
 
 def _serves(proxy: Session | None, request: RequestId) -> bool:
@@ -156,7 +156,7 @@ class RequestHandler:
         proxy.forwarding.redirect = "moved" if request.is_cluster_aware else "proxy"
         if proxy.protocol != request.protocol:
             proxy.set_protocol(request.protocol)
-        proxy.written[request.group] = max(proxy.written.get(request.group, 0), request.write_index)
+        proxy.note_written(request.group, request.write_index)
         proxy.forwarding.wait_token, proxy.forwarding.wait_began_ms = request.token, request.began_ms
         if not proxy.fast_path:
             proxy.set_reply_mode(ReplyMode.ON)

@@ -167,7 +167,7 @@ class WriteBatcher:
     ) -> None:
         for session, commands, packed in client_writes:
             if has_multi:
-                self._registry.reroute(session, commands)
+                self._registry.return_calls(session, commands)
             elif not session.closed:
                 alone = ForwardedRequest(session, commands, writes=True, packed=packed, refused_by=refused_by)
                 self._needs_leader.emit(alone)
@@ -185,8 +185,8 @@ class WriteBatcher:
         for session, run, reply in zip(sessions, runs, replies_by_client(replies, runs), strict=True):
             if session.closed:
                 continue
-            if write_index > session.written.get(group, 0):
-                session.written[group] = write_index
+            if write_index:
+                session.note_written(group, write_index)
             if may_fail and reply.endswith(UNSHARE):
                 self._continue_alone(session, run, reply)
             else:
@@ -196,7 +196,7 @@ class WriteBatcher:
         """Forward those of a client's calls that the leader has returned because the batch met a lock."""
         replies = [each for each in split_replies(data, len(run)) if each != UNSHARE]
         if replies:  # it may have to disconnect, or to refuse the rest
-            session.backlog.extendleft(reversed(run[len(replies) :]))
+            session.put_back(run[len(replies) :])
             self._registry.finish(session, b"".join(replies))
         else:
             self._forward_individually([(session, run, pack_all(run))], NO_TARGET)

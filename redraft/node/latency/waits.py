@@ -65,7 +65,7 @@ class Waits(msgspec.Struct):
             return self._log_stage
         if session.blocked is None:
             return OTHER
-        if session.blocked.kind == "lock":
+        if session.blocked.kind.is_lock_stage:
             return LOCKS
         if (work := self.work_of(session)) is not None:
             return self._operation_stage(work)

@@ -127,8 +127,7 @@ class ClientInput:
         if session.tracking is not None:
             self._gate.resume(session, self._route_queued)
         elif session.backlog:
-            commands = list(session.backlog)
-            session.backlog.clear()
+            commands = [*session.take_backlog()]
             self.route(session, commands, None, self._first.leadership.permit())
         if session.unread:
             slices.process_input(session)

@@ -37,7 +37,7 @@ from redraft.errors import CommandError
 from redraft.ids import NodeId, is_gateway
 from redraft.node.base.events import Event
 from redraft.node.base.state import NodeState, ShardState
-from redraft.node.clients.blocked import Blocked
+from redraft.node.clients.blocked import Blocked, WaitKind
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import NO_REPLY, Session
 from redraft.node.peers.bootstrap import Bootstrap
@@ -171,7 +171,7 @@ class Fencing:
         )
         if self._duplicate_link(peer, run_id) is not None or self._duplicate_reports(peer, run_id):
             self._contenders[contender] = None
-            self._registry.block(session, Blocked("peer", on_cancel=lambda: self._forget(contender)))
+            self._registry.block(session, Blocked(WaitKind.PEER, on_cancel=lambda: self._forget(contender)))
             return NO_REPLY
         self._admit(contender)
         return OK

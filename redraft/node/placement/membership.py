@@ -22,7 +22,7 @@ from redraft.errors import CommandError
 from redraft.ids import NO_NODE, GroupId, NodeId, group_name
 from redraft.levels import INCARNATIONS
 from redraft.node.base.state import NodeState
-from redraft.node.clients.blocked import Blocked
+from redraft.node.clients.blocked import Blocked, WaitKind
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import NO_REPLY, Session
 from redraft.node.peers.members import Members
@@ -261,7 +261,7 @@ class Membership:
         self._follow_entries()
         self._schedule_tick()
         self._pending_changes.append(_PendingChange(session, is_done, reply, deadline_ns, description, blocker))
-        self._registry.block(session, Blocked("members", on_cancel=lambda: self._forget(session)))
+        self._registry.block(session, Blocked(WaitKind.MEMBERS, on_cancel=lambda: self._forget(session)))
         return NO_REPLY
 
     def _forget(self, session: Session) -> None:

@@ -17,7 +17,7 @@ from redraft.commands.blocking_pops import with_remaining_timeout
 from redraft.commands.command import Reply
 from redraft.common.clock import Clock
 from redraft.errors import CommandError
-from redraft.node.clients.blocked import Blocked
+from redraft.node.clients.blocked import Blocked, WaitKind
 from redraft.node.clients.origin import SessionKind
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import NO_REPLY, Session
@@ -60,7 +60,7 @@ class DurabilityWaits:
             return wanted.reply(durable)
         self.wanted[session] = wanted._replace(since_ns=self._clock.monotonic_ns())
         deadline_ns = self._clock.monotonic_ns() + timeout_ms * 1_000_000 if timeout_ms else None
-        blocked = Blocked("wait", deadline_ns, lambda: self._answer(session), lambda: self._forget(session))
+        blocked = Blocked(WaitKind.LOG, deadline_ns, lambda: self._answer(session), lambda: self._forget(session))
         blocked.on_error = lambda: self._refuse(session, errors.UNBLOCKED)
         self._registry.block(session, blocked)
         return NO_REPLY
@@ -105,7 +105,7 @@ class DurabilityWaits:
             return
         wanted = self.wanted.pop(session)
         passed_ms = (self._clock.monotonic_ns() - wanted.since_ns) // 1_000_000
-        self._registry.reroute(session, [with_remaining_timeout(wanted.argv, passed_ms)])
+        self._registry.return_calls(session, [with_remaining_timeout(wanted.argv, passed_ms)])
 
     def check(self) -> None:
         """Assert the invariants."""

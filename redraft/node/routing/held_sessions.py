@@ -13,9 +13,9 @@ from redraft.error_codes import IS_MOVING, NO_LEADER
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE
 from redraft.node.base.state import NodeState
-from redraft.node.clients.blocked import Blocked
-from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.session import NO_REPLY, Session
+from redraft.node.clients.blocked import WaitKind
+from redraft.node.clients.registry import SessionRegistry, WaitQueue
+from redraft.node.clients.session import Session
 from redraft.node.shards.context import ShardContext
 from redraft.resp.reply import NIL_ARRAY
 
@@ -31,65 +31,54 @@ class HeldSessions:
 
     def __init__(self, node: NodeState[ShardContext], registry: SessionRegistry) -> None:
         self._node = node
-        self._registry = registry
-        self._held_until_ms: dict[Session, int] = {}
+        self._held_until_ms = WaitQueue[int](registry, WaitKind.SLOT)
         """Sessions waiting for a frozen slot or for all shards to have leaders, with their monotonic deadlines."""
         self._schedule_tick = node.scheduler.raft_tick.task(self.tick, lambda: self._held_until_ms)
 
     def release_all(self) -> None:
         """Resume all sessions, so that their commands are routed again."""
-        waiting, self._held_until_ms = self._held_until_ms, {}
-        for session in waiting:
-            self._registry.unblock(session, NO_REPLY)
+        self._held_until_ms.wake_all()
 
     def hold(self, session: Session, argv: list[bytes]) -> None:
         """Block a session until its next command's slot has an owner, or all shards have leaders. CLIENT UNBLOCK still
         applies to a blocking command, because sealing a slot sends its blocked clients here."""
         timeout_ms = LEADERS_MS if self._topology_query(argv) else HOLD_MS
-        self._held_until_ms[session] = self._node.running.now_ms() + timeout_ms
-        blocked = Blocked("leader", on_cancel=lambda: self._forget(session))
+        blocked = self._held_until_ms.add(session, self._node.running.now_ms() + timeout_ms)
         command = session.maybe_command(self._node.table, argv)
         if command is not None and session.multi is None and command.blocks(argv):
             blocked.on_timeout = partial(self._end_wait, session, NIL_ARRAY)
             blocked.on_error = partial(self._end_wait, session, CommandError(errors.UNBLOCKED))
-        self._registry.block(session, blocked)
         self._schedule_tick()
 
     def _end_wait(self, session: Session, reply: object) -> None:
         """Reply to a blocking command that is waiting for its slot, without executing it."""
         if session.killed:
             return  # it is about to be closed, and its backlog may be gone
-        self._forget(session)
-        session.backlog.popleft()
+        session.take_next()
         session.forwarding.wait_began_ms = 0
-        self._registry.unblock(session, reply)
-
-    def _forget(self, session: Session) -> None:
-        self._held_until_ms.pop(session, None)
+        self._held_until_ms.wake(session, reply)
 
     def tick(self) -> None:
         """Answer waiting topology queries once all shards have leaders or on timeout, and fail commands that have
         waited too long for a slot."""
-        dispatcher, registry = self._node.shards[0].dispatcher, self._registry
+        dispatcher, wake = self._node.shards[0].dispatcher, self._held_until_ms.wake
         for session, until_ms in list(self._held_until_ms.items()):
             if session.killed:
                 continue  # it is about to be closed, and its backlog may be gone
             asks, is_late = self._topology_query(session.backlog[0]), until_ms <= self._node.running.now_ms()
             if asks and (session.multi is not None or self.all_have_leaders()):  # MULTI may have come right before it
-                del self._held_until_ms[session]
-                registry.unblock(session, NO_REPLY)
+                wake(session)
             elif is_late:
-                del self._held_until_ms[session]
-                argv = session.backlog.popleft()
+                argv = session.take_next()
                 found = self._node.shards[0].resolver.resolve(session, argv, may_serve=True, in_shard=False)
                 if found.error is not None:
-                    registry.unblock(session, NO_REPLY)
+                    wake(session)
                     dispatcher.dispatch_resolved(session, found, argv, None)
                 elif asks is not None:
-                    registry.unblock(session, self._node.shards[0].session_commands.execute(session, asks, argv, None))
+                    wake(session, self._node.shards[0].session_commands.execute(session, asks, argv, None))
                 else:
                     text = IS_MOVING if self._node.config.raft.leader_id != NO_NODE else NO_LEADER
-                    registry.unblock(session, dispatcher.refuse(session, argv, CommandError(text)))
+                    wake(session, dispatcher.refuse(session, argv, CommandError(text)))
 
     def _topology_query(self, argv: list[bytes]) -> Command | None:
         """Return the command if it is a topology query, such as CLUSTER SLOTS."""

@@ -202,7 +202,7 @@ class PipelineBatcher:
     def _requeue(self, batch: _PipelineBatch) -> None:
         """Return a batch's calls to their clients' backlogs for rerouting. None of them may have had an effect."""
         for session, start, end in batch.clients:
-            self._registry.reroute(session, batch.commands[start:end])
+            self._registry.return_calls(session, batch.commands[start:end])
         batch.clients = []
 
     def _dispatch(self, batch: _PipelineBatch) -> None:
@@ -301,7 +301,7 @@ class PipelineBatcher:
             part = self._sub_sessions.open(sender, shared.shard_index, batch.map_version)
             part.arrival = next(self._registry.sequence)
             batch.sub_requests.append(_SubRequest(shared.shard_index, part, positions))
-            self._registry.reroute(part, [batch.commands[position] for position in positions])
+            self._registry.return_calls(part, [batch.commands[position] for position in positions])
 
     def _drop_excess(self, batch: _PipelineBatch, sub_request: _SubRequest) -> None:
         """Replace a sub-request's last replies with errors until the batch fits the reply limit. Each leader has
@@ -381,6 +381,5 @@ def _read(batch: _PipelineBatch, shard_ctx: ShardContext, commands: list[list[by
 def _note_written(batch: _PipelineBatch, sub_request: _SubRequest) -> None:
     """Copy a sub-session's last write indexes to the clients with calls in its sub-request."""
     for group, index in sub_request.sub_session.written.items():
-        for session in map(batch.senders.__getitem__, sub_request.positions):
-            if index > session.written.get(group, 0):
-                session.written[group] = index
+        for session in {*map(batch.senders.__getitem__, sub_request.positions)} if index else ():
+            session.note_written(group, index)

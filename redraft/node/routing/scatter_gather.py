@@ -31,7 +31,7 @@ from redraft.commands.traits import WATCHES
 from redraft.error_codes import IS_MOVING, UNKNOWN_OUTCOME
 from redraft.errors import CommandError
 from redraft.node.base.slot_map import SlotMap
-from redraft.node.clients.blocked import Blocked
+from redraft.node.clients.blocked import Blocked, WaitKind
 from redraft.node.clients.memory_limits import MemoryLimits
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import Session
@@ -149,7 +149,7 @@ class ScatterGather:
         for part in self._open(session, commands, on_replies, again):
             if self._slot_map.is_any_frozen():  # the index may be that of a frozen slot's last owner
                 part.map_version = 0
-            self._registry.reroute(part, commands[part.shard_index])
+            self._registry.return_calls(part, commands[part.shard_index])
 
     def _begin(
         self,
@@ -180,7 +180,7 @@ class ScatterGather:
         if watches:
             session.watch.sub_sessions = (*watchers.values(), *parts)
         scattered = _ScatteredCommand(session, parts, on_replies, again, version)
-        self._registry.block(session, Blocked("leader", on_cancel=lambda: self._end(scattered)))
+        self._registry.block(session, Blocked(WaitKind.GATHER, on_cancel=lambda: self._end(scattered)))
         self.in_flight.append(scattered)
         self._await_replies()
         return parts
@@ -223,13 +223,13 @@ class ScatterGather:
         if again.waits_since_ms is not None:
             self._end(scattered)
             passed_ms = self._node.steady_ms - again.waits_since_ms
-            self._registry.reroute(session, [with_remaining_timeout(again.argv, passed_ms)])
+            self._registry.return_calls(session, [with_remaining_timeout(again.argv, passed_ms)])
         elif not self._node.retries.allows(session, again.argv):  # also bounds the wait for frozen slots
             self._end(scattered)
             self._registry.finish(session, _UNKNOWN if shard_indexes else encode(CommandError(IS_MOVING), 2))
         elif shard_indexes is None:
             self._end(scattered)
-            self._registry.reroute(session, [again.argv])
+            self._registry.return_calls(session, [again.argv])
         elif not self._slot_map.is_any_frozen():
             self._end(scattered)
             merge = scattered.merge_replies

@@ -44,7 +44,7 @@ from redraft.node.admission.checks import Admission
 from redraft.node.base.read_permit import ReadPermit
 from redraft.node.base.slot_map import FROZEN, SlotMap
 from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.session import Session
+from redraft.node.clients.session import HOLDS_PENDING, Session
 from redraft.node.clients.time_slices import TimeSlices
 from redraft.node.dispatch.resolver import Destination, Resolved
 from redraft.node.routing import spanning_watches
@@ -55,7 +55,6 @@ from redraft.node.routing.locator import ShardLocator
 from redraft.node.routing.pipeline_batcher import PipelineBatcher
 from redraft.node.routing.scan import Scan
 from redraft.node.routing.scatter_gather import Repeat, ScatterGather
-from redraft.node.scripts.handover import HANDED_OVER
 from redraft.node.scripts.script_cache import ReceivedScripts
 from redraft.node.shards.context import ShardContext
 from redraft.node.shards.services import NodeServices
@@ -122,7 +121,7 @@ class ShardRouter:
     ) -> None:
         """Route a session's commands in order. `permit` is for the first shard; the others issue their own."""
         if session.backlog or session.blocked is not None:
-            session.backlog.extend(commands)
+            session.defer(commands)
             return
         if session.is_internal:
             if session.map_version == self._slot_map.version:
@@ -154,13 +153,11 @@ class ShardRouter:
         an ordered pipeline would need a commit of its own."""
         if not (commands and session.fast_path and self._cross_shard.keeps_order(session)) or session.segments:
             return commands
-        size, backlog = sum(map(len, chain.from_iterable(commands))), session.backlog
-        backlog.extend(commands)  # `route` appends to a backlog that is not empty
-        while session.unread and size < MAX_PIPELINE_BYTES and len(backlog) < MAX_AT_ONCE:
+        size = sum(map(len, chain.from_iterable(commands)))
+        session.defer(commands)  # `route` appends to a backlog that is not empty
+        while session.unread and size < MAX_PIPELINE_BYTES and len(session.backlog) < MAX_AT_ONCE:
             size += self._slices.parse_piece(session)
-        commands = list(backlog)
-        backlog.clear()
-        return commands
+        return [*session.take_backlog()]
 
     def _route_spanning(
         self, session: Session, commands: list[list[bytes]], packed: bytes | None, permit: ReadPermit | None
@@ -177,7 +174,7 @@ class ShardRouter:
         if (count := self._submit_pipeline(session, run, leading, known, size)) is None:
             self._route_each(session, commands, known, packed, permit)
         else:
-            session.backlog.extend(commands[count:])
+            session.defer(commands[count:])
 
     def _submit_pipeline(
         self, session: Session, run: Command | None, commands: list[list[bytes]], known: list[int], size: int
@@ -250,7 +247,7 @@ class ShardRouter:
                     self._slices.preempt(session, commands[position:])
                     return
             if found == FROZEN and not self._node.shards[0].resolver.write_order.refuses(session, argv):
-                session.backlog.extend(commands[position:])
+                session.defer(commands[position:])
                 self.held.hold(session, argv)
                 return
             if found == OUTDATED:
@@ -259,13 +256,13 @@ class ShardRouter:
                 begin = position + 1
             elif found in (MULTI_SHARD, FROZEN):  # a refused write does not wait for its slot
                 if not self._scatter(session, argv):
-                    session.backlog.extend(commands[position:])
+                    session.defer(commands[position:])
                     return
                 begin = position + 1
                 if session.is_blocked():
                     break
         if session.is_blocked():
-            session.backlog.extend(commands[begin:])
+            session.defer(commands[begin:])
         elif begin < len(commands):
             self._dispatch(shard_index, session, commands[begin:], None if begin else packed, permit)
 
@@ -305,7 +302,7 @@ class ShardRouter:
         was_routed_by_keys = not (session.is_internal and session.map_version)
         if session.is_internal:
             session.map_version = 0
-        session.backlog.extend(commands)
+        session.defer(commands)
         if was_routed_by_keys and shard_indexes == {shard_ctx.shard_index}:
             self.held.hold(session, commands[0])
         else:
@@ -338,7 +335,7 @@ class ShardRouter:
         """Pass commands to a shard's dispatcher."""
         shard_ctx = self._node.shards[shard_index]
         if session.segments and self._would_overtake(shard_ctx, session, commands):
-            session.backlog.extend(commands)
+            session.defer(commands)
             return
         if shard_index:
             permit = shard_ctx.leadership.sole_voter_permit or shard_ctx.leadership.permit()
@@ -346,7 +343,7 @@ class ShardRouter:
 
     def _would_overtake(self, shard_ctx: ShardContext, session: Session, commands: list[list[bytes]]) -> bool:
         """Whether commands could take effect before the session's pending writes in another shard."""
-        if session.segments[0].batch is HANDED_OVER:
+        if session.segments[0].batch is HOLDS_PENDING:
             return True
         if session.segments[0].batch in shard_ctx.shard.unapplied() or not self._cross_shard.keeps_order(session):
             return False

@@ -1,8 +1,8 @@
 """Passes a script that needs other shards, or a locked key, to this node's coordinator after rolling it back.
 
 The session's later commands may already be in the shard's batches. They are withdrawn and follow the script in one
-operation (`node.routing.handed_over`). Until that ends, the session's first segment waits for `HANDED_OVER`, which
-holds back its replies and its new commands. It starts once the session's earlier calls are applied.
+operation (`node.routing.handed_over`). Until that ends, the session's replies and new commands are held back. It starts
+once the session's earlier calls are applied.
 
 A recorded request (`node.clients.recording`) returns to the client's node instead, which alone can learn the outcome if
 this node fails. Any other forwarded script is coordinated here, and the response tells the client's node to coordinate
@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from functools import partial
-from itertools import islice
+from itertools import islice, takewhile
 from typing import Any
 
 from redraft.commands.command import Command, Reply
@@ -24,7 +24,7 @@ from redraft.errors import CommandError
 from redraft.levels import TRANSACTIONS
 from redraft.node.clients.level_wait import LevelWait
 from redraft.node.clients.registry import HELD, SessionRegistry
-from redraft.node.clients.session import NO_REPLY, Segment, Session
+from redraft.node.clients.session import HOLDS_PENDING, NO_REPLY, Segment, Session
 from redraft.node.clients.unknown_outcome import ends_with_lost_leader
 from redraft.node.replica.access.shard_access import ShardAccess
 from redraft.resp.encoder import encode
@@ -32,9 +32,6 @@ from redraft.shard.batch import Batch, Transaction, WithdrawnCall
 from redraft.shard.executor import recipient_at
 from redraft.shard.script_context import LeftShard
 from redraft.shard.shard import Shard
-
-HANDED_OVER = Batch()
-"""A batch that is never applied."""
 
 Finish = Callable[[list[bytes]], None]
 """Takes one encoded reply for each call that was handed over."""
@@ -137,8 +134,8 @@ class Handover:
             follows_writes = any(is_own(other) for run in runs for other, _ in run.recipients)
             self.start(owner.session, calls, is_held=False, follows_writes=follows_writes)
             return
-        while owner.session.segments and owner.session.segments[-1] is not owner:
-            owner.session.segments.pop()
+        behind = takewhile(lambda each: each is not owner, reversed(owner.session.segments))
+        owner.session.replace_segments(dict.fromkeys(behind, ()))
         recording.must_coordinate = self._registry.cut_short(owner.session)
 
     def start(
@@ -147,33 +144,27 @@ class Handover:
         """Submit calls whose replies follow those in their segments. `is_held` is whether to release the session."""
         # A segment may still get the replies to earlier calls, so these replies go into a new one behind it.
         successors = {call.owner: Segment(session, None) for call in calls}
-        barrier, segments = Segment(session, HANDED_OVER), [*session.segments]
-        session.segments.clear()
-        session.hold_messages()
-        session.segments.append(barrier)
-        for segment in segments:
-            session.segments.extend([segment, successors[segment]] if segment in successors else [segment])
+        session.replace_segments({owner: (owner, successor) for owner, successor in successors.items()})
+        session.hold_messages(always=True)
+        barrier = session.hold_replies(HOLDS_PENDING)
 
         def finish(replies: list[bytes]) -> None:
-            barrier.batch = None
             if session.closed:
-                session.segments.clear()
+                barrier.release()
                 return
             is_lost = False
             for call, reply in zip(calls, replies, strict=True):
                 sent = self._registry.exec_undo.on_reply(session, call.argv, reply)
                 if is_lost := ends_with_lost_leader(reply) and self._registry.should_disconnect(session):
-                    successors[call.owner].batch = HANDED_OVER
+                    successors[call.owner].batch = HOLDS_PENDING
                     break
                 successors[call.owner].parts.append(sent)
-            session.drain()
+            self._registry.release_replies(barrier)
             session.release_messages()
             if is_held and session.blocked is HELD:
                 self._registry.release(session)
             if is_lost:
                 self._registry.disconnect(session)
-            self._registry.outgoing[session] = None
-            self._registry.resume_later(session)
 
         if follows_writes:
             self.postponed.setdefault(session, []).insert(0, (calls, finish))

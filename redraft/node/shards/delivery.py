@@ -11,8 +11,7 @@ from redraft.node.clients.pause import changes_data
 from redraft.node.clients.session import Segment, Session
 from redraft.node.clients.unknown_outcome import is_lost_leader_error
 from redraft.node.clients.write_refusal import is_cluster_down
-from redraft.node.forwarding.requeue import reroute
-from redraft.node.forwarding.resubmission import Resubmission
+from redraft.node.forwarding.retry import Retry
 from redraft.node.replica.access.blocking import FOLLOW_MS, Blocking
 from redraft.node.replica.access.proxy_sessions import ProxySessions
 from redraft.node.replica.access.shard_access import WaitReceiver
@@ -22,7 +21,6 @@ from redraft.node.shards.services import NodeServices
 from redraft.resp.encoder import ENCODED_OK, encode, encode_all
 from redraft.resp.reply import OK
 from redraft.shard.batch import Batch, EffectReplay, Transaction
-from redraft.shard.mixed import Mixed
 from redraft.shard.shard import Outcome
 
 _BATCH, _IS_RETRYABLE = attrgetter("batch"), attrgetter("is_retryable")
@@ -30,19 +28,11 @@ _BATCH, _IS_RETRYABLE = attrgetter("batch"), attrgetter("is_retryable")
 
 def _writers(batch: Batch) -> set[Session]:
     """The sessions with a write in a batch, not counting blocking commands, which may be retried."""
-    writers = set()
-    for run in batch.items:
-        position = 0
-        for segment, count in run.recipients:
-            if type(segment) is Segment and _may_write(run.command, slice(position, position + count)):
-                writers.add(segment.session)
-            position += count
-    return writers
+    calls = [call for run in batch.items for call in run.as_withdrawn()]
+    return {call.owner.session for call in calls if type(call.owner) is Segment and _may_write(call.command)}
 
 
-def _may_write(command: Command | Mixed | Transaction | EffectReplay, calls: slice) -> bool:
-    if isinstance(command, Mixed):
-        return any(map(changes_data, command.commands[calls]))
+def _may_write(command: Command | Transaction | EffectReplay) -> bool:
     if isinstance(command, Transaction):
         return any(map(changes_data, command.commands()))
     return isinstance(command, EffectReplay) or changes_data(command)
@@ -63,19 +53,16 @@ class ReplyDelivery:
         self._node = node
         self._shard = state.shard
         self._blocking = blocking
-        self._proxies = proxies
         self._memory_quota = memory_quota
         self._registry = node.registry
         self._handover = handover
-        self._retries = node.retries
-        self._resubmission = Resubmission(node.table, node.registry, handover)
+        self._retry = Retry(node.table, node.registry, proxies, node.retries, handover)
         self._slices = node.clients.slices
 
     def deliver(self, outcomes: list[Outcome]) -> None:
         """Deliver the replies of executed batches to their sessions."""
         if free := [*map(_BATCH, filter(_IS_RETRYABLE, outcomes))]:
-            overdue = reroute(self._registry, self._proxies, self._retries, free)
-            self._resubmission.take(free, overdue)
+            self._retry.take(free)
         if outcomes and self._node.settings.maxmemory:
             self._memory_quota.refresh()
         if self._registry.exec_undo.pending:
@@ -158,5 +145,5 @@ class ReplyDelivery:
 
     def fail_all(self) -> None:
         """Fail all batched and in-flight writes at shutdown."""
-        self._resubmission.is_stopped = True
+        self._retry.is_stopped = True
         self.deliver(self._shard.reject_unproposed() + self._shard.abandon_in_flight())

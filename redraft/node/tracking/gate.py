@@ -9,19 +9,18 @@ invalidations of its own writes together with their replies.
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Callable
 
 from redraft.node.base.slot_map import SlotMap, shard_index_of
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.session import NO_REPLY, Segment, Session
+from redraft.node.clients.session import HOLDS_OUTPUT, NO_REPLY, Session
 from redraft.node.clients.time_slices import TimeSlices
 from redraft.node.tracking.client import CachingClient
 from redraft.node.tracking.freshness import INTERVAL_NS, Freshness
 from redraft.node.tracking.groups import CommandGroup, next_group
 from redraft.node.tracking.invalidator import Invalidator
-from redraft.node.tracking.messages import AWAITING_FEED, Invalidation
+from redraft.node.tracking.messages import Invalidation
 from redraft.node.tracking.own_writes import OwnWrites
 from redraft.resp.encoder import encode
 from redraft.resp.reply import NIL_ARRAY
@@ -78,7 +77,7 @@ class Gate:
             client.detached.extend(commands)
             return
         is_blocked = session.is_blocked()
-        session.backlog.extend(commands)
+        session.defer(commands)
         client.waiting += len(commands)
         if not is_blocked:
             self.resume(session, route)
@@ -88,7 +87,7 @@ class Gate:
         client, is_first = self._clients[session], True
         while session.blocked is None:
             if session.close_after_reply or session.closed:
-                session.backlog.clear()
+                session.take_backlog()
                 client.waiting = 0
             if len(session.backlog) == client.waiting:
                 if not (self._try_finish(client) and session.backlog):
@@ -130,14 +129,14 @@ class Gate:
         """Route the group's commands in the backlog. Returns whether none came back. Routing may resume the session,
         so this is reentrant."""
         session, outer = client.session, client.detached
-        later, session.backlog = session.backlog, deque()
+        later = session.take_backlog()
         commands = [later.popleft() for _ in range(len(later) - client.waiting)]
         client.waiting, client.detached = 0, later if outer is None else outer
         route(session, commands)
         client.waiting, client.detached = len(later), outer
-        returned, session.backlog = session.backlog, later
-        later.extendleft(reversed(returned))
-        return not returned
+        is_complete = not session.backlog
+        session.restore_backlog(later)
+        return is_complete
 
     def _on_left(self, session: Session, waiting: int) -> None:
         if (successor := self._clients.get(session)) is not None:
@@ -162,8 +161,8 @@ class Gate:
             if not group.starts_tracking:
                 self._invalidator.invalidate_all(client)
         if client.barrier is not None:
-            client.barrier.batch, client.barrier, client.waiting = None, None, len(session.backlog)
-            session.drain()
+            client.barrier.release()
+            client.barrier, client.waiting = None, len(session.backlog)
             self._registry.unblock(session, NO_REPLY)
         del self.active[client]
         if group.was_aborted:
@@ -192,9 +191,7 @@ class Gate:
 
     def _hold(self, client: CachingClient, group: CommandGroup) -> None:
         session = client.session
-        client.barrier = Segment(session, AWAITING_FEED)
-        client.barrier.parts, session.out = session.out, []
-        session.segments.append(client.barrier)
+        client.barrier = session.hold_replies(HOLDS_OUTPUT)
         self._registry.hold(session)
         group.deadline_ns = self._node.clock.monotonic_ns() + MAX_HOLD_NS
 

@@ -6,8 +6,8 @@ from collections import deque
 from dataclasses import dataclass, field
 from itertools import chain
 
-from redraft.node.clients.session import Segment, Session
-from redraft.node.tracking.messages import AWAITING_FEED, Invalidation
+from redraft.node.clients.session import Session
+from redraft.node.tracking.messages import Invalidation
 from redraft.node.tracking.write_waits import WriteWait
 
 
@@ -60,17 +60,3 @@ def copy_invalidations(session: Session) -> list[Invalidation]:
     for each in copies:
         each.was_copied = True
     return copies
-
-
-def send_only(session: Session, parts: list[bytes]) -> None:
-    """Make `parts` a session's ready output until `restore`. The rest counts as pending, which keeps it connected."""
-    rest = Segment(session, AWAITING_FEED)
-    rest.parts, session.out = session.out, parts
-    session.segments.appendleft(rest)
-
-
-def restore(session: Session) -> None:
-    """Undo `send_only` after the output was sent."""
-    if session.segments:  # else it was disconnected
-        session.segments[0].batch = None
-        session.drain()

@@ -3,14 +3,11 @@
 from __future__ import annotations
 
 from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.session import Session
+from redraft.node.clients.session import HOLDS_OUTPUT, Session
 from redraft.resp.encoder import encode
 from redraft.resp.reply import Push
-from redraft.shard.batch import Batch
 
 CHANNEL = b"__redis__:invalidate"
-AWAITING_FEED = Batch()
-"""Marks a segment of replies that are held back. It is never applied."""
 
 Keys = list[bytes] | None
 """The keys to invalidate; None for all."""
@@ -28,7 +25,7 @@ def push(registry: SessionRegistry, session: Session, message: Push) -> None:
     if session.close_after_reply:
         return
     data = Invalidation(encode(message, session.protocol))
-    if session.segments and session.segments[0].batch is AWAITING_FEED:
+    if session.segments and session.segments[0].batch is HOLDS_OUTPUT:
         session.answer_encoded(data)
     else:
         session.out.append(data)

@@ -16,10 +16,10 @@ from redraft.ids import GroupId, NodeId
 from redraft.node.base.events import Event
 from redraft.node.base.slot_map import shard_index_of
 from redraft.node.base.state import ShardState
-from redraft.node.clients.session import Session
+from redraft.node.clients.session import HOLDS_OUTPUT, Segment, Session
 from redraft.node.shards.services import NodeServices
 from redraft.node.tracking.gate import Gate
-from redraft.node.tracking.held_output import HeldOutput, copy_invalidations, restore, send_only, uncopied_invalidations
+from redraft.node.tracking.held_output import HeldOutput, copy_invalidations, uncopied_invalidations
 from redraft.node.tracking.messages import Invalidation
 from redraft.node.tracking.write_waits import SEND_INVALIDATIONS, Writes, WriteWait, WriteWaits
 
@@ -42,11 +42,12 @@ class ReplyBarrier:
         self._seen: dict[Session, dict[GroupId, int]] = {}
         """`Session.written` as of the last inspection."""
         self._held: dict[Session, HeldOutput] = {}
+        self._registry.withheld = self._held
         self._next = WriteWait()
         self._ended: list[WriteWait] = []
         """The waits whose invalidations are queued but not sent."""
         self._responses: list[Callable[[None], None]] = []
-        self._partly_sent: list[Session] = []
+        self._partly_sent: list[Segment] = []
         node.network.queries.serve_later(SEND_INVALIDATIONS, self._on_query)
         node.network.proposals.applied.subscribe(self._refresh)
         self._source.readers_changed.subscribe(self._refresh)
@@ -93,8 +94,8 @@ class ReplyBarrier:
 
     def _forget(self, session: Session) -> None:
         self._seen.pop(session, None)
-        if self._held.pop(session, None) is not None:
-            self._registry.release_output(session)
+        if self._held.pop(session, None) is not None and not session.closed:
+            self._registry.outgoing[session] = None
 
     # Holding.
 
@@ -119,7 +120,6 @@ class ReplyBarrier:
         if session in wait.writers:
             if session not in self._held:
                 self._held[session] = HeldOutput(session)
-                self._registry.withhold_output(session)
             self._held[session].add(wait)
 
     # Sending.
@@ -127,12 +127,12 @@ class ReplyBarrier:
     def _select(self, ready: dict[Session, None]) -> dict[Session, None]:
         """Return the sessions whose output is sent now, in order."""
         while self._partly_sent:
-            restore(self._partly_sent.pop())
+            self._partly_sent.pop().release()
         self._inspect(ready)  # a long script sends replies without `end_tick`
         last = self._release() if self._ended else {}
         if self._next.writes or self._responses:  # `end_tick` has messages for peers
             self._node.scheduler.request_tick()
-        return {each: None for each in ready if each not in self._registry.withheld and each not in last} | last
+        return {each: None for each in ready if each not in self._held and each not in last} | last
 
     def _release(self) -> dict[Session, None]:
         """Prepare the output that the ended waits allow. Returns its sessions, those with invalidations first."""
@@ -142,25 +142,23 @@ class ReplyBarrier:
         for session in {each: None for wait in self._ended for each in wait.writers if each in self._held}:
             if self._held[session].is_over():
                 del self._held[session]
-                registry.release_output(session)
                 registry.outgoing.pop(session, None)
-                if session not in registry.withheld:
-                    writers[session] = None
-            elif registry.withheld[session] == 1 and not session.killed:
+                writers[session] = None
+            elif not session.killed:
                 parts[session], writers[session] = self._held[session].take_released(), None
         for session in self._with_held_invalidations():
             if not all(wait.is_only_for(session) for wait in self._ended):
                 parts.setdefault(session, []).extend(copy_invalidations(session))
         for session, output in parts.items():
-            send_only(session, output)
-            self._partly_sent.append(session)
+            self._partly_sent.append(session.hold_replies(HOLDS_OUTPUT))  # pending replies keep it connected
+            session.out = output
             registry.outgoing[session] = None  # so that `_select` is called again right after sending
         self._on_sent()
         ordered = sorted(writers, key=lambda each: Invalidation not in map(type, each.out))
         return dict.fromkeys([*[each for each in parts if each not in writers], *ordered])
 
     def _with_held_invalidations(self) -> list[Session]:
-        held = [*self._registry.withheld, *self._gate.held_writers()]
+        held = [*self._held, *self._gate.held_writers()]
         return [each for each in held if not (each.closed or each.killed) and uncopied_invalidations(each)]
 
     def _on_sent(self) -> None:
@@ -169,8 +167,7 @@ class ReplyBarrier:
         self._ended = []
 
     def check(self) -> None:
-        """Assert that every held session is withheld, and waits for something that will release it."""
-        for session, held in self._held.items():
+        """Assert that every held session waits for something that will release it."""
+        for held in self._held.values():
             first = held.waits[0][0]
-            assert session in self._registry.withheld
             assert first is self._next or first in self._waits.running or first in self._ended

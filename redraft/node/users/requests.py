@@ -17,10 +17,9 @@ from redraft.commands.command import Reply
 from redraft.errors import CommandError
 from redraft.node.admission.session_commands import CallContext
 from redraft.node.base.state import NodeState, ShardState
-from redraft.node.clients.blocked import Blocked
+from redraft.node.clients.blocked import Blocked, WaitKind
 from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.session import NO_REPLY, Segment, Session
-from redraft.node.scripts.handover import HANDED_OVER
+from redraft.node.clients.session import HOLDS_PENDING, NO_REPLY, Segment, Session
 from redraft.node.users.definitions import Users
 from redraft.node.users.editor import NOT_CHANGED, Changes, Edit, UserEditor, rules_of
 from redraft.node.users.peer_guard import PeerGuard
@@ -75,7 +74,7 @@ class UserRequests:
             self.collecting[session].on_commit.append(on_commit)
             return reply()
         outcome: list[Reply] = []
-        blocked = Blocked("user change")
+        blocked = Blocked(WaitKind.WORK)
 
         def done(error: CommandError | None) -> None:
             if error is None:
@@ -104,8 +103,7 @@ class UserRequests:
         if not self._node.config.raft.leader_id:
             raise CommandError(NOT_CHANGED)
         if (transaction := self.collecting.get(session)) is None:
-            transaction = self.collecting[session] = _Transaction(Segment(session, HANDED_OVER))
-            session.segments.appendleft(transaction.barrier)
+            transaction = self.collecting[session] = _Transaction(session.hold_replies(HOLDS_PENDING))
             self._uncommitted.append(transaction)
             self._registry.timers.at(self._node.clock.monotonic_ns(), partial(self._submit, session))
             self._node.scheduler.request_tick()
@@ -142,7 +140,4 @@ class UserRequests:
             )
             self._registry.disconnect(session)
             return
-        transaction.barrier.batch = None
-        session.drain()
-        self._registry.outgoing[session] = None
-        self._registry.resume_later(session)
+        self._registry.release_replies(transaction.barrier)

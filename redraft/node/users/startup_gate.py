@@ -20,9 +20,9 @@ from redraft.ids import NO_NODE
 from redraft.levels import USERS
 from redraft.node.admission.access_control import AccessControl
 from redraft.node.base.state import NodeState, ShardState
-from redraft.node.clients.blocked import Blocked
-from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.session import NO_REPLY, Session
+from redraft.node.clients.blocked import WaitKind
+from redraft.node.clients.registry import SessionRegistry, WaitQueue
+from redraft.node.clients.session import Session
 from redraft.node.peers.members import Members
 
 HOLD_NS = 1_500_000_000
@@ -37,17 +37,16 @@ class _HeldInput:
 
     peer = NO_NODE
 
-    def __init__(self, on_data: Callable[[], None], on_close: Callable[[], object]) -> None:
+    def __init__(self, on_data: Callable[[], None]) -> None:
         self.data = bytearray()
         self._on_data = on_data
-        self._on_close = on_close
 
     def receive(self, data: bytes) -> None:
         self.data += data
         self._on_data()
 
     def close(self) -> None:
-        self._on_close()
+        self.data.clear()
 
 
 class StartupGate:
@@ -67,7 +66,7 @@ class StartupGate:
         self._access = access
         self._members = members
         self._receive = receive
-        self._held: dict[Session, _HeldInput] = {}
+        self._held = WaitQueue[_HeldInput](registry, WaitKind.METADATA)
         self._deadline_ns = 0
         self._is_catching_up = False
         node.users.why_unconfirmed = self._why_unconfirmed
@@ -111,9 +110,8 @@ class StartupGate:
     def hold(self, session: Session) -> None:
         """Hold a new connection if the gate is closed."""
         if self.is_closed and not session.is_over_limit:
-            held = _HeldInput(lambda: self._on_data(session), lambda: self._held.pop(session, None))
-            session.link = self._held[session] = held
-            self._registry.block(session, Blocked("leader"))
+            session.link = held = _HeldInput(lambda: self._on_data(session))
+            self._held.add(session, held)
 
     def _on_data(self, session: Session) -> None:
         data = self._held[session].data
@@ -141,8 +139,7 @@ class StartupGate:
 
     def _take(self, session: Session) -> bytes:
         session.link = None
-        self._registry.unblock(session, NO_REPLY)
-        return bytes(self._held.pop(session).data)
+        return bytes(self._held.wake(session).data)
 
     def _release(self, session: Session) -> None:
         self._access.log_out(session)

@@ -11,7 +11,7 @@ import trio
 
 from redraft.errors import CommandError, reason_of
 from redraft.ids import NodeId
-from redraft.node.clients.blocked import Blocked
+from redraft.node.clients.blocked import Blocked, WaitKind
 from redraft.node.clients.session import Session
 from redraft.node.transport.handshake import REFUSED
 from redraft.resp.encoder import encode
@@ -30,7 +30,7 @@ async def serve_relay_requests(node: Node, reactor: Reactor) -> None:
 
     def open_relay(session: Session, sender: NodeId, target: bytes) -> None:
         address = node.network.routes.admit(sender, target)
-        node.registry.block(session, Blocked("peer"))
+        node.registry.block(session, Blocked(WaitKind.PEER))
         nursery.start_soon(_connect_target, node, reactor, session, address)
 
     async with trio.open_nursery() as nursery:

@@ -7,8 +7,8 @@ import pytest
 from redraft.error_codes import EARLIER_WRITE_FAILED, NO_LEADER, NOT_PROPOSED
 from redraft.errors import CommandError
 from redraft.levels import NEWEST
-from redraft.node.clients.blocked import Blocked
-from redraft.node.forwarding import resubmission
+from redraft.node.clients.blocked import Blocked, WaitKind
+from redraft.node.forwarding import retry
 from redraft.slots import key_slot
 from support.cross_shard import A, B, C, sharded_fleet
 from support.fleet import RAFT_TICK_MS, Fleet, say
@@ -111,7 +111,7 @@ def test_a_proxy_refuses_only_the_rest_of_its_request(fleet, closes):
 
 @pytest.mark.parametrize("line", ["INCR n", "EVAL return(1) 0"])
 def test_writes_fail_behind_a_refused_batch(line, monkeypatch):
-    monkeypatch.setattr(resubmission, "EXACTLY_ONCE", NEWEST + 1)
+    monkeypatch.setattr(retry, "EXACTLY_ONCE", NEWEST + 1)
     fleet = Fleet()
     fleet.elect()
     fleet.pass_time(1000)
@@ -147,5 +147,5 @@ def test_a_deposed_leader_forwards_no_write_before_the_outcome_of_an_earlier_one
 
 def test_a_wait_for_a_lock_does_not_count_as_a_blocked_client(fleet):
     session = fleet[1].connect().session
-    fleet[1].node.registry.block(session, Blocked("lock"))
+    fleet[1].node.registry.block(session, Blocked(WaitKind.LOCK))
     assert not session.is_waiting()

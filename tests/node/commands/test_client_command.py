@@ -8,7 +8,7 @@ import pytest
 
 from redraft.commands.table import TABLE
 from redraft.errors import CommandError
-from redraft.node.clients.blocked import Blocked
+from redraft.node.clients.blocked import Blocked, WaitKind
 from support.processes import ReplyError
 from support.world import Client, World
 
@@ -325,7 +325,9 @@ def test_client_side_caching_is_off(client: Client) -> None:
 def block(world: World, client: Client) -> None:
     """Block a client as a command with a timeout would."""
     node = world.node
-    node.registry.block(client.session, Blocked("pop", on_timeout=lambda: node.registry.unblock(client.session, None)))
+    node.registry.block(
+        client.session, Blocked(WaitKind.KEYS, on_timeout=lambda: node.registry.unblock(client.session, None))
+    )
 
 
 def test_unblock_ends_a_block_as_its_timeout_would_or_with_an_error(

@@ -37,7 +37,7 @@ from redraft.commands.command import Command, Kind
 from redraft.commands.internal import ALL_WAITS
 from redraft.commands.placeholders import REGISTERED
 from redraft.commands.table import CommandTable
-from redraft.error_codes import NO_LEADER, NOT_PROPOSED, UNKNOWN_OUTCOME
+from redraft.error_codes import NOT_PROPOSED, UNKNOWN_OUTCOME
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE, Term
 from redraft.keyspace.key_set import KeySet, whole_shard
@@ -46,7 +46,7 @@ from redraft.levels import TRANSACTIONS, WAITER_ORDER
 from redraft.node.base.events import Event
 from redraft.node.base.state import NodeState, ShardState
 from redraft.node.base.timers import Timer
-from redraft.node.clients.blocked import Blocked
+from redraft.node.clients.blocked import Blocked, WaitKind
 from redraft.node.clients.origin import SessionKind
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import NO_REPLY, Session
@@ -110,8 +110,6 @@ class Blocking:
         """The term of each wait that began under a lost leader, by token."""
         self._forwarded: dict[int, Any] = {}
         """Forwarded waits by token, each with its reply if the local log produced it before the leader responded."""
-        self._deferred_reads: dict[int, int] = {}
-        """For each read that has not started, by token, the id of the prepared transaction that it waits for."""
         self.placeholder_woken: Event[[Waiter]] = Event()
         """A placeholder is first in line for data, or was removed although its client may still be waiting."""
         self.last_served_index = 0
@@ -137,7 +135,7 @@ class Blocking:
         self._registry.block(
             session,
             Blocked(
-                "keys",
+                WaitKind.KEYS,
                 on_timeout=lambda: self._end(token, b"TIMEOUT"),
                 on_error=lambda: self._end(token, b"ERROR"),
                 on_cancel=lambda: self._cancel(token),
@@ -151,9 +149,6 @@ class Blocking:
             if began_ms and self._keeps_positions:
                 named.append(b"%d" % began_ms)
             self._access.write(session, command, [argv], wait=LoggedWait(receiver, (self._waiter_command, named)))
-        elif self._access.reads_prepared(command, argv, session.database):
-            self._deferred_reads[token] = self._prepared_id()
-            self._fail_later(token, NO_LEADER)
         else:
             self._read(token)
 
@@ -163,16 +158,6 @@ class Blocking:
         receiver = WaitReceiver(session, token)
         if replies := self._access.read([(receiver, 1)], command, [argv], session.database, wait_token=token):
             self.on_reply(receiver, replies[0])
-
-    def _prepared_id(self) -> int:
-        prepared = self._shard.keyspace.ledger.prepared
-        return 0 if prepared is None else prepared.header.id
-
-    def _start_deferred_reads(self) -> None:
-        for token in [token for token, awaited in self._deferred_reads.items() if awaited != self._prepared_id()]:
-            del self._deferred_reads[token]
-            self._timers.pop(token).cancel()
-            self._read(token)
 
     def _enable_positions(self) -> None:
         """Keep queue positions in a term that began at a lower feature level. Existing waits are restarted, because a
@@ -229,8 +214,6 @@ class Blocking:
             self._on_served(self._shard.executor.take_served())
         if self._shard.keyspace.waiters.claim_changes:
             self._claim_timers.update()
-        if self._deferred_reads:
-            self._start_deferred_reads()
         if not self._keeps_positions and self._state.is_ready_leader:
             self._enable_positions()
 
@@ -271,9 +254,6 @@ class Blocking:
         """Retry blocked reads, which are not logged: those whose keys `have_moved`, or all of them after a loss of
         leadership or a replacement of the keyspace."""
         keyspace = self._shard.keyspace
-        for token in list(self._deferred_reads):
-            if have_moved is None or have_moved(_keys(self._calls[token])):
-                self._retry(token, has_moved=have_moved is not None)
         for token in list(self._sessions):
             waiter = keyspace.waiters.by_token.get(token)
             if waiter is not None and waiter.local and (have_moved is None or have_moved(waiter.keys)):
@@ -310,7 +290,7 @@ class Blocking:
             return
         passed_ms = (self._node.clock.monotonic_ns() - call.since_ns) // 1_000_000
         session.forwarding.wait_began_ms = 0 if is_local_read else began_ms
-        self._registry.reroute(
+        self._registry.return_calls(
             session, [with_remaining_timeout(call.argv if waiter is None else waiter.argv, passed_ms)]
         )
 
@@ -334,7 +314,7 @@ class Blocking:
         self._registry.block(
             session,
             Blocked(
-                "keys",
+                WaitKind.KEYS,
                 on_timeout=lambda: self._end_later(token, NIL_ARRAY),
                 on_error=lambda: self._end_later(token, CommandError(errors.UNBLOCKED)),
                 on_cancel=lambda: self._abandon(token),
@@ -374,8 +354,7 @@ class Blocking:
         if (call := self._calls.get(token)) is None or reply is NIL_ARRAY or isinstance(reply, CommandError):
             return
         if call.command is None or call.command.kind is Kind.DATA_WRITE:
-            written, group = self._sessions[token].written, self._shard.group
-            written[group] = max(self._shard.applied.index, written.get(group, 0))
+            self._sessions[token].note_written(self._shard.group, self._shard.applied.index)
 
     def _finish(self, token: int, reply: Any) -> None:
         call = self._calls.get(token)
@@ -391,7 +370,6 @@ class Blocking:
         if timer is not None:
             timer.cancel()
         self._following.pop(token, None)
-        self._deferred_reads.pop(token, None)
         self._calls.pop(token, None)
         return self._sessions.pop(token, None)
 
@@ -413,7 +391,7 @@ class Blocking:
 
     def _is_unlogged(self, token: int) -> bool:
         waiter = self._shard.keyspace.waiters.by_token.get(token)
-        return token in self._deferred_reads or (waiter is not None and waiter.local)
+        return waiter is not None and waiter.local
 
     def _log_end(self, token: int, reason: bytes) -> None:
         keys = self._locked_by(token)
@@ -455,15 +433,13 @@ class Blocking:
 
     def _cancel(self, token: int) -> None:
         """End a wait because its client, or the client's node, has disconnected."""
-        has_started = token not in self._deferred_reads
         self._forget(token)
-        if has_started:
-            self._end(token, b"CHANGE")
+        self._end(token, b"CHANGE")
 
     def check(self) -> None:
         """Assert the invariants."""
         assert self._following.keys() <= self._sessions.keys()
-        assert self._deferred_reads.keys() <= self._timers.keys() <= self._sessions.keys()
+        assert self._timers.keys() <= self._sessions.keys()
         assert self._calls.keys() <= self._sessions.keys()
         for token, session in self._sessions.items():
             assert session.blocked is not None

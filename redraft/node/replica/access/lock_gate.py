@@ -18,7 +18,7 @@ from redraft.commands.table import CommandTable
 from redraft.commands.traits import EXECUTES_QUEUE, NOT_QUEUED, SCANS, SELECTS, WATCHES
 from redraft.errors import CommandError
 from redraft.keyspace.key_set import REQUESTS, KeySet
-from redraft.node.clients.blocked import Blocked
+from redraft.node.clients.blocked import Blocked, WaitKind
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import NO_REPLY, Session
 from redraft.node.replica.access.proxy_sessions import ProxySessions
@@ -191,7 +191,7 @@ class LockGate:
     def _wait(self, session: Session, first: list[bytes], needed: Turn, turn: Turn | None) -> None:
         """Block a session. One that has just had its turn keeps its place in the queue."""
         turn = turn or needed
-        blocked = Blocked("lock", on_cancel=partial(self._forget, session))
+        blocked = Blocked(WaitKind.LOCK, on_cancel=partial(self._forget, session))
         turn.keys, turn.observed, turn.ready_ticks = needed.keys, needed.observed, None
         turn.on_ready = partial(self._resume, session, blocked)
         self._turns[session] = turn, first

@@ -146,7 +146,7 @@ class ProxySessions:
         elsewhere: tuple[tuple[GroupId, int], ...] = ()
         if len(written) > 1:
             elsewhere = tuple((other, written.pop(other)) for other in sorted(written) if other != group)
-            written[group] = max(written[group], self._shard.applied.index)
+            proxy.note_written(group, self._shard.applied.index)
         spanning = self._spanning.pop(proxy, None)
         if records := (*proxy.watch.unreported,):
             proxy.watch.unreported.clear()

@@ -12,7 +12,7 @@ from redraft.commands.command import Command
 from redraft.commands.table import CommandTable
 from redraft.commands.traits import EXECUTES_QUEUE, NOT_QUEUED
 from redraft.keyspace.cold.store import ColdKey
-from redraft.node.clients.blocked import Blocked
+from redraft.node.clients.blocked import Blocked, WaitKind
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import Session
 from redraft.node.replica.access.lock_gate import affects_later_calls
@@ -62,7 +62,7 @@ class SessionPrefetch:
             return count
         if session.segments:  # it resumes after its pending writes, which could not be requeued if it were blocked
             return 0 if self._prefetcher.defers(keys, lambda: None) else count
-        blocked = Blocked("disk")
+        blocked = Blocked(WaitKind.DISK)
         if not self._prefetcher.defers(keys, partial(self._resume, session, blocked), may_fail=True):
             return count
         session.prefetched = commands[0], count

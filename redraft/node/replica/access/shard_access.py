@@ -66,10 +66,6 @@ class ShardAccess:
         self._watches = watches
         self._has_newly_expired = shard.read_clock.has_newly_expired
 
-    def reads_prepared(self, command: Command, argv: list[bytes], database: int) -> bool:
-        """Whether a blocking read must not start before the prepared transaction is decided."""
-        return self._prepared.blocks(command, [argv], database)
-
     def read(
         self,
         recipients: Recipients,

@@ -19,7 +19,7 @@ from redraft.commands.command import Command, Reply
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE, NodeId
 from redraft.node.base.slot_map import shard_index_of
-from redraft.node.clients.blocked import Blocked
+from redraft.node.clients.blocked import Blocked, WaitKind
 from redraft.node.clients.session import NO_REPLY, Session
 from redraft.node.replica.access.blocking import TOKEN_BITS
 from redraft.node.shards.context import ShardContext
@@ -65,7 +65,7 @@ class CrossShardWaits:
         token = self._node.random.getrandbits(TOKEN_BITS) | 1
         wait = self._waits[token] = Wait(session, session.database, command, argv, call, token, began_ms)
         blocked = Blocked(
-            "leader",
+            WaitKind.LEADER,
             on_timeout=partial(self._interrupt, wait, NIL_ARRAY),
             on_error=partial(self._interrupt, wait, CommandError(errors.UNBLOCKED)),
             on_cancel=partial(self._finish, wait, NO_REPLY),
