@@ -65,15 +65,31 @@ def test_only_a_session_changes_its_fast_path_fields() -> None:
 
 @pytest.mark.parametrize(
     ("field", "owners"),
-    [("blocked", {"node/clients/registry.py"}), ("fast_path", set()), ("loading", {"node/lifecycle.py"})],
+    [
+        ("blocked", {"node/clients/registry.py", "node/clients/batching.py"}),
+        ("backlog", set()),
+        ("segments", {"node/clients/registry.py"}),
+        ("fast_path", set()),
+        ("loading", {"node/lifecycle.py"}),
+    ],
 )
 def test_a_field_is_set_by_its_owner_only(field: str, owners: set[str]) -> None:
     assert setters(field) == owners
 
 
+def test_only_the_session_package_edits_a_backlog_or_segments() -> None:
+    edit = r"(?<!database)\.(backlog|segments)(\.(append|extend|pop|clear|remove|insert|rotate)| \+= |\[[^]]*\] = )"
+    assert files_with(edit) == {"node/clients/registry.py", "node/clients/session.py"}
+
+
 def test_a_node_is_notified_when_its_fast_path_conditions_change() -> None:
     """`NodeServices` passes `on_mode_changed` to the pause and the statistics recorder."""
-    assert files_with("on_mode_changed") == {"node/shards/services.py", "node/lifecycle.py", "node/loop/write_stall.py"}
+    assert files_with("on_mode_changed") == {
+        "node/core.py",
+        "node/services.py",
+        "node/lifecycle.py",
+        "node/loop/write_stall.py",
+    }
     assert files_with(r"monitors(\[|\.(pop|clear|update|setdefault))") == {"node/stats/recorder.py"}
 
 

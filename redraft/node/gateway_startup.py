@@ -17,7 +17,7 @@ from redraft.node.gateway.description import ClusterDescription
 from redraft.node.gateway.storage import GatewayStorage
 from redraft.node.lifecycle import begin_to_serve
 from redraft.node.node import DEFAULT_FACTORIES, Node
-from redraft.node.shards.services import Factories
+from redraft.node.shards.context import Factories
 from redraft.raft.messages import NON_MEMBER
 
 

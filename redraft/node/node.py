@@ -23,7 +23,10 @@ from redraft.node.base.events import Event
 from redraft.node.clients.gather import NodeOperation, P, R
 from redraft.node.clients.incremental import Steps
 from redraft.node.clients.session import Session
-from redraft.node.gateway.components import GatewayComponents
+from redraft.node.core import NodeCore
+from redraft.node.gateway.links import GatewayLinks
+from redraft.node.gateway.message_relay import MessageRelay
+from redraft.node.gateway.metadata_feed import MetadataFeed
 from redraft.node.latency.observer import StageObserver
 from redraft.node.loop.busy_input import BusyInput
 from redraft.node.loop.client_input import ClientInput
@@ -39,14 +42,21 @@ from redraft.node.loop.shutdown import GracefulShutdown
 from redraft.node.loop.tick import TickLoop
 from redraft.node.loop.timing import TimingComponents
 from redraft.node.loop.write_stall import WriteStall
-from redraft.node.migration.components import MigrationComponents
-from redraft.node.placement.components import PlacementComponents
+from redraft.node.migration.manager import MigrationManager
+from redraft.node.migration.payload_elision import PayloadElision
+from redraft.node.migration.slot_recovery import SlotRecovery
+from redraft.node.placement.auto_split import AutoSplit
+from redraft.node.placement.failover import Failover
+from redraft.node.placement.leader_balancer import LeaderBalancer
+from redraft.node.placement.leader_transfer import LeaderTransfers
+from redraft.node.placement.membership import Membership
+from redraft.node.placement.reconciler import Reconciler
 from redraft.node.routing.components import RoutingComponents
 from redraft.node.routing.spanning_watches import close_sub_watchers
 from redraft.node.sentinel.discovery import SentinelDiscovery
+from redraft.node.services import NodeServices
 from redraft.node.shards.builder import OpenShard, ShardBuilder
-from redraft.node.shards.context import ShardContext, Stored
-from redraft.node.shards.services import Factories
+from redraft.node.shards.context import Factories, ShardContext, Stored
 from redraft.node.tracking.service import TrackingService
 from redraft.node.transactions.service import TransactionService
 from redraft.node.users.service import UserService
@@ -58,6 +68,42 @@ from redraft.raft.member import RaftNode
 DEFAULT_FACTORIES = Factories()
 
 log = logging.getLogger("redraft.node")
+
+
+class MigrationComponents:
+    """Moves slots between shards."""
+
+    def __init__(self, node: NodeServices[ShardContext]) -> None:
+        proposals = node.network.proposals
+        self.payload_elision = PayloadElision(node)
+        self.manager = MigrationManager(node, self.payload_elision, proposals)
+        self.slot_recovery = SlotRecovery(node, proposals)
+
+
+class PlacementComponents:
+    """Reconciles members, replicas, leaders and the shard count with the cluster metadata."""
+
+    def __init__(self, node: NodeCore[ShardContext]) -> None:
+        self.auto_split = AutoSplit(node)
+        self.reconciler = Reconciler(node)
+        self.membership = Membership(node, self.reconciler)
+        self.leader_balancer = LeaderBalancer(node)
+        self.leader_transfers = LeaderTransfers(node)
+        self.failover = Failover(self.leader_transfers, node.registry.timers)
+
+
+class GatewayComponents:
+    """The exchanges between gateways and members. Both kinds of node have them."""
+
+    def __init__(self, node: NodeServices[ShardContext]) -> None:
+        network = node.network
+        self.links = GatewayLinks(node)
+        self.metadata = MetadataFeed(node, network.queries)
+        self.messages = MessageRelay(node)
+        network.proposals.applied.subscribe(self.metadata.send)
+        node.gateway_left.subscribe(
+            node.peers.forget, network.liveness.forget, network.clock_offsets.forget, node.clients.channels.order.forget
+        )
 
 
 class Node(TickLoop):
@@ -91,26 +137,27 @@ class Node(TickLoop):
         config = MetadataGroup(RaftNode(timing, logs[METADATA_GROUP], Index(0), random=random), level)
         table = CommandTable(table)
         table.rename(settings.rename_command)
-        super().__init__(settings, clock, random, table, config, run_id, first_shards, factories)
+        super().__init__(
+            settings, clock, random, table, config, run_id, first_shards, factories.peers, factories.clock_offsets
+        )
+        self._build_services(factories.busy)
 
         self.transactions = TransactionService(self)
         self.routing = RoutingComponents(self, self.transactions)
         self.migration = MigrationComponents(self)
-        self.placement = PlacementComponents(self, self.registry, self.peers, self.network)
-        self.sentinel = SentinelDiscovery(
-            self, self.registry, self.clients.channels, self.network.members, self.network.queries
-        )
+        self.placement = PlacementComponents(self)
+        self.sentinel = SentinelDiscovery(self)
         self.timing = TimingComponents(self, self.raft_tick)
         self.gateways = GatewayComponents(self)
         self.peer_input = PeerInput(
             self, self.migration.payload_elision, self.timing, self.transactions, self.gateways.messages
         )
-        self.log_repair = LogRepair(self, self.registry, self.network.state_loss, self.storage.integrity)
+        self.log_repair = LogRepair(self)
         self.disk_stall = DiskStall(self, self.log_repair)
         self.out_of_memory = OutOfMemory(self)
         self.write_stall = WriteStall(self)
-        self.disk_quota = DiskQuota(self, self.network.members, self.network.state_loss, self.write_stall.schedule)
-        self.shutdown = GracefulShutdown(self, self.registry, self.transactions)
+        self.disk_quota = DiskQuota(self, self.write_stall.schedule)
+        self.shutdown = GracefulShutdown(self, self.transactions)
         self.server = ServerHooks()
         self._stages = StageObserver(self, self.transactions.coordinator)
 
@@ -127,7 +174,7 @@ class Node(TickLoop):
         self.busy_input = BusyInput(self)
         self.receive = self.input.receive
         self.user_service = UserService(self)
-        self.startup_gate = StartupGate(self, self.registry, self.policy.access, self.network.members, self.receive)
+        self.startup_gate = StartupGate(self, self.receive)
         self.routing.enabled.subscribe(self.input.route_through)
         if len(self.shards) > 1:
             self.routing.enable()
@@ -142,24 +189,19 @@ class Node(TickLoop):
         self.slots_changed.subscribe(self.routing.refresh)
         self.slots_changed.subscribe(self.scheduler.raft_tick.task(self._grow, self._lacks_shard))
         self.stats.recorder.was_reset.subscribe(self.memory.eviction.reset_statistics)
-        self.link_lost.subscribe(self.network.queries.on_link_lost)
         proposals.applied.subscribe(
             self.memory.eviction_hold.refresh,
             self.placement.membership.on_metadata_changed,
             self.policy.level_wait.resume,
         )
         inbound.opened.subscribe(self.network.clock_offsets.forget, self.timing.quiescence.on_link_opened)
-        inbound.lost.subscribe(
-            self.peer_input.on_peer_lost, self.network.fencing.on_lost, self.memory.eviction_peers.forget
-        )
+        inbound.lost.subscribe(partial(self.on_link_lost, is_inbound=True))
         self.link_opened.subscribe(peer_sync.on_link_opened)
-        self.link_lost.subscribe(peer_sync.on_link_lost)
         inbound.opened.subscribe(peer_sync.on_inbound_opened)
         proposals.applied.subscribe(peer_sync.on_metadata_changed, self.policy.min_replicas.hold.refresh)
         inbound.frame_received.subscribe(self.peer_input.receive_frame)
         inbound.bytes_received.subscribe(self.timing.quiescence.on_bytes)
         inbound.accepted.subscribe(self.stats.counters.record_peer_connection)
-        self.link_lost.subscribe(self.stats.sibling_monitors.drop_subscriber)
         self.clients.slices.chunk_ready.subscribe(self.input.parse)
         self.link_opened.subscribe(self.sentinel.on_link_opened)
         self.shutdown.finished.subscribe(self.tracking.barrier.stop)
@@ -267,16 +309,23 @@ class Node(TickLoop):
                 shard_ctx.forwarder.step()
         self.link_opened.emit(peer)
 
-    def on_link_lost(self, peer: NodeId) -> None:
-        """Handle the loss of an outbound link and of the messages in flight on it."""
-        self.peers.close(peer)
+    def on_link_lost(self, peer: NodeId, *, is_inbound: bool = False) -> None:
+        """Handle the loss of a link and of the messages in flight on it."""
+        (self.peers.inbound_lost.add if is_inbound else self.peers.close)(peer)
         self.timing.quiescence.on_link_lost(peer)
-        if not self.loading:
-            self.config.raft.on_lost(peer)
+        if is_inbound or not self.loading:
+            (self.network.liveness.on_drained if is_inbound else self.config.raft.on_lost)(peer)
             self.transactions.on_link_lost(peer)
             for shard_ctx in self.shards:
-                shard_ctx.lose_link(peer)
+                shard_ctx.lose_link(peer, is_inbound=is_inbound)
         self.link_lost.emit(peer)
+        self.network.queries.on_link_lost(peer)
+        self.network.peer_sync.on_link_lost(peer)
+        self.stats.sibling_monitors.drop_subscriber(peer)
+        if is_inbound:
+            self.stats.recorder.remote_slowlog.on_lost(peer)
+            self.network.fencing.on_lost(peer)
+            self.memory.eviction_peers.forget(peer)
 
     def check(self) -> None:
         """Assert the invariants."""

@@ -18,7 +18,7 @@ def expects_busy(machine: Machine, request: ForwardedRequest) -> bool:
     if request.commands == [[b"SCRIPT", b"KILL"]]:
         return True
     long_scripts = machine.cluster.long_scripts
-    sessions = [share[0] for share in request.client_writes] or [request.session]
+    sessions = request.batch.senders if request.batch else [request.session]
     ends = [machine.ends.get(session.parent or session) for session in sessions]
     return all(end and long_scripts and long_scripts.expects_busy(end.connection.wires[1].end) for end in ends)
 

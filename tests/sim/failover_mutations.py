@@ -32,5 +32,5 @@ FAILOVER_MUTATIONS = (
     directed("own-pause-counts", "a node's own pause counts against its wait for a leader", "long-pause",
              ("node/loop/ticker.py", "self._node.running.run_until(next_ns + self._tick_ns)", "pass")),
     directed("returned-calls-dropped", "the calls that a leader returns are not routed again", "moving-keys",
-             ("node/forwarding/answer_handler.py", "put_back(request.commands[count:])", "put_back([])")),
+             ("node/forwarding/forwarder.py", "put_back(request.commands[count:])", "put_back([])")),
 )  # fmt: skip

@@ -17,8 +17,8 @@ from redraft.ids import METADATA_GROUP, NodeId
 from redraft.levels import GATEWAYS
 from redraft.node.gateway.description import describe, read_description
 from redraft.node.gateway_startup import start_gateway
+from redraft.node.shards.context import Factories
 from redraft.node.shards.ready_loop import Persist
-from redraft.node.shards.services import Factories
 from sim.clocks import SimClock
 from sim.dials import SECRET, address_of
 from sim.events import MS, SECOND

@@ -33,9 +33,8 @@ from redraft.node.lifecycle import begin_to_serve, flush_at_stop
 from redraft.node.loop.raft_timing import raft_config
 from redraft.node.node import Node
 from redraft.node.peers.inbound import IncomingLink
-from redraft.node.shards.context import ShardContext, Stored
+from redraft.node.shards.context import Factories, ShardContext, Stored
 from redraft.node.shards.ready_loop import Persist
-from redraft.node.shards.services import Factories
 from redraft.node.transport.handshake import Introduction
 from redraft.raft.config import RaftConfig
 from redraft.raft.errors import DivergedError

@@ -293,7 +293,7 @@ MUTATIONS = (
          "if session.backlog:"),
     )),
     Mutation("bundles-mixed-up", "the replies of a write batch go to the wrong clients", (
-        ("node/forwarding/write_batcher.py", "replies_by_client(replies, ", "replies_by_client(replies[::-1], "),
+        ("node/forwarding/write_batcher.py", "(self._registry, replies, ", "(self._registry, replies[::-1], "),
     )),
     Mutation("reads-mixed-up", "the replies of a read batch go to the wrong clients", (
         ("node/dispatch/read_batcher.py", "in zip(sessions, replies, strict=True):",

@@ -14,8 +14,8 @@ SHARD_MUTATIONS = (
          "self._node.shards[0].reads.on_read_index(read_index)"),
     ), shards=2, profiles="light"),
     Mutation("answer-of-another-shard", "a shard's forwarded reply is delivered to the first shard", (
-        ("node/loop/peer_input.py", "shard_ctx.answer_handler.on_answer(sender, answer)",
-         "self._node.shards[0].answer_handler.on_answer(sender, answer)"),
+        ("node/loop/peer_input.py", "shard_ctx.forwarder.on_answer(sender, answer)",
+         "self._node.shards[0].forwarder.on_answer(sender, answer)"),
     ), shards=3),
     Mutation("snapshot-of-another-shard", "snapshot installation checks the first shard's readiness", (
         ("node/loop/peer_input.py", "not _can_install(shard_ctx, message)",

@@ -153,7 +153,7 @@ class Fleet:
     def _break(self, sender: NodeId, to: NodeId) -> None:
         self.cuts.add((sender, to))
         self.worlds[sender].node.on_link_lost(to)
-        self.worlds[to].node.peer_input.on_peer_lost(sender)
+        self.worlds[to].node.on_link_lost(sender, is_inbound=True)
 
     def heal_between(self, one: int, other: int) -> None:
         """Restore the links between two live nodes."""
@@ -176,7 +176,7 @@ class Fleet:
         for other, world in self.worlds.items():
             if other not in self.down:
                 world.node.on_link_lost(gone)
-                world.node.peer_input.on_peer_lost(gone)
+                world.node.on_link_lost(gone, is_inbound=True)
 
     def start(self, node: int) -> None:
         """Restart a node from its disk."""

@@ -6,12 +6,12 @@ import msgspec
 
 from redraft.acl.permissions import Reason, Violation
 from redraft.ids import NodeId
-from redraft.node.base.state import NodeState, ShardState
+from redraft.node.base.state import ShardState
 from redraft.node.clients.client_info import describe
-from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import Session
-from redraft.node.stats.acl_log import AclLog, Denial
-from redraft.node.transport.queries import PeerQueries, QueryKind
+from redraft.node.core import NodeCore
+from redraft.node.stats.acl_log import Denial
+from redraft.node.transport.queries import QueryKind
 
 MAX_OBJECT_BYTES = 4096
 """Longer key, channel and user names are truncated, so that denied clients cannot fill the memory."""
@@ -34,14 +34,12 @@ REMOTE_DENIAL = QueryKind("acl-denial", RemoteDenial, type(None))
 class Denials:
     """Writes the ACL LOG."""
 
-    def __init__(
-        self, node: NodeState[ShardState], registry: SessionRegistry, queries: PeerQueries, log: AclLog
-    ) -> None:
+    def __init__(self, node: NodeCore[ShardState]) -> None:
         self._node = node
-        self._registry = registry
-        self._queries = queries
-        self._log = log
-        queries.serve(REMOTE_DENIAL, self._on_remote_denial)
+        self._registry = node.registry
+        self._queries = node.network.queries
+        self._log = node.stats.recorder.acl_log
+        node.network.queries.serve(REMOTE_DENIAL, self._on_remote_denial)
 
     def record(self, session: Session, violation: Violation, context: str) -> None:
         """Record a session's denied call. `context` is `toplevel`, `multi` or `lua`."""

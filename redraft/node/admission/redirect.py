@@ -13,19 +13,18 @@ from redraft.common.addresses import is_wildcard
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE, NodeId, Slot
 from redraft.node.base.state import NodeState, ShardState
-from redraft.node.peers.members import Members
-from redraft.node.transport.outbox import Outbox
+from redraft.node.core import NodeCore
 from redraft.slots import key_slot
 
 
 class Redirect:
     """Builds the redirects to one shard's leader."""
 
-    def __init__(self, node: NodeState[ShardState], state: ShardState, members: Members, peers: Outbox) -> None:
+    def __init__(self, node: NodeCore[ShardState], state: ShardState) -> None:
         self._node = node
         self._shard = state.shard
-        self._members = members
-        self._peers = peers
+        self._members = node.network.members
+        self._peers = node.peers
 
     def leader(self) -> NodeId:
         """The leader, if it is known, has an address and can be reached; else NO_NODE."""

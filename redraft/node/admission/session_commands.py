@@ -12,11 +12,9 @@ from redraft.errors import CommandError
 from redraft.node.admission.standalone import check_advertised
 from redraft.node.admission.unconfirmed import check_confirmed
 from redraft.node.base.read_permit import ReadPermit
-from redraft.node.base.state import NodeState, ShardState
-from redraft.node.clients.incremental import IncrementalRunner
+from redraft.node.base.state import ShardState
 from redraft.node.clients.session import NO_REPLY, Session
-from redraft.node.stats.counters import NodeStatistics
-from redraft.node.stats.recorder import StatsRecorder
+from redraft.node.core import NodeCore
 from redraft.shard.invocation import INTERNAL_ERROR, depends_on_machine
 
 log = logging.getLogger("redraft.node")
@@ -36,18 +34,11 @@ class CallContext:
 class SessionCommands:
     """Calls the handlers of session commands and records their statistics."""
 
-    def __init__(
-        self,
-        node: NodeState[ShardState],
-        recorder: StatsRecorder,
-        incremental: IncrementalRunner,
-        statistics: NodeStatistics,
-        context: CallContext,
-    ) -> None:
+    def __init__(self, node: NodeCore[ShardState], context: CallContext) -> None:
         self._node = node
-        self._recorder = recorder
-        self._incremental = incremental
-        self._statistics = statistics
+        self._recorder = node.stats.recorder
+        self._incremental = node.clients.incremental
+        self._statistics = node.stats.counters
         self._context = context
 
     def execute(

@@ -4,7 +4,7 @@ The dispatcher processes a session's commands; other components access sessions 
 session processes no further input until it is unblocked with a reply. It then resumes in `wake` rather than
 immediately, because the dispatcher may be on the call stack.
 
-Only the registry modifies `Session.blocked`, and only this package the backlog and segments (`tests/test_owners.py`).
+Only this package modifies a session's `blocked`, `backlog` and `segments` (`tests/test_owners.py`).
 
 Invariants (`check`): a session with ready replies is in `outgoing` or `fanout`, unless they are withheld; a blocked
 session's timer stays set while it is blocked.

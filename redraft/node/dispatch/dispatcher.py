@@ -13,6 +13,10 @@ A session's commands take effect in order:
 commands goes to `MixedDispatch`. What remains is dispatched call by call, and any call that is not an admitted data
 command goes through the resolver to `dispatch_resolved`. All paths give the same replies, and reach the shard only
 through `ShardAccess`.
+
+A pipeline of different commands is dispatched as one unit (`shard.mixed`). The reads before the first write execute at
+once, and the other calls join the open batch as one item. A complete transaction is among them, and leaves no state in
+the session. Calls that might be rejected are dispatched singly.
 """
 
 from __future__ import annotations
@@ -29,34 +33,24 @@ from redraft.commands.traits import EXECUTES_QUEUE, NOT_QUEUED, SELECTS, STATELE
 from redraft.error_codes import NO_LEADER
 from redraft.errors import CommandError
 from redraft.node.admission.access_control import AccessDeniedError
-from redraft.node.admission.checks import Admission
-from redraft.node.admission.session_commands import SessionCommands
 from redraft.node.base.events import Event
 from redraft.node.base.read_permit import PermitKind, ReadPermit
-from redraft.node.base.state import NodeState, ShardState
-from redraft.node.clients.level_wait import LevelWait
+from redraft.node.base.state import ShardState
+from redraft.node.clients.batching import encode_returned
 from redraft.node.clients.origin import SessionKind
-from redraft.node.clients.pause import Pause
-from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import Session
-from redraft.node.clients.time_slices import PIECE_BYTES, TimeSlices, walk_ns
-from redraft.node.dispatch.mixed_dispatch import MixedDispatch
+from redraft.node.clients.time_slices import CHECK_INTERVAL_NS, MAX_READS_PER_CHECK, PIECE_BYTES, walk_ns
 from redraft.node.dispatch.read_batcher import ReadBatcher
 from redraft.node.dispatch.resolver import Destination, Resolved, Resolver
 from redraft.node.dispatch.transaction_plan import REQUEUED_EXEC, Queued, database_after
-from redraft.node.replica.access.blocking import Blocking
-from redraft.node.replica.access.lock_gate import UNSHARE, Refusal
-from redraft.node.replica.access.shard_access import ShardAccess
-from redraft.node.replica.access.watches import Watches
-from redraft.node.replica.memory.memory_quota import MemoryQuota
-from redraft.node.replica.memory.write_quota import Verdict, WriteQuota
-from redraft.node.scripts.busy_script import BusyScript
-from redraft.node.scripts.runner import Scripts
-from redraft.node.stats.counters import NodeStatistics
-from redraft.node.stats.recorder import StatsRecorder
+from redraft.node.replica.access.lock_gate import Refusal
+from redraft.node.replica.memory.write_quota import Verdict
+from redraft.node.services import NodeServices
+from redraft.node.shard_services import ShardServices
 from redraft.resp.encoder import encode, encode_all
 from redraft.resp.reply import QUEUED
 from redraft.shard.entry import pack_all
+from redraft.shard.mixed import Mixed
 
 log = logging.getLogger("redraft.node")
 
@@ -70,6 +64,10 @@ MAX_PACKED = 1000
 HTTP = (b"post", b"host:")
 """Command names that indicate an HTTP request."""
 _NAME = itemgetter(0)
+MAX_TRANSACTION_CALLS = 1000
+"""A longer transaction is queued in its session."""
+MAX_MIXED_BYTES = 4 * PIECE_BYTES
+"""Larger writes are batched one by one, so that the batch can close between them."""
 
 
 def skip(rest: Iterator[object], count: int) -> None:
@@ -88,55 +86,35 @@ class Dispatcher:
     """Dispatches commands to the shard or to session command handlers."""
 
     def __init__(
-        self,
-        node: NodeState[ShardState],
-        state: ShardState,
-        access: ShardAccess,
-        admission: Admission,
-        blocking: Blocking,
-        busy: BusyScript,
-        read_batcher: ReadBatcher,
-        registry: SessionRegistry,
-        recorder: StatsRecorder,
-        level_wait: LevelWait,
-        mixed: MixedDispatch,
-        pause: Pause,
-        quota: WriteQuota,
-        resolver: Resolver,
-        memory_quota: MemoryQuota,
-        scripts: Scripts,
-        session_commands: SessionCommands,
-        statistics: NodeStatistics,
-        slices: TimeSlices,
-        watches: Watches,
+        self, node: NodeServices[ShardState], state: ShardServices, read_batcher: ReadBatcher, resolver: Resolver
     ) -> None:
         self._node = node
         self._state = state
         self._shard = state.shard
-        self._access = access
-        self._may_execute = access.check.allows
-        self._locks = access.locks
+        self._access = state.access
+        self._may_execute = state.access.check.allows
+        self._locks = state.access.locks
         self._unlocked: list[list[bytes]] | None = None
         """The commands that have just passed the lock gate."""
         self._cold_databases = state.shard.keyspace.cache.cold_databases
-        self._admit_run = admission.admit_run
-        self._admit_in_multi = admission.admit_in_multi
-        self._blocking = blocking
-        self._busy = busy
+        self._admit_run = node.policy.admission.admit_run
+        self._admit_in_multi = node.policy.admission.admit_in_multi
+        self._blocking = state.blocking
+        self._busy = node.scripting.busy
         self._read_batcher = read_batcher
-        self._registry = registry
-        self._recorder = recorder
-        self._level_wait = level_wait
-        self._mixed = mixed
-        self._pause = pause
-        self._quota = quota
+        self._registry = node.registry
+        self._recorder = node.stats.recorder
+        self._level_wait = node.policy.level_wait
+        self._admit_prefix = node.policy.admission.admit_prefix
+        self._pause = node.clients.pause
+        self._quota = state.quota
         self._resolver = resolver
-        self._memory_quota = memory_quota
-        self._scripts = scripts
-        self._session_commands = session_commands
-        self._statistics = statistics
-        self._slices = slices
-        self._watches = watches
+        self._memory_quota = state.memory_quota
+        self._scripts = state.scripts
+        self._session_commands = state.session_commands
+        self._statistics = node.stats.counters
+        self._slices = node.clients.slices
+        self._watches = state.watches
         self.permit_missing: Event[[Session, list[list[bytes]], bytes | None]] = Event()
         """Commands arrived that this node may not execute as the leader."""
         self.misrouted: Event[[Session, list[list[bytes]]]] = Event()
@@ -172,7 +150,7 @@ class Dispatcher:
                 self._route_scripts(session, command, commands)
             elif command is None and len(commands) > 1:
                 self._state.activate()
-                if (done := self._mixed.dispatch(session, commands, 0, packed)) < len(commands):
+                if (done := self._dispatch_mixed(session, commands, 0, packed)) < len(commands):
                     self._route_each(session, None, commands, permit, done)
             elif commands and (len(commands) > 1 or not self.transaction_step(session, command, commands[0], permit)):
                 self._route_each(session, command, commands, permit)
@@ -215,7 +193,7 @@ class Dispatcher:
         if commands is self._unlocked or (count := self._access.gate.admit(session, commands)) == len(commands):
             return False
         if count is Refusal.SHARED:
-            session.out.append(UNSHARE * len(commands))
+            session.out.append(encode_returned(len(commands)))
         elif count is Refusal.OVERDUE:
             self._time_out(session, commands)
         elif count:
@@ -280,7 +258,7 @@ class Dispatcher:
                     check_at = position - position % REPLIES_PER_CHECK + REPLIES_PER_CHECK
             command = run or admit_run(session, [argv])
             if position >= mixed_at and command is not None and command.role is not None:
-                count = self._mixed.dispatch(session, commands, position, None)
+                count = self._dispatch_mixed(session, commands, position, None)
                 if count < 2:
                     mixed_at = check_at  # classifying is wasted on this part of the pipeline
                 if count:
@@ -549,3 +527,87 @@ class Dispatcher:
     def _read(self, session: Session, command: Command, argv: list[bytes]) -> None:
         if replies := self._access.read([(session, 1)], command, [argv], session.database, session):
             session.reply(replies[0])
+
+    # Mixed calls. The caller must hold a read permit.
+
+    def _dispatch_mixed(self, session: Session, chunk: list[list[bytes]], start: int, packed: bytes | None) -> int:
+        """Dispatch calls from `start`, at most until the time slice and the output buffer must be checked. Returns
+        their number, which may be 0. `packed` is the encoding of the whole chunk, if available."""
+        if session.segments and self._shard.has_pending_speculation():
+            return 0  # the calls that follow a script may have to be withdrawn from the batch
+        argvs = chunk[start : start + MAX_READS_PER_CHECK]
+        mixed = self._admit_prefix(session, argvs, CHECK_INTERVAL_NS)
+        if mixed is None and len(argvs) == MAX_READS_PER_CHECK:
+            argvs = chunk[start : start + MAX_TRANSACTION_CALLS]
+            mixed = self._admit_prefix(session, argvs, CHECK_INTERVAL_NS)
+        if mixed is None:
+            return 0
+        logged, commands = mixed.logged, mixed.commands
+        if (packed is None or len(packed) > MAX_MIXED_BYTES) and sum(
+            map(len, chain.from_iterable(logged))
+        ) > MAX_MIXED_BYTES:
+            return 0
+        if packed is None or logged != chunk:
+            packed = pack_all(logged)
+        if not self._has_room(packed):
+            return 0
+        count, reads = len(commands), mixed.leading_reads
+        if reads:
+            done = self._read_mixed(session, commands[:reads], argvs[:reads])
+            if done < reads or done == count:
+                session.last_command = commands[done - 1]
+                return done
+            del commands[:reads]
+        argvs = argvs[reads:count]
+        if mixed.grows and not self._reserve_for_mixed(session, mixed, argvs):
+            return reads
+        session.last_command = commands[-1]
+        self._slices.ends_ns -= mixed.apply_ns
+        precedes_script = start + count < len(chunk) and self._is_script(chunk[start + count])
+        self._access.write(session, mixed, argvs, packed, precedes_script=precedes_script)
+        return count
+
+    def _is_script(self, argv: list[bytes]) -> bool:
+        command = self._node.table.lookup_run([argv])
+        return command is not None and command.is_speculative
+
+    def dispatch_whole(self, session: Session, argvs: list[list[bytes]], packed: bytes | None) -> bool:
+        """Add calls with a write among them to one entry, unless any might wait or be rejected. Returns whether it did.
+        The session must be one that does not wait for locks (`Refusal.SHARED`)."""
+        access, mixed = self._access, self._admit_prefix(session, argvs)
+        if mixed is None or not mixed.writes or len(mixed.commands) < len(argvs):
+            return False
+        if access.locks.is_active and access.gate.admit(session, argvs) != len(argvs):
+            return False
+        if access.prefetch.is_active and any(
+            access.prefetch.must_wait(command, [argv], session.database)
+            for command, argv in zip(mixed.commands, argvs, strict=True)
+        ):
+            return False
+        if packed is None or mixed.logged != argvs:
+            packed = pack_all(mixed.logged)
+        if not self._has_room(packed) or (mixed.grows and not self._reserve_for_mixed(session, mixed, argvs)):
+            return False
+        access.write(session, mixed, [*argvs], packed)
+        return True
+
+    def _has_room(self, packed: bytes) -> bool:
+        return self._shard.batch.logged_bytes + len(packed) < self._memory_quota.remaining_bytes
+
+    def _read_mixed(self, session: Session, commands: list[Command], argvs: list[list[bytes]]) -> int:
+        """Execute reads until the time slice ends, or queue them behind a log entry. Returns their number."""
+        count = len(argvs)
+        replies = self._access.read(
+            [(session, count)], Mixed(commands), argvs, session.database, session, until_ns=self._slices.ends_ns
+        )
+        if replies is None:
+            for command in commands:
+                self._slices.charge(command)
+            return count
+        session.out.append(encode_all(replies, session.protocol))
+        return len(replies)
+
+    def _reserve_for_mixed(self, session: Session, mixed: Mixed, argvs: list[list[bytes]]) -> bool:
+        """Reserve memory for the writes. Returns whether they are certain to fit."""
+        calls = [(command, argv, session.database) for command, argv in zip(mixed.commands, argvs, strict=True)]
+        return self._quota.admit(calls, may_wait=True) is Verdict.LOG

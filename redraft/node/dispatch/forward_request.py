@@ -8,12 +8,11 @@ import msgspec
 
 from redraft.commands.command import Command
 from redraft.ids import NO_NODE, NodeId, Term
+from redraft.node.clients.batching import SharedBatch
 from redraft.node.clients.session import NO_REPLY, Session
 from redraft.node.dispatch.transaction_plan import TransactionPlan
 
 NO_TARGET = (NO_NODE, Term(0), 0)
-ClientWrites = tuple[Session, list[list[bytes]], bytes]
-"""One client's part of a write batch: its session, its commands and their `entry.pack` encoding."""
 
 
 class ForwardedRequest(msgspec.Struct, eq=False):
@@ -25,9 +24,8 @@ class ForwardedRequest(msgspec.Struct, eq=False):
     """Whether it is an internal command, which this node sends on its own behalf."""
     packed: bytes | None = None
     """The `entry.pack` encoding of the commands, if available."""
-    client_writes: list[ClientWrites] = []
-    """The per-client parts of a write batch (`write_batcher`). If set, `session` is an internal session and
-    `commands` is empty."""
+    batch: SharedBatch | None = None
+    """Set for a write batch (`write_batcher`). `session` is then an internal session, and `commands` is empty."""
     called: list[Command] = []
     """The command of each call, if known. Always set for a write batch."""
     writes: bool = False

@@ -15,13 +15,12 @@ from itertools import chain
 from redraft.commands.command import Command
 from redraft.node.base.events import Event
 from redraft.node.base.read_permit import ReadPermit
-from redraft.node.base.state import NodeState, ShardState
+from redraft.node.base.state import ShardState
 from redraft.node.clients.batching import BatchKey, check_batched, replies_by_client
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import Session
-from redraft.node.clients.time_slices import TimeSlices
-from redraft.node.replica.access.shard_access import ShardAccess
-from redraft.node.replica.leadership import Leadership
+from redraft.node.core import NodeCore
+from redraft.node.shard_services import ShardServices
 from redraft.resp.encoder import encode_each
 
 PendingReads = tuple[Session, list[list[bytes]], Command | None]
@@ -31,21 +30,13 @@ PendingReads = tuple[Session, list[list[bytes]], Command | None]
 class ReadBatcher:
     """Collects one shard's reads and executes them in batches."""
 
-    def __init__(
-        self,
-        node: NodeState[ShardState],
-        state: ShardState,
-        access: ShardAccess,
-        registry: SessionRegistry,
-        leadership: Leadership,
-        slices: TimeSlices,
-    ) -> None:
+    def __init__(self, node: NodeCore[ShardState], state: ShardServices) -> None:
         self._node = node
         self._state = state
-        self._access = access
-        self._registry = registry
-        self._leadership = leadership
-        self._slices = slices
+        self._access = state.access
+        self._registry = node.registry
+        self._leadership = state.leadership
+        self._slices = node.clients.slices
         self.queued: dict[BatchKey, list[PendingReads]] = {}
         """The reads that this node executes as the leader before the tick ends."""
         self.unbatched: Event[[list[PendingReads], ReadPermit | None]] = Event()

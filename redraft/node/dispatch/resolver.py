@@ -48,23 +48,15 @@ from redraft.error_codes import NO_LEADER
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE
 from redraft.levels import PEER_QUERIES
-from redraft.node.admission.checks import Admission
-from redraft.node.admission.redirect import Redirect
-from redraft.node.base.slot_map import SlotMap
-from redraft.node.base.state import NodeState, ShardState
-from redraft.node.clients.exec_undo import ExecUndo
-from redraft.node.clients.level_wait import LevelPendingError, LevelWait
-from redraft.node.clients.pause import Pause
-from redraft.node.clients.report_barrier import ReportBarrier
+from redraft.node.base.state import ShardState
+from redraft.node.clients.level_wait import LevelPendingError
 from redraft.node.clients.session import Session
 from redraft.node.clients.time_slices import CHECK_INTERVAL_NS, walk_ns
 from redraft.node.dispatch.transaction_plan import Queued
 from redraft.node.dispatch.write_order import WriteOrder
-from redraft.node.peers.bootstrap import Bootstrap
-from redraft.node.replica.memory.memory_quota import MemoryQuota
-from redraft.node.replica.min_replicas import TOO_FEW_REPLICAS, MinReplicas, needs_replicas
-from redraft.node.scripts.runner import Scripts
-from redraft.node.transport.outbox import Outbox
+from redraft.node.replica.min_replicas import TOO_FEW_REPLICAS, needs_replicas
+from redraft.node.services import NodeServices
+from redraft.node.shard_services import ShardServices
 from redraft.slots import key_slot
 
 
@@ -105,39 +97,23 @@ _REPORTS = REPORTS_DATA, AFTER_COMMITS
 class Resolver:
     """Decides where each incoming command executes."""
 
-    def __init__(
-        self,
-        node: NodeState[ShardState],
-        state: ShardState,
-        admission: Admission,
-        bootstrap: Bootstrap,
-        level_wait: LevelWait,
-        pause: Pause,
-        peers: Outbox,
-        redirect: Redirect,
-        memory_quota: MemoryQuota,
-        scripts: Scripts,
-        slot_map: SlotMap,
-        min_replicas: MinReplicas,
-        barrier: ReportBarrier,
-        exec_undo: ExecUndo,
-    ) -> None:
-        self.barrier = barrier
-        self._undecided = exec_undo.pending
+    def __init__(self, node: NodeServices[ShardState], state: ShardServices) -> None:
+        self.barrier = node.report_barrier
+        self._undecided = node.registry.exec_undo.pending
         self._node = node
         self._state = state
         self._shard = state.shard
-        self._admission = admission
-        self._bootstrap = bootstrap
-        self._level_wait = level_wait
-        self._pause = pause
-        self._peers = peers
-        self._redirect = redirect
-        self._memory_quota = memory_quota
-        self._scripts = scripts
-        self._slot_map = slot_map
-        self._min_replicas = min_replicas
-        self.write_order = WriteOrder(node.table, scripts.sources.declares_no_writes)
+        self._admission = node.policy.admission
+        self._bootstrap = node.network.bootstrap
+        self._level_wait = node.policy.level_wait
+        self._pause = node.clients.pause
+        self._peers = node.peers
+        self._redirect = state.redirect
+        self._memory_quota = state.memory_quota
+        self._scripts = state.scripts
+        self._slot_map = node.slot_map
+        self._min_replicas = node.policy.min_replicas
+        self.write_order = WriteOrder(node.table, state.scripts.sources.declares_no_writes)
 
     def resolve(self, session: Session, argv: list[bytes], *, may_serve: bool, in_shard: bool = True) -> Resolved:
         """Decide where a command executes. `may_serve` says whether this node holds a read permit. `in_shard` is

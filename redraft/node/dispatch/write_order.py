@@ -56,8 +56,7 @@ class WriteOrder:
             return ()
         if request.split is not None:
             return [request.session] if data.startswith(_ENCODED) and self._writes(request.split.queued) else ()
-        shares = request.client_writes or [(request.session, request.commands, b"")]
-        calls = [(session, argv) for session, commands, _ in shares for argv in commands]
+        calls = request.batch.calls() if request.batch else [(request.session, argv) for argv in request.commands]
         failed = compress(calls, [reply.startswith(_ENCODED) for reply in split_replies(data, len(calls))])
         return {
             session: None

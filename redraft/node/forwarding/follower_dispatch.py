@@ -10,19 +10,17 @@ from __future__ import annotations
 
 from redraft.commands.command import Command, Kind
 from redraft.commands.traits import STATELESS, UNWATCHES, WATCHES
-from redraft.node.admission.checks import Admission
-from redraft.node.base.state import NodeState, ShardState
+from redraft.node.base.state import ShardState
 from redraft.node.clients.session import ReplyMode, Session
-from redraft.node.clients.time_slices import CHECK_INTERVAL_NS, TimeSlices, walk_ns
-from redraft.node.dispatch.dispatcher import REPLIES_PER_CHECK, Dispatcher, skip
+from redraft.node.clients.time_slices import CHECK_INTERVAL_NS, walk_ns
+from redraft.node.dispatch.components import ShardDispatch
+from redraft.node.dispatch.dispatcher import REPLIES_PER_CHECK, skip
 from redraft.node.dispatch.forward_request import ForwardedRequest
-from redraft.node.dispatch.resolver import Destination, Resolver
+from redraft.node.dispatch.resolver import Destination
 from redraft.node.forwarding.forwarder import Forwarder, may_wait
 from redraft.node.forwarding.read_index import ReadIndexReads
 from redraft.node.forwarding.write_batcher import WriteBatcher
-from redraft.node.replica.access.watches import Watches
-from redraft.node.scripts.script_cache import ReceivedScripts
-from redraft.node.transport.outbox import Outbox
+from redraft.node.services import NodeServices
 from redraft.shard.mixed import BEGIN, EXEC, Mixed
 
 GROUPABLE_WITH = {
@@ -52,31 +50,24 @@ class FollowerDispatch:
 
     def __init__(
         self,
-        node: NodeState[ShardState],
-        state: ShardState,
-        admission: Admission,
+        node: NodeServices[ShardState],
+        state: ShardDispatch,
         write_batcher: WriteBatcher,
         forwarder: Forwarder,
-        peers: Outbox,
         reads: ReadIndexReads,
-        resolver: Resolver,
-        dispatcher: Dispatcher,
-        script_cache: ReceivedScripts,
-        slices: TimeSlices,
-        watches: Watches,
     ) -> None:
         self._node = node
         self._shard = state.shard
-        self._admission = admission
+        self._admission = node.policy.admission
         self._write_batcher = write_batcher
         self._forwarder = forwarder
-        self._peers = peers
+        self._peers = node.peers
         self._reads = reads
-        self._resolver = resolver
-        self._dispatcher = dispatcher
-        self._script_cache = script_cache
-        self._slices = slices
-        self._watches = watches
+        self._resolver = state.resolver
+        self._dispatcher = state.dispatcher
+        self._script_cache = node.scripting.cache
+        self._slices = node.clients.slices
+        self._watches = state.watches
         self._exec = node.table.lookup_logged(EXEC)
 
     def route(self, session: Session, commands: list[list[bytes]], packed: bytes | None) -> None:

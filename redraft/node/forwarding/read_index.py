@@ -26,21 +26,16 @@ from redraft.commands import errors
 from redraft.commands.command import Command
 from redraft.errors import CommandError
 from redraft.ids import Index, NodeId, Term
-from redraft.node.base.events import Event
 from redraft.node.base.read_permit import ALWAYS, PermitKind, ReadPermit
-from redraft.node.base.slot_map import SlotMap
-from redraft.node.base.state import NodeState, ShardState
+from redraft.node.base.state import ShardState
 from redraft.node.clients.blocked import Blocked, WaitKind
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import Session
-from redraft.node.clients.time_slices import TimeSlices
-from redraft.node.dispatch.dispatcher import Dispatcher
+from redraft.node.core import NodeCore
+from redraft.node.dispatch.components import ShardDispatch
 from redraft.node.dispatch.forward_request import NO_TARGET, ForwardedRequest
-from redraft.node.dispatch.read_batcher import PendingReads, ReadBatcher
-from redraft.node.replica.access.prepared_keys import PreparedKeys
-from redraft.node.replica.leadership import Leadership
-from redraft.node.replica.shard_clock import ShardClock
-from redraft.node.transport.outbox import Outbox, ReadIndex
+from redraft.node.dispatch.read_batcher import PendingReads
+from redraft.node.transport.outbox import ReadIndex
 from redraft.raft.messages import AnyMessage, Append, Heartbeat
 from redraft.raft.ready import ReadState
 from redraft.resp.reply import NIL_ARRAY
@@ -72,34 +67,20 @@ class Round:
 class ReadIndexReads:
     """Tracks local reads waiting for a read index, and answers other nodes' read index requests."""
 
-    def __init__(
-        self,
-        node: NodeState[ShardState],
-        state: ShardState,
-        clocks: ShardClock,
-        read_batcher: ReadBatcher,
-        registry: SessionRegistry,
-        leadership: Leadership,
-        needs_leader: Event[[ForwardedRequest]],
-        peers: Outbox,
-        dispatcher: Dispatcher,
-        slot_map: SlotMap,
-        slices: TimeSlices,
-        prepared: PreparedKeys,
-    ) -> None:
-        self._prepared = prepared
+    def __init__(self, node: NodeCore[ShardState], state: ShardDispatch) -> None:
+        self._prepared = state.prepared_keys
         self._node = node
         self._state = state
         self._shard = state.shard
-        self._clocks = clocks
-        self._read_batcher = read_batcher
-        self._registry = registry
-        self._leadership = leadership
-        self._needs_leader = needs_leader
-        self._peers = peers
-        self._dispatcher = dispatcher
-        self._slot_map = slot_map
-        self._slices = slices
+        self._clocks = state.clocks
+        self._read_batcher = state.read_batcher
+        self._registry = node.registry
+        self._leadership = state.leadership
+        self._needs_leader = state.needs_leader
+        self._peers = node.peers
+        self._dispatcher = state.dispatcher
+        self._slot_map = node.slot_map
+        self._slices = node.clients.slices
         self.queued: list[PendingReads] = []
         """Reads received since the last read index request."""
         self.rounds: dict[int, Round] = {}

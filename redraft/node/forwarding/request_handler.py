@@ -21,30 +21,21 @@ from redraft.commands.traits import MAY_WAIT
 from redraft.errors import CommandError, CorruptDataError
 from redraft.ids import NodeId
 from redraft.keyspace.reply_cache import RequestId
-from redraft.node.admission.checks import Admission
-from redraft.node.base.slot_map import SlotMap
-from redraft.node.base.state import NodeState, ShardState
+from redraft.node.base.state import ShardState
 from redraft.node.clients.no_touch import set_no_touch
 from redraft.node.clients.recording import Recording
-from redraft.node.clients.registry import SessionRegistry
-from redraft.node.clients.script_reads import ScriptReads
 from redraft.node.clients.session import ReplyMode, Session
-from redraft.node.clients.time_slices import TimeSlices
-from redraft.node.dispatch.dispatcher import Dispatcher
-from redraft.node.dispatch.mixed_dispatch import MixedDispatch
+from redraft.node.dispatch.components import ShardDispatch
 from redraft.node.dispatch.transaction_plan import REQUEUED_EXEC
 from redraft.node.forwarding.forwarded_rights import adopt_rights
 from redraft.node.forwarding.forwarder import Forwarder
-from redraft.node.forwarding.outcome_inquiries import Finding, Inquiry
 from redraft.node.forwarding.recorded_requests import plan_replies, recorded_calls
-from redraft.node.replica.access.blocking import Blocking, end_early
-from redraft.node.replica.access.execution_check import ExecutionCheck
-from redraft.node.replica.access.proxy_sessions import NO_LIMITS, ProxySessions
-from redraft.node.replica.access.watches import Watches
-from redraft.node.replica.leadership import Leadership
-from redraft.node.replica.memory.memory_quota import MemoryQuota
+from redraft.node.peers.outcome_inquiries import Finding, Inquiry
+from redraft.node.replica.access.blocking import end_early
+from redraft.node.replica.access.proxy_sessions import NO_LIMITS
+from redraft.node.services import NodeServices
 from redraft.node.transport.framing import FrameError
-from redraft.node.transport.outbox import Answer, Interrupt, Outbox, Request, refusal
+from redraft.node.transport.outbox import Answer, Interrupt, Request, refusal
 from redraft.resp.parser import RequestParser
 from redraft.shard.entry import unpack
 from redraft.slots import key_slot
@@ -75,44 +66,24 @@ def _serves(proxy: Session | None, request: RequestId) -> bool:
 class RequestHandler:
     """Handles forwarded requests and owns the proxy sessions of one shard."""
 
-    def __init__(
-        self,
-        node: NodeState[ShardState],
-        state: ShardState,
-        admission: Admission,
-        memory_quota: MemoryQuota,
-        blocking: Blocking,
-        registry: SessionRegistry,
-        check: ExecutionCheck,
-        forwarder: Forwarder,
-        leadership: Leadership,
-        peers: Outbox,
-        proxies: ProxySessions,
-        dispatcher: Dispatcher,
-        mixed: MixedDispatch,
-        slot_map: SlotMap,
-        slices: TimeSlices,
-        watches: Watches,
-        script_reads: ScriptReads,
-    ) -> None:
+    def __init__(self, node: NodeServices[ShardState], state: ShardDispatch, forwarder: Forwarder) -> None:
         self._node = node
         self._state = state
         self._shard = state.shard
-        self._admission = admission
-        self._memory_quota = memory_quota
-        self._blocking = blocking
-        self._registry = registry
-        self._check = check
+        self._admission = node.policy.admission
+        self._memory_quota = state.memory_quota
+        self._blocking = state.blocking
+        self._registry = node.registry
+        self._check = state.check
         self._forwarding = forwarder
-        self._leadership = leadership
-        self._peers = peers
-        self._proxies = proxies
-        self._dispatcher = dispatcher
-        self._mixed = mixed
-        self._slot_map = slot_map
-        self._slices = slices
-        self._watches = watches
-        self._script_reads = script_reads
+        self._leadership = state.leadership
+        self._peers = node.peers
+        self._proxies = state.proxies
+        self._dispatcher = state.dispatcher
+        self._slot_map = node.slot_map
+        self._slices = node.clients.slices
+        self._watches = state.watches
+        self._script_reads = node.scripting.reads
         self._unsent: dict[NodeId, list[Answer]] = {}
         """Refusals waiting for an outbound link. Without them the sender would wait forever."""
         self._fenced: dict[int, int] = {}
@@ -171,7 +142,7 @@ class RequestHandler:
         elif request.has_multi:
             self._state.activate()
             may_execute = self._check.allows(proxy, commands, self._leadership.permit())
-            if not (may_execute and self._mixed.dispatch_whole(proxy, commands, packed)):
+            if not (may_execute and self._dispatcher.dispatch_whole(proxy, commands, packed)):
                 self._proxies.refuse(proxy)
         elif request.transaction:
             try:

@@ -19,9 +19,9 @@ from redraft.commands.table import CommandTable
 from redraft.levels import EXACTLY_ONCE
 from redraft.node.clients.origin import SessionKind
 from redraft.node.clients.registry import SessionRegistry
+from redraft.node.clients.retry_limit import RetryLimit
 from redraft.node.clients.session import Segment, Session
 from redraft.node.dispatch.transaction_plan import REQUEUED_EXEC, requeued
-from redraft.node.forwarding.retry_limit import RetryLimit
 from redraft.node.replica.access.proxy_sessions import ProxySessions
 from redraft.node.scripts.handover import Handover
 from redraft.resp.encoder import encode_all

@@ -21,23 +21,21 @@ one batch in flight.
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import partial
 
 from redraft.commands.command import Command
 from redraft.ids import NodeId, Term
-from redraft.node.base.events import Event
-from redraft.node.base.state import NodeState, ShardState
-from redraft.node.clients.batching import check_batched, replies_by_client
+from redraft.node.base.state import ShardState
+from redraft.node.clients.batching import SharedBatch, check_batched, returned_positions
 from redraft.node.clients.internal_sessions import new_internal_session
 from redraft.node.clients.no_touch import NO_TOUCH_FLAG
 from redraft.node.clients.origin import Origin, SessionKind
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import Session
-from redraft.node.dispatch.forward_request import NO_TARGET, ClientWrites, ForwardedRequest
-from redraft.node.replica.access.lock_gate import UNSHARE
+from redraft.node.core import NodeCore
+from redraft.node.dispatch.components import ShardDispatch
+from redraft.node.dispatch.forward_request import NO_TARGET, ForwardedRequest
 from redraft.resp.elements import split_replies
 from redraft.resp.encoder import ENCODED_OK
-from redraft.shard.entry import pack_all
 from redraft.shard.mixed import BEGIN, END
 
 MAX_SHARE_BYTES = 4 << 10
@@ -48,14 +46,12 @@ MAX_MULTI_CALLS = 500
 """The same for the calls of a batch with transactions, which the leader cannot spread over time slices."""
 
 
-class _WriteBatch:
+class _WriteBatch(SharedBatch):
     """The writes that will form one request."""
 
-    __slots__ = ("called", "client_writes", "has_multi", "packed")
-
     def __init__(self, *, has_multi: bool) -> None:
+        super().__init__()
         self.has_multi = has_multi
-        self.client_writes: list[ClientWrites] = []
         self.called: list[Command] = []
         self.packed = bytearray()
 
@@ -63,17 +59,11 @@ class _WriteBatch:
 class WriteBatcher:
     """Batches the writes forwarded to one shard's leader."""
 
-    def __init__(
-        self,
-        node: NodeState[ShardState],
-        state: ShardState,
-        registry: SessionRegistry,
-        needs_leader: Event[[ForwardedRequest]],
-    ) -> None:
+    def __init__(self, node: NodeCore[ShardState], state: ShardDispatch) -> None:
         self._node = node
         self._shard = state.shard
-        self._registry = registry
-        self._needs_leader = needs_leader
+        self._registry = node.registry
+        self._needs_leader = state.needs_leader
         self.queued: list[_WriteBatch] = []
         """The unsent batches."""
         self._open: dict[tuple[Command | None, int, int, bool], _WriteBatch] = {}
@@ -102,14 +92,13 @@ class WriteBatcher:
             return False
         if not (self._may_share(session, called, commands) if run is None else run.is_run_batchable(commands)):
             return False
-        SessionRegistry.hold(session)
         key = (run, session.database, session.protocol, has_multi)
         batch = self._open.get(key)
         if batch is None or len(batch.packed) >= MAX_BYTES or (has_multi and len(batch.called) >= MAX_MULTI_CALLS):
             batch = self._open[key] = _WriteBatch(has_multi=has_multi)
             self.queued.append(batch)
             self._schedule()
-        batch.client_writes.append((session, commands, packed))
+        batch.add(session, commands)
         batch.called += called
         batch.packed += packed
         return True
@@ -125,7 +114,7 @@ class WriteBatcher:
     def reroute(self) -> None:
         """Split the queued writes into per-client requests, for rerouting after a slot map change."""
         for batch in self._take_queued():
-            self._forward_individually(batch.client_writes, NO_TARGET, has_multi=batch.has_multi)
+            self._split(batch, NO_TARGET)
 
     def send(self) -> None:
         """Send the queued writes. Called before the tick's frames are sent."""
@@ -140,14 +129,14 @@ class WriteBatcher:
         return queued
 
     def _request(self, batch: _WriteBatch) -> ForwardedRequest:
-        first = batch.client_writes[0][0]
+        first = batch.senders[0]
         batch_session = self._free.pop() if self._free else self._new_batch_session()
         batch_session.database = first.database
         if batch_session.protocol != first.protocol:
             batch_session.set_protocol(first.protocol)
         request = ForwardedRequest(batch_session, [], writes=True, called=batch.called, packed=bytes(batch.packed))
-        request.client_writes, request.has_multi = batch.client_writes, batch.has_multi
-        self._registry.batched_calls[batch_session.id] = partial(_calls_of, batch.client_writes)
+        request.batch, request.has_multi = batch, batch.has_multi
+        self._registry.batched_calls[batch_session.id] = batch.calls
         return request
 
     def _new_batch_session(self) -> Session:
@@ -159,57 +148,40 @@ class WriteBatcher:
 
     def unbatch(self, request: ForwardedRequest) -> None:
         """Split an unexecuted batch into per-client requests."""
-        self._recycle(request.session)
-        self._forward_individually(request.client_writes, request.refused_by, has_multi=request.has_multi)
+        self._split(self._recycle(request), request.refused_by)
 
-    def _forward_individually(
-        self, client_writes: list[ClientWrites], refused_by: tuple[NodeId, Term, int], *, has_multi: bool = False
-    ) -> None:
-        for session, commands, packed in client_writes:
-            if has_multi:
-                self._registry.return_calls(session, commands)
-            elif not session.closed:
-                alone = ForwardedRequest(session, commands, writes=True, packed=packed, refused_by=refused_by)
-                self._needs_leader.emit(alone)
+    def _split(self, batch: _WriteBatch, refused_by: tuple[NodeId, Term, int]) -> None:
+        if batch.has_multi:
+            batch.return_calls(self._registry)
+        for session, start, end in batch.clients:
+            if not session.closed:
+                self._needs_leader.emit(
+                    ForwardedRequest(session, batch.commands[start:end], writes=True, refused_by=refused_by)
+                )
 
     def answer(self, request: ForwardedRequest, data: bytes) -> None:
         """Distribute a batch's replies to its clients. Raises ValueError if the reply count is wrong."""
-        batch_session, registry, group = request.session, self._registry, self._shard.group
-        write_index = batch_session.written.get(group, 0)
         count = len(request.called)
         all_ok = data == ENCODED_OK * count
         replies = [ENCODED_OK] * count if all_ok else split_replies(data, count)
-        may_fail = not all_ok and b"-" in data
-        self._recycle(batch_session)
-        sessions, runs, _ = zip(*request.client_writes, strict=True)
-        for session, run, reply in zip(sessions, runs, replies_by_client(replies, runs), strict=True):
-            if session.closed:
-                continue
-            if write_index:
-                session.note_written(group, write_index)
-            if may_fail and reply.endswith(UNSHARE):
-                self._continue_alone(session, run, reply)
-            else:
-                (registry.finish if may_fail else registry.answer)(session, reply)
-
-    def _continue_alone(self, session: Session, run: list[list[bytes]], data: bytes) -> None:
-        """Forward those of a client's calls that the leader has returned because the batch met a lock."""
-        replies = [each for each in split_replies(data, len(run)) if each != UNSHARE]
-        if replies:  # it may have to disconnect, or to refuse the rest
-            session.put_back(run[len(replies) :])
-            self._registry.finish(session, b"".join(replies))
-        else:
-            self._forward_individually([(session, run, pack_all(run))], NO_TARGET)
+        may_fail, batch = not all_ok and b"-" in data, self._recycle(request)
+        returned = returned_positions(replies) if may_fail else []
+        batch.note_written(request.session)
+        batch.answer(self._registry, replies, {*returned}, may_fail=may_fail)
+        if batch.clients:
+            if batch.clients[0][1] < returned[0]:  # it may have to disconnect, or to refuse the rest
+                session, start, end = batch.clients.pop(0)
+                session.put_back(batch.commands[returned[0] : end])
+                self._registry.finish_pipeline(session, replies[start : returned[0]])
+            self._split(batch, NO_TARGET)
 
     def check(self) -> None:
         """Assert the invariants."""
-        check_batched([session for batch in self.queued for session, _, _ in batch.client_writes])
+        check_batched([session for batch in self.queued for session, _, _ in batch.clients])
         assert len(self._free) == len(set(self._free))
 
-    def _recycle(self, batch_session: Session) -> None:
-        del self._registry.batched_calls[batch_session.id]
-        self._free.append(batch_session)
-
-
-def _calls_of(client_writes: list[ClientWrites]) -> list[tuple[Session, list[bytes]]]:
-    return [(session, argv) for session, commands, _ in client_writes for argv in commands]
+    def _recycle(self, request: ForwardedRequest) -> _WriteBatch:
+        assert isinstance(request.batch, _WriteBatch)
+        del self._registry.batched_calls[request.session.id]
+        self._free.append(request.session)
+        return request.batch

@@ -14,8 +14,8 @@ from msgspec import structs
 
 from redraft.ids import NodeId
 from redraft.node.clients.pubsub_order import HOLD_NS
+from redraft.node.services import NodeServices
 from redraft.node.shards.context import ShardContext
-from redraft.node.shards.services import NodeServices
 from redraft.node.transport.outbox import Published
 
 RELAYS = 3

@@ -9,8 +9,8 @@ from redraft.common.request_latency import CROSS_SHARD, FSYNC, OTHER
 from redraft.node.clients.session import Session
 from redraft.node.latency.remote_parts import PartRequester, PartResponder
 from redraft.node.latency.waits import Waits
+from redraft.node.services import NodeServices
 from redraft.node.shards.context import ShardContext
-from redraft.node.shards.services import NodeServices
 from redraft.node.transactions.coordinator import Coordinator
 
 QUIET_INTERVAL_NS = 1_000_000

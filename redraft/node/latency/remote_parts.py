@@ -19,8 +19,8 @@ from redraft.levels import REQUEST_STAGES
 from redraft.node.base.slot_map import shard_index_of
 from redraft.node.clients.session import Session
 from redraft.node.latency.waits import Waits
+from redraft.node.services import NodeServices
 from redraft.node.shards.context import ShardContext
-from redraft.node.shards.services import NodeServices
 from redraft.node.stats.request_trace import StageTimer, StageTimes, Trace
 from redraft.node.transactions.coordinator import Coordinator
 from redraft.node.transport.outbox import Frame

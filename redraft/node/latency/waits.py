@@ -12,8 +12,8 @@ from redraft.ids import GroupId
 from redraft.node.base.slot_map import shard_index_of
 from redraft.node.clients.registry import HELD
 from redraft.node.clients.session import Session
+from redraft.node.services import NodeServices
 from redraft.node.shards.context import ShardContext
-from redraft.node.shards.services import NodeServices
 from redraft.node.transactions.attempt import Attempt
 from redraft.node.transactions.coordinator import Coordinator
 from redraft.node.transactions.operation import Operation

@@ -12,8 +12,8 @@ from redraft.node.base.read_permit import ReadPermit
 from redraft.node.clients import time_slices
 from redraft.node.clients.session import Session
 from redraft.node.routing.shard_router import ShardRouter
+from redraft.node.services import NodeServices
 from redraft.node.shards.context import ShardContext
-from redraft.node.shards.services import NodeServices
 from redraft.node.tracking.gate import Gate
 
 BATCHING_CLIENTS_PER_SHARD = 4

@@ -26,8 +26,9 @@ from typing import NamedTuple
 from redraft.ids import METADATA_GROUP, GroupId, Index, NodeId, Term
 from redraft.levels import COALESCED_HEARTBEATS
 from redraft.node.base.slot_map import shard_index_of
-from redraft.node.base.state import NodeState, ShardState
-from redraft.node.transport.outbox import CoalescedHeartbeat, Outbox
+from redraft.node.base.state import ShardState
+from redraft.node.core import NodeCore
+from redraft.node.transport.outbox import CoalescedHeartbeat
 from redraft.raft.member import RaftNode
 
 
@@ -51,11 +52,9 @@ class _Parked:
 class CoalescedHeartbeats:
     """Parks and unparks a node's Raft members."""
 
-    def __init__(
-        self, node: NodeState[ShardState], peers: Outbox, absent_from: Callable[[RaftNode], Collection[NodeId]]
-    ) -> None:
+    def __init__(self, node: NodeCore[ShardState], absent_from: Callable[[RaftNode], Collection[NodeId]]) -> None:
         self._node = node
-        self._peers = peers
+        self._peers = node.peers
         self._absent_from = absent_from
         self._ticks = 0
         self._parked: dict[GroupId, _Parked] = {}

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from redraft.ids import GroupId
 from redraft.node.base.slot_map import shard_index_of
+from redraft.node.services import NodeServices
 from redraft.node.shards.context import ShardContext
-from redraft.node.shards.services import NodeServices
 from redraft.node.transactions.service import TransactionService
 
 _NO_ROUND = 0

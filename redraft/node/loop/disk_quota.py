@@ -27,9 +27,7 @@ from redraft.config.settings import Settings
 from redraft.ids import NodeId, group_name
 from redraft.node.base.disk_state import AMPLE_BYTES
 from redraft.node.base.process_info import StoreNeeds
-from redraft.node.base.state import NodeState
-from redraft.node.peers.amnesia import StateLossDetector
-from redraft.node.peers.members import Members
+from redraft.node.core import NodeCore
 from redraft.node.shards.context import ShardContext
 from redraft.raft.quorum import VoteResult, vote_result
 
@@ -64,17 +62,11 @@ def reserve_bytes(settings: Settings, total_bytes: int) -> int:
 class DiskQuota:
     """Measures the local disk, tracks the full disks of the cluster, and updates the shards' write quotas."""
 
-    def __init__(
-        self,
-        node: NodeState[ShardContext],
-        members: Members,
-        state_loss: StateLossDetector,
-        on_stalled: Callable[[], None],
-    ) -> None:
+    def __init__(self, node: NodeCore[ShardContext], on_stalled: Callable[[], None]) -> None:
         self._node = node
         self._disk = node.disk
-        self._members = members
-        self._state_loss = state_loss
+        self._members = node.network.members
+        self._state_loss = node.network.state_loss
         self._unflushed: dict[ShardContext, int] = {}
         """The shards with entries beyond their image, and the size of those."""
         self._quiesced: dict[ShardContext, int] = {}

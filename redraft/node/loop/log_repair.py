@@ -27,10 +27,8 @@ from msgspec import structs
 
 from redraft.errors import CorruptDataError
 from redraft.ids import FIRST_SHARD_GROUP, GroupId, Index
-from redraft.node.base.integrity import LOG, Integrity
-from redraft.node.base.state import NodeState
-from redraft.node.clients.registry import SessionRegistry
-from redraft.node.peers.amnesia import StateLossDetector
+from redraft.node.base.integrity import LOG
+from redraft.node.services import NodeServices
 from redraft.node.shards.context import ShardContext
 from redraft.node.shards.ready_loop import Persist
 from redraft.raft.log import Gap
@@ -43,17 +41,11 @@ log = logging.getLogger("redraft.node")
 class LogRepair:
     """Coordinates the repair of a node's log store."""
 
-    def __init__(
-        self,
-        node: NodeState[ShardContext],
-        registry: SessionRegistry,
-        state_loss: StateLossDetector,
-        integrity: Integrity,
-    ) -> None:
-        self._integrity = integrity
+    def __init__(self, node: NodeServices[ShardContext]) -> None:
+        self._integrity = node.storage.integrity
         self._node = node
-        self._registry = registry
-        self._state_loss = state_loss
+        self._registry = node.registry
+        self._state_loss = node.network.state_loss
         self.began_ns = 0
         """When corruption was last detected."""
         self._is_replaced = True

@@ -18,8 +18,8 @@ from redraft.node.gateway.message_relay import MessageRelay
 from redraft.node.loop.commit_demand import CommitDemand
 from redraft.node.loop.timing import TimingComponents
 from redraft.node.migration.payload_elision import PayloadElision
+from redraft.node.services import NodeServices
 from redraft.node.shards.context import ShardContext
-from redraft.node.shards.services import NodeServices
 from redraft.node.transactions.service import TransactionService
 from redraft.node.transport.clock_messages import ReportsByShard
 from redraft.node.transport.framing import FrameError
@@ -73,19 +73,6 @@ class PeerInput:
         raft, known = shard_ctx.shard.raft, self._announced_leaders.get(shard_ctx.shard.group)
         if known is not None and raft.conf.is_unknown:
             raft.on_leader_hint(*known)
-
-    def on_peer_lost(self, peer: NodeId) -> None:
-        """Handle the loss of a peer's inbound link: its messages and replies may never arrive."""
-        self._peers.inbound_lost.add(peer)
-        self._quiescence.on_link_lost(peer)
-        self._liveness.on_drained(peer)
-        self._transactions.on_link_lost(peer)
-        self._recorder.remote_slowlog.on_lost(peer)
-        for shard_ctx in self._node.shards:
-            shard_ctx.request_handler.on_link_lost(peer)
-            shard_ctx.answer_handler.on_lost(peer)
-            shard_ctx.reads.on_lost(peer)
-        self._node.link_lost.emit(peer)
 
     def receive_frame(self, sender: NodeId, frame: Frame) -> None:
         """Process a frame from an authenticated peer. Raises FrameError, DivergedError."""
@@ -204,7 +191,7 @@ class PeerInput:
                 shard_ctx.request_handler.on_interrupt(sender, interrupt)
         for answer in frame.answers:
             if (shard_ctx := activate_shard(answer.group)) is not None:
-                shard_ctx.answer_handler.on_answer(sender, answer)
+                shard_ctx.forwarder.on_answer(sender, answer)
         if frame.read_index_requests:
             self._dispatch_read_index_requests(sender, frame)
         for read_index in frame.read_indexes:

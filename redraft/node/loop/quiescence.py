@@ -33,8 +33,8 @@ from redraft.node.base.state import NodeState
 from redraft.node.base.timers import Timer, Timers
 from redraft.node.loop.coalesced_heartbeats import CoalescedHeartbeats
 from redraft.node.peers.fencing import PING_INTERVAL_MS, Fencing
+from redraft.node.services import NodeServices
 from redraft.node.shards.context import ShardContext
-from redraft.node.shards.services import NodeServices
 from redraft.raft.member import RaftNode
 
 IDLE_TICKS = 40
@@ -97,7 +97,7 @@ class Quiescence:
         self._node = node
         self._fencing = fencing = node.network.fencing
         self._liveness = node.network.liveness
-        self.heartbeats = CoalescedHeartbeats(node, node.peers, self._absent_from)
+        self.heartbeats = CoalescedHeartbeats(node, self._absent_from)
         self._reviews = Timers()
         """When to try to quiesce the parked shards, in Raft ticks."""
         self._review_of: dict[ShardContext, Timer] = {}

@@ -16,8 +16,7 @@ from collections.abc import Callable
 
 from redraft.ids import NO_NODE
 from redraft.node.base.events import Event
-from redraft.node.base.state import NodeState
-from redraft.node.clients.registry import SessionRegistry
+from redraft.node.core import NodeCore
 from redraft.node.replica.leadership import Leadership
 from redraft.node.shards.context import ShardContext
 from redraft.node.transactions.service import TransactionService
@@ -35,15 +34,13 @@ DRAIN_TIMEOUT_MS = 1000
 class GracefulShutdown:
     """Runs the phases of a graceful shutdown."""
 
-    def __init__(
-        self, node: NodeState[ShardContext], registry: SessionRegistry, transactions: TransactionService
-    ) -> None:
+    def __init__(self, node: NodeCore[ShardContext], transactions: TransactionService) -> None:
         self._transactions = transactions
         self.on_last_input: Callable[[], None] = lambda: None
         """Called when the server must stop reading from clients."""
         self.finished: Event[[]] = Event()
         """The server is about to send its last replies."""
-        self._registry = registry
+        self._registry = node.registry
         self._node = node
         self._clock = node.clock
         self._shards = node.shards

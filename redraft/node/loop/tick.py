@@ -18,9 +18,9 @@ from redraft.ids import FIRST_SHARD_GROUP, METADATA_GROUP, NodeId
 from redraft.node.base.jobs import Job
 from redraft.node.loop.log_repair import LogRepair
 from redraft.node.loop.timing import TimingComponents
+from redraft.node.services import NodeServices
 from redraft.node.shards.context import ShardContext
 from redraft.node.shards.ready_loop import Persist
-from redraft.node.shards.services import NodeServices
 from redraft.node.transport.clock_messages import ClockReport
 from redraft.shard.shard import NO_WRITES
 
@@ -59,6 +59,7 @@ class TickLoop(NodeServices[ShardContext]):
 
     timing: TimingComponents
     log_repair: LogRepair
+    persisting: list[Persist]
 
     def begin_tick(self) -> None:
         """Refresh the cached time, fire timers and resume deferred work."""

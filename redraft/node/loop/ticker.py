@@ -18,11 +18,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from redraft.node.base.state import NodeState
+from redraft.node.core import NodeCore
 from redraft.node.loop.quiescence import Quiescence
 from redraft.node.shards.context import ShardContext
 from redraft.node.transport.keepalive import ASLEEP_INTERVALS
-from redraft.node.transport.liveness import Liveness
 
 
 class RaftTicker:
@@ -31,14 +30,13 @@ class RaftTicker:
 
     def __init__(
         self,
-        node: NodeState[ShardContext],
-        liveness: Liveness,
+        node: NodeCore[ShardContext],
         raft_tick: Callable[[], None],
         quiescence: Quiescence,
         skip_raft_ticks: Callable[[int], None],
     ) -> None:
         self._node = node
-        self._liveness = liveness
+        self._liveness = node.network.liveness
         self._raft_tick = raft_tick
         self._quiescence = quiescence
         self._skip_raft_ticks = skip_raft_ticks

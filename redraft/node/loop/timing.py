@@ -9,8 +9,8 @@ from redraft.ids import METADATA_GROUP
 from redraft.node.loop.quiescence import Quiescence
 from redraft.node.loop.raft_timing import RaftTiming
 from redraft.node.loop.ticker import RaftTicker
+from redraft.node.services import NodeServices
 from redraft.node.shards.context import ShardContext
-from redraft.node.shards.services import NodeServices
 
 _RAFT, _GROUP = attrgetter("shard.raft"), attrgetter("shard.group")
 
@@ -24,7 +24,7 @@ class TimingComponents:
         self.timeouts = RaftTiming(node.settings, node.config.raft)
         self.quiescence = Quiescence(node)
         self.heartbeats = self.quiescence.heartbeats
-        self.ticker = RaftTicker(node, node.network.liveness, raft_tick, self.quiescence, self._skip_ticks)
+        self.ticker = RaftTicker(node, raft_tick, self.quiescence, self._skip_ticks)
         node.group_waking.subscribe(self.ticker.wake)
         node.config.raft.on_wake_needed = self.quiescence.config.activate
 

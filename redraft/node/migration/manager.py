@@ -16,8 +16,7 @@ from redraft.commands.command import Kind
 from redraft.commands.slot_moves import MORE, pack_slots
 from redraft.ids import GroupId
 from redraft.levels import TRANSACTIONS
-from redraft.node.base.slot_map import SlotMap, shard_index_of
-from redraft.node.clients.registry import SessionRegistry
+from redraft.node.base.slot_map import shard_index_of
 from redraft.node.migration.commit_delay import CommitDelay
 from redraft.node.migration.internal_client import InternalCommand, Operation, Steps, leads
 from redraft.node.migration.pause_stats import PauseStats
@@ -26,9 +25,8 @@ from redraft.node.migration.retirement import RetiredShardCleaner
 from redraft.node.migration.task import FINAL_ATTEMPT, MigrationTask, Progress, is_sealed
 from redraft.node.migration.throttle import MAX_URGENCY, MigrationThrottle
 from redraft.node.peers.metadata_proposals import MetadataProposals
+from redraft.node.services import NodeServices
 from redraft.node.shards.context import ShardContext
-from redraft.node.shards.services import NodeServices
-from redraft.node.transport.outbox import Outbox
 from redraft.resp.encoder import encode
 
 if TYPE_CHECKING:
@@ -53,20 +51,14 @@ class MigrationManager:
     """Runs the migrations whose source this node leads."""
 
     def __init__(
-        self,
-        node: NodeServices[ShardContext],
-        payload_elision: PayloadElision,
-        proposals: MetadataProposals,
-        registry: SessionRegistry,
-        peers: Outbox,
-        slot_map: SlotMap,
+        self, node: NodeServices[ShardContext], payload_elision: PayloadElision, proposals: MetadataProposals
     ) -> None:
         self._node = node
         self._payload_elision = payload_elision
         self._proposals = proposals
-        self._registry = registry
-        self._peers = peers
-        self._slot_map = slot_map
+        self._registry = node.registry
+        self._peers = node.peers
+        self._slot_map = node.slot_map
         self._operations: dict[int, Operation] = {}
         """The running migrations, by move number."""
         self.progress: dict[int, Progress] = {}

@@ -31,8 +31,8 @@ from redraft.keyspace import bulk
 from redraft.keyspace.cold.store import ColdReadError
 from redraft.keyspace.keyspace import Keyspace
 from redraft.node.base.slot_map import shard_index_of
+from redraft.node.services import NodeServices
 from redraft.node.shards.context import ShardContext
-from redraft.node.shards.services import NodeServices
 from redraft.node.transport.framing import FrameError
 from redraft.node.transport.outbox import Frame, Request
 from redraft.raft.messages import AnyMessage, Append, Entry, EntryKind

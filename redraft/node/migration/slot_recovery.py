@@ -27,8 +27,7 @@ from redraft.ids import SLOT_COUNT, GroupId
 from redraft.keyspace.indexes import Definition, encode_definitions
 from redraft.keyspace.ownership import Ownership
 from redraft.levels import SLOT_RECOVERY
-from redraft.node.base.state import NodeState
-from redraft.node.clients.registry import SessionRegistry
+from redraft.node.core import NodeCore
 from redraft.node.migration.internal_client import InternalCommand, Operation, Steps, expect
 from redraft.node.peers.metadata_proposals import MetadataProposals
 from redraft.node.shards.context import ShardContext
@@ -41,10 +40,10 @@ Claim = tuple[()] | tuple[int, int]
 class SlotRecovery:
     """Drives slot ownership recovery on the surviving node."""
 
-    def __init__(self, node: NodeState[ShardContext], proposals: MetadataProposals, registry: SessionRegistry) -> None:
+    def __init__(self, node: NodeCore[ShardContext], proposals: MetadataProposals) -> None:
         self._node = node
         self._proposals = proposals
-        self._registry = registry
+        self._registry = node.registry
         self._operation: Operation | None = None
         node.slots_changed.subscribe(node.scheduler.raft_tick.task(self.tick, lambda: node.config.metadata.recovery))
 

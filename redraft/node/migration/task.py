@@ -63,8 +63,8 @@ from redraft.node.migration.throttle import MAX_URGENCY, MigrationThrottle
 from redraft.node.migration.usage_transfer import UsageTransfer
 from redraft.node.peers.metadata_proposals import MetadataProposals
 from redraft.node.replica.locks.table import Turn
+from redraft.node.services import NodeServices
 from redraft.node.shards.context import ShardContext
-from redraft.node.shards.services import NodeServices
 from redraft.resp.encoder import encode
 from redraft.slots import in_ranges, key_slot
 from redraft.values.pages.paged import Paged

@@ -18,8 +18,7 @@ from redraft.cluster.slot_moves import SplitShard, into_parts
 from redraft.errors import CommandError
 from redraft.ids import GroupId
 from redraft.levels import MOVES
-from redraft.node.base.state import NodeState
-from redraft.node.peers.metadata_proposals import MetadataProposals
+from redraft.node.core import NodeCore
 from redraft.node.shards.context import ShardContext
 from redraft.shard.executor import Executor
 from redraft.shard.slot_figures import SlotStats, SlotUsage
@@ -57,9 +56,9 @@ class Load:
 class AutoSplit:
     """Splits the shards that this node leads when they are too large or too busy."""
 
-    def __init__(self, node: NodeState[ShardContext], proposals: MetadataProposals) -> None:
+    def __init__(self, node: NodeCore[ShardContext]) -> None:
         self._node = node
-        self._proposals = proposals
+        self._proposals = node.network.proposals
         node.scheduler.every(CHECK_INTERVAL_TICKS, self.tick)
         self._checked_ms = 0
         self._loads: dict[GroupId, Load] = {}

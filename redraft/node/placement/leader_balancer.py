@@ -22,8 +22,7 @@ from contextlib import suppress
 
 from redraft.cluster.replica_placement import preferred_leaders
 from redraft.ids import NO_NODE, GroupId, NodeId
-from redraft.node.base.state import NodeState
-from redraft.node.peers.clock_offsets import ClockOffsets
+from redraft.node.core import NodeCore
 from redraft.node.shards.context import ShardContext
 from redraft.raft.errors import RaftError
 
@@ -39,9 +38,9 @@ CHECK_INTERVAL_TICKS = 5
 class LeaderBalancer:
     """Transfers the shards that this node leads to their preferred leaders."""
 
-    def __init__(self, node: NodeState[ShardContext], clock_offsets: ClockOffsets) -> None:
+    def __init__(self, node: NodeCore[ShardContext]) -> None:
         self._node = node
-        self._wall_clocks = clock_offsets
+        self._wall_clocks = node.network.clock_offsets
         node.scheduler.every(CHECK_INTERVAL_TICKS, self.tick)
         self._unsettled: dict[ShardContext, None] = {}
         """The shards that have a new leader or new metadata, or that this node leads in place of another."""

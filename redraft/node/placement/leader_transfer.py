@@ -15,12 +15,9 @@ from functools import partial
 
 from redraft.error_codes import NOT_A_MEMBER
 from redraft.ids import FIRST_SHARD_GROUP, NO_NODE, NodeId, Term
-from redraft.node.base.state import NodeState
-from redraft.node.base.timers import Timers
-from redraft.node.peers.clock_offsets import ClockOffsets
+from redraft.node.core import NodeCore
 from redraft.node.shards.context import ShardContext
-from redraft.node.transport.outbox import Outbox
-from redraft.node.transport.queries import TIMEOUT_MS, PeerQueries, QueryKind
+from redraft.node.transport.queries import TIMEOUT_MS, QueryKind
 from redraft.raft.errors import RaftError
 
 log = logging.getLogger("redraft.cluster")
@@ -41,24 +38,17 @@ Respond = Callable[[str], None]
 class LeaderTransfers:
     """Requests, performs and announces leadership transfers."""
 
-    def __init__(
-        self,
-        node: NodeState[ShardContext],
-        peers: Outbox,
-        queries: PeerQueries,
-        timers: Timers,
-        clock_offsets: ClockOffsets,
-    ) -> None:
+    def __init__(self, node: NodeCore[ShardContext]) -> None:
         self._node = node
-        self._peers = peers
-        self._queries = queries
-        self._timers = timers
-        self._clock_offsets = clock_offsets
+        self._peers = node.peers
+        self._queries = node.network.queries
+        self._timers = node.registry.timers
+        self._clock_offsets = node.network.clock_offsets
         self._cancelled: set[tuple[int, NodeId]] = set()
         """The shards and targets of cancelled transfers whose `HAND_OVER` may still arrive."""
-        queries.serve_later(TAKE_OVER, self._take_over)
-        queries.serve(HAND_OVER, self._hand_over)
-        queries.serve(PLANNED_ELECTION, self._on_planned_election)
+        node.network.queries.serve_later(TAKE_OVER, self._take_over)
+        node.network.queries.serve(HAND_OVER, self._hand_over)
+        node.network.queries.serve(PLANNED_ELECTION, self._on_planned_election)
 
     def add_shard(self, shard_ctx: ShardContext) -> None:
         """Announce the transfers of a shard to this node, whoever starts them."""

@@ -21,12 +21,9 @@ from redraft.error_codes import ALREADY_VOTER, CHANGE_TIMED_OUT, NO_QUORUM, NOT_
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE, GroupId, NodeId, group_name
 from redraft.levels import INCARNATIONS
-from redraft.node.base.state import NodeState
 from redraft.node.clients.blocked import Blocked, WaitKind
-from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import NO_REPLY, Session
-from redraft.node.peers.members import Members
-from redraft.node.peers.metadata_proposals import MetadataProposals
+from redraft.node.core import NodeCore
 from redraft.node.placement.reconciler import Reconciler
 from redraft.node.shards.context import ShardContext
 from redraft.raft.errors import NotLeaderError, RaftError
@@ -61,18 +58,11 @@ def _nothing() -> str:
 class Membership:
     """Executes membership commands and tracks the sessions waiting for them."""
 
-    def __init__(
-        self,
-        node: NodeState[ShardContext],
-        proposals: MetadataProposals,
-        registry: SessionRegistry,
-        members: Members,
-        reconciler: Reconciler,
-    ) -> None:
+    def __init__(self, node: NodeCore[ShardContext], reconciler: Reconciler) -> None:
         self._node = node
-        self._proposals = proposals
-        self._registry = registry
-        self._members = members
+        self._proposals = node.network.proposals
+        self._registry = node.registry
+        self._members = node.network.members
         self._reconciler = reconciler
         self._pending_changes: list[_PendingChange] = []
         self._follow_entries = node.scheduler.applied.task(self.step, lambda: self._pending_changes)

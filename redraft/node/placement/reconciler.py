@@ -37,13 +37,8 @@ from redraft.errors import CommandError
 from redraft.ids import NO_NODE, GroupId, Index, NodeId, Term, group_name, is_gateway
 from redraft.levels import FIRST, HANDSHAKE_LEVELS, JOINT_PROMOTION, REPLICAS
 from redraft.node.base.round_robin import RoundRobin
-from redraft.node.base.state import NodeState
-from redraft.node.peers.fencing import Fencing
-from redraft.node.peers.inbound import InboundLinks
-from redraft.node.peers.members import Members
-from redraft.node.peers.metadata_proposals import MetadataProposals
+from redraft.node.core import NodeCore
 from redraft.node.shards.context import ShardContext
-from redraft.node.transport.outbox import Outbox
 from redraft.raft.errors import ChangeInProgressError, RaftError
 from redraft.raft.member import RaftNode
 from redraft.raft.membership import ChangeKind, ConfChange, MemberChange, changed, joint_if_needed
@@ -65,21 +60,13 @@ MAX_MOVED = 2
 class Reconciler:
     """Reconciles this node's Raft groups and replicas with the cluster metadata."""
 
-    def __init__(
-        self,
-        node: NodeState[ShardContext],
-        proposals: MetadataProposals,
-        fencing: Fencing,
-        inbound: InboundLinks,
-        members: Members,
-        peers: Outbox,
-    ) -> None:
+    def __init__(self, node: NodeCore[ShardContext]) -> None:
         self._node = node
-        self._proposals = proposals
-        self._fencing = fencing
-        self._inbound = inbound
-        self._members = members
-        self._peers = peers
+        self._proposals = node.network.proposals
+        self._fencing = node.network.fencing
+        self._inbound = node.network.inbound
+        self._members = node.network.members
+        self._peers = node.peers
         self._next_pass_at = 0
         """The tick of the next reconciliation pass."""
         self._version = 0

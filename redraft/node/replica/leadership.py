@@ -35,14 +35,12 @@ from redraft.keyspace.key_set import whole_shard
 from redraft.node.base.events import Event
 from redraft.node.base.read_permit import ALWAYS, PermitKind, ReadPermit
 from redraft.node.base.scheduler import RunQueue
-from redraft.node.base.state import NodeState, ShardState
+from redraft.node.base.state import ShardState
 from redraft.node.base.timers import Timer
-from redraft.node.clients.registry import SessionRegistry
-from redraft.node.peers.clock_offsets import ClockOffsets
+from redraft.node.core import NodeCore
 from redraft.node.replica.leader_history import LeaderHistory
 from redraft.node.replica.locks.table import LockTable
 from redraft.node.replica.shard_clock import ShardClock
-from redraft.node.transport.outbox import Outbox
 from redraft.raft.errors import RaftError
 from redraft.raft.member import RaftNode
 from redraft.raft.progress import ProgressState
@@ -74,24 +72,15 @@ MAX_AGAIN_NS = 32 * AGAIN_NS
 class Leadership:
     """A node's view of one shard's leadership. Maintains `is_ready_leader` and `holds_lease`."""
 
-    def __init__(
-        self,
-        node: NodeState[ShardState],
-        state: ShardState,
-        locks: LockTable,
-        clocks: ShardClock,
-        registry: SessionRegistry,
-        peers: Outbox,
-        clock_offsets: ClockOffsets,
-    ) -> None:
+    def __init__(self, node: NodeCore[ShardState], state: ShardState, locks: LockTable, clocks: ShardClock) -> None:
         self._node = node
         self._state = state
         self._shard = state.shard
         self._locks = locks
         self._clocks = clocks
-        self._registry = registry
-        self._peers = peers
-        self._wall_clocks = clock_offsets
+        self._registry = node.registry
+        self._peers = node.peers
+        self._wall_clocks = node.network.clock_offsets
         self.lease_until_ns = 0
         """The monotonic time at which the lease expires; FOREVER_NS for a sole voter."""
         self._clock_due_ns = CLOCK_NS

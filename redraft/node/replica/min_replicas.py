@@ -19,11 +19,9 @@ from redraft.commands.command import Command
 from redraft.ids import GroupId, Index, NodeId, Term
 from redraft.levels import REDIS_8
 from redraft.node.base.slot_map import shard_index_of
-from redraft.node.base.state import NodeState, ShardState
-from redraft.node.peers.metadata_proposals import MetadataProposals
+from redraft.node.base.state import ShardState
+from redraft.node.core import NodeCore
 from redraft.node.replica.upgrade_hold import UpgradeHold
-from redraft.node.transport.liveness import Liveness
-from redraft.node.transport.outbox import Outbox
 from redraft.raft.progress import SNAPSHOT
 from redraft.shard.shard import Shard
 
@@ -70,18 +68,11 @@ class MinReplicasHold(UpgradeHold):
 class MinReplicas:
     """Counts the good followers of the shards that this node leads."""
 
-    def __init__(
-        self,
-        node: NodeState[ShardState],
-        peers: Outbox,
-        liveness: Liveness,
-        proposals: MetadataProposals,
-        on_change: Callable[[], None],
-    ) -> None:
+    def __init__(self, node: NodeCore[ShardState], on_change: Callable[[], None]) -> None:
         """`on_change` is called when `refusing` changes."""
         self._node = node
-        self._peers = peers
-        self._liveness = liveness
+        self._peers = node.peers
+        self._liveness = node.network.liveness
         self._on_change = on_change
         self._behind_since_ns: dict[_Position, int] = {}
         self.good_followers: dict[GroupId, int] = {}
@@ -89,7 +80,7 @@ class MinReplicas:
         self.refusing: set[GroupId] = set()
         """The shards that have too few."""
         self._schedule = node.scheduler.deferrable_tick.task(self.refresh, lambda: node.settings.required_followers)
-        self.hold = MinReplicasHold(node.settings, node.config, proposals, self.refresh)
+        self.hold = MinReplicasHold(node.settings, node.config, node.network.proposals, self.refresh)
         for name in self.hold.options:
             node.settings.on_change(name, self.refresh)
         node.link_lost.subscribe(lambda _: self.refresh())

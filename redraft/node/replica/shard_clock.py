@@ -26,10 +26,10 @@ from __future__ import annotations
 
 import logging
 
-from redraft.node.base.state import NodeState, ShardState
-from redraft.node.peers.clock_offsets import SKEWED_MS, SYNCHRONIZED_MS, ClockOffsets, Span
+from redraft.node.base.state import ShardState
+from redraft.node.core import NodeCore
+from redraft.node.peers.clock_offsets import SKEWED_MS, SYNCHRONIZED_MS, Span
 from redraft.node.transport.clock_messages import AnyClockReport, ClockReport, ShardClockReport
-from redraft.node.transport.outbox import Outbox
 from redraft.shard.state_clock import MS, ReplicatedClock
 
 log = logging.getLogger("redraft.node")
@@ -43,13 +43,11 @@ SOLE_VOTER_STEP_NS = 10_000_000_000
 class ShardClock:
     """A node's view of one shard's replicated clock."""
 
-    def __init__(
-        self, node: NodeState[ShardState], state: ShardState, peers: Outbox, clock_offsets: ClockOffsets
-    ) -> None:
+    def __init__(self, node: NodeCore[ShardState], state: ShardState) -> None:
         self._node = node
         self._shard = state.shard
-        self._peers = peers
-        self._wall_clocks = clock_offsets
+        self._peers = node.peers
+        self._wall_clocks = node.network.clock_offsets
         self.state = ReplicatedClock()
         self.epoch = 0
         """The term in which the clock was last stepped; 0 if unknown."""

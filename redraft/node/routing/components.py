@@ -12,8 +12,8 @@ from redraft.node.routing.handed_over import submit_handed_over
 from redraft.node.routing.pipeline_batcher import PipelineBatcher
 from redraft.node.routing.scatter_gather import ScatterGather
 from redraft.node.routing.shard_router import ShardRouter
+from redraft.node.services import NodeServices
 from redraft.node.shards.context import ShardContext
-from redraft.node.shards.services import NodeServices
 from redraft.node.transactions.service import TransactionService
 
 
@@ -23,10 +23,8 @@ class RoutingComponents:
     def __init__(self, node: NodeServices[ShardContext], transactions: TransactionService) -> None:
         self._node = node
         self._transactions = transactions
-        self.scatter_gather = ScatterGather(node, node.registry, node.clients.limits, node.slot_map)
-        self.pipeline_batcher = PipelineBatcher(
-            node, node.registry, node.clients.limits, node.stats.recorder, node.slot_map, node.clients.slices
-        )
+        self.scatter_gather = ScatterGather(node)
+        self.pipeline_batcher = PipelineBatcher(node)
         self.router: ShardRouter | None = None
         """Routes commands by key; None while one shard owns all slots and no search has needed it."""
         self.enabled: Event[[ShardRouter]] = Event()
@@ -63,15 +61,7 @@ class RoutingComponents:
             return
         node = self._node
         self.router = ShardRouter(
-            node,
-            node.policy.admission,
-            node.registry,
-            self.pipeline_batcher,
-            node.scripting.cache,
-            node.slot_map,
-            self.scatter_gather,
-            node.clients.slices,
-            CrossShardRequests(node, self._transactions),
+            node, self.pipeline_batcher, self.scatter_gather, CrossShardRequests(node, self._transactions)
         )
         self.enabled.emit(self.router)
         for shard_ctx in node.shards:

@@ -18,8 +18,8 @@ from redraft.node.clients.session import Session
 from redraft.node.clients.time_slices import TIME_SLICE_NS
 from redraft.node.dispatch.transaction_plan import database_after
 from redraft.node.routing.spanning_watches import watchers_of
+from redraft.node.services import NodeServices
 from redraft.node.shards.context import ShardContext
-from redraft.node.shards.services import NodeServices
 from redraft.node.transactions.client_operations import (
     CommandPipeline,
     Pipeline,

@@ -8,8 +8,8 @@ from redraft.node.clients.internal_sessions import new_internal_session
 from redraft.node.clients.origin import SessionKind
 from redraft.node.clients.session import Session
 from redraft.node.scripts.handover import Finish
+from redraft.node.services import NodeServices
 from redraft.node.shards.context import ShardContext
-from redraft.node.shards.services import NodeServices
 from redraft.node.transactions.client_operations import Pipeline, Step, Unit
 from redraft.node.transactions.sections import EXEC
 from redraft.node.transactions.service import TransactionService

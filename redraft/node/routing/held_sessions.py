@@ -12,10 +12,10 @@ from redraft.commands.traits import (
 from redraft.error_codes import IS_MOVING, NO_LEADER
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE
-from redraft.node.base.state import NodeState
 from redraft.node.clients.blocked import WaitKind
-from redraft.node.clients.registry import SessionRegistry, WaitQueue
+from redraft.node.clients.registry import WaitQueue
 from redraft.node.clients.session import Session
+from redraft.node.core import NodeCore
 from redraft.node.shards.context import ShardContext
 from redraft.resp.reply import NIL_ARRAY
 
@@ -29,9 +29,9 @@ reply a client cannot connect even to the healthy shards."""
 class HeldSessions:
     """Blocks sessions with their command at the head of the backlog, until the slot map changes or they time out."""
 
-    def __init__(self, node: NodeState[ShardContext], registry: SessionRegistry) -> None:
+    def __init__(self, node: NodeCore[ShardContext]) -> None:
         self._node = node
-        self._held_until_ms = WaitQueue[int](registry, WaitKind.SLOT)
+        self._held_until_ms = WaitQueue[int](node.registry, WaitKind.SLOT)
         """Sessions waiting for a frozen slot or for all shards to have leaders, with their monotonic deadlines."""
         self._schedule_tick = node.scheduler.raft_tick.task(self.tick, lambda: self._held_until_ms)
 

@@ -22,9 +22,8 @@ from __future__ import annotations
 from redraft.commands.command import Command, Kind
 from redraft.commands.traits import NOT_TWICE
 from redraft.ids import NO_NODE
-from redraft.node.base.slot_map import SlotMap
-from redraft.node.base.state import NodeState
 from redraft.node.clients.session import Session
+from redraft.node.core import NodeCore
 from redraft.node.shards.context import ShardContext
 
 STALE_TOPOLOGY_MS = 10_000
@@ -35,10 +34,10 @@ BLOCK_SLOTS = 256
 class LocalShards:
     """Decides which shards this node covers for each client. Times are monotonic; -1 means never."""
 
-    def __init__(self, node: NodeState[ShardContext], slot_map: SlotMap) -> None:
+    def __init__(self, node: NodeCore[ShardContext]) -> None:
         self._node = node
-        self._slot_map = slot_map
-        self._owners = slot_map.owners
+        self._slot_map = node.slot_map
+        self._owners = node.slot_map.owners
         self._moved_ms = -1
         """When slot ownership last changed."""
         self._received_slots_ms: dict[int, int] = {}

@@ -8,14 +8,14 @@ from __future__ import annotations
 from itertools import takewhile
 
 from redraft.commands.command import Command, Kind
-from redraft.commands.table import CommandTable
 from redraft.commands.traits import BEGINS_QUEUE, EXECUTES_QUEUE, WATCHES
 from redraft.errors import CommandError
-from redraft.node.base.slot_map import FROZEN, SlotMap
+from redraft.node.base.slot_map import FROZEN
+from redraft.node.base.state import ShardState
 from redraft.node.clients.session import Session
 from redraft.node.routing.cross_shard import CrossShardRequests
 from redraft.node.routing.spanning_watches import watchers_of
-from redraft.node.scripts.script_cache import ReceivedScripts
+from redraft.node.services import NodeServices
 from redraft.slots import key_slot, slots_of
 
 _SESSION = Kind.SESSION  # an enum member lookup costs as much as a call
@@ -30,14 +30,12 @@ def _is_single_key(command: Command) -> bool:
 class ShardLocator:
     """Maps calls to shard indexes."""
 
-    def __init__(
-        self, table: CommandTable, slot_map: SlotMap, script_cache: ReceivedScripts, cross_shard: CrossShardRequests
-    ) -> None:
-        self._table = table
-        self._slot_map = slot_map
-        self._script_cache = script_cache
+    def __init__(self, node: NodeServices[ShardState], cross_shard: CrossShardRequests) -> None:
+        self._table = node.table
+        self._slot_map = node.slot_map
+        self._script_cache = node.scripting.cache
         self._cross_shard = cross_shard
-        self.key_positions = {name: each.first_key for name, each in table.by_name.items() if _is_single_key(each)}
+        self.key_positions = {name: each.first_key for name, each in node.table.by_name.items() if _is_single_key(each)}
         """The key position of each single-key command, by name. Commands of later feature levels are added on use."""
 
     def only_shard(self, session: Session, commands: list[list[bytes]]) -> int | None:

@@ -30,19 +30,14 @@ from typing import NamedTuple
 
 from redraft.commands.command import Command, Kind
 from redraft.error_codes import TOO_LARGE_TO_FORWARD
-from redraft.node.base.slot_map import SlotMap
-from redraft.node.base.state import NodeState
-from redraft.node.clients.batching import BatchKey, check_batched
-from redraft.node.clients.memory_limits import MemoryLimits
+from redraft.node.clients.batching import BatchKey, SharedBatch, check_batched, returned_positions
 from redraft.node.clients.no_touch import NO_TOUCH_FLAG
 from redraft.node.clients.origin import Origin
-from redraft.node.clients.registry import HELD, SessionRegistry
+from redraft.node.clients.registry import HELD
 from redraft.node.clients.session import Session
-from redraft.node.clients.time_slices import TimeSlices
-from redraft.node.replica.access.lock_gate import UNSHARE
+from redraft.node.core import NodeCore
 from redraft.node.routing.sub_sessions import SubSessions
 from redraft.node.shards.context import ShardContext
-from redraft.node.stats.recorder import StatsRecorder
 from redraft.resp import budget
 from redraft.resp.elements import split_replies, split_string_replies
 from redraft.resp.encoder import encode, encode_each
@@ -69,10 +64,11 @@ class _SubRequest(NamedTuple):
     """The positions of its calls in the batch."""
 
 
-class _PipelineBatch:
+class _PipelineBatch(SharedBatch):
     """Calls from one or more clients that are partitioned by shard together."""
 
     def __init__(self, command: Command | None, map_version: int, *, is_shared: bool) -> None:
+        super().__init__()
         self.command = command
         """The command common to all calls; None if they differ."""
         self.map_version = map_version
@@ -80,15 +76,10 @@ class _PipelineBatch:
         self.reads = command is not None and command.kind is Kind.DATA_READ
         """Whether it is known to hold reads only."""
         self.is_shared = is_shared
-        self.commands: list[list[bytes]] = []
         self.size = 0
         """Approximate size of the writes in bytes, for a shared batch."""
         self.shard_indexes: list[int] = []
         """The shard index of each call."""
-        self.senders: list[Session] = []
-        """The session that sent each call."""
-        self.clients: list[tuple[Session, int, int]] = []
-        """Unanswered clients, each with the start and end position of its calls."""
         self.sub_requests: list[_SubRequest] = []
         """The outstanding sub-requests."""
         self.replies: list[bytes] = []
@@ -105,29 +96,17 @@ class _PipelineBatch:
         """Whether the batch can accept another client with `size` bytes of writes."""
         return len(self.commands) < MAX_CALLS and self.size + size <= MAX_BYTES
 
-    def calls_at(self, positions: list[int]) -> list[tuple[Session, list[bytes]]]:
-        """Return the commands at these positions, each with its sender."""
-        return [(self.senders[position], self.commands[position]) for position in positions]
-
 
 class PipelineBatcher:
     """Collects, partitions and completes a node's pipeline batches."""
 
-    def __init__(
-        self,
-        node: NodeState[ShardContext],
-        registry: SessionRegistry,
-        limits: MemoryLimits,
-        recorder: StatsRecorder,
-        slot_map: SlotMap,
-        slices: TimeSlices,
-    ) -> None:
+    def __init__(self, node: NodeCore[ShardContext]) -> None:
         self._node = node
-        self._registry = registry
-        self._limits = limits
-        self._recorder = recorder
-        self._slot_map = slot_map
-        self._slices = slices
+        self._registry = node.registry
+        self._limits = node.clients.limits
+        self._recorder = node.stats.recorder
+        self._slot_map = node.slot_map
+        self._slices = node.clients.slices
         self.queued: list[_PipelineBatch] = []
         """Batches that have not been dispatched yet."""
         self._schedule = node.scheduler.dispatch.task(self.begin, lambda: self.queued)
@@ -136,7 +115,7 @@ class PipelineBatcher:
         self._open: dict[BatchKey, _PipelineBatch] = {}
         """Undispatched batches that more clients may join, by command, database and protocol."""
         self._free: defaultdict[int, list[Session]] = defaultdict(list)
-        self._sub_sessions = SubSessions(node, registry)
+        self._sub_sessions = SubSessions(node, node.registry)
         self._shared_origin = Origin(node.id)
         self._unshared_until_ms = 0
 
@@ -162,7 +141,6 @@ class PipelineBatcher:
     ) -> None:
         """Queue a client's admitted calls for the shards in `shard_indexes`, and block it until they are answered.
         `command` is their common command or None; `size` is their size in bytes, if known."""
-        SessionRegistry.hold(session)
         if command is not None and self.may_share(session, command, commands):
             kind = (command, session.database, session.protocol)
             size = 0 if command.kind is Kind.DATA_READ else size or sum(map(len, chain.from_iterable(commands)))
@@ -172,11 +150,8 @@ class PipelineBatcher:
             batch.size += size
         else:
             batch = self._new_batch(command, is_shared=False)
-        start = len(batch.commands)
-        batch.commands += commands
+        batch.add(session, commands)
         batch.shard_indexes += shard_indexes
-        batch.senders += [session] * len(commands)
-        batch.clients.append((session, start, start + len(commands)))
         if command is not None:
             session.last_command = command
 
@@ -196,14 +171,8 @@ class PipelineBatcher:
             if self._node.fast_path and batch.map_version == self._slot_map.version:
                 self._dispatch(batch)
             else:
-                self._requeue(batch)
+                batch.return_calls(self._registry)
         self.answer_finished()
-
-    def _requeue(self, batch: _PipelineBatch) -> None:
-        """Return a batch's calls to their clients' backlogs for rerouting. None of them may have had an effect."""
-        for session, start, end in batch.clients:
-            self._registry.return_calls(session, batch.commands[start:end])
-        batch.clients = []
 
     def _dispatch(self, batch: _PipelineBatch) -> None:
         shard_indexes = batch.shard_indexes
@@ -231,7 +200,7 @@ class PipelineBatcher:
             part.arrival = arrival
             if batch.is_shared:
                 part.origin, part.written = self._shared_origin, {}
-                self._registry.batched_calls[part.id] = partial(batch.calls_at, positions)
+                self._registry.batched_calls[part.id] = partial(batch.calls, positions)
             batch.sub_requests.append(_SubRequest(shard_index, part, positions))
             self._sub_sessions.dispatch(part, commands, None if batch.reads else pack_all(commands))
         if not batch.sub_requests:
@@ -272,7 +241,7 @@ class PipelineBatcher:
         ):
             batch.replies = []
             self._unshared_until_ms = self._node.steady_ms + UNSHARED_MS
-            self._requeue(batch)
+            batch.return_calls(self._registry)
         elif sub_request.sub_session.killed:  # output buffer limit exceeded
             for session, _, _ in batch.clients:
                 if not session.closed:
@@ -287,15 +256,15 @@ class PipelineBatcher:
                 self._drop_excess(batch, sub_request)
             batch.may_fail = batch.may_fail or data.startswith(b"-") or b"\n-" in data
             if batch.is_shared and not batch.reads:
-                _note_written(batch, sub_request)
-            if batch.is_shared and data.endswith(UNSHARE):
+                batch.note_written(sub_request.sub_session, sub_request.positions)
+            if batch.is_shared and batch.may_fail:
                 self._unshare(batch, sub_request)
 
     def _unshare(self, batch: _PipelineBatch, shared: _SubRequest) -> None:
         """Repeat the calls that have met a lock, with one sub-request for each client."""
         by_sender: defaultdict[Session, list[int]] = defaultdict(list)
-        for position in shared.positions:
-            if batch.replies[position] == UNSHARE and not batch.senders[position].closed:
+        for at in returned_positions([*map(batch.replies.__getitem__, shared.positions)]):
+            if not batch.senders[position := shared.positions[at]].closed:
                 by_sender[batch.senders[position]].append(position)
         for sender, positions in by_sender.items():
             part = self._sub_sessions.open(sender, shared.shard_index, batch.map_version)
@@ -323,19 +292,8 @@ class PipelineBatcher:
             free.append(part)
 
     def _answer(self, batch: _PipelineBatch) -> None:
-        registry, waiting = self._registry, []
         undone = set[int]().union(*[sub_request.positions for sub_request in batch.sub_requests])
-        for client in batch.clients:
-            session, start, end = client
-            if session.closed:
-                continue
-            if undone and not undone.isdisjoint(range(start, end)):
-                waiting.append(client)
-            elif batch.may_fail:
-                registry.finish_pipeline(session, batch.replies[start:end])
-            else:
-                registry.answer(session, b"".join(batch.replies[start:end]))
-        batch.clients = waiting
+        batch.answer(self._registry, batch.replies, undone, may_fail=batch.may_fail)
 
     def forget(self, session: Session) -> None:
         """After a session closes, cancel the unstarted work of sub-requests that no client is waiting for."""
@@ -376,10 +334,3 @@ def _read(batch: _PipelineBatch, shard_ctx: ShardContext, commands: list[list[by
         return False
     batch.put(positions, encode_each(replies, first.protocol))
     return True
-
-
-def _note_written(batch: _PipelineBatch, sub_request: _SubRequest) -> None:
-    """Copy a sub-session's last write indexes to the clients with calls in its sub-request."""
-    for group, index in sub_request.sub_session.written.items():
-        for session in {*map(batch.senders.__getitem__, sub_request.positions)} if index else ():
-            session.note_written(group, index)

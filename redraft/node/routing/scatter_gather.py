@@ -30,15 +30,12 @@ from redraft.commands.command import Command, Kind
 from redraft.commands.traits import WATCHES
 from redraft.error_codes import IS_MOVING, UNKNOWN_OUTCOME
 from redraft.errors import CommandError
-from redraft.node.base.slot_map import SlotMap
 from redraft.node.clients.blocked import Blocked, WaitKind
-from redraft.node.clients.memory_limits import MemoryLimits
-from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import Session
 from redraft.node.routing.scan import Scan
 from redraft.node.routing.sub_sessions import SubSessions
+from redraft.node.services import NodeServices
 from redraft.node.shards.context import ShardContext
-from redraft.node.shards.services import NodeServices
 from redraft.node.transactions.splitting import ERRORS, ReplyMerger, SubRequest, policy_of
 from redraft.resp.budget import TOO_LARGE
 from redraft.resp.encoder import encode
@@ -83,14 +80,12 @@ class _ScatteredCommand(NamedTuple):
 class ScatterGather:
     """Tracks a node's in-flight multi-shard commands."""
 
-    def __init__(
-        self, node: NodeServices[ShardContext], registry: SessionRegistry, limits: MemoryLimits, slot_map: SlotMap
-    ) -> None:
-        self._sub_sessions = SubSessions(node, registry)
-        self._registry = registry
+    def __init__(self, node: NodeServices[ShardContext]) -> None:
+        self._sub_sessions = SubSessions(node, node.registry)
+        self._registry = node.registry
         self._node = node
-        self._limits = limits
-        self._slot_map = slot_map
+        self._limits = node.clients.limits
+        self._slot_map = node.slot_map
         self.in_flight: list[_ScatteredCommand] = []
         self._await_replies = node.scheduler.collect.task(self.answer_finished, lambda: self.in_flight)
 

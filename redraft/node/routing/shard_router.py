@@ -40,12 +40,9 @@ from redraft.commands.traits import (
 from redraft.error_codes import IS_MOVING
 from redraft.errors import CommandError
 from redraft.ids import SLOT_COUNT
-from redraft.node.admission.checks import Admission
 from redraft.node.base.read_permit import ReadPermit
-from redraft.node.base.slot_map import FROZEN, SlotMap
-from redraft.node.clients.registry import SessionRegistry
+from redraft.node.base.slot_map import FROZEN
 from redraft.node.clients.session import HOLDS_PENDING, Session
-from redraft.node.clients.time_slices import TimeSlices
 from redraft.node.dispatch.resolver import Destination, Resolved
 from redraft.node.routing import spanning_watches
 from redraft.node.routing.cross_shard import MAX_PIPELINE_BYTES, CrossShardRequests
@@ -55,9 +52,8 @@ from redraft.node.routing.locator import ShardLocator
 from redraft.node.routing.pipeline_batcher import PipelineBatcher
 from redraft.node.routing.scan import Scan
 from redraft.node.routing.scatter_gather import Repeat, ScatterGather
-from redraft.node.scripts.script_cache import ReceivedScripts
+from redraft.node.services import NodeServices
 from redraft.node.shards.context import ShardContext
-from redraft.node.shards.services import NodeServices
 from redraft.node.transactions.splitting import (
     ReplyMerger,
     SubRequest,
@@ -92,29 +88,24 @@ class ShardRouter:
     def __init__(
         self,
         node: NodeServices[ShardContext],
-        admission: Admission,
-        registry: SessionRegistry,
         pipeline_batcher: PipelineBatcher,
-        script_cache: ReceivedScripts,
-        slot_map: SlotMap,
         scatter_gather: ScatterGather,
-        slices: TimeSlices,
         cross_shard: CrossShardRequests,
     ) -> None:
         self._cross_shard = cross_shard
         self._node = node
-        self._admission = admission
-        self._registry = registry
+        self._admission = node.policy.admission
+        self._registry = node.registry
         self._pipeline_batcher = pipeline_batcher
-        self._script_cache = script_cache
-        self._slot_map = slot_map
+        self._script_cache = node.scripting.cache
+        self._slot_map = node.slot_map
         self._scatter_gather = scatter_gather
-        self._slices = slices
+        self._slices = node.clients.slices
         self.is_partitioned = False
         """Whether the node has had several shards. Until then, any keys may be used together."""
-        self.held = HeldSessions(node, registry)
-        self._local_shards = LocalShards(node, slot_map)
-        self._locator = ShardLocator(node.table, slot_map, script_cache, cross_shard)
+        self.held = HeldSessions(node)
+        self._local_shards = LocalShards(node)
+        self._locator = ShardLocator(node, cross_shard)
 
     def route(
         self, session: Session, commands: list[list[bytes]], packed: bytes | None, permit: ReadPermit | None

@@ -16,16 +16,13 @@ from types import NoneType
 import msgspec
 
 from redraft.ids import NO_NODE, NodeId, is_gateway
-from redraft.node.base.state import NodeState
-from redraft.node.clients.pubsub import Channels
-from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import Session
 from redraft.node.clients.subscriptions import NAMED
-from redraft.node.peers.members import Members
+from redraft.node.core import NodeCore
 from redraft.node.sentinel.events import SWITCH_MASTER, events_between, sentinel_events_between
 from redraft.node.sentinel.topology import NO_PORTS, Audience, ClientPorts, Instance, Topology, TopologyReader
 from redraft.node.shards.context import ShardContext
-from redraft.node.transport.queries import PeerQueries, QueryKind
+from redraft.node.transport.queries import QueryKind
 
 log = logging.getLogger("redraft.node")
 
@@ -57,22 +54,15 @@ class SavedView(msgspec.Struct, frozen=True):
 class SentinelDiscovery:
     """A node's Sentinel role."""
 
-    def __init__(
-        self,
-        node: NodeState[ShardContext],
-        registry: SessionRegistry,
-        channels: Channels,
-        members: Members,
-        queries: PeerQueries,
-    ) -> None:
+    def __init__(self, node: NodeCore[ShardContext]) -> None:
         self._node = node
-        self._registry = registry
-        self._channels = channels
-        self.port_channels = channels.new_namespace()
+        self._registry = node.registry
+        self._channels = node.clients.channels
+        self.port_channels = node.clients.channels.new_namespace()
         """The channels of the Sentinel port."""
-        self._members = members
-        self._queries = queries
-        self._reader = TopologyReader(node, members)
+        self._members = node.network.members
+        self._queries = node.network.queries
+        self._reader = TopologyReader(node)
         self._has_clients = False
         self._is_active = False
         """Whether discovery is in use at the data port of any node."""
@@ -84,8 +74,10 @@ class SentinelDiscovery:
         """The topology that each audience's subscribers know."""
         self._was_master = False
         self._quorum_seen_ms = node.monotonic_ms()
-        queries.serve(ANNOUNCEMENT, self._on_announcement)
-        registry.session_closed.subscribe(self._forget)  # precedes the data channels, which then find nothing to remove
+        node.network.queries.serve(ANNOUNCEMENT, self._on_announcement)
+        node.registry.session_closed.subscribe(
+            self._forget
+        )  # precedes the data channels, which then find nothing to remove
         self._schedule = node.scheduler.deferrable_tick.task(self.tick, self._needs_ticks)
         node.scheduler.every(SUBSCRIBER_CHECK_TICKS, self._schedule)
         for option in ("sentinel-master-name", "sentinel-port"):

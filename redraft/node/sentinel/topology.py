@@ -13,9 +13,8 @@ import msgspec
 
 from redraft.ids import NO_NODE, NodeId
 from redraft.node.admission.redirect import host_and_port
-from redraft.node.base.state import NodeState
 from redraft.node.clients.session import Session
-from redraft.node.peers.members import Members
+from redraft.node.core import NodeCore
 from redraft.node.sentinel.link import SentinelLink
 from redraft.node.shards.context import ShardContext
 from redraft.raft import quorum
@@ -79,9 +78,9 @@ class Topology(NamedTuple):
 class TopologyReader:
     """Derives the topology from the members and shard leaders, without contacting peers or waking shards."""
 
-    def __init__(self, node: NodeState[ShardContext], members: Members) -> None:
+    def __init__(self, node: NodeCore[ShardContext]) -> None:
         self._node = node
-        self._members = members
+        self._members = node.network.members
         self.last_master = NO_NODE
         self.peer_ports: dict[NodeId, ClientPorts] = {}
 

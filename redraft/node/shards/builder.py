@@ -10,8 +10,8 @@ from redraft.keyspace.key_cursors import KeyCursors
 from redraft.keyspace.ownership import Ownership
 from redraft.node.admission.session_commands import CallContext
 from redraft.node.base.slot_map import shard_index_of
-from redraft.node.shards.context import ShardContext, Stored
-from redraft.node.shards.services import Factories, NodeServices
+from redraft.node.services import NodeServices
+from redraft.node.shards.context import Factories, ShardContext, Stored
 from redraft.raft.config import RaftConfig
 from redraft.raft.log import LogStorage
 from redraft.raft.member import RaftNode

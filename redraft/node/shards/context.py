@@ -12,60 +12,42 @@ from typing import NamedTuple
 
 from redraft.ids import NodeId
 from redraft.keyspace.keyspace import Keyspace
-from redraft.node.admission.redirect import Redirect
-from redraft.node.admission.session_commands import CallContext, SessionCommands
-from redraft.node.base.events import Event
-from redraft.node.base.state import ShardState
-from redraft.node.dispatch.dispatcher import Dispatcher
-from redraft.node.dispatch.forward_request import ForwardedRequest
-from redraft.node.dispatch.mixed_dispatch import MixedDispatch
-from redraft.node.dispatch.read_batcher import ReadBatcher
-from redraft.node.dispatch.resolver import Resolver
-from redraft.node.dispatch.transaction import Transactions
-from redraft.node.forwarding.answer_handler import AnswerHandler
+from redraft.node.admission.session_commands import CallContext
+from redraft.node.dispatch.components import ShardDispatch
 from redraft.node.forwarding.follower_dispatch import FollowerDispatch
+from redraft.node.forwarding.forwarder import Forwarder
+from redraft.node.forwarding.read_index import ReadIndexReads
 from redraft.node.forwarding.request_handler import RequestHandler
 from redraft.node.forwarding.write_batcher import WriteBatcher
-from redraft.node.replica.access.apply_prefetch import ApplyPrefetch
-from redraft.node.replica.access.blocking import Blocking
-from redraft.node.replica.access.claim_timers import ClaimTimers
-from redraft.node.replica.access.execution_check import ExecutionCheck
-from redraft.node.replica.access.expiry import ActiveExpiry
-from redraft.node.replica.access.lock_gate import LockGate
-from redraft.node.replica.access.prepared_keys import PreparedKeys
-from redraft.node.replica.access.proxy_sessions import ProxySessions
-from redraft.node.replica.access.session_prefetch import SessionPrefetch
-from redraft.node.replica.access.shard_access import ShardAccess
-from redraft.node.replica.access.watches import Watches
-from redraft.node.replica.durability_waits import DurabilityWaits
-from redraft.node.replica.flush.flusher import Flusher
+from redraft.node.peers.clock_offsets import ClockOffsets
 from redraft.node.replica.flush.idle_flush import IdleFlush
-from redraft.node.replica.flush.image_digests import ImageDigests
-from redraft.node.replica.flush.image_repair import ImageRepair
 from redraft.node.replica.flush.replica_repair import ReplicaRepair
 from redraft.node.replica.flush.storage import ShardStorage
 from redraft.node.replica.indexer import Indexer
-from redraft.node.replica.leadership import Leadership
-from redraft.node.replica.locks.table import LockTable
-from redraft.node.replica.memory.eviction import Evictor
-from redraft.node.replica.memory.eviction_candidates import EvictionCandidates
-from redraft.node.replica.memory.key_accesses import KeyAccesses
-from redraft.node.replica.memory.memory_quota import MemoryQuota
-from redraft.node.replica.memory.write_quota import WriteQuota
-from redraft.node.scripts.handover import Handover
-from redraft.node.scripts.policy import CallPolicy
-from redraft.node.scripts.runner import Scripts
-from redraft.node.scripts.site import ScriptSite, ShardSite
-from redraft.node.scripts.sources import ScriptSources
+from redraft.node.replica.shard_clock import ShardClock
+from redraft.node.scripts.busy_script import BusyScript
+from redraft.node.services import NodeServices
 from redraft.node.shards.delivery import ReplyDelivery
 from redraft.node.shards.ready_loop import ReadyLoop
 from redraft.node.shards.replica_lifecycle import ReplicaLifecycle
-from redraft.node.shards.services import Factories, NodeServices
 from redraft.node.shards.timeouts import BatchTimeouts
+from redraft.node.transport.outbox import Outbox
 from redraft.raft.messages import SnapshotMeta
 from redraft.shard.batch import Batch
 from redraft.shard.shard import AppliedPoint, Shard
 from redraft.values.thresholds import Thresholds
+
+
+class Factories(NamedTuple):
+    """Constructors of the components that the simulator replaces with instrumented subclasses."""
+
+    peers: Callable[..., Outbox] = Outbox
+    busy: Callable[..., BusyScript] = BusyScript
+    clock_offsets: Callable[..., ClockOffsets] = ClockOffsets
+    shard: Callable[..., Shard] = Shard
+    clocks: Callable[..., ShardClock] = ShardClock
+    reads: Callable[..., ReadIndexReads] = ReadIndexReads
+    forwarder: Callable[..., Forwarder] = Forwarder
 
 
 class Stored(NamedTuple):
@@ -76,7 +58,7 @@ class Stored(NamedTuple):
     storage: ShardStorage
 
 
-class ShardContext(ShardState):
+class ShardContext(ShardDispatch):
     """The components of one shard on one node. `ShardBuilder` creates it."""
 
     def __init__(
@@ -87,240 +69,25 @@ class ShardContext(ShardState):
         new_context: Callable[[ShardContext], CallContext],
         factories: Factories,
     ) -> None:
-        super().__init__(node, shard)
-        self.needs_leader: Event[[ForwardedRequest]] = Event()
-        """A request cannot be executed locally and must be forwarded to the leader."""
-
-        # The replica.
-        self.clocks = factories.clocks(node, self, node.peers, node.network.clock_offsets)
-        self.locks = LockTable(shard, node.table)
-        self.leadership = Leadership(
-            node, self, self.locks, self.clocks, node.registry, node.peers, node.network.clock_offsets
-        )
-        self.watches = Watches(node, shard)
-        self.proxies = ProxySessions(node, self, node.registry, node.peers)
-        self.active_expiry = ActiveExpiry(node, self, self.locks, node.clients.pause, node.memory.prefetcher)
-        self.prepared_keys = PreparedKeys(shard, self.watches, self.locks)
-        shard.raft.apply_gate = ApplyPrefetch(node, self, node.memory.prefetcher).admit
-        prefetch = SessionPrefetch(shard, node.table, node.registry, node.memory.prefetcher)
-        gate = LockGate(shard, node.table, self.locks, node.registry, self.proxies)
-        self.check = ExecutionCheck(self, node.table, node.slot_map)
-        self.access = ShardAccess(
-            shard, self.check, self.active_expiry, self.watches, self.prepared_keys, prefetch, self.locks, gate
-        )
-        claim_timers = ClaimTimers(node, self, self.locks, node.registry.timers, node.clients.pause, self.clocks.now_ms)
-        self.blocking = Blocking(
-            node, self, self.access, node.registry, node.stats.recorder, self.proxies, claim_timers
-        )
-        self.durability_waits = DurabilityWaits(node.registry, node.clock, shard.raft)
-        image_repair = ImageRepair(self, node.storage.image_repairs, self.leadership, storage, node.storage.integrity)
-        self.flusher = Flusher(
-            node,
-            self,
-            node.storage.flush_queue,
-            node.jobs,
-            node.memory.prefetcher,
-            storage,
-            node.storage.log_retention,
-            image_repair,
-        )
-        self.digests = ImageDigests(self.flusher, storage, node.jobs)
-        self.memory_quota = MemoryQuota(
-            node,
-            self,
-            node.memory.duplicates,
-            node.memory.eviction_hold,
-            node.memory.eviction_peers,
-            node.memory.quotas,
-        )
-        self.quota = WriteQuota(node.settings, node.clients.limits, self.memory_quota, shard)
-        self.key_accesses = KeyAccesses(node, shard, node.peers)
-        candidates = EvictionCandidates(node, shard, self.locks, self.key_accesses, node.memory.duplicates)
-        self.evictor = Evictor(node, self, candidates, node.peers, self.watches)
-
-        node.memory.value_cache.add(
-            shard.keyspace, storage.read, partial(node.storage.flush_pacer.request, shard), storage.read_all
-        )
-
-        # Local execution.
-        self.redirect = Redirect(node, self, node.network.members, node.peers)
-        self.session_commands = SessionCommands(
-            node, node.stats.recorder, node.clients.incremental, node.stats.counters, new_context(self)
-        )
-        self.handover = Handover(self.shard, node.policy.level_wait, node.registry, node.settings, self.access)
-        site = ShardSite(
-            shard,
-            self.clocks,
-            self.memory_quota,
-            node.policy.min_replicas,
-            node.scripting.cache,
-            node.scripting.busy,
-            self.handover,
-        )
-        self.scripts = self.new_scripts(node, site)
-        self.resolver = Resolver(
-            node,
-            self,
-            node.policy.admission,
-            node.network.bootstrap,
-            node.policy.level_wait,
-            node.clients.pause,
-            node.peers,
-            self.redirect,
-            self.memory_quota,
-            self.scripts,
-            node.slot_map,
-            node.policy.min_replicas,
-            node.report_barrier,
-            node.registry.exec_undo,
-        )
-        self.read_batcher = ReadBatcher(node, self, self.access, node.registry, self.leadership, node.clients.slices)
-        self.mixed = MixedDispatch(
-            self.shard,
-            node.table,
-            self.access,
-            node.policy.admission,
-            self.memory_quota,
-            self.quota,
-            node.clients.slices,
-        )
-        self.dispatcher = Dispatcher(
-            node,
-            self,
-            self.access,
-            node.policy.admission,
-            self.blocking,
-            node.scripting.busy,
-            self.read_batcher,
-            node.registry,
-            node.stats.recorder,
-            node.policy.level_wait,
-            self.mixed,
-            node.clients.pause,
-            self.quota,
-            self.resolver,
-            self.memory_quota,
-            self.scripts,
-            self.session_commands,
-            node.stats.counters,
-            node.clients.slices,
-            self.watches,
-        )
-        self.exec = Transactions(
-            node,
-            self,
-            self.access,
-            node.clients.channels,
-            node.registry,
-            self.needs_leader,
-            node.stats.recorder,
-            self.quota,
-            self.resolver,
-            self.dispatcher,
-            self.session_commands,
-            self.watches,
-            self.scripts,
-        )
-
-        # Execution at another node, or for another node.
-        self.reads = factories.reads(
-            node,
-            self,
-            self.clocks,
-            self.read_batcher,
-            node.registry,
-            self.leadership,
-            self.needs_leader,
-            node.peers,
-            self.dispatcher,
-            node.slot_map,
-            node.clients.slices,
-            self.prepared_keys,
-        )
-        self.write_batcher = WriteBatcher(node, self, node.registry, self.needs_leader)
-        self.forwarder = factories.forwarder(
-            node,
-            self,
-            self.blocking,
-            self.write_batcher,
-            node.registry,
-            self.leadership,
-            node.network.liveness,
-            node.peers,
-            self.reads,
-            self.resolver,
-            self.memory_quota,
-            self.dispatcher,
-            node.slot_map,
-            node.clients.slices,
-            self.watches,
-            node.inquiries,
-        )
-        self.answer_handler = AnswerHandler(
-            node, self, self.forwarder, self.blocking, node.registry, self.exec,
-            node.stats.recorder, node.peers, self.handover, node.inquiries, node.retries,
-        )  # fmt: skip
-        self.answer_handler.script_spans.subscribe(node.scripting.spanning.record_by_name)
-        self.follower_dispatch = FollowerDispatch(
-            node,
-            self,
-            node.policy.admission,
-            self.write_batcher,
-            self.forwarder,
-            node.peers,
-            self.reads,
-            self.resolver,
-            self.dispatcher,
-            node.scripting.cache,
-            node.clients.slices,
-            self.watches,
-        )
-        self.request_handler = RequestHandler(
-            node,
-            self,
-            node.policy.admission,
-            self.memory_quota,
-            self.blocking,
-            node.registry,
-            self.check,
-            self.forwarder,
-            self.leadership,
-            node.peers,
-            self.proxies,
-            self.dispatcher,
-            self.mixed,
-            node.slot_map,
-            node.clients.slices,
-            self.watches,
-            node.scripting.reads,
-        )
+        super().__init__(node, shard, storage, new_context(self), factories.clocks)
+        self._build_dispatch(node)
+        self.reads = factories.reads(node, self)
+        self.write_batcher = WriteBatcher(node, self)
+        self.forwarder = factories.forwarder(node, self, self.write_batcher, self.reads)
+        self.follower_dispatch = FollowerDispatch(node, self, self.write_batcher, self.forwarder, self.reads)
+        self.request_handler = RequestHandler(node, self, self.forwarder)
 
         self.repair = ReplicaRepair(node, self, self.flusher, self.leadership, storage, node.storage.integrity)
-        self.delivery = ReplyDelivery(node, self, self.blocking, self.proxies, self.memory_quota, self.handover)
+        self.delivery = ReplyDelivery(node, self)
         self._timeouts = BatchTimeouts(
             node, self, self.delivery, lambda proxy, text: node.shards[proxy.shard_index].proxies.fail(proxy, text)
         )
-        self.lifecycle = ReplicaLifecycle(
-            node, self, self.delivery, self.flusher, self.repair, storage, self.blocking, self.watches
-        )
-        self.ready_loop = ReadyLoop(
-            node,
-            self,
-            self.clocks,
-            self.leadership,
-            self.delivery,
-            self.lifecycle,
-            self.repair,
-            self.blocking,
-            self.reads,
-            self.forwarder,
-            self.durability_waits,
-            self.locks,
-        )
+        self.lifecycle = ReplicaLifecycle(node, self, self.delivery, self.repair, storage)
+        self.ready_loop = ReadyLoop(node, self, self.delivery, self.lifecycle, self.repair, self.reads, self.forwarder)
         self.indexer = Indexer(node, shard, lambda: node.memory.guard.is_full)
         self._key_sorter = node.storage.key_sorter
         self._schedule_tick = node.scheduler.raft_tick.task(self._tick)
-        self._idle_flush = IdleFlush(shard, self.flusher, node.settings, node.clock, node.registry.timers)
+        self._idle_flush = IdleFlush(node, shard, self.flusher)
         self._subscribe()
         self._register(node)
         shard.admit_entry = node.disk.admit_proposal
@@ -344,7 +111,7 @@ class ShardContext(ShardState):
             self.request_handler, self.evictor, self.locks,
         ):  # fmt: skip
             leadership.lost.subscribe(part.on_leadership_lost)
-        leadership.peer_deposed.subscribe(self.answer_handler.on_leader_lost, self.reads.on_lost)
+        leadership.peer_deposed.subscribe(self.forwarder.on_leader_lost, self.reads.on_lost)
         leadership.won.subscribe(self.clocks.lead, self.blocking.clear)
         leadership.became_ready.subscribe(self.memory_quota.refresh, self.active_expiry.watch)
         leadership.transferring.subscribe(partial(self.ready_loop.propose, everything=True))
@@ -357,25 +124,6 @@ class ShardContext(ShardState):
         if self.watches.watchers:
             self.watches.on_batched(self._node.table.lookup_logged(argv), argv, database, batch)
         self.activate()
-
-    def new_scripts(self, node: NodeServices[ShardContext], site: ScriptSite) -> Scripts:
-        """Assemble a script runner with a Lua state of its own."""
-        policy = CallPolicy(
-            site,
-            node.scripting.busy,
-            self.handover,
-            node,
-            node.policy.access,
-            node.policy.min_replicas,
-            node.registry,
-            self.session_commands,
-            node.clients.channels,
-            node.stats.recorder,
-        )
-        return Scripts(
-            ScriptSources(node, self.shard, node.scripting.cache, policy), policy, node, self.shard, node.policy.access,
-            node.stats.recorder, node.scripting.reads, node.clients.slices, self.watches,
-        )  # fmt: skip
 
     def _register(self, node: NodeServices[ShardContext]) -> None:
         """Connect this shard to the node's shared components and settings."""
@@ -445,10 +193,10 @@ class ShardContext(ShardState):
         ):  # fmt: skip
             part.check()
 
-    def lose_link(self, peer: NodeId) -> None:
+    def lose_link(self, peer: NodeId, *, is_inbound: bool) -> None:
         """Handle the loss of a peer link and of this shard's messages in flight on it."""
-        self.shard.raft.on_lost(peer)
-        self.answer_handler.on_lost(peer)
+        (self.request_handler.on_link_lost if is_inbound else self.shard.raft.on_lost)(peer)
+        self.forwarder.on_lost(peer)
         self.reads.on_lost(peer)
 
     def on_snapshot_delivered(self, peer: NodeId, meta: SnapshotMeta) -> None:

@@ -12,12 +12,10 @@ from redraft.node.clients.session import Segment, Session
 from redraft.node.clients.unknown_outcome import is_lost_leader_error
 from redraft.node.clients.write_refusal import is_cluster_down
 from redraft.node.forwarding.retry import Retry
-from redraft.node.replica.access.blocking import FOLLOW_MS, Blocking
-from redraft.node.replica.access.proxy_sessions import ProxySessions
+from redraft.node.replica.access.blocking import FOLLOW_MS
 from redraft.node.replica.access.shard_access import WaitReceiver
-from redraft.node.replica.memory.memory_quota import MemoryQuota
-from redraft.node.scripts.handover import Handover
-from redraft.node.shards.services import NodeServices
+from redraft.node.services import NodeServices
+from redraft.node.shard_services import ShardServices
 from redraft.resp.encoder import ENCODED_OK, encode, encode_all
 from redraft.resp.reply import OK
 from redraft.shard.batch import Batch, EffectReplay, Transaction
@@ -41,22 +39,14 @@ def _may_write(command: Command | Transaction | EffectReplay) -> bool:
 class ReplyDelivery:
     """Answers, requeues or fails the writes of one shard."""
 
-    def __init__(
-        self,
-        node: NodeServices[ShardState],
-        state: ShardState,
-        blocking: Blocking,
-        proxies: ProxySessions,
-        memory_quota: MemoryQuota,
-        handover: Handover,
-    ) -> None:
+    def __init__(self, node: NodeServices[ShardState], state: ShardServices) -> None:
         self._node = node
         self._shard = state.shard
-        self._blocking = blocking
-        self._memory_quota = memory_quota
+        self._blocking = state.blocking
+        self._memory_quota = state.memory_quota
         self._registry = node.registry
-        self._handover = handover
-        self._retry = Retry(node.table, node.registry, proxies, node.retries, handover)
+        self._handover = state.handover
+        self._retry = Retry(node.table, node.registry, state.proxies, node.retries, state.handover)
         self._slices = node.clients.slices
 
     def deliver(self, outcomes: list[Outcome]) -> None:

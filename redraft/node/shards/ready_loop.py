@@ -11,15 +11,11 @@ from redraft.ids import METADATA_GROUP, GroupId
 from redraft.node.base.state import ShardState
 from redraft.node.forwarding.forwarder import Forwarder
 from redraft.node.forwarding.read_index import ReadIndexReads
-from redraft.node.replica.access.blocking import Blocking
-from redraft.node.replica.durability_waits import DurabilityWaits
 from redraft.node.replica.flush.replica_repair import ReplicaRepair
-from redraft.node.replica.leadership import Leadership
-from redraft.node.replica.locks.table import LockTable
-from redraft.node.replica.shard_clock import ShardClock
+from redraft.node.services import NodeServices
+from redraft.node.shard_services import ShardServices
 from redraft.node.shards.delivery import ReplyDelivery
 from redraft.node.shards.replica_lifecycle import ReplicaLifecycle
-from redraft.node.shards.services import NodeServices
 from redraft.raft.member import RaftNode
 from redraft.raft.messages import EntryKind
 from redraft.raft.ready import Ready
@@ -72,31 +68,26 @@ class ReadyLoop:
     def __init__(
         self,
         node: NodeServices[ShardState],
-        state: ShardState,
-        clocks: ShardClock,
-        leadership: Leadership,
+        state: ShardServices,
         delivery: ReplyDelivery,
         lifecycle: ReplicaLifecycle,
         repair: ReplicaRepair,
-        blocking: Blocking,
         reads: ReadIndexReads,
         forwarder: Forwarder,
-        durability_waits: DurabilityWaits,
-        locks: LockTable,
     ) -> None:
-        self._locks = locks
+        self._locks = state.locks
         self._node = node
         self._state = state
         self._shard = state.shard
-        self._clocks = clocks
-        self._leadership = leadership
+        self._clocks = state.clocks
+        self._leadership = state.leadership
         self._deliver = delivery.deliver
         self._lifecycle = lifecycle
         self._repair = repair
-        self._blocking = blocking
+        self._blocking = state.blocking
         self._reads = reads
         self._forwarder = forwarder
-        self._durability_waits = durability_waits
+        self._durability_waits = state.durability_waits
         self._peers = node.peers
         self._applied_ms = -1
         """The start of the last tick that applied entries."""

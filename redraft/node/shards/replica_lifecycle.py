@@ -9,13 +9,11 @@ from redraft.errors import CorruptDataError, DiskFullError
 from redraft.ids import Index, NodeId
 from redraft.node.base.slot_map import shard_index_of
 from redraft.node.base.state import ShardState
-from redraft.node.replica.access.blocking import Blocking
-from redraft.node.replica.access.watches import Watches
-from redraft.node.replica.flush.flusher import Flusher
 from redraft.node.replica.flush.replica_repair import ReplicaRepair
 from redraft.node.replica.flush.storage import ShardStorage
+from redraft.node.services import NodeServices
+from redraft.node.shard_services import ShardServices
 from redraft.node.shards.delivery import ReplyDelivery
-from redraft.node.shards.services import NodeServices
 from redraft.raft.messages import SnapshotMeta
 
 log = logging.getLogger("redraft.node")
@@ -27,23 +25,20 @@ class ReplicaLifecycle:
     def __init__(
         self,
         node: NodeServices[ShardState],
-        state: ShardState,
+        state: ShardServices,
         delivery: ReplyDelivery,
-        flusher: Flusher,
         repair: ReplicaRepair,
         storage: ShardStorage,
-        blocking: Blocking,
-        watches: Watches,
     ) -> None:
         self._node = node
         self._state = state
         self._shard = state.shard
         self._delivery = delivery
-        self._flusher = flusher
+        self._flusher = state.flusher
         self._repair = repair
         self._storage = storage
-        self._blocking = blocking
-        self._watches = watches
+        self._blocking = state.blocking
+        self._watches = state.watches
         self.ownership, self.conf = state.shard.keyspace.ownership, state.shard.applied.conf
         """The shard's slots and members at the last slot map refresh."""
         self.slots_index = 0 if self.ownership is None else state.shard.applied.index
@@ -53,11 +48,11 @@ class ReplicaLifecycle:
         self.ignores_raft = False
         """Whether incoming Raft messages are ignored because the replica may be about to be dropped."""
         self.watch = node.scheduler.end.task(
-            self._continue, lambda: self.drop_pending or repair.is_active or flusher.repair.needs_rebuild
+            self._continue, lambda: self.drop_pending or repair.is_active or state.flusher.repair.needs_rebuild
         )
         """Waits for the threads and transfers on which a drop or a repair depends."""
         self._announce = node.scheduler.background.task(lambda: node.snapshot_needed.emit(state.shard_index))
-        flusher.repair.abandoned.subscribe(self.watch)
+        state.flusher.repair.abandoned.subscribe(self.watch)
 
     def _continue(self) -> None:
         self._repair.step()  # a log repair suspends the Ready loop

@@ -17,8 +17,8 @@ from redraft.node.base.state import ShardState
 from redraft.node.base.wait_limit import wait_limit_ms
 from redraft.node.clients.origin import SessionKind
 from redraft.node.clients.session import ReplyMode, Segment, Session
+from redraft.node.services import NodeServices
 from redraft.node.shards.delivery import ReplyDelivery
-from redraft.node.shards.services import NodeServices
 from redraft.resp.encoder import encode
 from redraft.shard.batch import Batch
 from redraft.shard.shard import AppliedPoint

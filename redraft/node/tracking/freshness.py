@@ -15,9 +15,10 @@ from typing import NamedTuple
 import msgspec
 
 from redraft.ids import NodeId
-from redraft.node.base.state import NodeState, ShardState
+from redraft.node.base.state import ShardState
+from redraft.node.core import NodeCore
 from redraft.node.feed.shard_feed import ShardFeed
-from redraft.node.transport.queries import PeerQueries, QueryKind
+from redraft.node.transport.queries import QueryKind
 
 INTERVAL_NS = 500_000_000
 MAX_LAG_NS = 2_000_000_000
@@ -43,13 +44,13 @@ class _Poll(NamedTuple):
 class Freshness:
     """Compares the feed's positions with the leaders' commit indexes."""
 
-    def __init__(self, node: NodeState[ShardState], queries: PeerQueries, feed: ShardFeed) -> None:
+    def __init__(self, node: NodeCore[ShardState], feed: ShardFeed) -> None:
         self._node = node
-        self._queries = queries
+        self._queries = node.network.queries
         self._feed = feed
         self._complete_ns: dict[int, int] = {}
         self._polls: list[_Poll] = []
-        queries.serve(PROGRESS, self._progress)
+        node.network.queries.serve(PROGRESS, self._progress)
 
     def start(self) -> None:
         """Begin with no lag, since nothing is cached yet."""

@@ -11,11 +11,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from redraft.node.base.slot_map import SlotMap, shard_index_of
-from redraft.node.base.state import NodeState, ShardState
-from redraft.node.clients.registry import SessionRegistry
+from redraft.node.base.slot_map import shard_index_of
+from redraft.node.base.state import ShardState
 from redraft.node.clients.session import HOLDS_OUTPUT, NO_REPLY, Session
-from redraft.node.clients.time_slices import TimeSlices
+from redraft.node.core import NodeCore
 from redraft.node.tracking.client import CachingClient
 from redraft.node.tracking.freshness import INTERVAL_NS, Freshness
 from redraft.node.tracking.groups import CommandGroup, next_group
@@ -36,19 +35,16 @@ class Gate:
 
     def __init__(
         self,
-        node: NodeState[ShardState],
-        registry: SessionRegistry,
-        slices: TimeSlices,
-        slot_map: SlotMap,
+        node: NodeCore[ShardState],
         clients: dict[Session, CachingClient],
         freshness: Freshness,
         invalidator: Invalidator,
         own_writes: OwnWrites,
     ) -> None:
         self._node = node
-        self._registry = registry
-        self._slices = slices
-        self._slot_map = slot_map
+        self._registry = node.registry
+        self._slices = node.clients.slices
+        self._slot_map = node.slot_map
         self._clients = clients
         self._freshness = freshness
         self._invalidator = invalidator

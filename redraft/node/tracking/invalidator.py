@@ -10,13 +10,11 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from collections.abc import Set as AbstractSet
 
-from redraft.common.clock import Clock
-from redraft.config.settings import Settings
-from redraft.node.base.slot_map import SlotMap
-from redraft.node.clients.registry import SessionRegistry
+from redraft.node.base.state import ShardState
 from redraft.node.clients.script_reads import RunId
 from redraft.node.clients.session import Session
 from redraft.node.clients.write_digests import KeyAccess
+from redraft.node.core import NodeCore
 from redraft.node.tracking.client import CachingClient
 from redraft.node.tracking.groups import UNKNOWN_CHANGE, Change, CommandGroup, is_trackable, may_access
 from redraft.node.tracking.messages import Keys, send_invalidation
@@ -39,20 +37,17 @@ class Invalidator:
 
     def __init__(
         self,
-        settings: Settings,
-        clock: Clock,
-        registry: SessionRegistry,
-        slot_map: SlotMap,
+        node: NodeCore[ShardState],
         table: TrackingTable,
         redirects: Redirects,
         recent: RecentChanges,
         will_see: Callable[[Session, list[bytes], Change], bool],
     ) -> None:
         """`will_see` tells whether a read in flight is certain to execute after a change."""
-        self._settings = settings
-        self._clock = clock
-        self._registry = registry
-        self._slot_map = slot_map
+        self._settings = node.settings
+        self._clock = node.clock
+        self._registry = node.registry
+        self._slot_map = node.slot_map
         self._table = table
         self._redirects = redirects
         self._recent = recent

@@ -18,13 +18,13 @@ from redraft.commands.footprint import footprint
 from redraft.commands.scopes import key_names
 from redraft.ids import GroupId, Index, NodeId
 from redraft.levels import ALL_SCRIPT_READS
-from redraft.node.base.state import NodeState
 from redraft.node.clients.write_digests import digests, write_accesses
+from redraft.node.core import NodeCore
 from redraft.node.shards.context import ShardContext
 from redraft.node.tracking.access_order import KeyHistory, key_histories
 from redraft.node.tracking.client import CachingClient
 from redraft.node.tracking.groups import Change, CommandGroup
-from redraft.node.transport.queries import PeerQueries, QueryKind
+from redraft.node.transport.queries import QueryKind
 from redraft.raft.errors import CompactedError
 from redraft.shard import entry
 from redraft.shard.script_context import LoggedCall
@@ -45,12 +45,12 @@ EXACT_WRITES = QueryKind("tracking.exact-writes", tuple[int, int, list[bytes]], 
 class OwnWrites:
     """Compares a group's writes with the log entries that changed its keys."""
 
-    def __init__(self, node: NodeState[ShardContext], queries: PeerQueries) -> None:
+    def __init__(self, node: NodeCore[ShardContext]) -> None:
         self._node = node
-        self._queries = queries
+        self._queries = node.network.queries
         for kind, digest in ((LOGGED_WRITES, self._digest_entry), (EXACT_WRITES, self._digest_exactly)):
             # The other clients of an entry's batch are about to need it too.
-            queries.serve(kind, partial(_answer, lru_cache(maxsize=1)(digest)))
+            node.network.queries.serve(kind, partial(_answer, lru_cache(maxsize=1)(digest)))
 
     def discard(self, client: CachingClient, group: CommandGroup) -> None:
         """Remove the client's own changes from an executed group. Done once `group.open_queries` is 0."""

@@ -13,14 +13,14 @@ from dataclasses import dataclass
 from functools import partial
 from types import NoneType
 
-from redraft.common.clock import Clock
 from redraft.ids import NodeId
-from redraft.node.clients.registry import SessionRegistry
+from redraft.node.base.state import ShardState
 from redraft.node.clients.session import Session
+from redraft.node.core import NodeCore
 from redraft.node.tracking.client import CachingClient
 from redraft.node.tracking.freshness import INTERVAL_NS, MAX_LAG_NS
 from redraft.node.tracking.messages import Keys, push, send_invalidation
-from redraft.node.transport.queries import PeerQueries, QueryKind
+from redraft.node.transport.queries import QueryKind
 from redraft.resp.reply import Push
 
 log = logging.getLogger("redraft.node")
@@ -40,16 +40,16 @@ INVALIDATE = QueryKind("tracking.invalidate", tuple[int, Keys], NoneType)
 class RedirectTargets:
     """Serves the local connections to which clients redirect."""
 
-    def __init__(self, clock: Clock, registry: SessionRegistry, queries: PeerQueries) -> None:
-        self._clock = clock
-        self._registry = registry
+    def __init__(self, node: NodeCore[ShardState]) -> None:
+        self._clock = node.clock
+        self._registry = node.registry
         self._leases: dict[tuple[NodeId, Pair], int] = {}
         """The expiry time of each redirection from another node."""
         self._timer_runs = False
-        queries.serve(EXISTS, lambda _, target: self.find(target) is not None)
-        queries.serve(RENEW, self._renew)
-        queries.serve(RELEASE, self._release)
-        queries.serve(INVALIDATE, lambda _, message: self.send(*message))
+        node.network.queries.serve(EXISTS, lambda _, target: self.find(target) is not None)
+        node.network.queries.serve(RENEW, self._renew)
+        node.network.queries.serve(RELEASE, self._release)
+        node.network.queries.serve(INVALIDATE, lambda _, message: self.send(*message))
 
     def find(self, target: int) -> Session | None:
         """The local client with an id. A peer's link is not a client."""
@@ -98,17 +98,12 @@ class Redirects:
     """Sends the invalidations of local clients that use REDIRECT."""
 
     def __init__(
-        self,
-        clock: Clock,
-        registry: SessionRegistry,
-        queries: PeerQueries,
-        targets: RedirectTargets,
-        peer_of: Callable[[int], NodeId | None],
+        self, node: NodeCore[ShardState], targets: RedirectTargets, peer_of: Callable[[int], NodeId | None]
     ) -> None:
         """`peer_of` returns the other node that issued a client id, if any."""
-        self._clock = clock
-        self._registry = registry
-        self._queries = queries
+        self._clock = node.clock
+        self._registry = node.registry
+        self._queries = node.network.queries
         self._targets = targets
         self._peer_of = peer_of
         self._leases: dict[CachingClient, _Lease] = {}

@@ -17,7 +17,7 @@ from redraft.node.base.events import Event
 from redraft.node.base.slot_map import shard_index_of
 from redraft.node.base.state import ShardState
 from redraft.node.clients.session import HOLDS_OUTPUT, Segment, Session
-from redraft.node.shards.services import NodeServices
+from redraft.node.services import NodeServices
 from redraft.node.tracking.gate import Gate
 from redraft.node.tracking.held_output import HeldOutput, copy_invalidations, uncopied_invalidations
 from redraft.node.tracking.messages import Invalidation

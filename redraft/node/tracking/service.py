@@ -25,8 +25,8 @@ from redraft.node.clients.session import Session
 from redraft.node.clients.tracking_mode import TrackingMode
 from redraft.node.clients.write_digests import KeyAccess
 from redraft.node.feed.capture import KEY_CHANGES
+from redraft.node.services import NodeServices
 from redraft.node.shards.context import ShardContext
-from redraft.node.shards.services import NodeServices
 from redraft.node.tracking.client import CachingClient
 from redraft.node.tracking.freshness import INTERVAL_NS, Freshness
 from redraft.node.tracking.gate import Gate
@@ -50,30 +50,12 @@ class TrackingService:
         self._feed = node.feeds.keys
         self.clients: dict[Session, CachingClient] = {}
         self.table = TrackingTable()
-        targets = RedirectTargets(node.clock, node.registry, node.network.queries)
-        self.redirects = Redirects(node.clock, node.registry, node.network.queries, targets, self._peer_of)
-        self._freshness = Freshness(node, node.network.queries, self._feed)
+        targets = RedirectTargets(node)
+        self.redirects = Redirects(node, targets, self._peer_of)
+        self._freshness = Freshness(node, self._feed)
         self._recent = RecentChanges()
-        self._invalidator = Invalidator(
-            node.settings,
-            node.clock,
-            node.registry,
-            node.slot_map,
-            self.table,
-            self.redirects,
-            self._recent,
-            self._will_see,
-        )
-        self.gate = Gate(
-            node,
-            node.registry,
-            node.clients.slices,
-            node.slot_map,
-            self.clients,
-            self._freshness,
-            self._invalidator,
-            OwnWrites(node, node.network.queries),
-        )
+        self._invalidator = Invalidator(node, self.table, self.redirects, self._recent, self._will_see)
+        self.gate = Gate(node, self.clients, self._freshness, self._invalidator, OwnWrites(node))
         self._owners = node.slot_map.owners
         self._former_owners: dict[int, int] = {}
         """When each shard last lost slots, until the feed has reported its changes up to then."""
@@ -96,7 +78,7 @@ class TrackingService:
 
     def add_shard(self, shard_ctx: ShardContext) -> None:
         """Follow a shard's forwarded requests."""
-        shard_ctx.answer_handler.replies_recovered.subscribe(self._on_report_lost)
+        shard_ctx.forwarder.replies_recovered.subscribe(self._on_report_lost)
 
     def enable(self, session: Session, mode: TrackingMode, *, in_transaction: bool) -> None:
         """Turn tracking on, or change its options. `mode` must include the session's earlier prefixes."""

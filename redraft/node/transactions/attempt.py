@@ -20,7 +20,7 @@ from redraft.levels import EXACTLY_ONCE, ONE_PHASE_COMMIT
 from redraft.node.base.slot_map import shard_index_of
 from redraft.node.base.wait_limit import Failures
 from redraft.node.forwarding.forwarder import HOLD_MS
-from redraft.node.forwarding.outcome_inquiries import Inquiry
+from redraft.node.peers.outcome_inquiries import Inquiry
 from redraft.node.replica.min_replicas import TOO_FEW_REPLICAS, needs_replicas
 from redraft.node.transactions.ballot import Ballot
 from redraft.node.transactions.batching import batches_of

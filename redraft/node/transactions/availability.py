@@ -10,7 +10,7 @@ from redraft.error_codes import IS_MOVING, NO_LEADER
 from redraft.ids import FIRST_SHARD_GROUP, NO_NODE, GroupId, NodeId
 from redraft.levels import TRANSACTIONS
 from redraft.node.base.slot_map import SlotMap, shard_index_of
-from redraft.node.base.state import NodeState
+from redraft.node.core import NodeCore
 from redraft.node.forwarding.forwarder import HOLD_MS
 from redraft.node.shards.context import ShardContext
 from redraft.node.transactions.messenger import Messenger
@@ -45,9 +45,9 @@ class _Outage:
 class Availability:
     """A shard is unavailable from a failed lock request until its leader answers a poll with the expected slots."""
 
-    def __init__(self, node: NodeState[ShardContext], slot_map: SlotMap, messenger: Messenger) -> None:
+    def __init__(self, node: NodeCore[ShardContext], messenger: Messenger) -> None:
         self._node = node
-        self._slot_map = slot_map
+        self._slot_map = node.slot_map
         self._messenger = messenger
         self.outages: dict[int, _Outage] = {}
 

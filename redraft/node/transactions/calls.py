@@ -12,8 +12,8 @@ from typing import NoReturn, Protocol
 from redraft.commands.command import Command, Reply
 from redraft.commands.table import CommandTable
 from redraft.node.clients.session import Session
+from redraft.node.services import NodeServices
 from redraft.node.shards.context import ShardContext
-from redraft.node.shards.services import NodeServices
 from redraft.node.transactions.remote_shard import RemoteShard
 from redraft.node.transactions.script_memo import ScriptMemo
 from redraft.shard.script_context import LoggedCall

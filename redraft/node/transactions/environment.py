@@ -7,8 +7,8 @@ from typing import NamedTuple
 
 from redraft.node.base.slot_map import SlotMap
 from redraft.node.clients.pubsub_order import MessageOrder
+from redraft.node.services import NodeServices
 from redraft.node.shards.context import ShardContext
-from redraft.node.shards.services import NodeServices
 from redraft.node.stats.recorder import StatsRecorder
 from redraft.node.transactions.availability import Availability
 from redraft.node.transactions.execution import ScriptRunner

@@ -15,8 +15,8 @@ from redraft.errors import CommandError
 from redraft.keyspace.key_set import KeySet
 from redraft.node.clients.session import Session
 from redraft.node.replica.min_replicas import TOO_FEW_REPLICAS, needs_replicas
+from redraft.node.services import NodeServices
 from redraft.node.shards.context import ShardContext
-from redraft.node.shards.services import NodeServices
 from redraft.node.transactions.calls import RunAborted, ShardCalls
 from redraft.node.transactions.coverage import Coverage, Discovered
 from redraft.node.transactions.footprint import keys_by_shard, shards_of

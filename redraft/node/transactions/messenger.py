@@ -8,11 +8,9 @@ from typing import NamedTuple
 
 from redraft.ids import NO_NODE, NodeId, is_gateway
 from redraft.node.base.slot_map import shard_index_of
-from redraft.node.base.state import NodeState
 from redraft.node.base.wait_limit import wait_limit_ms
+from redraft.node.core import NodeCore
 from redraft.node.shards.context import ShardContext
-from redraft.node.transport.liveness import Liveness
-from redraft.node.transport.outbox import Outbox
 from redraft.node.transport.transaction_messages import Inquire, Submit, ToParticipant, TransactionMessage
 
 
@@ -25,12 +23,10 @@ class LocalSubmits(NamedTuple):
 class Messenger:
     """Sends messages. Local ones pass through `inbox` like those of peers, so no handler is reentered."""
 
-    def __init__(
-        self, node: NodeState[ShardContext], peers: Outbox, liveness: Liveness, schedule: Callable[[], None]
-    ) -> None:
+    def __init__(self, node: NodeCore[ShardContext], schedule: Callable[[], None]) -> None:
         self._node = node
-        self._peers = peers
-        self._liveness = liveness
+        self._peers = node.peers
+        self._liveness = node.network.liveness
         self.is_at_gateway = node.is_gateway
         self.inbox: deque[tuple[NodeId, TransactionMessage | LocalSubmits]] = deque()
         self._unanswered: dict[Inquire, None] = {}

@@ -14,8 +14,8 @@ from redraft.commands.value_keys import value_keys
 from redraft.keyspace.cache.staging import cold_among
 from redraft.keyspace.cold.store import ColdKey
 from redraft.keyspace.keyspace import Keyspace
+from redraft.node.services import NodeServices
 from redraft.node.shards.context import ShardContext
-from redraft.node.shards.services import NodeServices
 from redraft.node.transactions.operation import Operation
 from redraft.node.transport.probe_messages import Probe
 from redraft.node.transport.transaction_messages import Submit

@@ -11,8 +11,8 @@ from collections.abc import Callable
 from redraft.ids import NO_NODE, NodeId
 from redraft.levels import KEY_LOCKS
 from redraft.node.base.slot_map import shard_index_of
+from redraft.node.services import NodeServices
 from redraft.node.shards.context import ShardContext
-from redraft.node.shards.services import NodeServices
 from redraft.node.transactions.messenger import Messenger
 from redraft.node.transport.transaction_messages import Inquire, RelayedInquiries, RelayedVotes, Vote
 

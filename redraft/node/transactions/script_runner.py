@@ -14,8 +14,8 @@ from redraft.commands.tally import Tally
 from redraft.errors import CommandError
 from redraft.node.clients.session import Session
 from redraft.node.scripts.site import ShardSite
+from redraft.node.services import NodeServices
 from redraft.node.shards.context import ShardContext
-from redraft.node.shards.services import NodeServices
 from redraft.node.transactions.calls import RunAborted
 from redraft.node.transactions.script_context import CrossShardContext
 from redraft.scripting.replay import Replay

@@ -9,8 +9,8 @@ from zlib import crc32
 from redraft.commands.command import Command, Reply
 from redraft.commands.footprint import footprint
 from redraft.commands.scopes import key_names
+from redraft.node.services import NodeServices
 from redraft.node.shards.context import ShardContext
-from redraft.node.shards.services import NodeServices
 from redraft.node.transactions.availability import Availability
 from redraft.node.transactions.calls import ShardCalls
 from redraft.node.transactions.footprint import shards_of

@@ -12,8 +12,8 @@ from redraft.ids import GroupId, NodeId
 from redraft.levels import TRANSACTIONS
 from redraft.node.base.slot_map import shard_index_of
 from redraft.node.clients.session import Session
+from redraft.node.services import NodeServices
 from redraft.node.shards.context import ShardContext
-from redraft.node.shards.services import NodeServices
 from redraft.node.transactions.availability import Availability
 from redraft.node.transactions.blocking.notifier import Notifier
 from redraft.node.transactions.blocking.waits import CrossShardWaits
@@ -61,8 +61,8 @@ class TransactionService:
         self._poll = scheduler.collect.task(self.step)
         """For the rare waits whose end no message or entry reports."""
         node.slots_changed.subscribe(self._schedule_if_active)
-        self._messenger = Messenger(node, node.peers, node.network.liveness, self._schedule)
-        self._availability = Availability(node, node.slot_map, self._messenger)
+        self._messenger = Messenger(node, self._schedule)
+        self._availability = Availability(node, self._messenger)
         self.scripts = CrossShardScripts(node, self._availability)
         self._relay = Relay(node, self._messenger, self._answer)
         tickets = Tickets(f"{node.id} {node.run_id} {node.started_us}")

@@ -20,10 +20,10 @@ from redraft.cluster.users import CONFLICT, ChangeUsers, Definitions, Rules
 from redraft.errors import CommandError
 from redraft.ids import NodeId
 from redraft.levels import DECLARED_USERS, USERS
-from redraft.node.base.state import NodeState, ShardState
-from redraft.node.base.timers import Timers
-from redraft.node.peers.metadata_proposals import PROPOSAL_TIMEOUT_MS, Done, MetadataProposals
-from redraft.node.transport.queries import PeerQueries, QueryKind
+from redraft.node.base.state import ShardState
+from redraft.node.core import NodeCore
+from redraft.node.peers.metadata_proposals import PROPOSAL_TIMEOUT_MS, Done
+from redraft.node.transport.queries import QueryKind
 from redraft.node.users.definitions import UserDefinitions, Users
 from redraft.node.users.replica import UserReplica
 from redraft.raft.quorum import VoteResult, vote_result
@@ -59,29 +59,21 @@ class _Request:
 class UserEditor:
     """The queue of a node's edits."""
 
-    def __init__(
-        self,
-        node: NodeState[ShardState],
-        definitions: UserDefinitions,
-        replica: UserReplica,
-        proposals: MetadataProposals,
-        queries: PeerQueries,
-        timers: Timers,
-    ) -> None:
+    def __init__(self, node: NodeCore[ShardState], definitions: UserDefinitions, replica: UserReplica) -> None:
         self._config = node.config
         self._clock = node.clock
         self._running = node.running
         self._definitions = definitions
         self._replica = replica
-        self._proposals = proposals
-        self._queries = queries
-        self._timers = timers
+        self._proposals = node.network.proposals
+        self._queries = node.network.queries
+        self._timers = node.registry.timers
         self._queue: deque[_Request] = deque()
         self._is_waiting = False
         """Whether the first request waits for a proposal or a query."""
         self._is_running = False
         self._is_retry_due = False
-        queries.serve(LAST_INDEX, lambda sender, _: self._config.raft.last_index)
+        node.network.queries.serve(LAST_INDEX, lambda sender, _: self._config.raft.last_index)
 
     def submit(
         self,

@@ -15,9 +15,9 @@ import msgspec
 from redraft.acl.rules import parse_user
 from redraft.acl.user import DEFAULT_USER
 from redraft.ids import NodeId
-from redraft.node.base.state import NodeState, ShardState
-from redraft.node.transport.outbox import Outbox
-from redraft.node.transport.queries import PeerQueries, QueryKind
+from redraft.node.base.state import ShardState
+from redraft.node.core import NodeCore
+from redraft.node.transport.queries import QueryKind
 from redraft.node.users.access_state import AccessStore
 from redraft.node.users.definitions import UserDefinitions
 from redraft.node.users.replica import UserReplica
@@ -44,25 +44,19 @@ class PeerPasswords:
     """Exchanges `DefaultLogin` with all peers, on every new link and after every change."""
 
     def __init__(
-        self,
-        node: NodeState[ShardState],
-        store: AccessStore,
-        definitions: UserDefinitions,
-        replica: UserReplica,
-        queries: PeerQueries,
-        outbox: Outbox,
+        self, node: NodeCore[ShardState], store: AccessStore, definitions: UserDefinitions, replica: UserReplica
     ) -> None:
-        self._outbox = outbox
+        self._outbox = node.peers
         self._node = node
         self._store = store
         self._definitions = definitions
         self._replica = replica
-        self._queries = queries
+        self._queries = node.network.queries
         self._own: DefaultLogin | None = None
         self._heard: dict[NodeId, DefaultLogin] = {}
         self._told: dict[NodeId, DefaultLogin] = {}
         self._reported: list[NodeId] = []
-        queries.serve(DEFAULT_LOGIN, self._receive)
+        node.network.queries.serve(DEFAULT_LOGIN, self._receive)
         node.gateway_left.subscribe(self._forget)
 
     def start(self) -> None:

@@ -19,10 +19,9 @@ from redraft.cluster.metadata_group import user_changes
 from redraft.cluster.users import Rules, UserRecord, UserTable
 from redraft.ids import NodeId
 from redraft.node.base.events import Event
-from redraft.node.base.state import NodeState, ShardState
-from redraft.node.clients.registry import SessionRegistry
-from redraft.node.transport.outbox import Outbox
-from redraft.node.transport.queries import PeerQueries, QueryKind
+from redraft.node.base.state import ShardState
+from redraft.node.core import NodeCore
+from redraft.node.transport.queries import QueryKind
 from redraft.node.users.definitions import UserDefinitions, Users
 
 RECOVERY_USER = b"recovery"
@@ -37,28 +36,21 @@ ALL_USERS = QueryKind("users-all", Records, NoneType)
 class UserReplica:
     """The only writer of `node.users`."""
 
-    def __init__(
-        self,
-        node: NodeState[ShardState],
-        definitions: UserDefinitions,
-        queries: PeerQueries,
-        registry: SessionRegistry,
-        peers: Outbox,
-    ) -> None:
-        self._peers = peers
+    def __init__(self, node: NodeCore[ShardState], definitions: UserDefinitions) -> None:
+        self._peers = node.peers
         self._node = node
         self._config = node.config
         self._definitions = definitions
-        self._queries = queries
-        self._registry = registry
+        self._queries = node.network.queries
+        self._registry = node.registry
         self._received: Records = {}
         self._unapplied: Records = {}
         self._staged: Records = {}
         self._installed_index = 0
         self.installed: Event[[]] = Event()
         """The directory was updated, perhaps without a change."""
-        queries.serve(CHANGED_USERS, self._receive)
-        queries.serve(ALL_USERS, self._catch_up)
+        node.network.queries.serve(CHANGED_USERS, self._receive)
+        node.network.queries.serve(ALL_USERS, self._catch_up)
 
     @property
     def is_behind(self) -> bool:

@@ -16,10 +16,10 @@ from redraft.acl.user import DEFAULT_USER, User
 from redraft.commands.command import Reply
 from redraft.errors import CommandError
 from redraft.node.admission.session_commands import CallContext
-from redraft.node.base.state import NodeState, ShardState
+from redraft.node.base.state import ShardState
 from redraft.node.clients.blocked import Blocked, WaitKind
-from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import HOLDS_PENDING, NO_REPLY, Segment, Session
+from redraft.node.core import NodeCore
 from redraft.node.users.definitions import Users
 from redraft.node.users.editor import NOT_CHANGED, Changes, Edit, UserEditor, rules_of
 from redraft.node.users.peer_guard import PeerGuard
@@ -40,19 +40,12 @@ class _Transaction:
 class UserRequests:
     """Connects sessions to the editor."""
 
-    def __init__(
-        self,
-        node: NodeState[ShardState],
-        replica: UserReplica,
-        editor: UserEditor,
-        guard: PeerGuard,
-        registry: SessionRegistry,
-    ) -> None:
+    def __init__(self, node: NodeCore[ShardState], replica: UserReplica, editor: UserEditor, guard: PeerGuard) -> None:
         self._node = node
         self._replica = replica
         self._editor = editor
         self._guard = guard
-        self._registry = registry
+        self._registry = node.registry
         self.collecting: dict[Session, _Transaction] = {}
         """The transactions of this tick, which are submitted in the next."""
         self._uncommitted: list[_Transaction] = []

@@ -7,8 +7,8 @@ import logging
 from redraft.acl.files import duplicate_error
 from redraft.acl.user import DEFAULT_USER, default_user
 from redraft.commands.table import TABLE
+from redraft.node.services import NodeServices
 from redraft.node.shards.context import ShardContext
-from redraft.node.shards.services import NodeServices
 from redraft.node.users.access_state import AccessStore
 from redraft.node.users.definitions import UserDefinitions, with_password
 from redraft.node.users.editor import Edit, UserEditor
@@ -33,14 +33,12 @@ class UserService:
         self._definitions = definitions = UserDefinitions(node.settings, TABLE, node.config.users, self.store)
         self.guard = PeerGuard(node)
         self.logins = NodeLogins(node)
-        self.replica = UserReplica(node, definitions, node.network.queries, node.registry, node.peers)
-        self._editor = UserEditor(
-            node, definitions, self.replica, node.network.proposals, node.network.queries, node.registry.timers
-        )
-        self.requests = UserRequests(node, self.replica, self._editor, self.guard, node.registry)
+        self.replica = UserReplica(node, definitions)
+        self._editor = UserEditor(node, definitions, self.replica)
+        self.requests = UserRequests(node, self.replica, self._editor, self.guard)
         self.sync = FileSync(node, self.store, definitions, self.replica, self._editor, self.guard)
         self.writer = FileWriter(node, definitions, self.replica, self.sync)
-        self.passwords = PeerPasswords(node, self.store, definitions, self.replica, node.network.queries, node.peers)
+        self.passwords = PeerPasswords(node, self.store, definitions, self.replica)
         self.replica.installed.subscribe(self.passwords.on_installed)
         node.settings.on_change("requirepass", self.replica.install)
         node.network.proposals.applied.subscribe(

@@ -18,12 +18,11 @@ from redraft.error_codes import NO_QUORUM
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE
 from redraft.levels import USERS
-from redraft.node.admission.access_control import AccessControl
-from redraft.node.base.state import NodeState, ShardState
+from redraft.node.base.state import ShardState
 from redraft.node.clients.blocked import WaitKind
-from redraft.node.clients.registry import SessionRegistry, WaitQueue
+from redraft.node.clients.registry import WaitQueue
 from redraft.node.clients.session import Session
-from redraft.node.peers.members import Members
+from redraft.node.services import NodeServices
 
 HOLD_NS = 1_500_000_000
 POLL_NS = 20_000_000
@@ -52,21 +51,14 @@ class _HeldInput:
 class StartupGate:
     """The connections that wait for the users."""
 
-    def __init__(
-        self,
-        node: NodeState[ShardState],
-        registry: SessionRegistry,
-        access: AccessControl,
-        members: Members,
-        receive: Callable[[Session, bytes], None],
-    ) -> None:
+    def __init__(self, node: NodeServices[ShardState], receive: Callable[[Session, bytes], None]) -> None:
         """`receive` processes a client's bytes."""
         self._node = node
-        self._registry = registry
-        self._access = access
-        self._members = members
+        self._registry = node.registry
+        self._access = node.policy.access
+        self._members = node.network.members
         self._receive = receive
-        self._held = WaitQueue[_HeldInput](registry, WaitKind.METADATA)
+        self._held = WaitQueue[_HeldInput](node.registry, WaitKind.METADATA)
         self._deadline_ns = 0
         self._is_catching_up = False
         node.users.why_unconfirmed = self._why_unconfirmed

@@ -126,7 +126,7 @@ def test_a_restarted_node_ignores_responses_to_requests_from_before_the_restart(
     leader.shards[0].reads.on_read_index_request(NodeId(2), 1)
     fleet[1].tick()
     round_ = leader.shards[0].shard.raft.leader._rounds.newest  # type: ignore[union-attr]
-    leader.peer_input.on_peer_lost(NodeId(2))
+    leader.on_link_lost(NodeId(2), is_inbound=True)
     leader.shards[0].shard.raft.step(HeartbeatReply(NodeId(3), NodeId(1), leader.shards[0].shard.raft.term, round_))
     fleet[1].frames.clear()
     fleet[1].tick()

@@ -263,9 +263,7 @@ def test_a_response_with_the_wrong_reply_count_closes_the_link(fleet: Fleet) -> 
     fleet[2].tick()
     passed = next(iter(fleet[2].node.shards[0].forwarder.requests.values()))
     with pytest.raises(FrameError):
-        fleet[2].node.shards[0].answer_handler.on_answer(
-            NodeId(1), Answer(client.id, passed.number, b"*2\r\n:1\r\n:2\r\n")
-        )
+        fleet[2].node.shards[0].forwarder.on_answer(NodeId(1), Answer(client.id, passed.number, b"*2\r\n:1\r\n:2\r\n"))
 
 
 def test_session_commands_forwarded_by_an_older_version_do_not_affect_the_leader(fleet: Fleet) -> None:
@@ -450,7 +448,7 @@ def test_a_leader_does_not_close_a_proxy_session_with_large_pending_replies(flee
 def test_a_request_is_retried_if_the_leader_had_no_return_link(fleet: Fleet) -> None:
     leader, follower = fleet[1].node, fleet[2].node
     leader.on_link_lost(NodeId(2))
-    follower.peer_input.on_peer_lost(NodeId(1))
+    follower.on_link_lost(NodeId(1), is_inbound=True)
     client = fleet[2].connect()
     assert say(fleet, client, "INCR n") == []
     leader.on_link_opened(NodeId(2))
@@ -498,7 +496,7 @@ def test_a_watch_is_released_on_a_leader_that_was_briefly_unreachable(fleet: Fle
     client = fleet[2].connect()
     client.ask("WATCH k", "SET k 1")
     fleet.tick_all()
-    fleet[2].node.shards[0].answer_handler.on_leader_lost(fleet[1].id)
+    fleet[2].node.shards[0].forwarder.on_leader_lost(fleet[1].id)
     fleet.settle()
     assert client.replies() == [b"OK", b"OK"]
     assert say(fleet, client, "MULTI", "INCR n", "EXEC")[-1] is None

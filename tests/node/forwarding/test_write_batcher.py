@@ -155,7 +155,7 @@ def test_a_malformed_response_closes_the_link_and_fails_its_clients(
     fleet[2].tick()
     [sent] = fleet[2].node.shards[0].forwarder.requests.values()
     with pytest.raises(FrameError):
-        fleet[2].node.shards[0].answer_handler.on_answer(sent.to, Answer(sent.session.id, sent.number, answer))
+        fleet[2].node.shards[0].forwarder.on_answer(sent.to, Answer(sent.session.id, sent.number, answer))
     fleet[2].node.on_link_lost(sent.to)
     fleet[2].tick()
     assert [str(*client.replies()) for client in clients] == [UNKNOWN_OUTCOME] * MANY

@@ -42,10 +42,10 @@ class Site:
     @contextmanager
     def delayed_answers(self):
         shard_ctx, answers = self.world.node.shards[1], []
-        handler, on_answer = shard_ctx.answer_handler, shard_ctx.answer_handler.on_answer
+        handler, on_answer = shard_ctx.forwarder, shard_ctx.forwarder.on_answer
 
         def delay(sender, answer):
-            if shard_ctx.forwarder.requests[answer.session].client_writes:  # a write batch first retries by itself
+            if shard_ctx.forwarder.requests[answer.session].batch:  # a write batch first retries by itself
                 on_answer(sender, answer)
             else:
                 answers.append((sender, answer))

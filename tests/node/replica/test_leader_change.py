@@ -580,7 +580,7 @@ def test_a_response_lost_to_a_link_failure_does_not_hang_the_client(fleet: Fleet
     fleet.tick_all()
     fleet.frames = [frame for frame in fleet.frames if frame[:2] != (1, 2)]
     fleet[1].node.on_link_lost(fleet[2].node.id)
-    fleet[2].node.peer_input.on_peer_lost(fleet[1].node.id)
+    fleet[2].node.on_link_lost(fleet[1].node.id, is_inbound=True)
     fleet[1].node.on_link_opened(fleet[2].node.id)
     fleet.settle()
     fleet.pass_time(200)
@@ -593,7 +593,7 @@ def test_no_request_is_sent_while_its_answer_could_be_lost_unnoticed(fleet: Flee
     """The client's node has seen the leader's link close, but the leader still writes to it."""
     client = fleet[2].connect()
     fleet.cuts.add((fleet[1].id, fleet[2].id))
-    fleet[2].node.peer_input.on_peer_lost(fleet[1].id)
+    fleet[2].node.on_link_lost(fleet[1].id, is_inbound=True)
     assert say(fleet, client, "INCR n") == []
     fleet[1].node.on_link_lost(fleet[2].id)
     fleet.heal()

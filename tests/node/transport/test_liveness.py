@@ -170,6 +170,6 @@ def test_a_partial_frame_on_a_closed_link_does_not_prove_liveness_on_the_next() 
     fleet.cut(1)
     for _ in range(8):
         fleet[2].node.network.liveness.on_bytes(ONE)
-        fleet[2].node.peer_input.on_peer_lost(ONE)
+        fleet[2].node.on_link_lost(ONE, is_inbound=True)
         fleet.pass_time(200, paused=(1, 3))
     assert fleet[2].node.shards[0].shard.raft.leader_id != ONE

@@ -44,17 +44,17 @@ from redraft.keyspace.key_set import KeySet, whole_shard
 from redraft.keyspace.waiters import Waiter
 from redraft.levels import TRANSACTIONS, WAITER_ORDER
 from redraft.node.base.events import Event
-from redraft.node.base.state import NodeState, ShardState
+from redraft.node.base.state import ShardState
 from redraft.node.base.timers import Timer
 from redraft.node.clients.blocked import Blocked, WaitKind
 from redraft.node.clients.origin import SessionKind
 from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import NO_REPLY, Session
+from redraft.node.core import NodeCore
 from redraft.node.replica.access.claim_timers import ClaimTimers
 from redraft.node.replica.access.proxy_sessions import ProxySessions
 from redraft.node.replica.access.shard_access import LoggedWait, ShardAccess, WaitReceiver
 from redraft.node.replica.locks.waiter_keys import source_keys
-from redraft.node.stats.recorder import StatsRecorder
 from redraft.resp.reply import NIL_ARRAY
 from redraft.slots import key_slot
 
@@ -82,11 +82,9 @@ class Blocking:
 
     def __init__(
         self,
-        node: NodeState[ShardState],
+        node: NodeCore[ShardState],
         state: ShardState,
         access: ShardAccess,
-        registry: SessionRegistry,
-        recorder: StatsRecorder,
         proxies: ProxySessions,
         claim_timers: ClaimTimers,
     ) -> None:
@@ -94,8 +92,8 @@ class Blocking:
         self._state = state
         self._shard = state.shard
         self._access = access
-        self._registry = registry
-        self._recorder = recorder
+        self._registry = node.registry
+        self._recorder = node.stats.recorder
         self._proxies = proxies
         self._claim_timers = claim_timers
         self._sessions: dict[int, Session] = {}

@@ -15,9 +15,9 @@ from redraft.commands.reservations import value_of_type
 from redraft.keyspace.cold.store import ColdReadError
 from redraft.keyspace.key_set import KeySet
 from redraft.keyspace.waiters import DbKey
-from redraft.node.base.state import NodeState, ShardState
-from redraft.node.base.timers import Timer, Timers
-from redraft.node.clients.pause import Pause
+from redraft.node.base.state import ShardState
+from redraft.node.base.timers import Timer
+from redraft.node.core import NodeCore
 from redraft.node.replica.locks.table import LockTable
 from redraft.values.stream import Stream
 
@@ -31,20 +31,14 @@ class ClaimTimers:
     """One timer for each stream of a shard that has both a blocked CLAIM call and an entry that it could claim."""
 
     def __init__(
-        self,
-        node: NodeState[ShardState],
-        state: ShardState,
-        locks: LockTable,
-        timers: Timers,
-        pause: Pause,
-        now_ms: Callable[[], int],
+        self, node: NodeCore[ShardState], state: ShardState, locks: LockTable, now_ms: Callable[[], int]
     ) -> None:
         self._node = node
         self._state = state
         self._shard = state.shard
         self._locks = locks
-        self._timers = timers
-        self._pause = pause
+        self._timers = node.registry.timers
+        self._pause = node.clients.pause
         self._now_ms = now_ms
         """Reads the replicated clock."""
         self._scheduled: dict[DbKey, tuple[Timer, int]] = {}

@@ -29,9 +29,9 @@ from redraft.commands.field_expiry import cold_hashes
 from redraft.keyspace.expiry_index import NEVER_MS, START
 from redraft.keyspace.key_set import whole_shard
 from redraft.levels import OWNER_EXPIRY
-from redraft.node.base.state import NodeState, ShardState
+from redraft.node.base.state import ShardState
 from redraft.node.base.timers import NEVER_NS, Timer
-from redraft.node.clients.pause import Pause
+from redraft.node.core import NodeCore
 from redraft.node.replica.access.expiry_cursor import ExpiryCursor
 from redraft.node.replica.access.prefetcher import Prefetcher
 from redraft.node.replica.locks.table import LockTable
@@ -59,14 +59,12 @@ _DEADLINE_COUNTS = attrgetter("deadlines.size", "field_deadlines.size")
 class ActiveExpiry:
     """Deletes expired keys while this node is the ready leader (`leadership`)."""
 
-    def __init__(
-        self, node: NodeState[ShardState], state: ShardState, locks: LockTable, pause: Pause, prefetcher: Prefetcher
-    ) -> None:
+    def __init__(self, node: NodeCore[ShardState], state: ShardState, locks: LockTable, prefetcher: Prefetcher) -> None:
         self._node = node
         self._state = state
         self._shard = state.shard
         self._locks = locks
-        self._pause = pause
+        self._pause = node.clients.pause
         self._prefetcher = prefetcher
         self._prefetching: set[int] = set()
         """The databases whose next cycle waits for cold hashes."""

@@ -23,13 +23,10 @@ from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import NO_REPLY, Session
 from redraft.node.replica.access.proxy_sessions import ProxySessions
 from redraft.node.replica.locks.table import LockTable, Turn
-from redraft.resp.encoder import encode
 from redraft.shard.cold_keys import command_of
 from redraft.shard.shard import Shard
 
 MAX_LOOKAHEAD_CALLS = 1000
-UNSHARE = encode(CommandError("TRYAGAIN a key of a shared batch is locked"), 2)
-"""The reply to the remaining calls of a shared batch that meets a lock. Its sender repeats them client by client."""
 
 
 class Refusal(enum.Enum):

@@ -8,15 +8,15 @@ from redraft.error_codes import TOO_LARGE_TO_FORWARD
 from redraft.errors import CommandError
 from redraft.ids import GroupId, NodeId
 from redraft.levels import EXACTLY_ONCE
-from redraft.node.base.state import NodeState, ShardState
+from redraft.node.base.state import ShardState
 from redraft.node.clients.internal_sessions import new_internal_session
 from redraft.node.clients.origin import Origin, SessionKind
 from redraft.node.clients.recording import Recording
-from redraft.node.clients.registry import SessionRegistry
 from redraft.node.clients.session import Session
 from redraft.node.clients.unknown_outcome import may_contain_lost_leader
+from redraft.node.core import NodeCore
 from redraft.node.peers.inbound import MAX_FRAME_BYTES
-from redraft.node.transport.outbox import Answer, AnswerKind, Outbox, Request, refusal
+from redraft.node.transport.outbox import Answer, AnswerKind, Request, refusal
 from redraft.resp.encoder import encode, encode_all
 from redraft.resp.parser import Limits, RequestParser
 from redraft.shard.entry import pack_all
@@ -41,14 +41,12 @@ def _errors(request: Request, text: str) -> bytes:
 class ProxySessions:
     """The proxy sessions of one shard, and the request that each has yet to answer."""
 
-    def __init__(
-        self, node: NodeState[ShardState], state: ShardState, registry: SessionRegistry, peers: Outbox
-    ) -> None:
+    def __init__(self, node: NodeCore[ShardState], state: ShardState) -> None:
         self._node = node
         self._state = state
         self._shard = state.shard
-        self._registry = registry
-        self._peers = peers
+        self._registry = node.registry
+        self._peers = node.peers
         self.sessions: dict[tuple[NodeId, int], Session] = {}
         self.unanswered: dict[Session, tuple[NodeId, Request]] = {}
         """Proxy sessions with an outstanding request."""

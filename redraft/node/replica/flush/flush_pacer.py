@@ -15,11 +15,10 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from redraft.common.clock import Clock
-from redraft.config.settings import Settings
 from redraft.errors import DiskFullError
 from redraft.keyspace.cache.value_cache import ValueCache
-from redraft.node.clients.memory_limits import MemoryLimits
+from redraft.node.base.state import ShardState
+from redraft.node.core import NodeCore
 from redraft.node.replica.flush.flusher import Flusher, Phase
 from redraft.node.replica.flush.log_retention import MAX_UNFLUSHED_FACTOR
 from redraft.shard.shard import Shard
@@ -41,11 +40,11 @@ REST_FACTOR, MIN_REST_FACTOR, REST_MS = 50, 4, 1000
 class FlushPacer:
     """Requests flushes on behalf of one node's value cache."""
 
-    def __init__(self, settings: Settings, clock: Clock, cache: ValueCache, limits: MemoryLimits) -> None:
-        self._settings = settings
-        self._clock = clock
+    def __init__(self, node: NodeCore[ShardState], cache: ValueCache) -> None:
+        self._settings = node.settings
+        self._clock = node.clock
         self._cache = cache
-        self._limits = limits
+        self._limits = node.clients.limits
         self._flushers: dict[Shard, Flusher] = {}
         self._wanted: dict[Shard, None] = {}
         self._rest_until_ms = 0

@@ -35,8 +35,8 @@ from redraft.keyspace.cold.store import ColdReadError
 from redraft.keyspace.flush import Flush, large_unflushed_keys
 from redraft.keyspace.page_flush import UnreadablePageError
 from redraft.node.base.events import Event
-from redraft.node.base.jobs import Jobs
-from redraft.node.base.state import NodeState, ShardState
+from redraft.node.base.state import ShardState
+from redraft.node.core import NodeCore
 from redraft.node.replica.access.prefetcher import Prefetcher
 from redraft.node.replica.flush.flush_queue import FlushQueue
 from redraft.node.replica.flush.flush_reservation import DeferredWriter, FlushReservation
@@ -90,10 +90,9 @@ class Flusher:
 
     def __init__(
         self,
-        node: NodeState[ShardState],
+        node: NodeCore[ShardState],
         state: ShardState,
         flush_queue: FlushQueue,
-        jobs: Jobs,
         prefetcher: Prefetcher,
         storage: ShardStorage,
         retention: LogRetention,
@@ -107,7 +106,7 @@ class Flusher:
         for option in ("flush-log-bytes", "flush-dirty-keys"):
             node.settings.on_change(option, self.schedule)
         self._flush_queue = flush_queue
-        self._jobs = jobs
+        self._jobs = node.jobs
         self._prefetcher = prefetcher
         self._is_prefetching = False
         shard = self._shard

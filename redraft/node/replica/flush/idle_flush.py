@@ -6,9 +6,8 @@ however, so idle flushes are limited to a small share of the time.
 
 from __future__ import annotations
 
-from redraft.common.clock import Clock
-from redraft.config.settings import Settings
-from redraft.node.base.timers import Timers
+from redraft.node.base.state import ShardState
+from redraft.node.core import NodeCore
 from redraft.node.replica.flush.flusher import Flusher
 from redraft.shard.shard import Shard
 
@@ -24,19 +23,12 @@ BACKOFF_FACTOR = 10
 class IdleFlush:
     """Watches one shard's unflushed log. It uses a timer, because an idle shard gets no Raft ticks."""
 
-    def __init__(
-        self,
-        shard: Shard,
-        flusher: Flusher,
-        settings: Settings,
-        clock: Clock,
-        timers: Timers,
-    ) -> None:
+    def __init__(self, node: NodeCore[ShardState], shard: Shard, flusher: Flusher) -> None:
         self._shard = shard
         self._flusher = flusher
-        self._settings = settings
-        self._clock = clock
-        self._timers = timers
+        self._settings = node.settings
+        self._clock = node.clock
+        self._timers = node.registry.timers
         self._seen_bytes = 0
         """The unflushed log when the timer was set; 0 if there is no timer."""
         self._earliest_ns = 0

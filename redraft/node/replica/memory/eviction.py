@@ -22,11 +22,11 @@ from redraft.commands.table import CommandTable
 from redraft.ids import NO_NODE, NodeId
 from redraft.keyspace import database_memory
 from redraft.levels import EVICTIONS
-from redraft.node.base.state import NodeState, ShardState
+from redraft.node.base.state import ShardState
+from redraft.node.core import NodeCore
 from redraft.node.replica.access.watches import Watches
 from redraft.node.replica.memory.eviction_candidates import DbKey, EvictionCandidates
 from redraft.node.transport.eviction_messages import EvictionReply, EvictionRequest
-from redraft.node.transport.outbox import Outbox
 from redraft.shard.batch import Batch
 from redraft.slots import key_slot
 
@@ -73,18 +73,13 @@ class Evictor:
     """The pending evictions of one shard."""
 
     def __init__(
-        self,
-        node: NodeState[ShardState],
-        state: ShardState,
-        candidates: EvictionCandidates,
-        peers: Outbox,
-        watches: Watches,
+        self, node: NodeCore[ShardState], state: ShardState, candidates: EvictionCandidates, watches: Watches
     ) -> None:
         self._node = node
         self.state = state
         self._shard = state.shard
         self.candidates = candidates
-        self._peers = peers
+        self._peers = node.peers
         self._watches = watches
         self.taken: set[DbKey] = set()
         """The keys that must not be chosen again."""

@@ -7,9 +7,9 @@ from msgspec import structs
 from redraft.ids import NodeId
 from redraft.levels import EVICTION_REQUESTS
 from redraft.node.base.slot_map import shard_index_of
-from redraft.node.base.state import NodeState, ShardState
+from redraft.node.base.state import ShardState
+from redraft.node.core import NodeCore
 from redraft.node.transport.eviction_messages import EvictionStatus
-from redraft.node.transport.outbox import Outbox
 
 RESEND_MS = 1000
 STATUS_TTL_MS = 3 * RESEND_MS
@@ -19,9 +19,9 @@ NO_EVICTION = EvictionStatus()
 class EvictionPeers:
     """This node's published status and the current statuses of its peers."""
 
-    def __init__(self, node: NodeState[ShardState], outbox: Outbox) -> None:
+    def __init__(self, node: NodeCore[ShardState]) -> None:
         self._node = node
-        self._outbox = outbox
+        self._outbox = node.peers
         self._own = NO_EVICTION
         self._sent: dict[NodeId, EvictionStatus] = {}
         """The status last sent to each peer."""

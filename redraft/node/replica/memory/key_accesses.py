@@ -8,8 +8,9 @@ from __future__ import annotations
 
 from redraft.keyspace.idle_times import IdleTimes
 from redraft.keyspace.usage import Frequency, KeyspaceUsage
-from redraft.node.base.state import NodeState, ShardState
-from redraft.node.transport.outbox import KeyUses, Outbox
+from redraft.node.base.state import ShardState
+from redraft.node.core import NodeCore
+from redraft.node.transport.outbox import KeyUses
 from redraft.shard.shard import Shard
 
 IDLE_CLOCK_STEP_MS = 20
@@ -23,10 +24,10 @@ MAX_COUNTED_READS = 256
 class KeyAccesses:
     """Owns the access statistics of one replica."""
 
-    def __init__(self, node: NodeState[ShardState], shard: Shard, peers: Outbox) -> None:
+    def __init__(self, node: NodeCore[ShardState], shard: Shard) -> None:
         self._node = node
         self._shard = shard
-        self._peers = peers
+        self._peers = node.peers
         self._recorder = shard.executor.accesses
         self._recorder.exemptions = node.touch_exemptions
         self.uses: KeyspaceUsage | None = None

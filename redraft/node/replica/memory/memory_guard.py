@@ -10,11 +10,10 @@ from collections.abc import Callable
 
 from redraft.commands.command import UNCHECKED_PAGED_BYTES
 from redraft.commands.page_growth import COLLECTION_ESTIMATES, REDIRECTING, STRING_ESTIMATES, PageGrowth
-from redraft.commands.table import CommandTable
-from redraft.config.settings import Settings
 from redraft.keyspace.cache.value_cache import ValueCache, budget_bytes
 from redraft.levels import PAGES
-from redraft.node.clients.memory_limits import MemoryLimits
+from redraft.node.base.state import ShardState
+from redraft.node.core import NodeCore
 
 SHRINK_DIVISOR = 4
 """The cache shrinks to keep this fraction of the capacity available."""
@@ -31,15 +30,13 @@ MAX_EXPANSION = 16
 class MemoryGuard:
     """Sets the value cache's budget, and tracks whether the node is out of memory."""
 
-    def __init__(
-        self, settings: Settings, limits: MemoryLimits, cache: ValueCache, table: CommandTable, level: Callable[[], int]
-    ) -> None:
+    def __init__(self, node: NodeCore[ShardState], cache: ValueCache, level: Callable[[], int]) -> None:
         """`level` is the cluster's feature level. The table has the newest one while the node starts."""
         self._level = level
-        self._settings = settings
-        self._limits = limits
+        self._settings = node.settings
+        self._limits = node.clients.limits
         self._cache = cache
-        self._table = table
+        self._table = node.table
         self._page_growth: PageGrowth | None = None
         self._string_growth: PageGrowth | None = None
         self.is_full = False

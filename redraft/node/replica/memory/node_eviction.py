@@ -20,8 +20,8 @@ from itertools import islice
 
 from redraft.ids import NodeId
 from redraft.node.base.slot_map import shard_index_of
-from redraft.node.base.state import NodeState, ShardState
-from redraft.node.clients.pause import Pause
+from redraft.node.base.state import ShardState
+from redraft.node.core import NodeCore
 from redraft.node.replica.memory.eviction import Evictor
 from redraft.node.replica.memory.eviction_candidates import DbKey
 from redraft.node.replica.memory.eviction_hold import EvictionHold
@@ -56,12 +56,11 @@ class NodeEviction:
 
     def __init__(
         self,
-        node: NodeState[ShardState],
+        node: NodeCore[ShardState],
         evictors: Sequence[Evictor],
         memory_quotas: Sequence[MemoryQuota],
         peers: EvictionPeers,
         hold: EvictionHold,
-        pause: Pause,
     ) -> None:
         """`evictors` and `memory_quotas` are growing lists in shard order."""
         self._node = node
@@ -69,7 +68,7 @@ class NodeEviction:
         self._memory_quotas = memory_quotas
         self._peers = peers
         self._hold = hold
-        self._pause = pause
+        self._pause = node.clients.pause
         scheduler = node.scheduler
         self.schedule = scheduler.begin.task(partial(self.step, begins_tick=True))
         """Has the next tick follow at once, and evict for a time slice."""

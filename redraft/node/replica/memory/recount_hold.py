@@ -14,8 +14,8 @@ from collections.abc import Callable
 from redraft.cluster.changes import ConfirmSizes
 from redraft.cluster.table import ClusterMetadata
 from redraft.levels import EXACT_SIZES
-from redraft.node.base.state import NodeState, ShardState
-from redraft.node.peers.metadata_proposals import MetadataProposals
+from redraft.node.base.state import ShardState
+from redraft.node.core import NodeCore
 from redraft.node.replica.upgrade_hold import UpgradeHold
 
 log = logging.getLogger("redraft.node")
@@ -33,14 +33,10 @@ class RecountHold(UpgradeHold):
     confirmation_level = EXACT_SIZES
 
     def __init__(
-        self,
-        node: NodeState[ShardState],
-        proposals: MetadataProposals,
-        used_bytes: Callable[[], int],
-        on_change: Callable[[], None],
+        self, node: NodeCore[ShardState], used_bytes: Callable[[], int], on_change: Callable[[], None]
     ) -> None:
         """`used_bytes` returns the size that counts against `maxmemory`."""
-        super().__init__(node.settings, node.config, proposals, on_change)
+        super().__init__(node.settings, node.config, node.network.proposals, on_change)
         self._node = node
         self._used_bytes = used_bytes
         self._is_over = self._was_announced = False

@@ -18,8 +18,8 @@ from redraft.ids import NodeId
 from redraft.keyspace.key_set import KeySet
 from redraft.keyspace.waiters import Waiter
 from redraft.node.replica.locks.waiter_keys import source_keys
+from redraft.node.services import NodeServices
 from redraft.node.shards.context import ShardContext
-from redraft.node.shards.services import NodeServices
 from redraft.node.transport.transaction_messages import TransactionMessage, Wake
 from redraft.slots import key_slot
 

@@ -22,8 +22,8 @@ from redraft.node.base.slot_map import shard_index_of
 from redraft.node.clients.blocked import Blocked, WaitKind
 from redraft.node.clients.session import NO_REPLY, Session
 from redraft.node.replica.access.blocking import TOKEN_BITS
+from redraft.node.services import NodeServices
 from redraft.node.shards.context import ShardContext
-from redraft.node.shards.services import NodeServices
 from redraft.node.transactions.blocking.operation import TryOperation, Wait
 from redraft.node.transactions.operation import Operation
 from redraft.node.transport.transaction_messages import TransactionMessage, Wake, Withdraw

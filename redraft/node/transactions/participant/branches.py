@@ -16,8 +16,8 @@ from redraft.keyspace.key_set import INDEXES, REQUESTS, KeySet, whole_shard
 from redraft.keyspace.transactions import Mark
 from redraft.node.clients.session import Session
 from redraft.node.replica.locks.table import KeyLock
+from redraft.node.services import NodeServices
 from redraft.node.shards.context import ShardContext
-from redraft.node.shards.services import NodeServices
 from redraft.node.transactions.availability import logged_slots
 from redraft.node.transactions.messenger import Messenger
 from redraft.node.transactions.statistics import TransactionStatistics

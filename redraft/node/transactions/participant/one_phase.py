@@ -13,8 +13,8 @@ from collections.abc import Sequence
 import msgspec
 
 from redraft.node.base.slot_map import shard_index_of
+from redraft.node.services import NodeServices
 from redraft.node.shards.context import ShardContext
-from redraft.node.shards.services import NodeServices
 from redraft.node.transactions.participant.branches import Branch
 from redraft.node.transactions.participant.entries import admit, commit_batch, propose
 from redraft.node.transactions.participant.participant import Participant

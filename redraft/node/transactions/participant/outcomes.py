@@ -6,8 +6,8 @@ import msgspec
 from msgspec import structs
 
 from redraft.keyspace.transactions import Prepared
+from redraft.node.services import NodeServices
 from redraft.node.shards.context import ShardContext
-from redraft.node.shards.services import NodeServices
 from redraft.node.transactions.ballot import Ballot
 from redraft.node.transactions.messenger import Messenger
 from redraft.node.transactions.participant.branches import Branch, Branches

@@ -8,8 +8,8 @@ from redraft.error_codes import NO_LEADER
 from redraft.ids import NodeId
 from redraft.node.forwarding.forwarder import HOLD_MS
 from redraft.node.replica.access.proxy_sessions import MAX_ANSWER_BYTES
+from redraft.node.services import NodeServices
 from redraft.node.shards.context import ShardContext
-from redraft.node.shards.services import NodeServices
 from redraft.node.transactions.availability import logged_slots
 from redraft.node.transactions.messenger import Messenger
 from redraft.node.transactions.participant.branches import Branch, Branches
