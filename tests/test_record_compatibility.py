@@ -71,8 +71,8 @@ MODULES = (
     shard, image_records, snapshots, snapshot_files, watermarks, clock_messages, slowlog_messages, bulk,
     payload_elision, eviction_messages,
 )  # fmt: skip
-NOT_SENT = {messages.Message, metadata_group.ProposalResult}
-"""Excluded types: one is only a base class, and one never leaves its process."""
+NOT_SENT = {messages.Message, metadata_group.ProposalResult, shard.Outcome}
+"""Excluded types: one is only a base class, and the others never leave their process."""
 
 ONE, TWO, TERM, AT = NodeId(1), NodeId(2), Term(3), Index(4)
 ENTRY = Entry(AT, TERM)
@@ -92,7 +92,7 @@ RECORDS: list[msgspec.Struct] = [
     Frame(), Request(1, 2, 0, 3, b"*1\r\n$4\r\nPING\r\n"), Answer(1, 2, b"+OK\r\n"), Interrupt(1, 2, True),
     ReadIndex(1, AT), ClockReport(1, 2), ShardClockReport(FIRST_SHARD_GROUP, 1, 2), KeyUses(0, [b"key"], [1]),
     Published(False, b"x", b"y"), SlowThreshold(1), SlowCommand(1, [b"GET", b"k"], 2, 3), SlowClient(1, b"a:1", b"me"),
-    Proposal(ONE, 1, Drop(ONE)),
+    Proposal(ONE, 1, Drop(ONE)), outbox.CoalescedHeartbeat(1, {FIRST_SHARD_GROUP: TERM}),
     BootstrapCluster({ONE: NODE}), Announce(ONE, "a:1", "i"), Admit("a:1", "i"), Retire(ONE),
     Left(FIRST_SHARD_GROUP, ONE),
     Place(FIRST_SHARD_GROUP, (ONE,)), ReplicaDeleted(FIRST_SHARD_GROUP, ONE), ConfirmEviction(), ConfirmMinReplicas(),

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterable, Iterator
+from operator import attrgetter
 
 import msgspec
 
@@ -26,6 +27,9 @@ from redraft.raft.messages import Entry, EntryKind
 from redraft.raft.ready import Ready
 
 log = logging.getLogger("redraft.cluster")
+
+
+_IS_LEAVING = attrgetter("leaving")
 
 
 class Proposal(msgspec.Struct, frozen=True, array_like=True):
@@ -145,7 +149,7 @@ class MetadataGroup:
     def being_dropped(self) -> tuple[NodeId, ...]:
         """Return the nodes removed by unapplied entries. They no longer vote in any group even if those entries never
         commit, because a leader proposes `Drop` only after that point."""
-        if not self.metadata.leaving():
+        if not any(map(_IS_LEAVING, self.metadata.nodes.values())):
             return ()
         changes = [decode_proposal(each.data).change for each in self.raft.unapplied() if each.kind is EntryKind.NORMAL]
         return tuple(change.node for change in changes if isinstance(change, Drop))

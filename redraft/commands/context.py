@@ -208,7 +208,8 @@ class Context:
             return value[: max_bytes + 1] if max_bytes else self.whole_string(value)
         if value is not None:
             raise CommandError(errors.WRONG_TYPE)
-        self.db.delete_if_expired(key, self.now_ms)
+        if self.db.expiry_index.floor_ms <= self.now_ms:
+            self.db.delete_if_expired(key, self.now_ms)
         return None
 
     def collection(self, key: bytes, cls: type[V]) -> V | None:

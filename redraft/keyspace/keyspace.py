@@ -210,6 +210,8 @@ class Keyspace:
 
     def add_waiter(self, waiter: Waiter) -> None:
         """Queue a blocked command."""
+        if self.undo_log is not None:
+            self.undo_log.copy_waiters()
         self.waiters.add(waiter)
         if len(self.waiters) == 1:
             self._install_hooks()

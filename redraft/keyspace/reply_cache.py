@@ -69,7 +69,7 @@ class ReplyCache:
     """One replica's records. The oldest are dropped first."""
 
     def __init__(self, snapshot: ReplySnapshot = NO_REPLIES) -> None:
-        self._records = OrderedDict(((each.request.sender, each.request.session), each) for each in snapshot.records)
+        self.by_session = OrderedDict(((each.request.sender, each.request.session), each) for each in snapshot.records)
         self.size_bytes = sum([len(each.replies or b"") for each in snapshot.records])
         self.waits = dict(snapshot.waits)
         """By wait token."""
@@ -79,7 +79,7 @@ class ReplyCache:
         """The last position of a dropped record whose sender was dropped too."""
         self.deferred: Callable[[], Iterable[Record]] | None = None
         """Produces the records of the latest entries. Most are replaced before anyone needs them."""
-        self._time_ms = 0
+        self.time_ms = 0
 
     def catch_up(self) -> None:
         """Add the deferred records."""
@@ -87,35 +87,35 @@ class ReplyCache:
             self.deferred = None
             for record in deferred():
                 self.add(record)
-            self.trim(self._time_ms)
+            self.trim(self.time_ms)
 
     def __len__(self) -> int:
         self.catch_up()
-        return len(self._records)
+        return len(self.by_session)
 
     def snapshot(self) -> ReplySnapshot:
         """An immutable copy."""
         self.catch_up()
-        return ReplySnapshot([*self._records.values()], dict(self.waits), dict(self._forgotten), self._horizon)
+        return ReplySnapshot([*self.by_session.values()], dict(self.waits), dict(self._forgotten), self._horizon)
 
     def replies_before(self, request: RequestId, count: int) -> bytes | None:
         """The replies to a request's first `count` calls, if exactly those are recorded."""
-        record = self._records.get((request.sender, request.session))
+        record = self.by_session.get((request.sender, request.session))
         return record.replies if record is not None and (record.request, record.count) == (request, count) else None
 
     def add(self, record: Record) -> None:
         """Store a record, unless its session has moved on."""
         key = record.request.sender, record.request.session
-        if (earlier := self._records.get(key)) is not None:
+        if (earlier := self.by_session.get(key)) is not None:
             if earlier.request.number > record.request.number:
                 return
-            self.size_bytes -= len(self._records.pop(key).replies or b"")
-        self._records[key] = record
+            self.size_bytes -= len(self.by_session.pop(key).replies or b"")
+        self.by_session[key] = record
         self.size_bytes += len(record.replies or b"")
 
     def trim(self, time_ms: int) -> None:
         """Enforce the limits."""
-        records, self._time_ms = self._records, time_ms
+        records, self.time_ms = self.by_session, time_ms
         while records and (
             len(records) > MAX_RECORDS
             or self.size_bytes > MAX_BYTES
@@ -131,7 +131,7 @@ class ReplyCache:
     def find(self, request: RequestId, sent_after: Position) -> Record:
         """What the applied entries have done for a request that is not waiting. Its entries follow `sent_after`."""
         self.catch_up()
-        record = self._records.get((request.sender, request.session))
+        record = self.by_session.get((request.sender, request.session))
         if record is not None and record.request.number >= request.number:
             return record if record.request == request else Record(request, replies=None)
         is_forgotten = request.number <= self._forgotten.get(request.sender, (0,))[0] or sent_after < self._horizon
@@ -139,6 +139,6 @@ class ReplyCache:
 
     def check(self) -> None:
         """Assert the invariants."""
-        assert self.size_bytes == sum([len(each.replies or b"") for each in self._records.values()]) <= MAX_BYTES
-        assert len(self._records) <= MAX_RECORDS
+        assert self.size_bytes == sum([len(each.replies or b"") for each in self.by_session.values()]) <= MAX_BYTES
+        assert len(self.by_session) <= MAX_RECORDS
         assert len(self._forgotten) <= MAX_SENDERS

@@ -160,9 +160,17 @@ class KeyspaceUndoLog:
         self._lazy_free, self._waiters = keyspace.lazy_free, keyspace.waiters
         keyspace.lazy_free, keyspace._abandoned = self.lazy_free, []
         keyspace.undo_log = self
-        keyspace.adopt_waiters(self._waiters.copy())
-        self._parts = {database.generation: DatabaseUndoLog(database, self) for database in keyspace.parts()}
+        if self._waiters.by_token or keyspace.observers or keyspace._on_change is not None:
+            self.copy_waiters()
+        self._parts: dict[int, DatabaseUndoLog] = {}
         """Undo logs by database generation, which SWAPDB does not change."""
+        for database in keyspace.parts():
+            self._parts[database.generation] = DatabaseUndoLog(database, self)
+
+    def copy_waiters(self) -> None:
+        """Set the original waiters aside before they can change."""
+        if self._keyspace.waiters is self._waiters:
+            self._keyspace.adopt_waiters(self._waiters.copy())
 
     def on_created(self, database: Database) -> None:
         """Start tracking a database created during speculation."""
@@ -218,7 +226,8 @@ class KeyspaceUndoLog:
         keyspace.ownership = self._ownership
         keyspace._next_generation, keyspace._abandoned = self._next_generation, self._abandoned
         keyspace.lazy_free, keyspace.undo_log = self._lazy_free, None
-        keyspace.adopt_waiters(self._waiters)
+        if keyspace.waiters is not self._waiters or keyspace.observers:
+            keyspace.adopt_waiters(self._waiters)
         if self.indexes.contents:
             keyspace.prune_indexes()
         if keyspace.cold_store.pages.unreadable:

@@ -201,7 +201,7 @@ class Leader:
         """Commit up to the last entry durable on a majority, if it is of this term (section 5.4.2). Return whether the
         commit index advanced."""
         log = self._log
-        index = Index(quorum.reached(self._conf, self._match))
+        index = Index(quorum.reached(self._conf, self._match)) if self.followers else log.stable
         if index <= log.committed or index < self.first_index:
             return False
         for each in range(log.committed + 1, index + 1):

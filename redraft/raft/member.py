@@ -31,6 +31,7 @@ entries are applied, once and in order; a vote is durable before it counts.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping
+from operator import attrgetter
 from random import Random
 
 from redraft.ids import NO_NODE, Index, NodeId, Term
@@ -79,6 +80,9 @@ _NEVER = 1 << 30
 """A tick count that exceeds every timeout."""
 _SCAN_BYTES = 1 << 20
 """Chunk size for the startup scan of the log for membership changes."""
+
+
+_PROMISES = attrgetter("term", "vote", "promise_ms")
 
 
 class RaftNode:
@@ -572,10 +576,8 @@ class RaftNode:
 
     # Lost state (`raft.amnesia`).
 
-    @property
-    def amnesiac(self) -> bool:
-        """Whether this member lost Raft state and has not recovered yet."""
-        return self._amnesia.amnesiac
+    amnesiac = property(attrgetter("_amnesia.amnesiac"))
+    """Whether this member lost Raft state and has not recovered yet."""
 
     @property
     def lost_watermark(self) -> Position:
@@ -818,12 +820,15 @@ class RaftNode:
             wanting, leader.snapshot_requests = leader.snapshot_requests, wanting
         snapshot, self._follower.snapshot = self._follower.snapshot, None
         messages, self._messages = self._messages, []
-        forces_sync = self._must_persist() or log.replaces_entries
+        hard_state = HardState(self.term, self._vote, log.committed, self._promise.ms)
+        is_changed = hard_state != self._persisted
+        forces_sync = log.replaces_entries or (
+            _PROMISES(hard_state) != _PROMISES(self._persisted) and self._must_persist()
+        )
         entries = log.take_unstable() if log.stable < log.last_index or forces_sync else []
         must_sync = bool(entries) or forces_sync or snapshot is not None
-        hard_state = HardState(self.term, self._vote, log.committed, self._promise.ms)
         return Ready(
-            hard_state if hard_state != self._persisted else None,
+            hard_state if is_changed else None,
             entries, committed, must_sync, urgent, messages, reads, snapshot, wanting, log.epoch, forces_sync,
         )  # fmt: skip
 

@@ -19,6 +19,7 @@ batch with an `index` was proposed in `term` and accepts only unlogged items, un
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from itertools import repeat
 from typing import Any, NamedTuple
 
@@ -172,6 +173,10 @@ class Run(NamedTuple):
         return self.command.refusals(error) if isinstance(self.command, Mixed) else [error] * len(self.argvs)
 
 
+new_run = partial(tuple.__new__, Run)
+"""Builds a `Run` from a tuple, in half the time of its constructor."""
+
+
 class WithdrawnCall(NamedTuple):
     """A call or transaction that was removed from its batch unexecuted."""
 
@@ -287,7 +292,7 @@ class Batch(msgspec.Struct, eq=False):
                 self.logged += count
                 return
             self._begin_joined(joined, count)
-            self.items.append(Run(command, argvs, database, [(owner, count)]))
+            self.items.append(new_run((command, argvs, database, [(owner, count)])))
             self.joins = command
         self.fragments.append(arguments)
 
@@ -356,7 +361,7 @@ class Batch(msgspec.Struct, eq=False):
                 last.argvs.extend(argvs)
                 last.recipients.append((owner, len(argvs)))
                 return
-        self.items.append(Run(command, argvs, database, [(owner, len(argvs))]))
+        self.items.append(new_run((command, argvs, database, [(owner, len(argvs))])))
 
     def _ends_metered(self) -> bool:
         """Whether the last item was added by `add_metered`: no other call may join it."""
@@ -532,7 +537,8 @@ class Batch(msgspec.Struct, eq=False):
 
     def encode(self, time_ms: int, seed: int, level: int = NEWEST) -> bytes:
         """The data of the entry that holds all writes of the batch."""
-        self._end_joined()
+        if self.joined is not None:
+            self._end_joined()
         return entry.encode(time_ms, seed, self.fragments, self.logged, level)
 
     def _log(self, argv: list[bytes], database: int) -> None:

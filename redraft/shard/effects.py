@@ -24,7 +24,7 @@ _COMMAND, _ARGV = attrgetter("command"), attrgetter("argv")
 _ROLE_AND_DATABASE = attrgetter("command.role", "database")
 
 
-_ARGV = attrgetter("argv")
+_EMPTY_TALLY = Tally()
 
 
 class Effect(msgspec.Struct, gc=False):
@@ -144,14 +144,17 @@ class EffectApplier(msgspec.Struct):
         executor, replies = self.executor, run.replies
         executor.count_calls(command, argvs, replies, run.started_ns - run.first_ns)
         for position, tally in run.tallies.items():
-            executor.publish(tally, replies[position])
+            if tally != _EMPTY_TALLY:
+                executor.publish(tally, replies[position])
         if len(parts) > 1 and not executor.keyspace.waiters:  # nothing can run between two scripts
             parts = [Part([*chain.from_iterable(run.effects)], is_run=False)]
         for part in parts:
             effects = part.effects
             if part.is_run:
                 argvs = [*map(_ARGV, effects)]
-                self._compare(effects, executor.write(None, effects[0].command, argvs, effects[0].database))
+                results = executor.write(None, effects[0].command, argvs, effects[0].database)
+                if self.verifies_replies:
+                    self._compare(effects, results)
             else:
                 executor.enter_transaction(inside=True)
                 self._apply(effects)

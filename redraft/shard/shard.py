@@ -437,7 +437,7 @@ class Shard:
             return outcomes
         # Close the open batch only when no other is queued. Otherwise a steady stream of scripts would always keep a
         # batch queued, and every WATCH would fail.
-        while self.queued or (self.batch.items and (everything or self._is_batch_due())):
+        while self.queued or (self.batch.items and (everything or not self._in_flight or self._is_batch_due())):
             if self.raft.is_halted:
                 break  # the batches go to the next leader
             if not self.queued:
@@ -595,7 +595,9 @@ class Shard:
             self._pop_in_flight().applied = True
         if cache.waits:
             record_served(cache, executor.write_context.served, position, time_ms)
-        cache.trim(time_ms)
+        cache.time_ms = time_ms
+        if cache.by_session:
+            cache.trim(time_ms)
 
     def reject_unproposed(self) -> list[Outcome]:
         """Reject all unproposed batches after losing leadership. The log decides the outcome of the others."""

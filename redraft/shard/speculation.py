@@ -48,7 +48,17 @@ from redraft.resp.budget import TOO_LARGE_AFTER_WRITE, reply_bytes
 from redraft.resp.encoder import ENCODED_OK, encode
 from redraft.resp.reply import OK
 from redraft.shard import entry
-from redraft.shard.batch import ABORTED, Batch, EffectReplay, KnownAnswer, Recipients, Run, Transaction, TransactionStep
+from redraft.shard.batch import (
+    ABORTED,
+    Batch,
+    EffectReplay,
+    KnownAnswer,
+    Recipients,
+    Run,
+    Transaction,
+    TransactionStep,
+    new_run,
+)
 from redraft.shard.effects import WRITE, Effect, EffectApplier, Part, ScriptRun, logged, parts_of
 from redraft.shard.executor import RUN_NS, Executor, recipient_at
 from redraft.shard.invocation import error_reply, invoke
@@ -369,7 +379,11 @@ class Speculator:
             self.begin_call(0)
             began_ns = run.started_ns
             some = self._attempt_some(command, argvs[done : done + BULK]) if is_in_bulk else None
-            for reply in some or self._attempt_one(command, argvs[done]):
+            try:
+                some = some or [self.attempt(command, argvs[done])]
+            except LeftShard:
+                some = [LeftShard()]
+            for reply in some:
                 if type(reply) is not int and reply is not OK and reply is not None:
                     if type(reply) is LeftShard:
                         self._hand_over_call(batch, item)
@@ -396,14 +410,8 @@ class Speculator:
         parts = parts_of(run.effects)
         if replies:  # otherwise all its calls were withdrawn
             repeat = partial(self._applier.apply_run, command, argvs, run, parts)
-            batch.items[item] = Run(EffectReplay(repeat, replies), argvs, database, recipients)
+            batch.items[item] = new_run((EffectReplay(repeat, replies), argvs, database, recipients))
         return parts
-
-    def _attempt_one(self, command: Command, argv: list[bytes]) -> list[Reply]:
-        try:
-            return [self.attempt(command, argv)]
-        except LeftShard:
-            return [LeftShard()]
 
     def _hand_over_call(self, batch: Batch, item: int) -> None:
         """Undo the current call of a run, which has left the shard, and pass it to the node."""
@@ -447,7 +455,8 @@ class Speculator:
             self.flush_blind_writes()
             self._executor.enter_transaction(inside=False)
             self._executor.enter_transaction(inside=True)
-        self._meter.begin_call()
+        if run.effects or self._parts:  # a new meter is ready for the first call
+            self._meter.begin_call()
         run.position = len(run.replies) + position
         self.database = run.database
         self._effects = []

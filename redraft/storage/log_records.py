@@ -24,6 +24,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable
+from functools import cache
 from typing import TypeVar
 from zlib import crc32
 
@@ -54,6 +55,7 @@ _CHECKSUM_HEAD = b"\xc4\x04"
 """The msgpack header of a binary string of `CHECKSUM_BYTES`."""
 
 
+@cache
 def state_key(kind: bytes, group: GroupId) -> bytes:
     """The key of a group's record `H` or `S`."""
     return kind + group.to_bytes(8, "big")

@@ -457,7 +457,8 @@ class LogStore:
 
     def _write(self, make_batch: Callable[[], WriteBatch], action: str, *, may_rebuild: bool = True) -> None:
         """Write a batch. RocksDB consumes a batch even on failure, so a retry calls `make_batch` again."""
-        self._check_usable()
+        if self._failed is not None:
+            self._check_usable()
         batch = make_batch()
         if self._synced is None:
             self.open_for_writing()
@@ -473,8 +474,8 @@ class LogStore:
     def sync(self) -> None:
         """Make all writes durable. Raises StorageError, which disables the store."""
         with self._syncing:
-            self._check_usable()
-            if self._synced is None:
+            if self._failed is not None or self._synced is None:
+                self._check_usable()
                 self.open_for_writing()
             assert self._synced is not None
             sequence = self._db.latest_sequence_number()

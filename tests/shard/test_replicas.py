@@ -169,7 +169,8 @@ class Driver:
 
     def check(self, outcomes: list[Outcome]) -> None:
         """Check that batch replies match the model's at the entries' timestamps."""
-        for batch, replies, _ in outcomes:
+        for outcome in outcomes:
+            batch, replies = outcome.batch, outcome.replies
             if batch.index is not None:
                 (logged,) = self.member.log.entries(batch.index, Index(batch.index + 1), 0)
                 self.sequence.begin(entry.header(logged.data).time_ms)

@@ -47,7 +47,7 @@ class FeedSource:
         self._sync = sync
         self._capture = capture
         self.protocol = Protocol(capture.name)
-        self._readers: dict[NodeId, _Reader] = {}
+        self.readers: dict[NodeId, _Reader] = {}
         """The interested nodes, including this one."""
         self._kinds = ""
         self._keeps_history = False
@@ -78,15 +78,15 @@ class FeedSource:
 
     def set_interest(self, node: NodeId, interest: Interest) -> None:
         """Record what a node wants from now on."""
-        reader = self._readers.get(node)
+        reader = self.readers.get(node)
         if not interest.kinds:
-            self._readers.pop(node, None)
+            self.readers.pop(node, None)
         elif reader is None or interest.needs_history > reader.interest.needs_history:
             starts = {each.shard_index: int(each.shard.applied.index) for each in self._node.shards}
-            self._readers[node] = _Reader(interest, starts)
+            self.readers[node] = _Reader(interest, starts)
         else:
             reader.interest = interest
-        self._keeps_history = any(each.interest.needs_history for each in self._readers.values())
+        self._keeps_history = any(each.interest.needs_history for each in self.readers.values())
         self._history.trim(everything=not self._keeps_history)
         if (kinds := self._wanted_kinds()) != self._kinds:
             self._kinds = kinds
@@ -96,11 +96,11 @@ class FeedSource:
 
     def has_reader(self, node: NodeId) -> bool:
         """Whether a node, which may be this one, wants changes."""
-        return node in self._readers
+        return node in self.readers
 
     def _wanted_kinds(self) -> str:
         kinds: set[str] = set()
-        for node, reader in self._readers.items():
+        for node, reader in self.readers.items():
             if node == self._node.id or reader.interest.needs_history:
                 kinds.update(reader.interest.kinds)
             elif KEYMISS in reader.interest.kinds:
@@ -128,7 +128,7 @@ class FeedSource:
 
     def _on_unlogged(self, changes: list[Change]) -> None:
         self.captured_unlogged.emit(changes)
-        readers = [node for node, reader in self._readers.items() if KEYMISS in reader.interest.kinds]
+        readers = [node for node, reader in self.readers.items() if KEYMISS in reader.interest.kinds]
         self._queries.tell(self.protocol.unlogged, changes, readers)
 
     def on_applied(self, shard: Shard) -> None:
@@ -159,11 +159,11 @@ class FeedSource:
 
     def floor(self, node: NodeId, shard_index: int) -> int:
         """Return the log index after which all changes that an interested node wants are available."""
-        return max(self._history.floors[shard_index], self._readers[node].starts.get(shard_index, 0))
+        return max(self._history.floors[shard_index], self.readers[node].starts.get(shard_index, 0))
 
     def read(self, node: NodeId, follow: Follow) -> Update:
         """Return the changes after a position. The update starts elsewhere if that position is unavailable."""
-        shard, kinds = self._node.shards[follow.shard].shard, self._readers[node].interest.kinds
+        shard, kinds = self._node.shards[follow.shard].shard, self.readers[node].interest.kinds
         after = max(follow.after or 0, self.floor(node, follow.shard))
         if shard.raft.leader is not None and after > shard.raft.last_index:  # a recovery has shortened the log
             after = shard.applied.index
@@ -180,11 +180,11 @@ class FeedSource:
             due = self._applied_at_check.get(state.shard_index, 0)
             self._applied_at_check[state.shard_index] = state.shard.applied.index
             if (leader := state.shard.raft.leader) is not None:
-                behind = [peer for peer, each in leader.followers.items() if peer in self._readers and each.match < due]
+                behind = [peer for peer, each in leader.followers.items() if peer in self.readers and each.match < due]
                 self._queries.tell(self.protocol.lagging, (state.shard_index, due), behind)
 
     def _on_follow(self, peer: NodeId, follow: Follow) -> None:
-        reader = self._readers.get(peer)
+        reader = self.readers.get(peer)
         if reader is None:
             return  # the peer repeats both messages once the link is restored
         if follow.stream:
@@ -194,17 +194,17 @@ class FeedSource:
             reader.streams.pop(follow.shard, None)
 
     def _resume(self, peer: NodeId) -> None:
-        if peer in self._readers:
-            for shard_index in list(self._readers[peer].streams):
+        if peer in self.readers:
+            for shard_index in list(self.readers[peer].streams):
                 self._send(peer, shard_index)
 
     def _send_to_all(self, shard_index: int) -> None:
-        for peer, reader in self._readers.items():
+        for peer, reader in self.readers.items():
             if shard_index in reader.streams:
                 self._send(peer, shard_index)
 
     def _send(self, peer: NodeId, shard_index: int) -> None:
-        reader, shards = self._readers[peer], self._node.shards
+        reader, shards = self.readers[peer], self._node.shards
         is_held = 0 <= shard_index < len(shards) and shards[shard_index].shard.is_held
         if is_held and reader.interest.needs_history and self._sync.can_send(peer):
             update = self.read(peer, reader.streams[shard_index])

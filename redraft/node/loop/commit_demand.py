@@ -38,8 +38,8 @@ class CommitDemand:
             or node.settings.read_consistency == "stale"
             or shard_ctx.reads.needs_ticks()
             or len(shard_ctx.blocking)
-            or node.feeds.events.source.has_reader(node.id)
-            or node.feeds.keys.source.has_reader(node.id)
+            or node.id in node.feeds.events.source.readers
+            or node.id in node.feeds.keys.source.readers
             or node.stats.recorder.monitors
             or self._transactions.is_active
             or node.config.metadata.moves

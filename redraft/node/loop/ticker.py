@@ -67,9 +67,9 @@ class RaftTicker:
             self._minor_until_ns = began_ns + config.idle_heartbeat_ticks(config.promise_ms, config.drift_ms) * tick_ns
         self._raft_tick()
         self.is_minor = False
-        self._ticked_ns = max(began_ns, self._node.clock.monotonic_ns() - self._tick_ns // 2)
+        self._ticked_ns = max(began_ns, self._node.clock.monotonic_ns() - tick_ns // 2)
         self._ahead = 1
-        self._schedule(self._ticked_ns + self._tick_ns)
+        self._schedule(self._ticked_ns + tick_ns)
 
     def _schedule(self, next_ns: int) -> None:
         """Set the time of the next tick. The node counts as paused once that tick is an interval late."""

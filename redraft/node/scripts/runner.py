@@ -14,7 +14,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 from itertools import chain, groupby, islice
-from operator import itemgetter
+from operator import attrgetter, itemgetter
 from typing import Any
 
 from redraft.commands import errors, parse
@@ -252,9 +252,7 @@ class Scripts:
 
     # `speculation.NodeServices`.
 
-    @property
-    def is_aborting(self) -> bool:
-        return self.busy.is_aborting
+    is_aborting = property(attrgetter("busy.is_aborting"))
 
     def hand_over(self, batch: Batch, item: int, position: int) -> None:
         self.handover.withdraw(batch, item, position)

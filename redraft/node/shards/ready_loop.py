@@ -132,7 +132,9 @@ class ReadyLoop:
                 self._reads.step()
             if ready.must_sync:
                 kind = OnePhasePersist if is_one_phase else MultiNodePersist
-                return (kind if len(node.config.metadata.nodes) > 1 else Persist)(shard.group, raft, ready)
+                return tuple.__new__(
+                    kind if len(node.config.metadata.nodes) > 1 else Persist, (shard.group, raft, ready)
+                )
             is_one_phase = False
             if ready.messages:
                 self._peers.send_raft(shard.group, ready.messages)

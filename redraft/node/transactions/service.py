@@ -58,7 +58,7 @@ class TransactionService:
         scheduler = node.scheduler
         self._schedule = scheduler.dispatch.task(self.step, self.has_work)
         self._follow_entries = scheduler.applied.task(self._on_applied)
-        self._poll = scheduler.collect.task(self.step)
+        self._poll = scheduler.collect.task(self._step_polling)
         """For the rare waits whose end no message or entry reports."""
         node.slots_changed.subscribe(self._schedule_if_active)
         self._messenger = Messenger(node, self._schedule)
@@ -201,6 +201,11 @@ class TransactionService:
             self._has_timer = True
             due_ns = self._node.clock.monotonic_ns() + self._node.settings.heartbeat_interval * 1_000_000
             self._node.registry.timers.at(due_ns, self._tick)
+
+    def _step_polling(self) -> None:
+        self.step()
+        if self.has_work():
+            self._schedule()
 
     def _deliver(self) -> None:
         inbox = self._messenger.inbox

@@ -212,6 +212,7 @@ class Reactor:
         try:
             is_busy = False
             while not self.stopping:
+                is_busy |= self._idle_yields == 1 and not self._ticker.is_asleep  # a second look needs no wait
                 is_busy = not self._started_job and (is_busy or time.monotonic_ns() < self._replicating_until_ns)
                 await (trio.lowlevel.checkpoint() if is_busy else self._wait())
                 self._idle_yields = self._idle_yields + 1 if not self._busy_tasks and _are_other_tasks_idle() else 0

@@ -142,19 +142,17 @@ def test_shards_quiesce_sooner_when_many_are_active() -> None:
     assert max(awake(fleet)) < MANY // 2
 
 
-def test_a_raft_tick_visits_a_subset_of_active_shards_and_all_with_pending_output() -> None:
+def test_a_raft_tick_maintains_a_subset_of_active_shards_and_drives_only_those_with_output() -> None:
     fleet = founded(FEW)
     node = fleet[1].node
     led = {shard_ctx for shard_ctx in node.shards if shard_ctx.shard.raft.leader is not None}
     had_turns: set[object] = set()
     for _ in range(MAINTENANCE_TICKS):
         fleet.settle()
-        node.drop_idle_shards()
-        node.drop_idle_shards()
         fleet[1].clock.ns += RAFT_TICK_MS * 1_000_000
         node.raft_tick()
         assert len(node.ticked) <= FEW // MAINTENANCE_TICKS + 1
-        assert {*node.visited} == led | {*node.ticked}
+        assert {*node.scheduler.groups} - {0} <= {each.shard.group for each in led}
         had_turns.update(node.ticked)
     assert had_turns == {*node.shards}
 

@@ -1353,7 +1353,7 @@ def test_a_digest_that_finds_corruption_in_a_quiesced_shard_gets_a_reply() -> No
     with mock.patch.object(world, "run_jobs"):
         fleet.pass_time(30_000)
     assert shard_ctx.is_quiesced
-    assert not shard_ctx.is_visited
+    assert shard_ctx.shard.group not in world.node.scheduler.groups
     for _ in range(10):
         world.run_jobs()
         fleet.pass_time(RAFT_TICK_MS)

@@ -98,7 +98,11 @@ class ActiveExpiry:
             self._continue()
         elif (due_ns := (self._checked_ms + INTERVAL_MS) * 1_000_000) < self._due_ns:
             keyspace = self._shard.keyspace
-            if keyspace.idempotency_records.size or any(map(any, map(_DEADLINE_COUNTS, keyspace.databases.values()))):
+            if (
+                self._in_flight
+                or keyspace.idempotency_records.size
+                or any(map(any, map(_DEADLINE_COUNTS, keyspace.databases.values())))
+            ):
                 self._set_timer(due_ns)
 
     def _set_timer(self, due_ns: int) -> None:

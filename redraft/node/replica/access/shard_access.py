@@ -180,7 +180,7 @@ class ShardAccess:
         if wait is not None:
             shard.add_blocking(wait.receiver, wait.announcement, command, argvs[0], session.database)
         else:
-            may_overtake = command.has_inner_calls and self._may_overtake(session)
+            may_overtake = command.has_inner_calls and bool(batch.speculative) and self._may_overtake(session)
             owner = session.segment_for(batch) if session.reply_mode is _REPLIES_ON else session.reply_segment(batch)
             if is_metered:
                 shard.add_metered(owner, command, argvs[0], session.database)

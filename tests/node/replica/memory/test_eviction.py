@@ -305,6 +305,7 @@ def test_eviction_for_a_large_value_spans_several_ticks(monkeypatch: pytest.Monk
     world = World(maxmemory_policy="allkeys-lru")
     client, database = world.connect(), world.node.shards[0].shard.keyspace.databases[0]
     fill(client, 7000)
+    world.advance(100)  # the key indexes take memory too
     limit = used(client)
     client.pipeline(f"CONFIG SET maxmemory {limit}", "SET a 1")
     world.clock.look_ns = 1_000_000
