@@ -1,0 +1,85 @@
+"""Pins the work of common requests, summed over all nodes, so that no feature adds to it unnoticed.
+
+The counts omit sockets and the log store. Lower a limit after an optimization; raise one only for a stated reason.
+"""
+
+from __future__ import annotations
+
+import sys
+from itertools import count
+
+import pytest
+
+from support.work import balanced_fleet, counting, run
+
+REQUESTS = {
+    "GET": ["GET k%d"],
+    "SET": ["SET k%d v"],
+    "script": ["EVAL return(redis.call([[INCR]],KEYS[1])) 1 n%d"],
+    "MULTI": ["MULTI", "SET a%d v", "SET b%d v", "EXEC"],
+}
+LIMITS = [  # nodes, shards, request, ms between requests; calls and bytecodes per request
+    (1, 1, "GET", 1, 0, 0),
+    (1, 1, "SET", 1, 0, 0),
+    (1, 1, "script", 1, 0, 0),
+    (1, 8, "SET", 1, 0, 0),
+    (1, 8, "MULTI", 4, 0, 0),
+    (3, 1, "SET", 2, 0, 0),
+    (3, 1, "SET", 250, 0, 0),
+    (3, 6, "GET", 1, 0, 0),
+    (3, 6, "SET", 4, 0, 0),
+    (3, 6, "MULTI", 15, 0, 0),
+    (3, 6, "SET", 250, 0, 0),
+]
+
+
+def work(nodes, shards, request, gap_ms):
+    fleet, numbers = balanced_fleet(nodes, shards), count()
+    client, requests = fleet[1].connect(), max(6, 150 // gap_ms)
+
+    def send(times):
+        for _ in range(times):
+            number = str(next(numbers))
+            client.ask(*[line.replace("%d", number) for line in REQUESTS[request]])
+            run(fleet)
+            for _ in range(0, gap_ms, 25):
+                run(fleet, min(gap_ms, 25))
+
+    for _ in range(8):
+        run(fleet, 50)
+    send(requests)
+    with counting() as counts:
+        send(requests)
+    replies = client.replies()
+    assert len(replies) == 2 * requests * len(REQUESTS[request])
+    assert not any(isinstance(reply, Exception) for reply in replies)
+    return counts["call"] // requests, counts["opcode"] // requests
+
+
+@pytest.mark.parametrize(
+    ("nodes", "shards", "name", "gap_ms", "max_calls", "max_bytecodes"),
+    LIMITS,
+    ids=["{}x{}-{}-{}ms".format(*each) for each in LIMITS],
+)
+def test_a_request_stays_within_its_calls_and_bytecodes(nodes, shards, name, gap_ms, max_calls, max_bytecodes):
+    calls, bytecodes = work(nodes, shards, name, gap_ms)
+    assert 0.7 * max_calls < calls <= max_calls
+    if sys.version_info[:2] == (3, 11):  # each version compiles differently
+        assert 0.9 * max_bytecodes < bytecodes <= max_bytecodes
+
+
+@pytest.mark.parametrize("is_quiesced", [False, True])
+def test_shards_without_work_add_almost_nothing_to_a_second(is_quiesced):
+    def calls(shards):
+        fleet = balanced_fleet(3, shards)
+        for world in fleet.worlds.values():
+            world.node.timing.quiescence.idle_threshold_ticks = 10 if is_quiesced else 1000
+        for _ in range(45):
+            run(fleet, 50)
+        with counting() as counts:
+            for _ in range(21):
+                run(fleet, 50)
+        assert {each.is_quiesced for each in fleet[2].node.shards[1:]} == {is_quiesced}
+        return counts["call"]
+
+    assert calls(24) < 1.05 * calls(6)
