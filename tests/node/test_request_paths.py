@@ -14,13 +14,14 @@ import pytest
 import redraft
 from redraft.node.commands.all import TABLE
 from support.fleet import Fleet, say
-from support.shards import fleet_of_four
+from support.shards import fleet_of_four, know_each_other
 
 DOCUMENT = Path(__file__).parents[2] / "docs" / "architecture.md"
 REQUEST_PATHS = {
     "A SET at the leader": (1, "SET k v", b"OK"),
     "A GET at the leader": (1, "GET k", b"v"),
     "A mixed pipeline at the leader": (1, "GET k; SET k w; GET k", b"v OK w"),
+    "An EVAL at the leader": (1, "EVAL return(redis.call([[GETDEL]],KEYS[1])) 1 k", b"v"),
     "A SET at a follower": (2, "SET k v", b"OK"),
     "A GET at a follower": (2, "GET k", b"v"),
     "A cross-shard transaction": (2, "MULTI; SET a 1; SET b 2; EXEC", b"OK QUEUED QUEUED OK OK"),
@@ -46,6 +47,8 @@ def test_a_command_follows_its_documented_request_path(fleet: Fleet, title: str)
     node, command, reply = REQUEST_PATHS[title]
     if "cross-shard" in title:
         fleet = fleet_of_four()
+    elif "EVAL" in title:
+        know_each_other(fleet)
     assert say(fleet, fleet[1].connect(), "SET k v") == [b"OK"]
     client = fleet[node].connect()
     called: list[tuple[str, str]] = []

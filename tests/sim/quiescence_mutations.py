@@ -1,4 +1,4 @@
-"""Seeded bugs in quiescence.
+"""Seeded bugs in quiescence, coalesced heartbeats and scheduling.
 
 Two bugs never appear in a client history and have unit tests instead: an unused shard that does not wake when its
 leader fails (`tests/node/loop/test_quiescence.py`), and a sleeping node that miscounts its ticks, since simulated
@@ -32,4 +32,16 @@ QUIESCENCE_MUTATIONS = (
         ("node/loop/quiescence.py", "if quiescible.is_quiesced and _follows(raft, (peer,)):",
          "if quiescible.is_quiesced and quiescible is not self.config and _follows(raft, (peer,)):"),
     ), only="halves", profiles="light idle"),
+    Mutation("coalesced-without-reply", "a parked leader renews its lease although no follower answers", (
+        ("node/loop/coalesced_heartbeats.py", "self._on_reply(peer, {})", "self._acknowledged = self._sent"),
+    ), shards=4, profiles="light idle"),
+    Mutation("parked-with-input", "input does not unpark a member", (
+        ("node/loop/coalesced_heartbeats.py", "True, partial(self._unpark, group)", "True, raft.on_input"),
+    ), shards=4, profiles="light idle"),
+    Mutation("woken-but-not-scheduled", "an unblocked session is not scheduled to resume", (
+        ("node/clients/registry.py", "        self._schedule_wake()\n", ""),
+    )),
+    Mutation("deadline-without-timer", "a new deadline does not schedule active expiry", (
+        ("node/shards/context.py", "            self.active_expiry.watch()\n", "            pass\n"),
+    ), only="expire"),
 )  # fmt: skip

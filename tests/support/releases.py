@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 RELEASES = ("redis6", "redis7", "redis8", "valkey9")
-PROGRAMS = {"redis": "redis-server", "valkey": "valkey-server", "kvrocks": "kvrocks"}
+PROGRAMS = {"redis": "redis-server", "valkey": "valkey-server", "kvrocks": "kvrocks", "etcd": "etcd"}
 DIRECTORY = Path(os.environ.get("REDRAFT_TEST_SERVERS") or Path(__file__).resolve().parents[2] / "build" / "servers")
 
 

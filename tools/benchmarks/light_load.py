@@ -3,7 +3,7 @@
 One client sends SETs of new keys on a fixed schedule, to the leader of the first shard. Such writes share no tick,
 frame or fsync, so this shows their fixed cost. The baseline is a Redis primary with two replicas, all with
 `appendfsync always`. Clusters run one at a time. CPU is the time of all nodes, without their keepalive processes (see
-`tools/bench idle`).
+`tools/bench idle`). `--etcd` adds etcd, which also commits on a majority; install it with `tools/install-servers etcd`.
 
     tools/bench light-load --clusters 3x1 --rates 100 --seconds 2 --settle-seconds 1
 """
@@ -14,11 +14,14 @@ import argparse
 import re
 import sys
 import time
+from collections.abc import Callable
 from contextlib import closing
-from itertools import count
+from functools import partial
+from itertools import count, cycle
 from pathlib import Path
 from typing import NamedTuple
 
+from benchmarks import etcd
 from benchmarks.common import (
     add_directory_option,
     add_json_option,
@@ -32,6 +35,7 @@ from benchmarks.common import (
 from benchmarks.load import Latency, LoadError, Pool, encode, open_loop
 from benchmarks.systems import System, replicated_redis, require_baseline, running_cluster
 from benchmarks.workloads import VALUE, string_key
+from support.releases import find_server
 
 HEADER = ["System", "Offered SET/s", "Completed SET/s", "Cores", "CPU per SET (µs)", "p50 (ms)", "CPU ratio"]
 FORMATS = ("{}", "{:g}", "{:.0f}", "{:.3f}", "{:,.0f}", "{:.1f}", "{:.2f}×")
@@ -50,19 +54,26 @@ class Result(NamedTuple):
 
 
 def measure(system: System, options: argparse.Namespace) -> list[Result]:
-    """Measure each rate."""
+    """Measure each rate with SETs."""
     requests = (encode([("SET", string_key(number), VALUE)]) for number in count())
-    results = []
     with closing(Pool(system.port, size=1)) as pool:
-        for rate in options.rates:
-            open_loop(pool, requests, rate, options.seconds / 10)  # warm-up
-            before, start = system.cpu_seconds(), time.monotonic()
-            samples = open_loop(pool, requests, rate, options.seconds)
-            sent = len(samples)
-            time.sleep(max(0, start + sent / rate - time.monotonic()))  # followers still work on the last write
-            used, seconds = system.cpu_seconds() - before, time.monotonic() - start
-            p50_ms = Latency.of(latency for _, latency in samples).p50_ms
-            results.append(Result(system.label, rate, sent / seconds, used / seconds, used * 1e6 / sent, p50_ms))
+        return measure_writes(system, options, partial(open_loop, pool, requests))
+
+
+def measure_writes(
+    system: System, options: argparse.Namespace, write: Callable[[float, float], list[tuple[float, float]]]
+) -> list[Result]:
+    """Measure each rate. `write` takes a rate and a duration."""
+    results = []
+    for rate in options.rates:
+        write(rate, options.seconds / 10)  # warm-up
+        before, start = system.cpu_seconds(), time.monotonic()
+        samples = write(rate, options.seconds)
+        sent = len(samples)
+        time.sleep(max(0, start + sent / rate - time.monotonic()))  # followers still work on the last write
+        used, seconds = system.cpu_seconds() - before, time.monotonic() - start
+        p50_ms = Latency.of(latency for _, latency in samples).p50_ms
+        results.append(Result(system.label, rate, sent / seconds, used / seconds, used * 1e6 / sent, p50_ms))
     return results
 
 
@@ -71,12 +82,18 @@ def run(options: argparse.Namespace) -> list[Result]:
     with temporary_directory(options.directory) as base, replicated_redis(Path(base)) as system:
         baseline = measure(system, options)
     results = [*baseline]
+    if options.etcd:
+        with (
+            temporary_directory(options.directory) as base,
+            etcd.running_etcd(find_server("etcd"), Path(base)) as system,
+            closing(etcd.Client(system.port)) as client,
+        ):
+            results += measure_writes(system, options, client.write)
     for nodes, shards in options.clusters:
         with temporary_directory(options.directory) as base, running_cluster(Path(base), nodes, shards) as system:
             time.sleep(options.settle_seconds)
-            for ours, redis in zip(measure(system, options), baseline, strict=True):
-                results.append(ours._replace(cpu_ratio=ours.cpu_us / redis.cpu_us))
-    return results
+            results += measure(system, options)
+    return [each._replace(cpu_ratio=each.cpu_us / redis.cpu_us) for each, redis in zip(results, cycle(baseline))]
 
 
 def clusters(text: str) -> list[tuple[int, int]]:
@@ -99,10 +116,13 @@ def main(argv: list[str]) -> None:
     add("--rates", type=rates, default="10,100", help="SETs per second (default: %(default)s)")
     add("--seconds", type=positive(float), default=5, help="duration at each rate (default: %(default)s)")
     add("--settle-seconds", type=positive(float), default=12, help="time to quiesce first (default: %(default)s)")
+    add("--etcd", action="store_true", help="also measure three etcd members")
     add_json_option(parser)
     add_directory_option(parser)
     options = parser.parse_args(argv)
     require_baseline(parser)
+    if options.etcd and not find_server("etcd"):
+        parser.error("etcd is not installed; run `tools/install-servers etcd`")
     exit_on_signals()
     try:
         results = run(options)

@@ -102,7 +102,7 @@ class MinReplicas:
         )
 
     def refresh(self) -> None:
-        """Count again. Called every Raft tick, and when leadership, a link or a setting changes."""
+        """Count again. Called periodically while a minimum is set, and when leadership, a link or a setting changes."""
         required = self._node.settings.required_followers
         if not (required or self.good_followers):
             return

@@ -11,7 +11,7 @@ Only the ready leader (`leadership`) decides, using its own `maxmemory`; every r
 The limit is per node, so the evictable keys of all its shards count (`node_eviction`). Those of a shard whose leader
 accepts no eviction requests, as during an election, count only up to a small excess.
 
-Invariant: `remaining_bytes` is recomputed every tick, after each applied batch, after a change of the limit or policy,
+Invariant: `remaining_bytes` is recomputed before use, after each applied batch, after a change of the limit or policy,
 and when the node becomes the ready leader or gains a lease.
 """
 

@@ -1,0 +1,68 @@
+"""Parked groups keep their lease and their failover time."""
+
+import pytest
+
+from redraft.levels import NEWEST
+from redraft.node.loop import coalesced_heartbeats
+from support.fleet import say
+from support.work import balanced_fleet, run
+
+
+def awake_fleet():
+    fleet = balanced_fleet(3, 3)
+    for world in fleet.worlds.values():
+        world.node.timing.quiescence.idle_threshold_ticks = 1000
+    for _ in range(20):
+        run(fleet, 50)
+    return fleet
+
+
+def members(fleet):
+    """Those of the second shard, the leader first."""
+    rafts = [world.node.shards[1].shard.raft for world in fleet.worlds.values()]
+    return sorted(rafts, key=lambda raft: raft.leader is None)
+
+
+def has_lease(fleet, raft):
+    return fleet[raft.id].node.shards[1].leadership.permit() is not None
+
+
+def test_a_parked_leader_keeps_its_lease():
+    fleet = awake_fleet()
+    for _ in range(30):
+        run(fleet, 50)
+        assert all(raft.is_parked for raft in members(fleet))
+        assert has_lease(fleet, members(fleet)[0])
+
+
+def test_a_write_unparks_only_its_own_group():
+    fleet = awake_fleet()
+    assert say(fleet, fleet[1].connect(), "SET c 1") == [b"OK"]
+    for world in fleet.worlds.values():
+        assert [each.shard.raft.is_parked for each in world.node.shards] == [True, False, True]
+
+
+@pytest.mark.parametrize("phase", range(3))
+def test_a_silent_leader_loses_its_lease_before_it_is_replaced_in_the_usual_time(phase):
+    fleet = awake_fleet()
+    for _ in range(phase):
+        run(fleet, 50)
+    old, *others = members(fleet)
+    fleet.cuts = {pair for each in others for pair in ((old.id, each.id), (each.id, old.id))}  # no link reports it
+    for _ in range(2 * old.config.election_ticks):
+        run(fleet, 50)
+        assert not (has_lease(fleet, old) and any(each.term > old.term for each in others))
+    assert any(has_lease(fleet, each) for each in others)
+
+
+def test_a_group_parks_without_a_follower_that_is_down():
+    fleet = awake_fleet()
+    leader, follower, absent = members(fleet)
+    fleet.kill(absent.id)
+    fleet.pass_time(3000)
+    assert (leader.is_parked, follower.is_parked, has_lease(fleet, leader)) == (True, True, True)
+
+
+def test_no_group_parks_until_all_nodes_support_it(monkeypatch):
+    monkeypatch.setattr(coalesced_heartbeats, "COALESCED_HEARTBEATS", NEWEST + 1)
+    assert not any(raft.is_parked for raft in members(awake_fleet()))
